@@ -23,7 +23,7 @@ jobs:
           version=$(sed -n 's/^instructions_toolchain = "rustc \([0-9.]*\) .*/\1/p' tests/counts/counts.toml)
           rustup toolchain install "$version" --profile minimal
           rustup default "$version"
-      - run: xtask/dist/macos
+      - run: packaging/macos
       - name: Test the tarball
         run: |
           tar -xf target/packages/*.tar.gz -C "$RUNNER_TEMP" --strip-components=1

@@ -2,6 +2,7 @@
 //! and [`trash`] deletes it. [`task_files`] reads what tasks have written.
 
 use std::io;
+use std::path::Path;
 
 pub use files::{FsDisk, TRASH};
 pub use simulated::SimulatedDisk;
@@ -15,6 +16,16 @@ pub(crate) mod measure;
 pub(crate) mod reserve;
 mod simulated;
 pub(crate) mod space;
+
+/// Returns the value of an operation that the agent can do without, and logs its failure. A missing file is normal.
+pub(crate) fn log_failure<T>(result: io::Result<T>, verb: &str, path: &Path) -> Option<T> {
+    if let Err(error) = &result
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot {verb} {}", path.display());
+    }
+    result.ok()
+}
 
 /// Whether a write is fsynced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

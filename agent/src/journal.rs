@@ -383,7 +383,11 @@ impl<D: Disk> Journal<D> {
     /// Removes all volumes except the given ones. Failed removals are retried the next time the leader sends
     /// the full desired state.
     pub fn retain_volumes(&mut self, volumes: &[String]) {
-        let existing = self.disk.list(VOLUMES).unwrap_or_default();
+        let existing = match self.disk.list(VOLUMES) {
+            Ok(existing) => existing,
+            Err(error) => return tracing::warn!(%error, "cannot list the volumes"),
+        };
+
         for volume in existing.iter().filter(|volume| !volumes.contains(volume)) {
             match self.disk.remove(&format!("{VOLUMES}/{volume}")) {
                 Ok(()) => tracing::info!(volume, "deleted the volume's files"),

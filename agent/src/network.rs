@@ -9,6 +9,7 @@
 //! merely recorded, in case their tenant creates a service while they run.
 
 mod checks;
+mod error;
 mod host_ports;
 mod hosts;
 mod process;
@@ -23,7 +24,7 @@ use std::time::{Duration, Instant};
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_daemon::telemetry;
 use berth_executors::discovery::{Endpoint, Registry, TaskNetwork};
-use berth_executors::executor::Launch;
+use berth_executors::executor::{BoxError, Launch};
 use berth_executors::networks::Firewall;
 use berth_executors::networks::services::{link_container, unlink_containers};
 use berth_proxy::{AttemptId, Client, Counters, PortGrant, TaskHealth};
@@ -37,6 +38,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::locks::Location;
 use checks::Findings;
+use error::{Error, NotRunning};
 use host_ports::HostPorts;
 pub(crate) use hosts::DIR as HOSTS_DIR;
 use hosts::{HostsFile, HostsFiles};
@@ -115,7 +117,7 @@ struct State {
     servers: Vec<String>,
     peer_address: Option<SocketAddr>,
     /// Why the proxy is not running although it should be.
-    start_error: Option<String>,
+    start_error: Option<NotRunning>,
     findings: Findings,
 }
 
@@ -157,20 +159,24 @@ impl ServiceNetwork {
             // The first sync tries again, and logs the error.
             let _ = proxy.ensure_running();
             let mut state = lock(&self.state);
-            (state.needed_at, state.peer_address) = (Some(Instant::now()), proxy.peer_address());
+            state.needed_at = Some(Instant::now());
+            state.peer_address = proxy.peer_address();
         }
     }
 
     /// Starts following the routes. Call this after the executors have recovered their tasks, and before they
     /// start new ones. The proxy's saved routes apply until the servers send theirs.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        // On a node without services, no proxy is running. The sync reports one that should be.
         let tenants = self.client.table().unwrap_or_default().tenants();
         let recovered: BTreeSet<AttemptHandle> =
             lock(&self.state).tasks.values().map(|task| task.attempt).collect();
         lock(&self.state).tenants.clone_from(&tenants);
+
         let mut last_error = self.sync(None);
         unlink_containers(&self.config.cgroup_root, |attempt| !recovered.contains(&attempt));
         lock(&self.hosts).remove_leftovers(&tenants);
+
         let network = Arc::clone(self);
         let mut received = self.received.subscribe();
         tasks.spawn_until_stop("agent.network", OnFailure::StopProcess, async move {
@@ -210,18 +216,21 @@ impl ServiceNetwork {
         let proxied = self.sync_proxy(&mut proxy, routes.as_ref());
         let peer_address = proxy.peer_address();
         drop(proxy);
+
         // A name appears only once the proxy can route it.
         let written = lock(&self.hosts).update(routes.clone());
-        let error = proxied.and(written).err();
+        let error = proxied.and(written).err().map(|error| error.to_string());
         if error.is_some() && error != last_error {
             tracing::warn!(error, "cannot connect tasks to services; will retry");
         }
+
         let mut state = lock(&self.state);
-        (state.routes, state.peer_address) = (routes, peer_address);
+        state.routes = routes;
+        state.peer_address = peer_address;
         error
     }
 
-    fn sync_proxy(&self, proxy: &mut ProxyProcess, routes: Option<&Arc<Routes>>) -> Result<(), String> {
+    fn sync_proxy(&self, proxy: &mut ProxyProcess, routes: Option<&Arc<Routes>>) -> Result<(), Error> {
         let mut state = lock(&self.state);
         if let Some(routes) = routes {
             state.tenants = routes.tenants();
@@ -229,6 +238,7 @@ impl ServiceNetwork {
         if !state.tenants.is_empty() {
             state.needed_at = Some(Instant::now());
         }
+
         let Some(needed_at) = state.needed_at else { return Ok(()) };
         if needed_at.elapsed() > IDLE_TIMEOUT {
             state.needed_at = None;
@@ -236,36 +246,37 @@ impl ServiceNetwork {
             proxy.stop();
             return Ok(());
         }
-        let new = state
-            .tasks
-            .iter()
-            .filter(|(_, task)| !task.is_announced && state.tenants.contains(&task.scope.tenant));
-        let new: Vec<String> = new.map(|(name, _)| name.clone()).collect();
+
+        let unannounced = state.unannounced_tasks();
         drop(state);
+
         let started = proxy.ensure_running();
         lock(&self.state).start_error = started.clone().err();
         started?;
-        for attempt in new {
+
+        for attempt in unannounced {
             if let Err(error) = self.announce(&attempt) {
-                tracing::warn!(attempt, error, "cannot connect a running task to services");
+                tracing::warn!(attempt, %error, "cannot connect a running task to services");
             }
         }
+
+        // Each update is tried even if another one fails.
         let tasks = lock(&self.state).tasks.values().filter_map(Task::for_proxy).collect();
         let tasks_set = proxy.set_tasks(tasks);
         let servers = lock(&self.state).servers.clone();
-        routes
-            .map_or(Ok(()), |routes| proxy.set_routes(routes))
-            .and(tasks_set)
-            .and(proxy.set_servers(servers))
+        let routes_set = routes.map_or(Ok(()), |routes| proxy.set_routes(routes));
+        let servers_set = proxy.set_servers(servers);
+        routes_set.and(tasks_set).and(servers_set)
     }
 
     /// Marks a task as known to the proxy, and links it if it is a container. The caller holds the proxy's lock.
-    fn announce(&self, name: &str) -> Result<Option<berth_proxy::Task>, String> {
+    fn announce(&self, name: &str) -> Result<Option<berth_proxy::Task>, Error> {
         let marked = lock(&self.state).tasks.get_mut(name).map(|task| {
             task.is_announced = true;
             task.clone()
         });
         let Some(mut task) = marked else { return Ok(None) };
+
         if let TaskNetwork::Container { pid, start_ticks, ref hosts } = task.endpoint.network {
             let init = Process { pid, start_ticks };
             task.address =
@@ -278,9 +289,10 @@ impl ServiceNetwork {
         Ok(task.for_proxy())
     }
 
-    fn connect(&self, name: &str) -> Result<(), String> {
+    fn connect(&self, name: &str) -> Result<(), Error> {
         let mut proxy = lock(&self.proxy);
-        self.announce(name)?.map_or(Ok(()), |task| proxy.add_task(task))
+        let Some(task) = self.announce(name)? else { return Ok(()) };
+        proxy.add_task(task)
     }
 
     /// Returns true if the routes are recent enough to contain the names that an attempt expects.
@@ -325,9 +337,17 @@ impl ServiceNetwork {
         let started = Instant::now();
         loop {
             let client = self.client.clone();
-            let Ok(Ok(1..)) = spawn_blocking(move || client.drain(AttemptId(attempt.0))).await else {
+            let Ok(remaining) = spawn_blocking(move || client.drain(AttemptId(attempt.0))).await else {
                 return;
             };
+            match remaining {
+                Ok(0) => return,
+                Ok(_) => {}
+                Err(error) => {
+                    return tracing::debug!(attempt.id = attempt.0, %error, "cannot drain an attempt");
+                }
+            }
+
             let has_alternative =
                 lock(&self.state).routes.as_ref().is_none_or(|routes| routes.has_alternative(attempt));
             let limit: Duration = service.drain_limit(has_alternative).into();
@@ -351,7 +371,10 @@ impl ServiceNetwork {
     /// Returns the proxy's counters, or `None` if it is not running. Blocks.
     pub(crate) fn counters(&self) -> Option<Counters> {
         lock(&self.state).needed_at?;
-        self.client.counters().ok()
+        self.client
+            .counters()
+            .inspect_err(|error| tracing::debug!(%error, "cannot read the proxy's counters"))
+            .ok()
     }
 
     /// Updates the node attributes that say where the proxy is, and what it cannot reach or open. Returns true if one has
@@ -382,13 +405,14 @@ impl Registry for ServiceNetwork {
         self.host_ports.reserve(name, ports)
     }
 
-    fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, String> {
+    fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, BoxError> {
         let name = &launch.name;
         let scope = Scope::of(launch);
         let address = if let TaskNetwork::Private(address) = endpoint.network { Some(address) } else { None };
         let hosts = address
             .map(|address| lock(&self.hosts).acquire(name, &scope, HostsFile::Shared(address)))
             .transpose();
+
         let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
         let instance_dir = (virtual_ip.is_some() && scope.run.is_none()).then(|| launch.dir.clone());
         let task = Task {
@@ -403,24 +427,31 @@ impl Registry for ServiceNetwork {
             address,
             is_announced: false,
         };
+
         let mut state = lock(&self.state);
         let has_routes = state.tenants.contains(&task.scope.tenant);
         state.tasks.insert(name.clone(), task);
         drop(state);
+
         let connected = if has_routes { self.connect(name) } else { Ok(()) };
-        match connected.and(hosts.clone()) {
-            // Most tasks of a tenant do not depend on its services.
-            Err(error) if virtual_ip.is_none() => {
-                tracing::warn!(attempt = name, error, "cannot connect a task to services");
-                Ok(hosts.unwrap_or_default())
-            }
-            result => result,
+        let (error, hosts_file) = match (connected, hosts) {
+            (Ok(()), Ok(hosts_file)) => return Ok(hosts_file),
+            (Err(error), Ok(hosts_file)) => (error, hosts_file),
+            (Err(error), Err(_)) | (Ok(()), Err(error)) => (error, None),
+        };
+
+        // An instance must be reachable under its name, but most other tasks do not depend on services.
+        if virtual_ip.is_some() {
+            return Err(error.into());
         }
+        tracing::warn!(attempt = name, %error, "cannot connect a task to services");
+        Ok(hosts_file)
     }
 
     fn detach(&self, name: &str) {
         self.host_ports.release(name);
         let Some(task) = lock(&self.state).tasks.remove(name) else { return };
+
         if task.is_announced {
             lock(&self.proxy).remove_task(AttemptId(task.attempt.0));
         }
@@ -432,6 +463,12 @@ impl Registry for ServiceNetwork {
 }
 
 impl State {
+    /// Returns the names of the tasks that started before their tenant had routes.
+    fn unannounced_tasks(&self) -> Vec<String> {
+        let is_missing = |task: &Task| !task.is_announced && self.tenants.contains(&task.scope.tenant);
+        self.tasks.iter().filter(|(_, task)| is_missing(task)).map(|(name, _)| name.clone()).collect()
+    }
+
     fn task(&self, attempt: AttemptHandle) -> Option<&Task> {
         self.tasks.values().find(|task| task.attempt == attempt)
     }
@@ -441,14 +478,19 @@ impl Task {
     fn for_proxy(&self) -> Option<berth_proxy::Task> {
         // The proxy looks for a task without an address on the host's loopback interface.
         let is_reachable = self.address.is_some() || self.endpoint.network == TaskNetwork::Host;
+        if !self.is_announced || !is_reachable {
+            return None;
+        }
+
         let container = match self.endpoint.network {
             TaskNetwork::Container { pid, start_ticks, .. } => Some((pid, start_ticks)),
             TaskNetwork::Host | TaskNetwork::Private(_) => None,
         };
         let location = self.instance_dir.clone().map(|dir| Location { dir, container });
+
         let declared = self.service.iter().flat_map(|service| &service.ports);
         let with_header = declared.filter(|port| port.proxy_protocol);
-        (self.is_announced && is_reachable).then(|| berth_proxy::Task {
+        Some(berth_proxy::Task {
             attempt: AttemptId(self.attempt.0),
             restarts: self.restarts,
             health: self.health,

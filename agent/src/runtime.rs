@@ -31,7 +31,6 @@ use berth_types::model::NodeFacts;
 use berth_types::time::Millis;
 use tokio::runtime;
 use tokio::sync::{Mutex, mpsc};
-use tokio_util::sync::CancellationToken;
 
 use crate::cleanup::disk_quota::{self, DiskQuotas};
 use crate::cleanup::run_dirs::RunDirs;
@@ -199,26 +198,31 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     if config.servers.is_empty() {
         return Err(Error::NoServers);
     }
+
     config.bearer.epoch = load_signed_epoch(&config.data_dir);
     let mut inventory = inventory(&config)?;
     if let Some(network) = &config.network {
         network.adopt_proxy();
         network.advertise(&mut inventory.attributes);
     }
+
     let offered: BTreeSet<ExecutorKind> =
         deps.executors.iter().flat_map(|executor| executor.offered_kinds()).map(|(kind, _)| kind).collect();
     let health = deps.executors.iter().flat_map(|executor| executor.offered_kinds());
+
     let data_dir = ensure_dir(config.data_dir.clone())?;
     let boot_id = boot_id()?;
     let contact = ContactFile::open(journal_id(&data_dir)?, &data_dir, &boot_id);
     let paths = Paths { data_dir: data_dir.clone(), contact: contact.path().to_owned() };
+
     let run_dirs = RunDirs::new(inventory.run_dirs.clone());
     let own_run_dirs = config.shared_dir.is_none();
     let quotas = config
         .disk
         .map(|disk| DiskQuotas::open(disk, data_dir.clone(), run_dirs.clone(), own_run_dirs, &deps.registry));
     let over_quota = quotas.as_ref().map(DiskQuotas::previously_blocked).unwrap_or_default();
-    let opened = Recovery::open(
+
+    let recovery = Recovery::open(
         supervisor::Config {
             node: config.node.clone(),
             version: config.version.clone(),
@@ -235,19 +239,8 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         },
         FsDisk::new(config.data_dir.clone()),
     )?;
-    for kind in [ExecutorKind::Exec, ExecutorKind::Container, ExecutorKind::Fake] {
-        let remaining = if offered.contains(&kind) { 0 } else { opened.launches(kind).len() };
-        if remaining > 0 {
-            tracing::warn!(
-                executor = kind.as_str(),
-                remaining,
-                "found attempts that belong to an executor that is no longer enabled"
-            );
-            if !deps.executors.iter().any(|executor| executor.kinds().contains(&kind)) {
-                deps.executors.extend((deps.disabled)(kind));
-            }
-        }
-    }
+    add_disabled_executors(&mut deps, &offered, &recovery);
+
     let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let handle = AgentHandle { requests };
     let upload_channel = log_upload::start(config.node.clone(), handle.clone(), tasks);
@@ -261,23 +254,29 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         boot_id,
     });
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
+
+    // Each executor looks for the processes of the attempts that the journal lists.
     let mut found = Vec::new();
     let mut inspectors = BTreeMap::new();
     for executor in &mut deps.executors {
         let kinds = executor.kinds();
-        found.extend(executor.recover(kinds.iter().flat_map(|kind| opened.launches(*kind)).collect()));
+        let journaled = kinds.iter().flat_map(|kind| recovery.launches(*kind)).collect();
+        found.extend(executor.recover(journaled));
         inspectors.extend(kinds.iter().filter_map(|kind| Some((*kind, executor.inspector()?))));
     }
+
     let erasers = deps.executors.iter().filter_map(|executor| executor.eraser()).collect();
     let monitors = Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
     if let Some(network) = &config.network {
         network.start(tasks);
     }
-    let (supervisor, journal) = opened.resume(found, contact.read(), Now::read());
+
+    let (supervisor, journal) = recovery.resume(found, contact.read(), Now::read());
     let stats = supervisor.stats();
     tracing::info!(node = config.node, attempts = stats.live, "agent started");
 
     driver::forward_events(deps.events, stager, handle.clone(), tasks).map_err(Error::Thread)?;
+
     let (batch_sender, batches) = sync_channel(1);
     let effect_thread = EffectThread {
         effect_runner: EffectRunner::new(journal, deps.executors, paths),
@@ -289,6 +288,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     };
     tasks.spawn_thread("agent.effects", move || effect_thread.run()).map_err(Error::Thread)?;
     watch_disk(data_dir, handle.clone(), tasks);
+
     let driver = Driver::new(driver::Deps {
         supervisor,
         batch_sender,
@@ -312,11 +312,34 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         handle: handle.clone(),
         tasks: tasks.clone(),
     });
+
     let stop = tasks.token();
     let runtime = runtime::Handle::current();
     let run = move || runtime.block_on(driver.run(receiver, stop));
     tasks.spawn_thread("agent.supervisor", run).map_err(Error::Thread)?;
     Ok(handle)
+}
+
+/// Adds the executors that the operator has disabled since they started attempts, so that those can still finish.
+fn add_disabled_executors(deps: &mut Deps, offered: &BTreeSet<ExecutorKind>, recovery: &Recovery<FsDisk>) {
+    for kind in [ExecutorKind::Exec, ExecutorKind::Container, ExecutorKind::Fake] {
+        if offered.contains(&kind) {
+            continue;
+        }
+        let remaining = recovery.launches(kind).len();
+        if remaining == 0 {
+            continue;
+        }
+
+        tracing::warn!(
+            executor = kind.as_str(),
+            remaining,
+            "found attempts that belong to an executor that is no longer enabled"
+        );
+        if !deps.executors.iter().any(|executor| executor.kinds().contains(&kind)) {
+            deps.executors.extend((deps.disabled)(kind));
+        }
+    }
 }
 
 /// Triggers an immediate cleanup when the disk is filling quickly.
@@ -331,6 +354,7 @@ fn inventory(config: &Config) -> Result<Inventory, Error> {
         Some(shared) => (ensure_dir(shared.path.clone())?, Some(shared.name.clone())),
         None => (ensure_dir(config.data_dir.join(RUNS))?, None),
     };
+
     let capacity = config.capacity.clone();
     let attributes = config.attributes.clone();
     let data_dir = config.data_dir.clone();
@@ -353,8 +377,6 @@ fn random() -> Result<u128, Error> {
 fn boot_id() -> Result<String, Error> {
     berth_shim::process::boot_id().map_err(|source| Error::Kernel { what: "the boot ID", source })
 }
-
-type Cancel = CancellationToken;
 
 /// Returns the time remaining until `wake`, but at least 1 ms.
 fn duration_until(wake: crate::clock::BootTime) -> Duration {

@@ -8,6 +8,7 @@ use berth_proto::bearer::{Bearer, KnownEpoch};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::disk::log_failure;
 pub(crate) use list::{ServerFile, servers_in};
 pub use list::{save_servers, saved_servers};
 
@@ -31,5 +32,7 @@ pub(crate) fn is_local(address: &str) -> bool {
 
 /// Loads the signed cluster epoch that an earlier agent process saved.
 pub(crate) fn load_signed_epoch(data_dir: &Path) -> KnownEpoch {
-    KnownEpoch::new(fs::read_to_string(data_dir.join(EPOCH_FILE)).ok().as_deref())
+    let path = data_dir.join(EPOCH_FILE);
+    let text = log_failure(fs::read_to_string(&path), "read", &path);
+    KnownEpoch::new(text.as_deref())
 }

@@ -141,7 +141,9 @@ impl Monitor {
         loop {
             let outcome = checks::run(instance, since).await;
             let now = Now::read().boot;
-            if let Some(changed) = outcome.and_then(|outcome| verdict.record(outcome, now)) {
+            if let Some(outcome) = outcome
+                && let Some(changed) = verdict.record(outcome.map_err(|error| error.to_string()), now)
+            {
                 if let Some(network) = &instance.network {
                     network.set_ready(&instance.location.name, instance.restarts, changed.is_ok());
                 }

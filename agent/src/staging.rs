@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{
-    AttemptResult, Eraser, Event, Executor, Health, ImageFailure, ImageResolver, Kind, Launch, Recovered,
-    Registration,
+    AttemptResult, BoxError, Eraser, Event, Executor, Health, ImageFailure, ImageResolver, Kind, Launch,
+    Recovered, Registration,
 };
 use berth_executors::inspect::Inspector;
 use berth_types::id::AttemptHandle;
@@ -32,6 +32,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, Span};
 
 use crate::clock::Now;
 use crate::network::ServiceNetwork;
@@ -103,6 +104,7 @@ struct Attempt {
     tenant: String,
     is_current_boot: bool,
     is_service: bool,
+    span: Span,
     stop: CancellationToken,
 }
 
@@ -145,15 +147,20 @@ impl Stager {
             && !lock(&self.attempts).get(&attempt).is_some_and(|attempt| attempt.is_service)
     }
 
-    fn track(&self, launch: &Launch) -> CancellationToken {
+    /// Returns the token that a stop request cancels, and the attempt's span. A restart keeps both.
+    fn track(&self, launch: &Launch) -> (CancellationToken, Span) {
         let attempt = Attempt {
             dir: launch.dir.clone(),
             tenant: launch.params.labels.tenant.clone(),
             is_current_boot: launch.boot_id == self.boot_id,
             is_service: launch.params.service.is_some(),
+            span: launch.span(),
             stop: CancellationToken::new(),
         };
-        lock(&self.attempts).entry(launch.attempt).or_insert(attempt).stop.clone()
+
+        let mut attempts = lock(&self.attempts);
+        let tracked = attempts.entry(launch.attempt).or_insert(attempt);
+        (tracked.stop.clone(), tracked.span.clone())
     }
 
     async fn prepare_and_start(
@@ -166,12 +173,17 @@ impl Stager {
     ) {
         let attempt = launch.attempt;
         let prepared = stop.run_until_cancelled(self.prepare(&mut launch, resolver.as_deref(), tokens)).await;
+
+        let span = Span::current();
         let start = move || {
+            let _entered = span.enter();
+
             // A stop request is either seen under this lock, or reaches the executor after the start.
             let mut executor = lock(&executor);
-            let (reason, source) = match prepared.filter(|_| !stop.is_cancelled()) {
+            let prepared = if stop.is_cancelled() { None } else { prepared };
+            let (reason, source) = match prepared {
                 Some(Ok(())) => {
-                    executor.start(launch);
+                    hand_over(&mut **executor, launch);
                     return None;
                 }
                 Some(Err(error)) => {
@@ -184,6 +196,7 @@ impl Stager {
                 ..AttemptResult::not_started(reason, source, Now::read().wall)
             })
         };
+
         if let Ok(Some(end)) = tokio::task::spawn_blocking(start).await {
             self.agent.input(Input::Executor(Event::Ended { attempt, end })).await;
         }
@@ -205,8 +218,10 @@ impl Stager {
 
         if let Some(resolver) = resolver {
             let digest = Box::pin(images::pin(&self.blobs, resolver, launch)).await?;
+            tracing::debug!(%digest, "image pinned");
             launch.params.image_digest = Some(digest.to_string());
             resolver.pull(launch.clone()).await.map_err(StartError::Image)?;
+            tracing::debug!("image ready");
         }
         Ok(())
     }
@@ -215,6 +230,7 @@ impl Stager {
         let slots = self.slots_of(&launch.params.labels.tenant);
         if let Some(name) = &launch.params.upload {
             self.uploads.fetch(&self.blobs, launch.attempt, name, &slots).await?;
+            tracing::debug!("upload ready");
         }
         if !launch.params.needs_inputs {
             return Ok(());
@@ -224,6 +240,7 @@ impl Stager {
         let mut tries = 0;
         while launch.params.needs_inputs {
             tries += 1;
+            tracing::debug!(tries, "fetching inputs");
             match inputs::fetch(&self.blobs, launch.attempt, &launch.dir).await {
                 Err(Error::Unreachable(_)) if tries < INPUT_TRIES => sleep(RETRY_DELAY).await,
                 complete => launch.params = complete?,
@@ -236,9 +253,10 @@ impl Stager {
     fn finish(self: &Arc<Self>, handle: AttemptHandle, mut end: AttemptResult) {
         let Some(attempt) = lock(&self.attempts).get(&handle).cloned() else { return };
         let stager = Arc::clone(self);
-        self.spawn(async move {
+        self.spawn(attempt.span.clone(), async move {
             let output = std::mem::take(&mut end.output);
             if attempt.is_current_boot {
+                tracing::debug!("storing outputs");
                 match attempt.stop.run_until_cancelled(stager.store(handle, &attempt, &output)).await {
                     Some(Ok(report)) => end.output = report,
                     Some(Err(error)) => {
@@ -275,6 +293,9 @@ impl Stager {
         let network =
             self.network.clone().filter(|network| grace > Millis(0) && network.needs_drain(attempt));
         let Some(network) = network else { return lock(executor).stop(attempt, grace) };
+
+        tracing::debug!("draining traffic before the stop");
+        let span = Span::current();
         let executor = Arc::clone(executor);
         let exit = self.tasks.token();
         let stop_on_exit = self.stop_tasks_on_exit;
@@ -282,7 +303,8 @@ impl Stager {
         self.tasks.spawn("agent.drain", OnFailure::Log, async move {
             // Otherwise, the next agent process resumes the drain.
             if exit.run_until_cancelled(network.drain(attempt)).await.is_some() || stop_on_exit {
-                let _ = tokio::task::spawn_blocking(move || lock(&executor).stop(attempt, grace)).await;
+                let stop = move || span.in_scope(|| lock(&executor).stop(attempt, grace));
+                let _ = tokio::task::spawn_blocking(stop).await;
             }
         });
     }
@@ -298,9 +320,9 @@ impl Stager {
         })
     }
 
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, span: Span, work: impl Future<Output = ()> + Send + 'static) {
         let _entered = self.runtime.enter();
-        self.tasks.spawn_until_stop("agent.staging", OnFailure::Log, work);
+        self.tasks.spawn_until_stop("agent.staging", OnFailure::Log, work.instrument(span));
     }
 }
 
@@ -326,31 +348,45 @@ impl Executor for StagedExecutor {
     }
 
     fn start(&mut self, launch: Launch) {
-        let stop = self.stager.track(&launch);
+        let (stop, span) = self.stager.track(&launch);
+
         let needs_upload = launch.params.upload.as_ref().is_some_and(|name| !self.stager.uploads.touch(name));
         let needs_names = self.stager.network.as_ref().is_some_and(|network| !network.has_names_for(&launch));
         let is_container = launch.params.program.kind() == Kind::Container;
         let resolver = if is_container { lock(&self.inner).image_resolver() } else { None };
         let tokens = lock(&self.inner).wait_for_tokens(&launch);
-        if needs_names || needs_upload || launch.params.needs_inputs || resolver.is_some() || tokens.is_some()
-        {
-            self.stager.spawn(Arc::clone(&self.stager).prepare_and_start(
-                launch,
-                Arc::clone(&self.inner),
-                resolver,
-                tokens,
-                stop,
-            ));
-        } else {
-            lock(&self.inner).start(launch);
+        let needs_inputs = launch.params.needs_inputs;
+        let needs_image = resolver.is_some();
+        let needs_tokens = tokens.is_some();
+
+        if !(needs_names || needs_upload || needs_inputs || needs_image || needs_tokens) {
+            span.in_scope(|| hand_over(&mut **lock(&self.inner), launch));
+            return;
         }
+
+        span.in_scope(|| {
+            tracing::debug!(
+                needs_names,
+                needs_upload,
+                needs_inputs,
+                needs_image,
+                needs_tokens,
+                "staging attempt"
+            );
+        });
+        let executor = Arc::clone(&self.inner);
+        let staging = Arc::clone(&self.stager).prepare_and_start(launch, executor, resolver, tokens, stop);
+        self.stager.spawn(span, staging);
     }
 
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
-        if let Some(attempt) = lock(&self.stager.attempts).get(&attempt) {
-            attempt.stop.cancel();
+        let mut span = Span::none();
+        if let Some(tracked) = lock(&self.stager.attempts).get(&attempt) {
+            tracked.stop.cancel();
+            span = tracked.span.clone();
         }
-        self.stager.drain_and_stop(&self.inner, attempt, grace);
+
+        span.in_scope(|| self.stager.drain_and_stop(&self.inner, attempt, grace));
     }
 
     fn is_executing(&mut self, attempt: AttemptHandle, dir: &Path) -> bool {
@@ -358,10 +394,13 @@ impl Executor for StagedExecutor {
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {
-        if let Some(attempt) = lock(&self.stager.attempts).remove(&attempt) {
-            attempt.stop.cancel();
+        let mut span = Span::none();
+        if let Some(tracked) = lock(&self.stager.attempts).remove(&attempt) {
+            tracked.stop.cancel();
+            span = tracked.span;
         }
-        lock(&self.inner).remove(attempt);
+
+        span.in_scope(|| lock(&self.inner).remove(attempt));
     }
 
     fn kinds(&self) -> &'static [Kind] {
@@ -376,7 +415,7 @@ impl Executor for StagedExecutor {
         lock(&self.inner).offered_kinds()
     }
 
-    fn self_test(&mut self) -> Result<(), String> {
+    fn self_test(&mut self) -> Result<(), BoxError> {
         lock(&self.inner).self_test()
     }
 
@@ -399,6 +438,11 @@ impl Executor for StagedExecutor {
     fn kill_orphan(&mut self, name: &str) {
         lock(&self.inner).kill_orphan(name);
     }
+}
+
+fn hand_over(executor: &mut dyn Executor, launch: Launch) {
+    tracing::debug!(executor = launch.params.program.kind().as_str(), "attempt passed to its executor");
+    executor.start(launch);
 }
 
 async fn blocking<T: Send + 'static>(

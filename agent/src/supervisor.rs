@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use berth_executors::executor::Contact;
+use berth_types::command::{AttemptReport, AttemptUpdate};
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::NodeFacts;
@@ -128,35 +129,10 @@ impl Supervisor {
                 self.session.on_closed(session, None, now.boot);
             }
             Input::Executor(event) => self.on_executor_event(event, now, &mut out),
-            Input::EffectResult(EffectResult::StartFailed { attempt, cause }) => {
-                self.on_start_failed(attempt, cause, now, &mut out)
-            }
-            Input::EffectResult(EffectResult::NotFrozen(attempt)) => {
-                self.on_not_frozen(attempt, now.boot, &mut out)
-            }
-            Input::EffectResult(EffectResult::SelfTested(problem)) => {
-                self.health.on_tested(problem, now.boot);
-                self.update_health();
-            }
-            Input::EffectResult(EffectResult::RemoveFailed { attempt, forgotten }) => {
-                self.failed_removals += 1;
-                let at = now.wall + REMOVE_RETRY_DELAY;
-                self.attempts.insert_forgotten(attempt, Forgotten { at, failed: false, ..forgotten });
-            }
-            Input::EffectResult(EffectResult::JournalPurged(result)) => {
-                self.on_journal_purged(result, &mut out)
-            }
+            Input::EffectResult(result) => self.on_effect_result(result, now, &mut out),
             Input::FilesErased(result) => self.on_files_erased(result, now.boot, &mut out),
             Input::Health(attempt, status) => self.on_health(attempt, status, now.boot, &mut out),
-            Input::Facts(facts) => {
-                self.host_problem = facts.unhealthy.clone();
-                let unhealthy = self.config.facts.unhealthy.take();
-                let over_disk_quota = self.config.facts.over_disk_quota.clone();
-                let facts = NodeFacts { unhealthy, over_disk_quota, ..*facts };
-                self.facts_sent &= self.config.facts == facts;
-                self.config.facts = facts;
-                self.update_health();
-            }
+            Input::Facts(facts) => self.on_facts(*facts),
             Input::Sizes(sizes) => {
                 let evicted = retention::over_size_limit(&self.attempts, &sizes, self.config.retention);
                 self.remove_dirs(&evicted, &mut out);
@@ -171,8 +147,42 @@ impl Supervisor {
             Input::StopAll { grace_max } => self.stop_all(grace_max, &mut out),
             Input::Tick => {}
         }
+
         self.poll_timers(now, &mut out);
         out
+    }
+
+    fn on_effect_result(&mut self, result: EffectResult, now: Now, out: &mut Vec<Output>) {
+        match result {
+            EffectResult::StartFailed { attempt, cause } => self.on_start_failed(attempt, cause, now, out),
+            EffectResult::NotFrozen(attempt) => self.on_not_frozen(attempt, now.boot, out),
+            EffectResult::SelfTested(problem) => {
+                self.health.on_tested(problem, now.boot);
+                self.update_health();
+            }
+            EffectResult::RemoveFailed { attempt, forgotten } => {
+                // Once the attempt is back in the table, retention removes it again.
+                self.failed_removals += 1;
+                let at = now.wall + REMOVE_RETRY_DELAY;
+                self.attempts.insert_forgotten(attempt, Forgotten { at, failed: false, ..forgotten });
+            }
+            EffectResult::JournalPurged(result) => self.on_journal_purged(result, out),
+        }
+    }
+
+    fn on_facts(&mut self, inspected: NodeFacts) {
+        self.host_problem = inspected.unhealthy.clone();
+
+        // The supervisor decides these two facts, so an inspection of the host does not replace them.
+        let unhealthy = self.config.facts.unhealthy.take();
+        let over_disk_quota = self.config.facts.over_disk_quota.clone();
+        let facts = NodeFacts { unhealthy, over_disk_quota, ..inspected };
+
+        if self.config.facts != facts {
+            self.facts_sent = false;
+        }
+        self.config.facts = facts;
+        self.update_health();
     }
 
     /// Returns when to send [`Input::Tick`], unless another input arrives first.
@@ -184,14 +194,18 @@ impl Supervisor {
         let restart = self.attempts.backoffs().next().map(|(end, _)| end);
         let freeze_check = self.freeze_checks.first().map(|(at, _)| *at);
         let self_test = self.health.next_wakeup();
-        let in_flight = self.reports.in_flight().filter(|_| self.session.open_id().is_some());
-        let resend = in_flight.map(|sent| sent + self.session.lease());
-        let held = self.reports_delayed_until();
-        let readiness = self.session.open_id().and(self.readiness.next_wakeup());
-        [deadline, disconnect_timeout, freeze_check, restart, resend, held, self_test, readiness]
-            .into_iter()
-            .flatten()
-            .fold(self.session.next_wakeup(), BootTime::min)
+
+        let local_timers = [deadline, disconnect_timeout, freeze_check, restart, self_test];
+        let wakeup = local_timers.into_iter().flatten().fold(self.session.next_wakeup(), BootTime::min);
+
+        // The other timers send messages, which requires a session.
+        if self.session.open_id().is_none() {
+            return wakeup;
+        }
+
+        let resend = self.reports.in_flight().map(|sent| sent + self.session.lease());
+        let message_timers = [resend, self.reports_delayed_until(), self.readiness.next_wakeup()];
+        message_timers.into_iter().flatten().fold(wakeup, BootTime::min)
     }
 
     /// Returns true while reports are being delayed to form a larger batch. [`Supervisor::next_wakeup`]
@@ -230,21 +244,26 @@ impl Supervisor {
 
     /// Returns the location of an attempt's logs, or `None` if this node has none.
     pub fn locate(&self, attempt: AttemptHandle) -> Option<AttemptLocation> {
-        let (name, tenant, kind, finished) =
-            match (self.attempts.get(attempt), self.attempts.forgotten(attempt)) {
-                (Some(known), _) => {
-                    (&known.name, &known.launch.as_ref()?.labels.tenant, known.kind()?, !known.is_live())
-                }
-                (None, Some(Forgotten { name, tenant, kind, .. })) => (name, tenant, *kind, true),
-                (None, None) => return None,
-            };
+        if let Some(tracked) = self.attempts.get(attempt) {
+            let launch = tracked.launch.as_ref()?;
+            return Some(AttemptLocation {
+                name: tracked.name.clone(),
+                tenant: launch.labels.tenant.clone(),
+                dir: self.dir(&tracked.name),
+                kind: launch.program.kind(),
+                finished: !tracked.is_live(),
+                may_restart: tracked.service().is_some(),
+            });
+        }
+
+        let forgotten = self.attempts.forgotten(attempt)?;
         Some(AttemptLocation {
-            name: name.clone(),
-            tenant: tenant.clone(),
-            dir: self.dir(name),
-            kind,
-            finished,
-            may_restart: self.attempts.get(attempt).is_some_and(|known| known.service().is_some()),
+            name: forgotten.name.clone(),
+            tenant: forgotten.tenant.clone(),
+            dir: self.dir(&forgotten.name),
+            kind: forgotten.kind,
+            finished: true,
+            may_restart: false,
         })
     }
 
@@ -252,6 +271,7 @@ impl Supervisor {
     /// stopped tracking since `cursor`. Pass 0 on the first call.
     pub fn log_sources(&self, cursor: u64) -> LogSources {
         let (forgotten, cursor) = self.attempts.forgotten_since(cursor);
+
         // Skip attempts that are not in the journal, because their directory name may belong to a different
         // attempt.
         let journaled =
@@ -262,9 +282,8 @@ impl Supervisor {
 
     /// Returns the directories of live attempts that have a disk limit, for [`Input::DiskUsage`].
     pub fn disk_limited_dirs(&self) -> Vec<(AttemptHandle, PathBuf)> {
-        let disk_limited_dirs =
-            self.attempts.iter().filter(|(_, attempt)| attempt.is_live() && attempt.disk_max().is_some());
-        disk_limited_dirs.map(|(handle, attempt)| (handle, self.dir(&attempt.name))).collect()
+        let limited = self.attempts.iter_live().filter(|(_, attempt)| attempt.disk_max().is_some());
+        limited.map(|(handle, attempt)| (handle, self.dir(&attempt.name))).collect()
     }
 
     /// Returns the addresses of all known servers.
@@ -297,9 +316,11 @@ impl Supervisor {
         self.expire_attempts(now.boot, out);
         self.confirm_attempts(now.boot, out);
         self.verify_freezes(now.boot, out);
+
         let due = reconcile::overdue(&self.attempts, now.boot);
         self.apply(due, now, out);
         self.end_backoffs(now, out);
+
         while let Some(step) = self.session.poll(now.boot) {
             out.push(match step {
                 Step::Dial { session, address } => Output::Dial { session, address },
@@ -315,11 +336,13 @@ impl Supervisor {
                 },
             });
         }
+
         if self.health.take_due_test(now.boot) {
             out.push(Output::Effect(Effect::SelfTest));
         }
         self.flush(now, out);
         self.warn_if_disconnected(now.boot);
+
         let old = retention::expired(&self.attempts, now.wall, self.config.retention);
         self.remove_dirs(&old, out);
         self.write_contact(out);
@@ -339,12 +362,14 @@ impl Supervisor {
         if self.config.facts.unhealthy == unhealthy {
             return;
         }
+
         match &unhealthy {
             Some(reason) => {
                 tracing::error!(node = self.config.node, reason, "node is unhealthy and accepts no new work")
             }
             None => tracing::info!(node = self.config.node, "node is healthy again"),
         }
+
         self.config.facts.unhealthy = unhealthy;
         self.facts_sent = false;
     }
@@ -352,22 +377,45 @@ impl Supervisor {
     /// Sends any changed node facts and pending reports to the leader.
     fn flush(&mut self, now: Now, out: &mut Vec<Output>) {
         let Some(session) = self.session.open_id() else { return };
+
         if !self.facts_sent {
             self.facts_sent = true;
             let message = FromAgent::FactsChanged(Box::new(self.config.facts.clone()));
             out.push(Output::Send { session, message });
         }
+
+        // A batch that has gone unacknowledged for a whole lease is presumed lost.
         if self.reports.in_flight().is_some_and(|sent| sent + self.session.lease() <= now.boot) {
             self.reports.retry();
         }
         if !self.is_delaying_reports(now)
             && let Some(reports) = self.reports.next_batch(now.boot)
         {
+            self.log_reports(&reports, "report sent");
             let epoch = self.fence.epoch;
             out.push(Output::Send { session, message: FromAgent::Reports { epoch, reports } });
         }
+
         if let Some(statuses) = self.readiness.take_due(now.boot) {
             out.push(Output::Send { session, message: FromAgent::Health(statuses) });
+        }
+    }
+
+    /// Logs `message` for each report, in the span of its attempt. Skips the attempts that have been forgotten.
+    fn log_reports(&self, reports: &[AttemptReport], message: &str) {
+        if !tracing::event_enabled!(tracing::Level::DEBUG) {
+            return;
+        }
+
+        for report in reports {
+            let Some(attempt) = self.attempts.get(report.attempt) else { continue };
+            let kind = match report.update {
+                AttemptUpdate::Started { .. } => "start",
+                AttemptUpdate::Ended { .. } => "result",
+            };
+            attempt
+                .span(report.attempt)
+                .in_scope(|| tracing::debug!(kind, sequence = report.sequence, "{message}"));
         }
     }
 
@@ -379,6 +427,7 @@ impl Supervisor {
         if quiet || now.since(self.last_warning) < WARN_INTERVAL {
             return;
         }
+
         self.last_warning = now;
         let servers = self.config.servers.join(", ");
         tracing::warn!(node = self.config.node, servers, "no session with any server for {elapsed}");
@@ -395,6 +444,7 @@ impl Supervisor {
     ) {
         names.retain(|name| self.attempts.iter().all(|(_, attempt)| attempt.name != *name));
         let scan = self.orphans.scan(kind, names, now);
+
         let node = &self.config.node;
         for name in scan.new {
             let kill_after = orphans::KILL_AFTER;
@@ -405,6 +455,7 @@ impl Supervisor {
                 "found an orphaned process tree or container; killing it in {kill_after}"
             );
         }
+
         for name in scan.overdue {
             tracing::error!(node, executor = kind.as_str(), name, "killing an orphan");
             out.push(Output::Effect(Effect::KillOrphan { kind, name }));

@@ -31,8 +31,10 @@ pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
         cli.command,
         Command::Dev(_) | Command::Server(_) | Command::Agent(_) | Command::Proxy { .. }
     );
-    // A daemon's log is a part of its configuration.
-    if !is_daemon {
+    if is_daemon {
+        berth_daemon::panics::abort_on_panic();
+    } else {
+        // A daemon starts logging later, because its log is a part of its configuration.
         berth_logging::init_from_env().map_err(Failure::usage)?;
     }
 

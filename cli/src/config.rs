@@ -106,12 +106,14 @@ impl Sections for Settings {
 
 /// Loads all configuration layers and validates interdependent settings, before any port is opened.
 pub(crate) fn load(file: Option<&Path>, flags: Vec<Flag>) -> Result<Loaded<Settings>, Failure> {
-    Ok(finish(config::load(file, config::environment(), flags)?)?)
+    let loaded = config::load(file, config::environment(), flags)?;
+    Ok(finish(loaded)?)
 }
 
 /// Applies the rules and defaults that involve several settings.
 fn finish(mut loaded: Loaded<Settings>) -> Result<Loaded<Settings>, config::Error> {
     config::Error::from_problems(problems(&loaded))?;
+
     if loaded.value.server.backup.to.is_some() {
         loaded.show_default("server.backup.interval", backup::DEFAULT_INTERVAL.to_string());
         loaded.show_default("server.backup.generations", backup::DEFAULT_GENERATIONS);
@@ -119,12 +121,24 @@ fn finish(mut loaded: Loaded<Settings>) -> Result<Loaded<Settings>, config::Erro
     Ok(loaded)
 }
 
+/// Validates all sections. Each check passes a setting's key and its problem, if it has one, to `report`.
 fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     let Settings { server, agent, policy, log } = &loaded.value;
     let mut problems = Vec::new();
     let mut report = |key: &str, problem: Option<String>| {
         problems.extend(problem.map(|message| loaded.problem(key, message)))
     };
+
+    check_listeners(server, agent, &mut report);
+    check_server(server, &mut report);
+    check_agent(agent, &mut report);
+    check_policy(policy, &mut report);
+    report("log.filter", telemetry::check(log).err().map(|error| error.to_string()));
+    problems
+}
+
+/// Checks that nothing is exposed to other hosts without authentication or the operator's consent.
+fn check_listeners(server: &Server, agent: &Agent, report: &mut impl FnMut(&str, Option<String>)) {
     let allow_public = server.insecure || server.uses_tls();
     for (key, what, address) in [
         ("server.listen", "clients and agents", server.listen),
@@ -132,19 +146,22 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     ] {
         report(key, listen::check(what, address, allow_public).err().map(|error| error.to_string()));
     }
+
     for (section, address, public) in [
         ("server", server.metrics_listen, server.metrics_public || server.insecure),
         ("agent", agent.metrics_listen, agent.metrics_public || agent.insecure),
     ] {
-        let message = format!(
-            "metrics at {address} would be readable from other hosts; set `{section}.metrics_public \
-             = true` to allow this"
-        );
-        report(
-            &format!("{section}.metrics_listen"),
-            listen::check("metrics", address, public).is_err().then_some(message),
-        );
+        if listen::check("metrics", address, public).is_err() {
+            let message = format!(
+                "metrics at {address} would be readable from other hosts; set `{section}.metrics_public \
+                 = true` to allow this"
+            );
+            report(&format!("{section}.metrics_listen"), Some(message));
+        }
     }
+}
+
+fn check_server(server: &Server, report: &mut impl FnMut(&str, Option<String>)) {
     if let Err((key, message)) = server.logs() {
         report(key, Some(message));
     }
@@ -154,30 +171,39 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     if let Err((key, message)) = server.backup.check() {
         report(key, Some(message.to_owned()));
     }
+
     match (&server.grpc_certificate, &server.grpc_key) {
         (Some(_), None) => report("server.grpc_certificate", Some("requires `server.grpc_key`".to_owned())),
         (None, Some(_)) => report("server.grpc_key", Some("requires `server.grpc_certificate`".to_owned())),
         (Some(_), Some(_)) | (None, None) => {}
     }
+
     report("server.election_timeout", server.raft().err());
-    let message =
-        "a standby must join a cluster; set `server.join` to a token from `berth operator join-token server`";
-    report("server.standby", (server.standby && !server.joins_with_token()).then(|| message.to_owned()));
+    if server.standby && !server.joins_with_token() {
+        let message = "a standby must join a cluster; set `server.join` to a token from \
+                       `berth operator join-token server`";
+        report("server.standby", Some(message.to_owned()));
+    }
     report("server.members", members(server).err());
-    report("server.id", (server.id == 0).then(|| "server IDs start at 1".to_owned()));
+
+    if server.id == 0 {
+        report("server.id", Some("server IDs start at 1".to_owned()));
+    }
     let standalone =
         server.members.is_empty() && server.join.is_none() && !server.data_dir.join(KEYS).exists();
-    report(
-        "server.id",
-        (standalone && server.id > 1).then(|| "a standalone server must have ID 1".to_owned()),
-    );
+    if standalone && server.id > 1 {
+        report("server.id", Some("a standalone server must have ID 1".to_owned()));
+    }
+}
+
+fn check_agent(agent: &Agent, report: &mut impl FnMut(&str, Option<String>)) {
     if let Some((key, message)) = agent.python.problem() {
         report(key, Some(message.to_owned()));
     }
-    report(
-        "agent.proxy_connections",
-        (agent.proxy_connections == 0).then(|| "must be at least 1".to_owned()),
-    );
+    if agent.proxy_connections == 0 {
+        report("agent.proxy_connections", Some("must be at least 1".to_owned()));
+    }
+
     report("agent.cpu", agent.cpu_milli().err());
     report("agent.memory", agent.memory_bytes().err());
     report("agent.reserved_cpu", agent.reserved_cpu_milli().err());
@@ -186,23 +212,33 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     report("agent.tenant_disk_quota", agent.tenant_disk_bytes().err());
     report("agent.disk_reserve", agent.disk_reserve_bytes().err());
     report("agent.resources", agent.other_resources().err());
+
     report("agent.name", invalid_node_name(agent));
-    let invalid = agent.pool.as_ref().filter(|name| !NameKind::Object.is_valid(name));
-    report("agent.pool", invalid.map(|_| format!("a pool name must have {}", NameKind::Object.rule())));
-    report("agent.servers", agent.servers.is_empty().then(|| "at least one server is required".to_owned()));
+    if agent.pool.as_ref().is_some_and(|name| !NameKind::Object.is_valid(name)) {
+        report("agent.pool", Some(format!("a pool name must have {}", NameKind::Object.rule())));
+    }
+    if agent.servers.is_empty() {
+        report("agent.servers", Some("at least one server is required".to_owned()));
+    }
     report("agent.executors", unknown_executor(agent));
+}
+
+fn check_policy(policy: &Policy, report: &mut impl FnMut(&str, Option<String>)) {
+    // The agent advertises its policy as node attributes, whose length is limited.
     for (attribute, _) in policy.attributes().iter().filter(|(_, value)| value.len() > FACT_TEXT_MAX) {
         let key = attribute.split('.').nth(1).unwrap_or_default();
         let message =
             format!("its entries exceed {FACT_TEXT_MAX} bytes; use ranges of ports, or `*` for all tenants");
         report(&format!("policy.{key}"), Some(message));
     }
+
     report("policy.publish_ports", policy.port_overlap_error());
     report("policy.identities", invalid_identity(policy));
     report(
         "policy.cloud_endpoints",
         policy.cloud_endpoints.iter().find_map(|grant| networks::cloud_endpoint_error(grant.value)),
     );
+
     let granted: Vec<Grant<PathBuf>> =
         policy.read_grants.iter().map(|grant| grant.path.clone().into()).collect();
     report("policy.host_paths", policy.host_path_error(&policy.host_paths));
@@ -213,11 +249,14 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
         ("policy.read_grants", &granted),
     ] {
         let paths: Vec<&Path> = entries.iter().map(|grant| grant.value.as_path()).collect();
-        let relative = paths.iter().find(|path| path.is_relative());
-        report(key, relative.map(|path| format!("{} must be an absolute path", path.display())));
-        let has_root = paths.iter().any(|path| path.parent().is_none());
-        report(key, has_root.then(|| "/ is not allowed; list its subdirectories instead".to_owned()));
+        if let Some(path) = paths.iter().find(|path| path.is_relative()) {
+            report(key, Some(format!("{} must be an absolute path", path.display())));
+        }
+        if paths.iter().any(|path| path.parent().is_none()) {
+            report(key, Some("/ is not allowed; list its subdirectories instead".to_owned()));
+        }
     }
+
     let security = SecurityOptions {
         capabilities: policy.capabilities.iter().map(|grant| grant.value.clone()).collect(),
         devices: policy.devices.iter().map(|grant| grant.value.display().to_string()).collect(),
@@ -225,8 +264,6 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     };
     let key = if policy.capabilities.is_empty() { "policy.devices" } else { "policy.capabilities" };
     report(key, security.validation_error());
-    report("log.filter", telemetry::check(log).err().map(|error| error.to_string()));
-    problems
 }
 
 fn invalid_identity(policy: &Policy) -> Option<String> {

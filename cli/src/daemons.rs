@@ -92,23 +92,18 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     open_files::raise()?;
     let registry = Registry::new();
     let health = Health::new();
-    let listen = config.metrics_listen;
-    let metrics = match serve_metrics(
-        listen,
-        config.metrics_public || config.insecure,
-        &registry,
-        &health,
-        tasks,
-    )
-    .await
-    {
+
+    let is_public = config.metrics_public || config.insecure;
+    let metrics = match serve_metrics(config.metrics_listen, is_public, &registry, &health, tasks).await {
         Ok(metrics) => metrics,
         Err(failure) => return Err(data_dir_in_use(&config.data_dir).unwrap_or(failure)),
     };
+
     let existing_id = config.data_dir.join(INITIALIZED_MARKER).exists().then_some(config.id);
     let address = config.peer_listen.to_string();
     let joined =
         join::server(&config.data_dir, &address, existing_id, config.standby, config.join.as_deref()).await?;
+
     let certificate_paths = config.grpc_certificate.clone().zip(config.grpc_key.clone());
     let settings = scheduler::Config {
         data_dir: config.data_dir.clone(),
@@ -130,6 +125,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         sso: config.sso.load()?,
         logs: config.logs().map_err(|(key, reason)| Failure::usage(format!("{key}: {reason}")))?,
     };
+
     let server = Server::start(settings, tasks, &registry, &health)
         .await
         .map_err(|error| startup_error("server", &error))?;
@@ -150,9 +146,11 @@ fn data_dir_in_use(data_dir: &Path) -> Option<Failure> {
     if !data_dir.is_dir() {
         return None;
     }
-    let error =
-        DataDir::open(data_dir).err().filter(|error| matches!(error, datadir::Error::InUse { .. }))?;
-    Some(startup_error("server", &error))
+
+    match DataDir::open(data_dir) {
+        Err(error @ datadir::Error::InUse { .. }) => Some(startup_error("server", &error)),
+        Ok(_) | Err(_) => None,
+    }
 }
 
 fn bootstrap_mode(config: &config::Server, joined: Option<JoinedServer>) -> Result<Bootstrap, Failure> {
@@ -166,19 +164,25 @@ fn bootstrap_mode(config: &config::Server, joined: Option<JoinedServer>) -> Resu
             .map_err(|error| Failure::other(format!("invalid cluster ID `{cluster_id}`: {error}")))?;
         return Ok(Bootstrap::Join { id, cluster, members });
     }
+
     let members = config::members(config).map_err(|reason| Failure::new(Exit::InvalidSpec, None, reason))?;
     let id = config.id;
+
+    // Without TLS, `join` is the cluster's ID instead of a token.
+    if let Some(cluster_id) = &config.join
+        && JoinToken::parse(cluster_id).is_none()
+    {
+        let cluster: ClusterId = cluster_id.parse().map_err(|error| {
+            Failure::new(Exit::InvalidSpec, None, format!("invalid cluster ID `{cluster_id}`: {error}"))
+        })?;
+        return Ok(Bootstrap::Join { id, cluster, members });
+    }
+
     let cluster = config.cluster.clone();
-    Ok(match config.join.as_ref().filter(|join| JoinToken::parse(join).is_none()) {
-        Some(joined) => {
-            let cluster: ClusterId = joined.parse().map_err(|error| {
-                Failure::new(Exit::InvalidSpec, None, format!("invalid cluster ID `{joined}`: {error}"))
-            })?;
-            Bootstrap::Join { id, cluster, members }
-        }
-        None if config.members.is_empty() => Bootstrap::Standalone { cluster },
-        None => Bootstrap::Initial { cluster, id, members },
-    })
+    if config.members.is_empty() {
+        return Ok(Bootstrap::Standalone { cluster });
+    }
+    Ok(Bootstrap::Initial { cluster, id, members })
 }
 
 /// Starts an agent. Returns once it is initialized, even if no server is reachable.
@@ -191,11 +195,13 @@ pub(crate) async fn start_agent(
 ) -> Result<StartedAgent, Failure> {
     let registry = Registry::new();
     let health = Health::new();
+
     // Open the directory first, so that a second agent reports the lock instead of a port conflict.
     let data_dir = DataDir::open(&config.data_dir).map_err(|error| startup_error(AGENT, &error))?;
     let listen = config.metrics_listen;
     let metrics =
         serve_metrics(listen, config.metrics_public || config.insecure, &registry, &health, tasks).await?;
+
     let name = match &config.name {
         Some(name) => name.clone(),
         None => host_name()?,
@@ -207,6 +213,7 @@ pub(crate) async fn start_agent(
         None => Dialer::Plain,
     };
     let config = &config::Agent { servers: servers.clone(), ..config.clone() };
+
     let invalid = |reason| Failure::new(Exit::InvalidSpec, None, reason);
     let capacity = Capacity {
         cpu_milli: config.cpu_milli().map_err(invalid)?,
@@ -222,10 +229,12 @@ pub(crate) async fn start_agent(
         image_retention: Some(config.image_retention.get()),
         image_bytes_max: Some(config.image_bytes().map_err(invalid)?),
     };
+
     let secret_client = SecretClient::new(tokio::runtime::Handle::current());
     let network = network_config(config, policy, log, &name, keys.as_deref(), lifetime, &capacity)?;
     let firewall = Arc::clone(&network.firewall);
     let network = ServiceNetwork::new(network);
+
     let settings = runtime::Config {
         network: Some(Arc::clone(&network)),
         capacity,
@@ -247,6 +256,7 @@ pub(crate) async fn start_agent(
         secrets: Some(secret_client.clone()),
         ..runtime::Config::new(name.clone(), servers, data_dir.path())
     };
+
     let (sink, events) = executor_events();
     let secrets = std::path::absolute(data_dir.path().join(SECRETS))?;
     let secrets = Secrets::new(secrets, Some(Arc::new(secret_client)));
@@ -255,13 +265,15 @@ pub(crate) async fn start_agent(
         TaskLifetime::StopWithAgent => Some(Process::current()?),
         TaskLifetime::OutliveAgent => None,
     };
+
     let node = executors::Node { config, policy, name: &name, secrets, firewall, registry: network };
     let factory = ExecutorFactory::new(&node, journal, end_with, sink)?;
     let executors = factory.create_all();
     let missing = executors::isolation_warnings(&executors);
     let rootless_summary = executors::rootless_summary(&executors);
-    let retired = Box::new(move |kind| Some(factory.create(kind)));
-    let parts = Deps { executors, disabled: retired, events, registry };
+    let disabled = Box::new(move |kind| Some(factory.create(kind)));
+    let parts = Deps { executors, disabled, events, registry };
+
     // Startup blocks: it reads files and recovers earlier attempts.
     let handle = tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
         .map_err(|error| startup_error(AGENT, &error))?;
@@ -288,9 +300,11 @@ fn network_config(
              `berth operator join-token agent`, or set `agent.insecure = true`"
         )));
     }
+
     let publish_ports = policy.without_berth_ports(&policy.publish_ports).into_iter();
     let publish_ports = publish_ports
         .map(|grant| PortGrant { ports: grant.value.0, tenants: grant.tenants.names().cloned() });
+
     Ok(network::Config {
         node: node.to_owned(),
         data_dir: config.data_dir.canonicalize()?,
@@ -327,6 +341,7 @@ pub(crate) fn server_addresses(config: &config::Agent, keys: Option<&Credentials
     if config.servers == config::Agent::default().servers && !saved.is_empty() {
         return saved;
     }
+
     // Try the configured servers first, because the saved addresses may predate a move or a restore.
     let fallbacks = saved.into_iter().filter(|server| !config.servers.contains(server));
     config.servers.iter().cloned().chain(fallbacks).collect()

@@ -60,30 +60,37 @@ fn main() -> ExitCode {
     if berth_shim::is_shim(&args) {
         return berth_shim::main(&args);
     }
+
     // Handles a shell completion request, if this is one, and exits.
     CompleteEnv::with_factory(Cli::command).complete();
+
     if let Some(tenant) = token_tenant::look_up(&args) {
         session::contexts::TOKEN_TENANT.get_or_init(|| tenant);
     }
+
     let mut command = help::group_commands(help::add_examples(Cli::command()));
     let parsed = command.try_get_matches_from_mut(&args);
     let key = parsed.as_ref().ok().and_then(supplied_key);
-    let cli = match parsed
-        .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command)))
-    {
+    let cli = parsed
+        .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command)));
+    let cli = match cli {
         Ok(cli) => cli,
         Err(error) => return print_usage_error(&guesses::add_pointers(error, &command, &args), &args),
     };
+
     let output = cli.global.output();
     let result = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(failure::Failure::from)
         .and_then(|runtime| runtime.block_on(Box::pin(commands::run(cli))));
+
     match result {
         Ok(exit) => exit.into(),
-        Err(failure) => {
-            let failure = key.into_iter().fold(failure, failure::Failure::with_supplied_key);
+        Err(mut failure) => {
+            if let Some(key) = key {
+                failure = failure.with_supplied_key(key);
+            }
             output.print_error(&failure);
             failure.exit().into()
         }

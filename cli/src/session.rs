@@ -63,7 +63,7 @@ impl Session {
             (servers, name) => match Contexts::load()?.find(name)? {
                 Some(context) => {
                     let same_servers = servers.as_ref().is_none_or(|servers| *servers == context.servers);
-                    let token = context.token.clone().filter(|_| same_servers);
+                    let token = if same_servers { context.token.clone() } else { None };
                     (servers.unwrap_or_else(|| context.servers.clone()), token)
                 }
                 None => match local_socket::server() {

@@ -158,16 +158,22 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
     unsafe {
         let arguments = stack.add(1).cast::<Text>();
         let environment = arguments.add(*stack + 1);
-        if **arguments.add(1) == b'e' {
+
+        // Berth writes the arguments, so the first letter of a keyword identifies it: `enter`, `own`, `root` or `main`.
+        let subcommand = **arguments.add(1);
+        if subcommand == b'e' {
             run(arguments.add(2), environment);
         }
-        if **arguments.add(1) == b'o' {
+        if subcommand == b'o' {
             ownership::take_back(**arguments.add(2) == b'r', *arguments.add(3), *arguments.add(4));
         }
+
         if syscall(number::GETPID, 0, 0, 0, 0) != 1 {
             // Anywhere else, signaling every process would reach processes that do not belong to the task.
             fail("berth: the container's init must be PID 1\n", EXIT_NOT_EXECUTABLE);
         }
+
+        // Blocked signals stay pending until `supervise` waits for them.
         set_blocked_signals(ALL_SIGNALS);
         match syscall(number::CLONE, SIGCHLD as usize, 0, 0, 0) {
             0 => {
@@ -190,9 +196,8 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
 }
 
 /// Forwards signals and reaps processes until the task has finished.
-fn supervise(
-    &Supervision { task, stop_signal, stop_target, stopped_marker, exited_marker }: &Supervision,
-) -> ! {
+fn supervise(supervision: &Supervision) -> ! {
+    let Supervision { task, stop_signal, stop_target, stopped_marker, exited_marker } = *supervision;
     let mut stopping = false;
     let mut exit_code = None;
     loop {
@@ -214,7 +219,12 @@ fn supervise(
                         (result, _) => break result != ECHILD,
                     }
                 };
-                if let Some(code) = exit_code.filter(|_| !stopping || !has_children) {
+
+                // After a request to stop, every process gets the grace period, not only the main one.
+                if stopping && has_children {
+                    continue;
+                }
+                if let Some(code) = exit_code {
                     create_dir(exited_marker);
                     exit(code);
                 }
@@ -261,10 +271,12 @@ unsafe fn run(arguments: *mut Text, environment: *mut Text) -> ! {
         }
         enter((*arguments).cast_mut());
         load_secret_env(environment);
+
         let command = arguments.add(1);
         let program = *command;
         let program_length = length_before(*command, 0);
         let has_slash = length_before(program, b'/') < program_length;
+
         // The engine always sets `PATH`.
         let mut dirs = if has_slash { c"".as_ptr().cast() } else { variable(environment, "PATH=") };
         loop {
@@ -276,21 +288,25 @@ unsafe fn run(arguments: *mut Text, environment: *mut Text) -> ! {
                     append(append(path, dirs, dir_length), c"/".as_ptr().cast(), 1)
                 };
                 append(name, program, program_length + 1);
+
                 let error = syscall(number::EXECVE, path as usize, command as usize, environment as usize, 0);
                 is_missing &= error == ENOENT || error == ENOTDIR;
                 if error == ENOEXEC {
-                    // The file is a script without a `#!` line.
-                    (*arguments, *command) = (c"/bin/sh".as_ptr().cast(), path.cast_const());
+                    // The file is a script without a `#!` line. The shell takes the directory's place before the command.
+                    *arguments = c"/bin/sh".as_ptr().cast();
+                    *command = path.cast_const();
                     syscall(number::EXECVE, *arguments as usize, arguments as usize, environment as usize, 0);
                     break;
                 }
             }
+
             if *dirs.add(dir_length) == 0 {
                 break;
             }
             dirs = dirs.add(dir_length + 1);
         }
     }
+
     if is_missing {
         fail("berth: cannot run the command: it or its interpreter does not exist\n", EXIT_NOT_FOUND)
     }
@@ -308,6 +324,8 @@ unsafe fn enter(dir: *mut u8) {
         if syscall(number::CHDIR, dir as usize, 0, 0, 0) == 0 {
             return;
         }
+
+        // Create each ancestor, as `mkdir -p` does, by ending the string at one slash after another.
         let mut end = 1;
         while end < length {
             if *dir.add(end) == b'/' {
@@ -318,6 +336,7 @@ unsafe fn enter(dir: *mut u8) {
             end += 1;
         }
         create_dir(dir);
+
         let cause = match syscall(number::CHDIR, dir as usize, 0, 0, 0) {
             0 => return,
             EACCES => ": permission denied",
@@ -345,18 +364,22 @@ unsafe fn load_secret_env(environment: *mut Text) {
         if *path == 0 {
             return;
         }
+
         let file = syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0);
         // A read from a tmpfs returns the whole file.
         let length = syscall(number::READ, file as usize, entries as usize, SECRET_ENV_MAX, 0) as usize;
         if length >= SECRET_ENV_MAX {
             fail("berth: cannot read the environment variables that contain secrets\n", EXIT_NOT_EXECUTABLE);
         }
+
         let mut entry = entries.cast_const();
         while entry < entries.add(length) {
-            let mut slot = find(environment, entry, length_before(entry, b'=') + 1);
+            // Replace every variable that starts with this entry's `NAME=`.
+            let prefix_length = length_before(entry, b'=') + 1;
+            let mut slot = find(environment, entry, prefix_length);
             while !(*slot).is_null() {
                 *slot = entry;
-                slot = find(slot.add(1), entry, length_before(entry, b'=') + 1);
+                slot = find(slot.add(1), entry, prefix_length);
             }
             entry = entry.add(length_before(entry, 0) + 1);
         }
@@ -469,6 +492,8 @@ fn reap() -> (isize, usize) {
     let mut status = 0u32;
     // SAFETY: the status outlives the call.
     let pid = unsafe { syscall(number::WAIT4, EVERY_PROCESS as usize, &raw mut status as usize, WNOHANG, 0) };
+
+    // These are the `WTERMSIG` and `WEXITSTATUS` macros of wait(2).
     let signal = status as usize & 0x7f;
     let code = (status as usize >> 8) & 0xff;
     (pid, if signal == 0 { code } else { 128 + signal })

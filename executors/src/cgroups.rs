@@ -79,6 +79,9 @@ pub enum Error {
     Remove { path: PathBuf, source: io::Error },
     #[error("cannot list cgroups in {path}: {source}")]
     List { path: PathBuf, source: io::Error },
+    /// `systemctl` could not set the limit of a slice.
+    #[error(transparent)]
+    Systemctl(crate::networks::Error),
     /// The host has no usable cgroups. The message explains what is missing.
     #[error("{0}")]
     Unavailable(String),

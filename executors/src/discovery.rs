@@ -2,15 +2,25 @@
 //! one (`docs/adr/0121`).
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
+use std::{fmt, io};
 
 use berth_types::assignment::InstanceName;
 use berth_types::job_spec::{Network, ServicePort};
 use serde::{Deserialize, Serialize};
 
-use crate::executor::Launch;
+use crate::executor::{BoxError, Launch};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("port {0} is already in use on the node; choose another, or remove `network: host`")]
+    PortInUse(u16),
+    #[error("cannot find a free port: {0}")]
+    NoFreePort(#[source] io::Error),
+    #[error("{0}")]
+    Registry(#[source] BoxError),
+}
 
 /// The agent's record of the tasks on this node. Calls block only for tenants that have services.
 pub trait Registry: fmt::Debug + Send + Sync {
@@ -24,8 +34,8 @@ pub trait Registry: fmt::Debug + Send + Sync {
     /// task in a [`TaskNetwork::Private`] should see as `/etc/hosts`.
     ///
     /// # Errors
-    /// Returns a human-readable message if the task has a name, but could not be reached under it.
-    fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, String>;
+    /// Fails if the task has a name, but could not be reached under it.
+    fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, BoxError>;
 
     /// Removes the attempt with this name. Its address must not go to another task until this call has returned.
     fn detach(&self, name: &str);
@@ -65,26 +75,23 @@ impl Launch {
     }
 
     /// Reserves the ports of a service with `network: host` that is about to start. Blocks.
-    pub(crate) fn reserve_host_ports(&self, registry: Option<&dyn Registry>) -> Result<(), String> {
+    pub(crate) fn reserve_host_ports(&self, registry: Option<&dyn Registry>) -> Result<(), Error> {
         let (Some(registry), Some(Network::Host)) = (registry, self.params.runtime.network) else {
             return Ok(());
         };
         let ports: Vec<u16> = self.service_ports().map(|port| port.port).collect();
-        registry.reserve_host_ports(&self.name, &ports).map_err(|port| {
-            format!("port {port} is already in use on the node; choose another, or remove `network: host`")
-        })
+        registry.reserve_host_ports(&self.name, &ports).map_err(Error::PortInUse)
     }
 
     /// Chooses an unused host port for each of the service's ports. If another process binds one first, the
     /// attempt fails and the next one gets other ports.
-    pub(crate) fn unused_ports(&self) -> Result<BTreeMap<String, u16>, String> {
+    pub(crate) fn unused_ports(&self) -> Result<BTreeMap<String, u16>, Error> {
         // Keep the listeners open until the end, so that the ports differ.
         let mut ports = BTreeMap::new();
         let mut listeners = Vec::new();
-        let failed = |error| format!("cannot find a free port: {error}");
         for port in self.service_ports() {
-            let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(failed)?;
-            ports.insert(port.name.clone(), listener.local_addr().map_err(failed)?.port());
+            let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(Error::NoFreePort)?;
+            ports.insert(port.name.clone(), listener.local_addr().map_err(Error::NoFreePort)?.port());
             listeners.push(listener);
         }
         Ok(ports)

@@ -154,11 +154,13 @@ impl DockerExecutor {
     /// until the engine responds.
     pub fn new(config: Config, sink: EventSink) -> DockerExecutor {
         volumes::clear(&config.volumes);
+
         let host = config.host.clone().unwrap_or_else(default_host);
         let (requests, queue) = sync_channel(REQUEST_QUEUE_CAPACITY);
         let (probed, first_probe) = sync_channel(1);
         let wake = Arc::new(Notify::new());
         let (health_tx, health) = watch::channel(unprobed(&host));
+
         let (engine, connection) =
             Engine::new(&host, Arc::clone(&config.firewall), config.policy.host_network.tenants.is_all());
         let shared = Arc::new(Shared {
@@ -170,11 +172,14 @@ impl DockerExecutor {
             sink,
             boot_id: boot_id().ok(),
         });
+
         let monitor = Monitor::new(Arc::clone(&shared), connection, queue, Arc::clone(&wake), health_tx);
         let monitor = thread::Builder::new()
             .name("docker-keep".to_owned())
             .spawn(move || monitor.run(probed))
             .expect("cannot spawn the Docker monitor thread");
+
+        // After a timeout, the monitor updates the health as soon as the engine responds.
         let _ = first_probe.recv_timeout(FIRST_PROBE_TIMEOUT);
         let known = HashMap::new();
         DockerExecutor { shared, health, requests: Some(requests), wake, monitor: Some(monitor), known }
@@ -213,8 +218,11 @@ impl Executor for DockerExecutor {
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
         // This comes first, because the monitor may report the end of a container at any time from here on.
         if let Some(registry) = &self.shared.config.registry {
-            known.iter().for_each(|launch| container::endpoint::recover(&**registry, launch));
+            for launch in &known {
+                container::endpoint::recover(registry.as_ref(), launch);
+            }
         }
+
         let (reply, response) = sync_channel(1);
         self.send(Request::Recover { known: known.clone(), reply });
         let found = response.recv_timeout(RECOVERY_TIMEOUT).unwrap_or_else(|_| {
@@ -225,16 +233,20 @@ impl Executor for DockerExecutor {
             let results = known.iter().map(|launch| recovery::without_engine(launch, boot_id.as_deref()));
             results.filter_map(|response| response.found).collect()
         });
+
+        // Release the secrets and devices of the attempts that ended while no agent was running.
         let names: HashMap<_, _> = known.into_iter().map(|launch| (launch.attempt, launch.name)).collect();
-        let live =
+        let running =
             found.iter().filter(|found| matches!(found, Recovered::Running { .. })).map(Recovered::attempt);
-        let live: Vec<AttemptHandle> = live.collect();
-        let live_names = live.iter().filter_map(|live| names.get(live)).map(String::as_str);
+        let live: Vec<AttemptHandle> = running.collect();
+        let live_names = live.iter().filter_map(|attempt| names.get(attempt)).map(String::as_str);
         self.shared.config.secrets.retain(Kind::Container, &live_names.collect());
         self.shared.config.devices.retain(Kind::Container, &live);
-        for one in &found {
-            let (Recovered::Running { attempt, .. } | Recovered::Ended { attempt, .. }) = one;
-            self.known.extend(names.get(attempt).map(|name| (*attempt, name.clone())));
+
+        for attempt in found.iter().map(Recovered::attempt) {
+            if let Some(name) = names.get(&attempt) {
+                self.known.insert(attempt, name.clone());
+            }
         }
         found
     }
@@ -244,6 +256,7 @@ impl Executor for DockerExecutor {
             self.send(Request::RejectDuplicate { attempt: launch.attempt });
             return;
         }
+
         self.known.insert(launch.attempt, launch.name.clone());
         self.send(Request::Start(Box::new(launch)));
     }
@@ -265,12 +278,12 @@ impl Executor for DockerExecutor {
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {
-        if let Some(name) = self.known.remove(&attempt) {
-            if let Some(registry) = &self.shared.config.registry {
-                registry.detach(&name);
-            }
-            self.send(Request::Remove { name });
+        let Some(name) = self.known.remove(&attempt) else { return };
+
+        if let Some(registry) = &self.shared.config.registry {
+            registry.detach(&name);
         }
+        self.send(Request::Remove { name });
     }
 }
 
@@ -278,6 +291,7 @@ impl Drop for DockerExecutor {
     fn drop(&mut self) {
         self.requests = None;
         self.wake.notify_one();
+
         // Wait for the monitor thread to exit, so that it cannot write to the logs at the same time as the
         // next executor. It blocks only on file I/O.
         let _ = self.monitor.take().map(JoinHandle::join);

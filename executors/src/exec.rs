@@ -28,15 +28,15 @@ use berth_types::time::Millis;
 use futures_util::future::BoxFuture;
 
 use crate::cgroups::{self, Cgroups};
-use crate::container;
 use crate::devices::Devices;
 use crate::discovery::Registry;
-use crate::executor::{EventSink, Executor, Health, Kind, Launch, PublishedPort, Recovered};
+use crate::executor::{BoxError, EventSink, Executor, Health, Kind, Launch, PublishedPort, Recovered};
 use crate::images::store::UnpackedImage;
 use crate::inspect::Inspector;
 use crate::networks::{self, Firewall};
 use crate::policy::Policy;
 use crate::secrets::Secrets;
+use crate::{cleanup, container};
 
 use identities::Identities;
 use inspect::ExecInspector;
@@ -76,6 +76,19 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The starts in progress per launcher and tenant. A short task counts until its result is on disk.
 const STARTS_PER_LAUNCHER: usize = 4;
+
+/// The reason why the host has failed its self-test.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Cgroup(#[from] cgroups::Error),
+    #[error("cannot create a task network: {0}")]
+    Network(#[from] networks::Error),
+    #[error(transparent)]
+    Probe(#[from] isolation::Error),
+    #[error("cannot create a sandbox; check the host's limits on processes and mounts")]
+    Sandbox,
+}
 
 /// The requested level of isolation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,7 +175,9 @@ impl Host {
 
     /// Returns the cgroups of the slot that an attempt holds.
     fn groups_of(&self, attempt_name: &str) -> Option<CgroupSet> {
-        Some(self.cgroups()?.groups(&self.slots.held_by(attempt_name)?.name))
+        let cgroups = self.cgroups()?;
+        let slot = self.slots.held_by(attempt_name)?;
+        Some(cgroups.groups(&slot.name))
     }
 
     fn end_slot(&self, attempt_name: &str) {
@@ -172,7 +187,9 @@ impl Host {
     }
 
     fn remove_ended_slots(&self) {
-        self.slots.ending().iter().for_each(|slot| self.remove_slot(slot));
+        for slot in self.slots.ending() {
+            self.remove_slot(&slot);
+        }
     }
 
     /// Removes the cgroups of an ending slot and releases its network, unless it still has processes.
@@ -219,6 +236,7 @@ impl ExecExecutor {
                 reason: format!("cannot read /proc: {error}; check that it is mounted"),
             },
         };
+
         let launchers = config.launchers.max(1);
         let fork_server = ForkServer::start(&config.shim_program)
             .inspect_err(
@@ -237,19 +255,23 @@ impl ExecExecutor {
             launches: LaunchQueue::new(launchers * STARTS_PER_LAUNCHER),
             containers: Mutex::default(),
         });
+
         let (watcher, handle) = Watcher::new(Arc::clone(&host), sink);
         spawn("exec-watch", move || watcher.run());
         for number in 0..launchers {
             let launcher = Launcher::new(Arc::clone(&host), handle.clone());
             spawn(&format!("exec-launch-{number}"), move || launcher.run());
         }
+
         if !host.config.policy.identities.is_empty() {
             let host = Arc::downgrade(&host);
             spawn("exec-tokens", move || identities::renew_tokens(&host));
         }
+
         let (orphans, queue) = sync_channel(ORPHAN_QUEUE_CAPACITY);
         let orphan_host = Arc::clone(&host);
         spawn("exec-orphans", move || orphan_host.kill_orphans(&queue));
+
         ExecExecutor { host, health, watcher: handle, orphans, known: HashMap::new(), ownership: None }
     }
 
@@ -265,6 +287,7 @@ impl ExecExecutor {
         if !isolation.sandbox || isolation.cgroups.is_none() {
             return Some(format!("the host lacks namespaces or cgroups ({})", isolation.detail));
         }
+
         let error = launcher::install_init(&self.host.config).err()?;
         Some(format!("the init for containers cannot be written: {error}"))
     }
@@ -279,6 +302,7 @@ impl ExecExecutor {
             self.watcher.send(Request::RejectDuplicate { attempt: launch.attempt });
             return;
         }
+
         self.known.insert(launch.attempt, launch.name.clone());
         self.host.launches.push(QueuedLaunch { image, ..self.watcher.expect(launch) });
     }
@@ -298,11 +322,35 @@ impl ExecExecutor {
         for name in self.orphans() {
             self.host.remove_slot(&name);
         }
-        let _ = std::fs::remove_dir_all(self.host.config.root_dir.with_file_name(SPARE_COPIES_DIR));
+
+        let spare_copies = self.host.config.root_dir.with_file_name(SPARE_COPIES_DIR);
+        cleanup::remove_dir_all(&spare_copies);
     }
 }
 
 impl Host {
+    /// Creates and removes a cgroup, a network and a sandbox, if tasks on this host get them.
+    fn self_test(&self) -> Result<(), Error> {
+        if let Some(cgroups) = self.cgroups() {
+            let limits =
+                cgroups::CgroupLimits { cpu_milli: 100, cpu_max: None, memory_max: None, pids_max: 1 };
+            cgroups.create(SELF_TEST, &limits)?;
+            cgroups.remove(SELF_TEST)?;
+        }
+
+        if let Some(networks) = &self.isolation.networks {
+            networks.acquire(SELF_TEST, "", None)?;
+            networks.release(SELF_TEST);
+        }
+
+        let probe_cgroup = self.cgroups().and_then(Cgroups::probe_cgroup);
+        let probe = isolation::run_probe(&self.config, probe_cgroup)?;
+        if self.isolation.sandbox && !probe.sandbox {
+            return Err(Error::Sandbox);
+        }
+        Ok(())
+    }
+
     /// Kills the processes of orphaned cgroups, one cgroup at a time, until the executor is dropped.
     fn kill_orphans(&self, names: &Receiver<String>) {
         while let Ok(name) = names.recv() {
@@ -320,6 +368,7 @@ impl Host {
         let Some(cgroups) = self.cgroups() else { return Ok(true) };
         let groups = cgroups.groups(name);
         let path = groups.paths().next().map(PathBuf::from).unwrap_or_default();
+
         match groups.kill(KILL_TIMEOUT) {
             Ok(true) => cgroups.remove(name),
             Ok(false) => Ok(false),
@@ -358,25 +407,8 @@ impl Executor for ExecExecutor {
         vec![(Kind::Exec, health), (Kind::Transfer, transfer)]
     }
 
-    fn self_test(&mut self) -> Result<(), String> {
-        let groups = self.host.cgroups();
-        if let Some(cgroups) = groups {
-            let limits =
-                cgroups::CgroupLimits { cpu_milli: 100, cpu_max: None, memory_max: None, pids_max: 1 };
-            let result = cgroups.create(SELF_TEST, &limits).and_then(|_| cgroups.remove(SELF_TEST));
-            result.map_err(|error| error.to_string())?;
-        }
-        if let Some(networks) = &self.host.isolation.networks {
-            networks
-                .acquire(SELF_TEST, "", None)
-                .map_err(|cause| format!("cannot create a task network: {cause}"))?;
-            networks.release(SELF_TEST);
-        }
-        let probe = isolation::run_probe(&self.host.config, groups.and_then(Cgroups::probe_cgroup))?;
-        if self.host.isolation.sandbox && !probe.sandbox {
-            return Err("cannot create a sandbox; check the host's limits on processes and mounts".to_owned());
-        }
-        Ok(())
+    fn self_test(&mut self) -> Result<(), BoxError> {
+        Ok(self.host.self_test()?)
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
@@ -393,9 +425,11 @@ impl Executor for ExecExecutor {
         }
         let found = recovery::recover(&self.host, &self.watcher, known);
         self.remove_unused_slots();
-        let live =
+
+        // Release the secrets and devices of the attempts that ended while no agent was running.
+        let running =
             found.iter().filter(|found| matches!(found, Recovered::Running { .. })).map(Recovered::attempt);
-        let live: Vec<AttemptHandle> = live.collect();
+        let live: Vec<AttemptHandle> = running.collect();
         let names = live.iter().filter_map(|attempt| self.known.get(attempt)).map(String::as_str);
         self.host.config.secrets.retain(Kind::Exec, &names.collect());
         self.host.config.devices.retain(Kind::Exec, &live);
@@ -430,6 +464,7 @@ impl Executor for ExecExecutor {
         // A slot that is created from now on has the name of a known attempt.
         let mut known = self.host.slots.names();
         known.extend(self.known.values().cloned());
+
         let mut names = match self.host.cgroups().map_or(Ok(Vec::new()), Cgroups::names) {
             Ok(names) => names,
             Err(error) => {
@@ -460,7 +495,12 @@ impl Drop for ExecExecutor {
         }
         for slot in self.host.slots.ending() {
             let remaining = deadline.saturating_duration_since(Instant::now());
-            let _ = self.host.cgroups().map(|cgroups| cgroups.groups(&slot).kill(remaining));
+            if let Some(cgroups) = self.host.cgroups()
+                && let Err(error) = cgroups.groups(&slot).kill(remaining)
+            {
+                // The next agent process finds the slot as an orphan.
+                tracing::debug!(%slot, %error, "cannot kill the processes of a slot");
+            }
         }
         self.host.remove_ended_slots();
 

@@ -57,7 +57,26 @@ pub struct Launch {
 /// UID for tasks whose run has no user.
 const NOBODY: u32 = 65_534;
 
+/// Creates the `attempt.run` span, which adds the run's ID to the events of the agent and of executors. Its target is
+/// the agent's, so that a log filter for only that crate enables it too.
+pub fn attempt_span(attempt: AttemptHandle, labels: Option<&Labels>) -> tracing::Span {
+    tracing::debug_span!(
+        target: "berth_agent",
+        "attempt.run",
+        run = labels.map(|labels| tracing::field::display(labels.run)),
+        task = labels.map(|labels| labels.task.as_str()),
+        task.index = labels.map(|labels| labels.index),
+        attempt.number = labels.map(|labels| labels.number),
+        attempt.id = attempt.0
+    )
+}
+
 impl Launch {
+    /// Returns the [`attempt_span`] for a thread or task that works on this attempt.
+    pub fn span(&self) -> tracing::Span {
+        attempt_span(self.attempt, Some(&self.params.labels))
+    }
+
     /// Returns the task's UID, which is also its GID. `None` under an unprivileged agent, whose tasks run as
     /// the agent's user.
     pub(crate) fn user(&self) -> Option<u32> {
@@ -71,7 +90,10 @@ impl Launch {
     /// files appear to belong to the task's user. Returns `None` if the task requests a specific user, in
     /// which case it writes as that user.
     pub(crate) fn files_user(&self) -> Option<u32> {
-        self.params.tenant_user.filter(|_| self.user().is_some() && self.params.security.user.is_none())
+        if self.user().is_none() || self.params.security.user.is_some() {
+            return None;
+        }
+        self.params.tenant_user
     }
 
     /// Returns how the attempt is asked to stop.
@@ -222,10 +244,13 @@ pub trait ImageResolver: Debug + Send + Sync {
     fn pull(&self, launch: Launch) -> BoxFuture<'static, Result<(), ImageFailure>>;
 }
 
+/// An error whose type depends on the implementation of a trait. Its message includes its causes.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Deletes what tenants have left outside the agent's directories.
 pub trait Eraser: Debug + Send + Sync {
     /// Erases tenants that have no attempts left. It can be repeated, and an error describes what remains.
-    fn erase(&self, tenants: BTreeSet<TenantKey>) -> BoxFuture<'static, Result<(), String>>;
+    fn erase(&self, tenants: BTreeSet<TenantKey>) -> BoxFuture<'static, Result<(), BoxError>>;
 }
 
 /// Starts and stops attempts on this host, and recovers them after a restart.
@@ -252,8 +277,8 @@ pub trait Executor: Send {
     /// tenant's input. May take as long as starting an attempt.
     ///
     /// # Errors
-    /// If a problem remains, returns a human-readable description of it.
-    fn self_test(&mut self) -> Result<(), String> {
+    /// Returns the first problem that remains.
+    fn self_test(&mut self) -> Result<(), BoxError> {
         Ok(())
     }
 

@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod cgroups;
+mod cleanup;
 mod container;
 pub mod contract;
 pub mod devices;

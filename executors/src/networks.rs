@@ -29,6 +29,7 @@ use berth_types::encoding::hash;
 use ipnet::{IpNet, Ipv4Net};
 use nix::sys::signal::Signal;
 
+pub use error::Error;
 pub use firewall::{Firewall, cloud_endpoint_error};
 use namespaces::{delete, inside, names};
 use netlink::Link;
@@ -36,6 +37,7 @@ pub(crate) use routing::isolate_bridge_ports;
 
 mod conntrack;
 mod dns;
+mod error;
 mod firewall;
 mod namespaces;
 mod netlink;
@@ -64,7 +66,6 @@ const BATCH_SIZE: (usize, usize) = (4, 32);
 const RELEASED_MAX: usize = 64;
 /// The statistics of the calling thread's namespace.
 const NET_DIR: &str = "/proc/thread-self/net";
-const NO_ADDRESSES: &str = "no free IP addresses for task networks";
 
 /// An agent's pool of network namespaces.
 #[derive(Debug)]
@@ -109,7 +110,7 @@ struct Network {
 }
 
 impl Network {
-    fn create(prefix: &str, number: u32) -> Result<Network, String> {
+    fn create(prefix: &str, number: u32) -> Result<Network, Error> {
         let name = format!("{prefix}{number}");
         let descriptor = namespaces::create_linked(&name)?;
         let network =
@@ -151,8 +152,8 @@ impl Networks {
     /// Prepares the host for task networking. `owner` distinguishes the agents on a host.
     ///
     /// # Errors
-    /// If the host lacks a requirement, returns a human-readable description of it.
-    pub(crate) fn new(owner: &str, firewall: Arc<Firewall>) -> Result<Networks, String> {
+    /// Fails if the firewall rules cannot be installed.
+    pub(crate) fn new(owner: &str, firewall: Arc<Firewall>) -> Result<Networks, Error> {
         firewall.install()?;
         let prefix = prefix(owner);
         let inherited = BTreeSet::from_iter(pooled_names(&prefix));
@@ -183,14 +184,14 @@ impl Networks {
         slot: &str,
         tenant: &str,
         virtual_ip: Option<VirtualIp>,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, Error> {
         self.firewall.check_before_start()?;
         if self.state().recovered.contains_key(slot) {
-            return Err(format!("cannot reuse the network of {slot}: the agent has restarted"));
+            return Err(Error::RecoveredSlot { slot: slot.to_owned() });
         }
         if let Some(network) = self.state().used.get(slot) {
             if !network.belongs_to(tenant) {
-                return Err(format!("cannot reuse the network of {slot}: it belongs to another tenant"));
+                return Err(Error::OtherTenant { slot: slot.to_owned() });
             }
             return Ok(network.path());
         }
@@ -232,7 +233,7 @@ impl Networks {
     }
 
     /// Takes a namespace that was never used, and creates a batch if there is none.
-    fn take_fresh(&self) -> Result<Network, String> {
+    fn take_fresh(&self) -> Result<Network, Error> {
         let _creation_guard = self.creation_lock.lock().unwrap_or_else(PoisonError::into_inner);
         // Something else may have removed a name.
         self.state().fresh.retain(|network| network.path().is_symlink());
@@ -248,7 +249,7 @@ impl Networks {
             state.fresh.push_back(network);
             state.created_count += 1;
         }
-        self.state().fresh.pop_front().ok_or_else(|| NO_ADDRESSES.to_owned())
+        self.state().fresh.pop_front().ok_or(Error::NoAddresses)
     }
 
     /// Deletes a slot's namespace, or keeps it for the same tenant. The slot must have no processes left.
@@ -369,8 +370,8 @@ fn allocate_numbers(count: usize) -> Vec<u32> {
     let addresses = numbers.iter().copied().map(address).collect();
     if let Err(error) = conntrack::delete_entries(&addresses) {
         WARNING.call_once(|| {
-tracing::warn!(%error, "a task may receive packets meant for a much earlier one; load nf_conntrack_netlink");
-});
+            tracing::warn!(%error, "a task may receive packets meant for a much earlier one; load nf_conntrack_netlink");
+        });
         return rotate_numbers(count);
     }
     numbers
@@ -393,12 +394,15 @@ fn rotate_numbers(count: usize) -> Vec<u32> {
 }
 
 /// Configures an empty namespace for `exec` tasks.
-fn set_up(prefix: &str, number: u32, namespace: &Path) -> Result<(), String> {
-    connect(prefix, number, namespace, "eth0", ANYWHERE)
-        .and_then(|()| {
-            inside(namespace, || routing::add_task_rules().and_then(|()| allow_unprivileged_sockets()))
-        })
-        .map_err(|error| format!("cannot set up the network namespace {}: {error}", namespace.display()))
+fn set_up(prefix: &str, number: u32, namespace: &Path) -> Result<(), Error> {
+    let failed = |source| Error::SetUpNamespace { path: namespace.to_owned(), source };
+    connect(prefix, number, namespace, "eth0", ANYWHERE).map_err(failed)?;
+
+    let configure = || {
+        routing::add_task_rules()?;
+        allow_unprivileged_sockets()
+    };
+    inside(namespace, configure).map_err(failed)
 }
 
 /// Lets every user listen on low ports and use `ping` in this thread's namespace, as Docker does.
@@ -435,10 +439,10 @@ fn configure_veth(name: &str, own: Ipv4Addr, peer: Ipv4Addr) -> io::Result<Link<
 }
 
 /// Takes the host-wide network lock, held until the file is dropped.
-fn lock() -> Result<File, String> {
+fn lock() -> Result<File, Error> {
     let lock = OpenOptions::new().create(true).truncate(false).write(true).open(LOCK);
-    let lock: File = lock.map_err(|error| format!("cannot open {LOCK}: {error}"))?;
-    lock.lock().map_err(|error| format!("cannot lock {LOCK}: {error}"))?;
+    let lock: File = lock.map_err(|source| Error::File { verb: "open", path: LOCK, source })?;
+    lock.lock().map_err(|source| Error::File { verb: "lock", path: LOCK, source })?;
     Ok(lock)
 }
 
@@ -449,13 +453,15 @@ fn address(number: u32) -> Ipv4Addr {
 /// Timeout for [`run_tool`].
 const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs a command with `input` on stdin and returns its stdout. The error is a user-facing message.
-pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
+/// Runs a command with `input` on stdin and returns its stdout.
+pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, Error> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", DEFAULT_PATH).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let missing = |error| format!("cannot run `{program}`: {error}; install iptables");
+    let missing = |source| Error::RunTool { program: program.to_owned(), source };
     let mut child = command.stdin(Stdio::piped()).spawn().map_err(missing)?;
     let handle = i32::try_from(child.id()).map_err(io::Error::other).and_then(Pidfd::of_child);
+
+    // Another thread waits for the command, so that this one can time out.
     let (ended, end) = mpsc::sync_channel(1);
     let input = input.to_owned();
     thread::spawn(move || {
@@ -465,13 +471,15 @@ pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result
     });
     let Ok(output) = end.recv_timeout(TOOL_TIMEOUT) else {
         let _ = handle.map(|program| program.signal(Signal::SIGKILL as i32));
-        return Err(format!("`{program}` timed out"));
+        return Err(Error::ToolTimedOut { program: program.to_owned() });
     };
+
     let output = output.map_err(missing)?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        return Err(Error::ToolFailed { program: program.to_owned(), stderr });
     }
-    Err(format!("`{program}` failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Returns the networks that the host can reach and its tasks cannot, in CIDR notation.

@@ -98,7 +98,9 @@ pub struct Identity {
 impl Identity {
     /// Returns the settings of a connection that authenticates as this identity.
     pub fn connection(&self) -> BTreeMap<String, String> {
-        self.settings.clone().into_iter().chain([("kind".to_owned(), self.kind.clone())]).collect()
+        let mut settings = self.settings.clone();
+        settings.insert("kind".to_owned(), self.kind.clone());
+        settings
     }
 }
 
@@ -109,14 +111,19 @@ impl Policy {
         for (permission, tenants) in self.permissions().filter(|(_, tenants)| !tenants.is_empty()) {
             lists.entry(permission.attribute()).or_default().push(tenants.to_string());
         }
-        for (key, grants) in
-            [(Permission::STATIC_PORTS, &self.static_ports), (Permission::PUBLISH_PORTS, &self.publish_ports)]
-        {
+
+        // All ranges of one kind share an attribute, such as `443-443:default 8000-8999:web`.
+        let port_grants = [
+            (Permission::STATIC_PORTS, &self.static_ports),
+            (Permission::PUBLISH_PORTS, &self.publish_ports),
+        ];
+        for (key, grants) in port_grants {
             for Grant { value, tenants } in self.without_berth_ports(grants) {
                 let attribute = Permission { key, value: None }.attribute();
                 lists.entry(attribute).or_default().push(format!("{}:{tenants}", String::from(value)));
             }
         }
+
         lists.into_iter().map(|(name, list)| (name, list.join(" "))).collect()
     }
 
@@ -126,6 +133,7 @@ impl Policy {
             self.permissions().any(|(permission, tenants)| permission == *needed && tenants.includes(tenant))
         };
         let missing = requested.permissions().into_iter().find(|needed| !is_granted(needed))?;
+
         Some(format!(
             "these `security` settings are not allowed on this node; its policy must set `{}`",
             missing.policy_line(tenant)
@@ -151,12 +159,14 @@ impl Policy {
             .devices
             .iter()
             .map(move |path| (listed("devices", path.value.display().to_string()), &path.tenants));
+
         let switches = [
             ("disable_seccomp", &self.disable_seccomp),
             ("privileged", &self.privileged),
             (Permission::HOST_NETWORK, &self.host_network),
         ];
         let switches = switches.map(|(key, switch)| (Permission { key, value: None }, &switch.tenants));
+
         users.chain(capabilities).chain(devices).chain(switches)
     }
 }
@@ -179,6 +189,7 @@ mod tests {
         .unwrap();
         let none = SecurityOptions::default();
         assert_eq!(policy.rejection(&none, "web"), None);
+
         for requested in [
             SecurityOptions { user: Some(0), ..none.clone() },
             SecurityOptions { capabilities: vec!["CHOWN".into()], ..none.clone() },
@@ -189,6 +200,7 @@ mod tests {
             let needed = requested.permissions().remove(0);
             let is_placed = |tenant| needed.constraint(tenant).matches("", &policy.attributes());
             assert_eq!(["ops", "web"].map(is_placed), [true, false], "{needed:?}");
+
             assert_eq!(policy.rejection(&requested, "ops"), None);
             let rejection = policy.rejection(&requested, "web").unwrap();
             assert!(rejection.contains(&needed.policy_line("web")), "{rejection}");
@@ -216,6 +228,8 @@ mod tests {
     fn port_without_tenants_belongs_to_the_default_tenant() {
         let ports = json!([443, { "port": "7079-7081", "tenants": ["web"] }]);
         let policy: Policy = from_value(json!({ "publish_ports": ports })).unwrap();
+
+        // Port 7080 is one of Berth's own, so it splits the range.
         let expected =
             ("allows.publish_ports".to_owned(), "443-443:default 7079-7079:web 7081-7081:web".to_owned());
         assert_eq!(policy.attributes(), [expected].into());

@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use crate::docker::{self, DockerExecutor};
 use crate::exec::{self, ExecExecutor};
 use crate::executor::{
-    Eraser, EventSink, Executor, Health, ImageResolver, Kind, Launch, Recovered, Registration,
+    BoxError, Eraser, EventSink, Executor, Health, ImageResolver, Kind, Launch, Recovered, Registration,
 };
 use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Inspector};
 use resolver::{Prepared, Resolver};
@@ -120,7 +120,7 @@ impl Executor for Runtimes {
         offers
     }
 
-    fn self_test(&mut self) -> Result<(), String> {
+    fn self_test(&mut self) -> Result<(), BoxError> {
         self.sandbox.self_test()
     }
 

@@ -16,6 +16,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::unistd::Uid;
 
+use crate::cleanup;
 use crate::executor::{Kind, Launch, Program};
 use shares::{Charge, Shares, TMPFS_BYTES};
 
@@ -207,7 +208,7 @@ impl Store {
 
     /// Deletes an attempt's directory and releases its charge.
     fn remove(&self, dir: &Path) {
-        let _ = fs::remove_dir_all(dir);
+        cleanup::remove_dir_all(dir);
         if let Some(shares) = &mut *self.shares() {
             shares.remove(dir);
         }
@@ -251,8 +252,11 @@ impl Store {
 
 /// Unmounts an agent's secrets tmpfs. All of its tasks must have finished.
 pub fn unmount(dir: &Path) {
-    if is_tmpfs(dir) {
-        let _ = umount2(dir, MntFlags::MNT_DETACH);
+    if is_tmpfs(dir)
+        && let Err(error) = umount2(dir, MntFlags::MNT_DETACH)
+    {
+        // The directory may be a part of another tmpfs rather than a mount point.
+        tracing::debug!(dir = %dir.display(), %error, "cannot unmount the secrets directory");
     }
 }
 

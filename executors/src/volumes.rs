@@ -25,7 +25,11 @@ pub(crate) enum Error {
     )]
     Missing { name: String, dir: PathBuf },
     #[error("cannot open volume `{name}`: {cause}")]
-    Io { name: String, cause: io::Error },
+    Io {
+        name: String,
+        #[source]
+        cause: io::Error,
+    },
 }
 
 /// Returns the directory to mount for one of a task's volumes, and creates it durably if the volume is new. `root` is the

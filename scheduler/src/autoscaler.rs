@@ -16,6 +16,7 @@ mod tests;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use berth_daemon::tasks::with_causes;
 use berth_planner::scaling::{self, IdleTracker};
 use berth_types::command::{Command, ProviderCall, ProviderResponse, Scale};
 use futures_util::StreamExt as _;
@@ -106,8 +107,13 @@ impl Autoscaler {
     /// Performs one provider call and commits its response, unless that would change nothing.
     async fn call(&self, term: u64, call: Call) -> Call {
         let response = match Provider::find(self.providers.clone(), &call.provider).await {
-            Ok(provider) => provider.invoke(&call, &self.http, self.log.time().time).await,
-            Err(error) => Err(format!("server {}: {error}", self.log.node().identity().member)),
+            Ok(provider) => {
+                let response = provider.invoke(&call, &self.http, self.log.time().time).await;
+                response.map_err(|error| with_causes(&error))
+            }
+            Err(error) => {
+                Err(format!("server {}: {}", self.log.node().identity().member, with_causes(&error)))
+            }
         };
         let response = response.map_err(|mut error| {
             error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));

@@ -168,23 +168,28 @@ impl BlobStore {
     pub(crate) async fn depends_on(&self, member: MemberId) -> bool {
         let others: Vec<MemberId> = self.voters().into_iter().filter(|voter| *voter != member).collect();
         let stored = by_tenant(self.log.latest().state.stored_blobs());
+
         for (tenant, blobs) in stored {
             for blobs in blobs.chunks(BLOBS_MAX) {
                 let request = confirmation(tenant, 0, blobs);
                 let copied = self.ask_majority(&others, request.clone(), blobs.len()).await;
                 let copied = copied.unwrap_or_else(|_| vec![false; blobs.len()]);
-                if copied.contains(&false) {
-                    // An empty request does not wait for the disk, so it tells a dead member from a busy one.
-                    if self.ask(member, BlobRequest::default(), PEER_TIMEOUT).await.is_err() {
-                        return false;
-                    }
-                    let Ok(own) = self.ask(member, request, PEER_TIMEOUT).await else { return true };
-                    if own.present.into_iter().zip(copied).any(|(present, copied)| present && !copied) {
-                        return true;
-                    }
+                if !copied.contains(&false) {
+                    continue;
+                }
+
+                // An empty request does not wait for the disk, so it tells a dead member from a busy one.
+                if self.ask(member, BlobRequest::default(), PEER_TIMEOUT).await.is_err() {
+                    return false;
+                }
+
+                let Ok(own) = self.ask(member, request, PEER_TIMEOUT).await else { return true };
+                if own.present.into_iter().zip(copied).any(|(present, copied)| present && !copied) {
+                    return true;
                 }
             }
         }
+
         false
     }
 
@@ -211,6 +216,7 @@ impl BlobStore {
         if offset == 0 && (blob.size > VERIFY_FIRST_BYTES_MAX || self.verify(key).await.is_err()) {
             self.replica.verify_later(&[key]);
         }
+
         Ok(self.read(tenant, &[blob.range_at(offset)], false).await?.pop().unwrap_or_default())
     }
 
@@ -226,6 +232,7 @@ impl BlobStore {
         if let Some(file) = self.replica.on_disk(tenant, move |disk| disk.open(key)).await? {
             return Ok(file);
         }
+
         self.fetch(tenant, &[Blob { digest, size }]).await?;
         self.replica.on_disk(tenant, move |disk| disk.open(key)).await?.ok_or(Error::Lost(digest))
     }
@@ -256,6 +263,7 @@ impl BlobStore {
         for mut ranges in batches(blobs) {
             ranges.retain(|range| !failed.contains(&range.digest));
             let contents = self.read_each(tenant, &ranges, true).await;
+
             let mut parts = Vec::new();
             for (BlobRange { digest, offset, .. }, content) in ranges.into_iter().zip(contents) {
                 match content {
@@ -266,13 +274,16 @@ impl BlobStore {
                     }
                 }
             }
+
             if !parts.is_empty() {
                 self.replica.write(tenant, parts).await?;
             }
         }
+
         self.replica.on_disk(tenant, move |disk| disk.sync(tenant)).await.and(result)
     }
 
+    /// Reads each range from the first member that has it: this one, then its own site, then the other site.
     async fn read_each(
         &self,
         tenant: TenantHandle,
@@ -285,6 +296,7 @@ impl BlobStore {
         let membership = self.log.membership();
         let is_remote = |member| membership.is_standby(member) != membership.is_standby(own);
         members.sort_by_key(|member| (*member != own, *member == failed_peer, is_remote(*member)));
+
         let mut contents = vec![None::<Bytes>; ranges.len()];
         let mut all_responded = true;
         for member in members {
@@ -292,6 +304,7 @@ impl BlobStore {
             if unread.is_empty() {
                 break;
             }
+
             let wanted: Vec<BlobRange> = unread.iter().map(|index| ranges[*index]).collect();
             let read = peer::ReadBlobs { ranges: convert::ranges_to_proto(&wanted), verify };
             let request =
@@ -309,6 +322,7 @@ impl BlobStore {
                 }
             }
         }
+
         let error =
             |range: &BlobRange| if all_responded { Error::Lost(range.digest) } else { Error::Unavailable };
         contents.into_iter().zip(ranges).map(|(content, range)| content.ok_or_else(|| error(range))).collect()
@@ -328,6 +342,7 @@ impl BlobStore {
         for voter in voters {
             pending.push(self.ask(*voter, request.clone(), PEER_TIMEOUT));
         }
+
         let mut copies = vec![0usize; items];
         let mut responses = 0;
         let mut refusals = Vec::new();
@@ -336,20 +351,21 @@ impl BlobStore {
             match reply {
                 Ok(reply) => {
                     responses += 1;
-                    copies
-                        .iter_mut()
-                        .zip(reply.present)
-                        .for_each(|(count, present)| *count += usize::from(present));
+                    for (count, present) in copies.iter_mut().zip(reply.present) {
+                        *count += usize::from(present);
+                    }
                 }
                 Err(Error::Unavailable) => {}
                 Err(error) => refusals.push(error),
             }
+
             let is_decided = |count: &usize| *count >= majority || count + pending.len() < majority;
             if responses >= majority && copies.iter().all(is_decided) {
                 // Wait as long again for the others. That usually spares them a repair, and a dead one costs little.
                 deadline = deadline.min(Instant::now() + started.elapsed());
             }
         }
+
         if responses < majority {
             return Err(refusals.pop().unwrap_or(Error::Unavailable));
         }
@@ -365,6 +381,7 @@ impl BlobStore {
         if member == self.log.node().identity().member {
             return self.replica.serve(request).await;
         }
+
         let request = peer::PeerRequest { peer_request: Some(PeerRequest::Blobs(request)) }.encode_to_vec();
         match self.log.node().query_within(member, request.into(), within).await {
             Ok(reply) => match peer::PeerReply::decode(reply).ok().and_then(|reply| reply.response) {
@@ -374,7 +391,10 @@ impl BlobStore {
             Err(transport::Error::Failed { status, .. }) => {
                 Err(from_status(&status).map_or(Error::Unavailable, |detail| Error::Peer(Box::new(detail))))
             }
-            Err(_) => Err(Error::Unavailable),
+            Err(error) => {
+                tracing::debug!(member, %error, "cannot reach a peer's blob store");
+                Err(Error::Unavailable)
+            }
         }
     }
 

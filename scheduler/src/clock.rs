@@ -228,7 +228,9 @@ impl Clock {
         let mut next = self.calibration;
         // A clock that was ahead of its peers is not right just because they have stopped responding.
         let was_ahead = next.read(now).time < now.wall;
-        next.peers = self.peers_at(now, state.time).or(next.peers.filter(|_| was_ahead));
+        let remembered = if was_ahead { next.peers } else { None };
+        next.peers = self.peers_at(now, state.time).or(remembered);
+
         if state.time + state.rewound > next.entry_floor(now.boot) {
             next.entry = Now { wall: state.time + state.rewound, ..now };
         }

@@ -59,6 +59,7 @@ impl Eraser {
         }
     }
 
+    /// Carries out the erasures that this process has not handled yet, and then confirms them.
     async fn catch_up(&mut self) -> Result<(), Error> {
         if self.erased < self.log.latest().state.last_erasure() {
             sleep(self.pace.next_delay(Instant::now())).await;

@@ -40,10 +40,11 @@ use berth_types::model::{DataHost, NodeState};
 use berth_types::time::{Millis, Timestamp};
 use prost::bytes::Bytes;
 
+use crate::raft_log::run_logging::{self, WaitLogger};
 use crate::raft_log::views::{RecordedEvent, View};
 use delayed_reports::DelayedReports;
 use node_load::NodeLoad;
-use session::{Action, Presence, Session};
+use session::{Action, NAME_TAKEN_RETRY_MS, Presence, Session};
 use tasks::{LeaderTask, LeaderTasks};
 
 pub use protocol::{ConnectionId, Input, NotApplied, Output, ProposalId, Proposer, redirect_to_leader};
@@ -146,6 +147,8 @@ pub struct Leader {
     last_input: Millis,
     /// Cluster time of the last input.
     time: Timestamp,
+    wait_logger: WaitLogger,
+    /// The number of proposals so far, from which their IDs are taken.
     tickets: u64,
     outputs: Vec<Output>,
 }
@@ -173,6 +176,7 @@ impl Leader {
             next_volume_sync: now.monotonic,
             last_input: now.monotonic,
             time: now.time + now.lead,
+            wait_logger: WaitLogger::default(),
             tickets: 0,
             outputs: Vec::new(),
         }
@@ -189,6 +193,7 @@ impl Leader {
         }
         self.last_input = self.last_input.max(now.monotonic);
         self.time = now.time + now.lead;
+
         match input {
             Input::View(view) => self.on_view(view, now),
             Input::Opened(connection) => {
@@ -201,20 +206,15 @@ impl Leader {
                 self.servers = servers;
                 self.needs_addresses = self.serving.values().copied().collect();
             }
-            Input::Tick => {
-                self.tasks.leases.check_expiry(now.monotonic);
-                self.tasks.lock_sessions.check_expiry(&self.view.state, now.monotonic);
-                self.tasks.disconnections.tick();
-                self.load.forget_idle(now.monotonic);
-                for (connection, report) in self.delayed.due(now.monotonic) {
-                    self.propose_reports(connection, Box::new(report));
-                }
-            }
+            Input::Tick => self.on_tick(now.monotonic),
         }
+
+        // Any input can make work due.
         self.sync_volumes(now.monotonic);
         for (task, command) in self.tasks.due(&self.view, now) {
             self.propose(Purpose::LeaderTask(task), command, Proposer::Leader);
         }
+
         std::mem::take(&mut self.outputs)
     }
 
@@ -243,19 +243,37 @@ impl Leader {
         self.tickets += 1;
         let ticket = ProposalId(self.tickets);
         self.proposed.insert(ticket, purpose);
+
         if let Proposer::Agent(node) = &proposer {
             self.load.on_proposed(ticket, node);
         }
         self.outputs.push(Output::Propose(ticket, Box::new(command), proposer));
     }
 
+    fn on_tick(&mut self, now: Millis) {
+        self.tasks.leases.check_expiry(now);
+        self.tasks.lock_sessions.check_expiry(&self.view.state, now);
+        self.tasks.disconnections.tick();
+        self.load.forget_idle(now);
+
+        for (connection, report) in self.delayed.due(now) {
+            self.propose_reports(connection, Box::new(report));
+        }
+
+        if run_logging::is_enabled() {
+            self.wait_logger.tick(&self.view.state, now);
+        }
+    }
+
     fn on_view(&mut self, view: Arc<View>, now: Now) {
         if view.applied <= self.view.applied {
             return;
         }
+
         let was_rewound = view.state.time() < self.view.state.time();
         self.view = view;
         let view = Arc::clone(&self.view);
+
         match view.events_after(self.seen) {
             Ok(events) if !was_rewound => {
                 let events: Vec<RecordedEvent> = events.copied().collect();
@@ -270,6 +288,8 @@ impl Leader {
             }
         }
         self.seen = view.last_event();
+
+        // Welcome the agents whose registrations this view includes.
         let (seen, pending_welcomes) = std::mem::take(&mut self.pending_welcomes)
             .into_iter()
             .partition(|(entry, _)| *entry <= view.applied);
@@ -287,6 +307,7 @@ impl Leader {
             record.filter(|record| record.state == NodeState::Ready).map(|record| record.epoch)
         };
         self.processes.retain(|node, _| ready(*node).is_some());
+
         let served: Vec<(NodeHandle, ConnectionId)> = self.serving.iter().map(|(n, c)| (*n, *c)).collect();
         for (node, connection) in served {
             let survives =
@@ -294,11 +315,8 @@ impl Leader {
             if survives {
                 self.send_full_state(connection)
             } else {
-                self.reject(
-                    connection,
-                    Code::StaleEpoch,
-                    "the node's registration has changed; register again",
-                );
+                let message = "the node's registration has changed; register again";
+                self.reject(connection, Code::StaleEpoch, message);
             }
         }
     }
@@ -312,15 +330,17 @@ impl Leader {
             if let StateEvent::VolumeRemoved(node) = recorded.event {
                 self.needs_volumes.extend(self.serving.get(&node));
             }
+
             let node = session::node_of(&recorded.event);
             if let Some(connection) = node.and_then(|node| self.serving.get(&node)) {
                 changed.entry(*connection).or_default().push(*recorded);
             }
         }
+
         for (connection, events) in changed {
-            let action =
-                self.sessions.get(&connection).map(|session| session.on_events(view, self.term, &events));
-            self.perform(connection, action.unwrap_or_default());
+            let Some(session) = self.sessions.get(&connection) else { continue };
+            let action = session.on_events(view, self.term, &events);
+            self.perform(connection, action);
         }
     }
 
@@ -329,6 +349,7 @@ impl Leader {
         if self.needs_volumes.is_empty() || now < self.next_volume_sync {
             return;
         }
+
         self.next_volume_sync = now + VOLUME_SYNC_INTERVAL;
         for connection in std::mem::take(&mut self.needs_volumes) {
             self.send_full_state(connection);
@@ -340,12 +361,10 @@ impl Leader {
         if session.served().is_some_and(|(node, _)| self.tasks.is_losing(node)) {
             // Reject the message instead of handling it: acknowledging a heartbeat would let the agent keep
             // its attempts running.
-            return self.reject(
-                connection,
-                Code::StaleEpoch,
-                "the node is being declared lost; register again",
-            );
+            let reason = "the node is being declared lost; register again";
+            return self.reject(connection, Code::StaleEpoch, reason);
         }
+
         let presence = |node: NodeHandle| Presence {
             is_connected: self.serving.contains_key(&node),
             has_lease: self.tasks.leases.is_valid(node, now.monotonic),
@@ -353,9 +372,12 @@ impl Leader {
             process: self.processes.get(&node).cloned(),
         };
         let action = session.on_message(message, &self.view, self.cluster, presence);
+
+        // Every message renews the lease, not only a heartbeat.
         if let Some((node, epoch)) = session.served() {
             self.tasks.leases.renew(node, epoch, now.monotonic);
         }
+
         let action = match session.name() {
             Some(node) => self.load.limit(node, action, now.monotonic),
             None => action,
@@ -410,12 +432,17 @@ impl Leader {
     fn reject_clone(&mut self, connection: ConnectionId, node: NodeHandle) {
         let message = "another agent with a copy of this data directory is serving the node; stop one of them, or \
             start this one with an empty data directory and its own --name";
+
         let first = self.serving.get(&node).and_then(|first| self.sessions.get_mut(first));
-        if first.is_some_and(|first| !std::mem::replace(&mut first.clone_logged, true)) {
+        if let Some(first) = first
+            && !first.clone_logged
+        {
+            first.clone_logged = true;
             let node = &self.view.state.node(node).name;
             tracing::warn!(node, "rejected a second agent that runs on a copy of the node's data directory");
         }
-        self.perform(connection, Action::reject_with_retry(Code::NameTaken, message, 1000));
+
+        self.perform(connection, Action::reject_with_retry(Code::NameTaken, message, NAME_TAKEN_RETRY_MS));
     }
 
     /// Queues a report for a retry. Closes the session if the queue is full.
@@ -445,18 +472,22 @@ impl Leader {
     fn welcome(&mut self, connection: ConnectionId) {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         session.begin(&self.view);
-        let (Some((node, epoch)), process) = (session.served(), session.process()) else { return };
+        let Some((node, epoch)) = session.served() else { return };
+        let process = session.process();
+
         let record = self.view.state.tables().nodes().get(node);
         let Some(reported) = record.filter(|record| record.epoch == epoch).map(|record| record.reported)
         else {
             return self.reject(connection, Code::StaleEpoch, "the node has re-registered; register again");
         };
+
         self.processes.insert(node, process);
         if let Some(older) = self.serving.insert(node, connection).filter(|older| *older != connection) {
             self.reject(older, Code::Replaced, "replaced by a newer session of this node");
             self.serving.insert(node, connection);
         }
         self.tasks.disconnections.on_welcome(node, Millis(self.maintenance_ms()), self.last_input);
+
         let welcome = agent::Welcome {
             node: node.0,
             lease_ms: self.config.lease.0,
@@ -477,17 +508,13 @@ impl Leader {
         let servers =
             if self.needs_addresses.remove(&connection) { self.servers.clone() } else { Vec::new() };
         let Some((node, _)) = self.sessions.get(&connection).and_then(Session::served) else { return };
+
         let lease_ms = self.config.lease.0;
-        let hold_ms = self.maintenance_ms();
-        self.tasks.disconnections.on_heartbeat(node, remaining, Millis(hold_ms), self.last_input);
-        let rest_ms = self.tasks.leases.grant_idle_delay(&self.view.state, node, self.last_input).0;
-        let ack = agent::HeartbeatAck {
-            boot_ms,
-            lease_ms,
-            maintenance_ms: hold_ms,
-            servers,
-            idle_delay_ms: rest_ms,
-        };
+        let maintenance_ms = self.maintenance_ms();
+        self.tasks.disconnections.on_heartbeat(node, remaining, Millis(maintenance_ms), self.last_input);
+        let idle_delay_ms = self.tasks.leases.grant_idle_delay(&self.view.state, node, self.last_input).0;
+
+        let ack = agent::HeartbeatAck { boot_ms, lease_ms, maintenance_ms, servers, idle_delay_ms };
         self.send(connection, agent::to_agent::Message::HeartbeatAck(ack));
     }
 
@@ -521,10 +548,7 @@ impl Leader {
 
     /// Sends an agent its full desired state.
     fn send_full_state(&mut self, connection: ConnectionId) {
-        let Some(session) = self.sessions.get(&connection).filter(|session| session.served().is_some())
-        else {
-            return;
-        };
+        let Some(session) = self.sessions.get(&connection) else { return };
         let full_state = session.full_state(&self.view, self.term);
         self.perform(connection, full_state);
     }
@@ -537,16 +561,21 @@ impl Leader {
             term: self.term,
             node_epoch: epoch.0,
         });
-        self.outputs
-            .push(Output::Send(connection, Box::new(agent::ToAgent { fence, message: Some(message) })));
+
+        let message = agent::ToAgent { fence, message: Some(message) };
+        self.outputs.push(Output::Send(connection, Box::new(message)));
     }
 
     fn close(&mut self, connection: ConnectionId) {
         self.delayed.remove(connection);
         self.needs_addresses.remove(&connection);
         self.needs_volumes.remove(&connection);
+
+        // A newer session may already serve the node.
         let served = self.sessions.remove(&connection).and_then(|session| session.served());
-        if let Some((node, _)) = served.filter(|(node, _)| self.serving.get(node) == Some(&connection)) {
+        if let Some((node, _)) = served
+            && self.serving.get(&node) == Some(&connection)
+        {
             self.serving.remove(&node);
         }
     }

@@ -67,19 +67,23 @@ impl Collector for RaftCollector {
         let raft = &self.raft;
         let e = &mut encoder;
         let read = |number: &AtomicU64| number.load(Ordering::Relaxed);
+
         gauge(e, "current_term", "Current Raft term", read(&raft.term))?;
         gauge(e, "commit_index", "Highest log index known to be committed", read(&raft.commit))?;
         gauge(e, "applied_index", "Highest log index applied to the state", read(&raft.applied))?;
+
         let writes = read(&raft.persist_lag_writes);
         gauge(e, "persist_lag_writes", "Log writes submitted to the disk but not yet durable", writes)?;
         let entries = read(&raft.apply_lag_entries);
         let bytes = read(&raft.apply_lag_bytes);
         gauge(e, "apply_lag_entries", "Entries committed but not yet applied", entries)?;
         gauge(e, "apply_lag_bytes", "Bytes committed but not yet applied", bytes)?;
+
         let waiting = read(&raft.proposals_in_flight);
         let rejected = read(&raft.proposals_rejected);
         gauge(e, "in_flight_proposals", "Proposals awaiting a response", waiting)?;
         counter(e, "rejected_proposals", "Proposals rejected because of overload", rejected)?;
+
         counter(e, "leader_changes", "Leader changes observed by this server", read(&raft.leader_changes))?;
         let help = "Number of times that the election timeout is doubled because elections failed";
         gauge(e, "election_backoff_level", help, read(&raft.election_backoff))?;
@@ -88,11 +92,13 @@ impl Collector for RaftCollector {
         gauge(e, "unhealthy_members", help, read(&raft.unhealthy_members))?;
         let help = "Other servers to which this server cannot connect";
         gauge(e, "unreachable_peers", help, read(&raft.unreachable_peers))?;
+
         let help = "Median duration of the last nine durable log writes, in milliseconds";
         gauge(e, "recent_fsync_milliseconds", help, read(&raft.write_latency_ms))?;
         let dropped = read(&raft.messages_dropped);
         counter(e, "dropped_messages", "Peer messages dropped because a queue was full", dropped)?;
         counter(e, "written_entries", "Entries written to the log", read(&raft.entries_written))?;
+
         counter(e, "stored_snapshots", "Snapshots built or fetched by this server", read(&raft.snapshots))?;
         let unreadable = read(&raft.snapshots_unreadable);
         counter(e, "unreadable_snapshots", "Snapshots that failed verification", unreadable)?;
@@ -106,65 +112,36 @@ impl Collector for SchedulerCollector {
         let view = self.log.latest();
         let index = view.state.index();
         let tables = view.state.tables();
+
         let waiting =
             index.queue().iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
         gauge(e, "active_runs", "Runs that have not finished", count(index.active_runs().len()))?;
         gauge(e, "waiting_tasks", "Tasks waiting for placement", waiting)?;
         gauge(e, "live_attempts", "Attempts that have not finished", count(index.live()))?;
-        gauge(e, "registered_nodes", "Registered nodes, including lost ones", count(tables.nodes().len()))?;
-        let unhealthy = tables.nodes().iter().filter(|(_, node)| node.unhealthy.is_some()).count();
-        gauge(
-            e,
-            "unhealthy_nodes",
-            "Nodes excluded from placement because they are unhealthy",
-            count(unhealthy),
-        )?;
-        let lost = tables.nodes().iter().filter(|(_, node)| matches!(node.state, NodeState::Lost { .. }));
-        let lost = lost.filter(|(handle, node)| {
-            node.drain.is_none()
-                || index.attempts_on(*handle).next().is_some()
-                || view.state.drain_awaits_runs(*handle)
-        });
-        gauge(
-            e,
-            "lost_nodes",
-            "Nodes whose lease has expired, excluding drained nodes that have no attempts",
-            count(lost.count()),
-        )?;
-        let schedulable = tables.nodes().iter().filter(|(_, node)| {
-            node.state == NodeState::Ready && node.drain.is_none() && node.unhealthy.is_none()
-        });
-        gauge(e, "schedulable_nodes", "Nodes that accept new tasks", count(schedulable.count()))?;
-        gauge(
-            e,
-            "disconnected_nodes",
-            "Lost nodes that may still be running tasks",
-            count(index.disconnected().len()),
-        )?;
+
+        nodes(e, &view.state)?;
+
         gauge(e, "cluster_level", "Feature level of the cluster", tables.header.feature_level.into())?;
-        gauge(
-            e,
-            "supported_level",
-            "Highest feature level that this server supports",
-            level::MAX_SUPPORTED.into(),
-        )?;
+        let help = "Highest feature level that this server supports";
+        gauge(e, "supported_level", help, level::MAX_SUPPORTED.into())?;
+
         gauge(e, "registered_jobs", "Registered jobs", count(tables.jobs().len()))?;
         let stalled = tables.jobs().iter().filter(|(job, _)| view.state.job_stall(*job).is_some());
         gauge(e, "stalled_jobs", "Jobs that keep being due and finish no run", count(stalled.count()))?;
-        gauge(
-            e,
-            "leading_servers",
-            "1 if this server is the leader, otherwise 0",
-            u64::from(self.log.is_leader()),
-        )?;
+
+        let help = "1 if this server is the leader, otherwise 0";
+        gauge(e, "leading_servers", help, u64::from(self.log.is_leader()))?;
+
         let skewed = self.log.time().skew.is_some_and(|skew| skew.is_alarm());
         gauge(e, "skewed_clocks", "1 if this server's wall clock is skewed, otherwise 0", u64::from(skewed))?;
         let help = "Time by which cluster time is ahead of the wall clock, in seconds";
         gauge(e, "time_ahead_seconds", help, self.log.clocks().lead(&view.state).0 / 1000)?;
+
         let now = self.log.clocks().cluster_time(&view.state);
         let late = due::next_timer(&view.state).map_or(0, |at| now.0.saturating_sub(at.0) / 1000);
         let help = "Age of the oldest overdue timer, in seconds";
         gauge(e, "timer_lag_seconds", help, late)?;
+
         let help = "1 while a restored cluster is waiting for `berth operator resume`, otherwise 0";
         gauge(e, "pending_resumes", help, view.state.is_frozen().into())?;
         let help = "Disk space level: 0 sufficient, 1 low, 2 new work is rejected, 3 all writes are rejected";
@@ -175,12 +152,42 @@ impl Collector for SchedulerCollector {
         let help =
             "Unix time at which the first certificate of a registered node expires, or 0 if none has one";
         gauge(e, "node_certificate_expiry_timestamp_seconds", help, first_node_expiry(&view.state))?;
+
         capacity(e, &view.state)?;
         shares(e, &view.state)?;
         tenants::encode(e, &view.state)?;
+
         let help = "Time from run creation to the first placement of a task without dependencies, in seconds";
         seconds(e, "scheduling_lag_seconds", help, &self.lag)
     }
+}
+
+/// Encodes the number of nodes in each condition.
+fn nodes(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
+    let index = state.index();
+    let nodes = state.tables().nodes();
+    gauge(encoder, "registered_nodes", "Registered nodes, including lost ones", count(nodes.len()))?;
+
+    let unhealthy = nodes.iter().filter(|(_, node)| node.unhealthy.is_some());
+    let help = "Nodes excluded from placement because they are unhealthy";
+    gauge(encoder, "unhealthy_nodes", help, count(unhealthy.count()))?;
+
+    let lost = nodes.iter().filter(|(_, node)| matches!(node.state, NodeState::Lost { .. }));
+    let lost = lost.filter(|(handle, node)| {
+        node.drain.is_none()
+            || index.attempts_on(*handle).next().is_some()
+            || state.drain_awaits_runs(*handle)
+    });
+    let help = "Nodes whose lease has expired, excluding drained nodes that have no attempts";
+    gauge(encoder, "lost_nodes", help, count(lost.count()))?;
+
+    let schedulable = nodes.iter().filter(|(_, node)| {
+        node.state == NodeState::Ready && node.drain.is_none() && node.unhealthy.is_none()
+    });
+    gauge(encoder, "schedulable_nodes", "Nodes that accept new tasks", count(schedulable.count()))?;
+
+    let help = "Lost nodes that may still be running tasks";
+    gauge(encoder, "disconnected_nodes", help, count(index.disconnected().len()))
 }
 
 fn first_node_expiry(state: &State) -> u64 {
@@ -204,11 +211,11 @@ fn failed_notifications(state: &State, now: Timestamp) -> u64 {
         .notification_states()
         .range((NotificationState::Abandoned { at }, NotificationHandle(0))..);
     let notifications = undelivered.filter_map(|(_, handle)| state.tables().notifications().get(handle));
-    count(
-        notifications
-            .filter(|notification| !notification.error.is_empty() && notification.event.trigger().is_some())
-            .count(),
-    )
+
+    // Test notifications have no trigger.
+    let failed = notifications
+        .filter(|notification| !notification.error.is_empty() && notification.event.trigger().is_some());
+    count(failed.count())
 }
 
 /// Encodes the allocatable and allocated resources of ready nodes.
@@ -218,16 +225,14 @@ fn capacity(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
         let allocatable = ready().filter_map(|(_, node)| node.facts.capacity.get(resource).copied());
         let allocatable = allocatable.fold(0, u64::saturating_add);
         gauge(encoder, &format!("allocatable_{name}"), "Allocatable capacity of ready nodes", allocatable)?;
+
         let allocated = ready().flat_map(|(node, _)| state.index().used_on(node).iter());
         let allocated = allocated.filter(|(kind, _)| state.resource_name(*kind) == resource);
         let allocated = allocated.map(|(_, amount)| amount).fold(0, u64::saturating_add);
-        gauge(
-            encoder,
-            &format!("allocated_{name}"),
-            "Resources allocated to attempts on ready nodes",
-            allocated,
-        )?;
+        let help = "Resources allocated to attempts on ready nodes";
+        gauge(encoder, &format!("allocated_{name}"), help, allocated)?;
     }
+
     Ok(())
 }
 
@@ -236,9 +241,11 @@ fn shares(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
     let help = "Estimated memory of all tenants' jobs and unfinished runs";
     gauge(encoder, "state_memory_used_bytes", help, state.state_memory_used())?;
     gauge(encoder, "state_memory_bytes", "The value of `berth operator state-memory`", state.state_memory())?;
+
     let help = "Disk space of all tenants' uploads and large outputs";
     gauge(encoder, "blob_space_used_bytes", help, state.blob_space_used())?;
     gauge(encoder, "blob_space_bytes", "The value of `berth operator blob-space`", state.blob_space())?;
+
     let shares = state.index().tenants().values().map(|tenant| state.share(*tenant, SharedResource::Memory));
     let nearly_full = shares.filter(|share| share.room <= share.held / 4).count();
     let help = "Tenants that hold at least 80% of their share of the state memory";

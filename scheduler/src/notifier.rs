@@ -3,7 +3,7 @@
 //! ```text
 //!   outbox ──due──> Notifier ──> message ──> webhook or email ──> receiver
 //!      ^                                           │
-//!      └────────────── NoteDeliveries ─────────────┘
+//!      └───────────── RecordDeliveries ────────────┘
 //! ```
 //! Delivery is at least once. If the leader fails after sending a notification and before recording that, the next leader
 //! sends it again with the same ID.
@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_daemon::tasks::with_causes;
+use berth_state::State;
 use berth_types::command::{Command, Delivery, DeliveryResult};
 use berth_types::id::{ClusterId, NotificationHandle};
 use berth_types::model::{Notification, NotificationEvent};
@@ -45,8 +46,8 @@ use http_client::HttpRequest;
 pub use in_flight::InFlight;
 use message::Message;
 
-pub(crate) use channels::{check_keys, check_tenant_channel};
-pub(crate) use http_client::HttpClient;
+pub(crate) use channels::{Error as FileError, check_keys, check_tenant_channel};
+pub(crate) use http_client::{Error as HttpError, HttpClient};
 pub(crate) use in_flight::Sequence;
 pub use unusable_channels::ChannelsInSpecs;
 pub(crate) use unusable_channels::{alarms, spec_warnings};
@@ -102,6 +103,7 @@ impl Notifier {
         let mut committing = FuturesUnordered::new();
         let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
         loop {
             tokio::select! {
                 _ = tick.tick() => {
@@ -120,6 +122,7 @@ impl Notifier {
                     tick.reset_immediately();
                 }
             }
+
             if committing.is_empty() && !results.is_empty() {
                 committing.push(self.record(term, std::mem::take(&mut results)));
             }
@@ -133,6 +136,7 @@ impl Notifier {
         while !propose_once(&self.log, term, Command::RecordDeliveries(deliveries.clone())).await {
             sleep(RETRY_DELAY).await;
         }
+
         deliveries.into_iter().map(|delivery| delivery.notification).collect()
     }
 
@@ -140,6 +144,7 @@ impl Notifier {
     async fn deliver(&self, handle: NotificationHandle, notification: Arc<Notification>) -> Delivery {
         let sent = timeout(SEND_TIMEOUT, self.send(handle, &notification)).await;
         let timed_out = |_| DeliveryError::new(format!("timed out after {} s", SEND_TIMEOUT.as_secs()));
+
         let result = match sent.map_err(timed_out).flatten() {
             Ok(()) => DeliveryResult::Delivered,
             Err(DeliveryError { message, wait }) => {
@@ -152,6 +157,7 @@ impl Notifier {
                 DeliveryResult::Failed { error: message, wait }
             }
         };
+
         Delivery { notification: handle, result }
     }
 
@@ -161,35 +167,22 @@ impl Notifier {
         notification: &Notification,
     ) -> Result<(), DeliveryError> {
         let channel = self.channel(&notification.tenant, &notification.channel).await?;
-        let (mut excerpt, mask, epoch) = {
+
+        let (mut found, epoch) = {
             // Release the view before sending, because an old view pins a lot of memory.
             let state = &self.log.latest().state;
-            let find = if notification.event.is_success() {
-                FailureExcerpt::last_task
-            } else {
-                FailureExcerpt::first_failure
-            };
-            let is_request = matches!(notification.event, NotificationEvent::ApprovalRequested { .. });
-            let excerpt = notification.event.run().filter(|_| !is_request).and_then(|run| find(state, run));
-            let run = notification.event.run().and_then(|run| state.run_with_id(run));
-            let mask = run.map_or_else(
-                || Some(Mask::default()),
-                |run| Mask::for_stream(state, run, self.vault.as_deref()),
-            );
-            // Without a mask, the notification is sent without an excerpt.
-            (
-                excerpt.filter(|_| mask.is_some()),
-                mask.unwrap_or_default(),
-                state.tables().header.cluster_epoch,
-            )
+            (self.find_excerpt(state, &notification.event), state.tables().header.cluster_epoch)
         };
-        if let Some(excerpt) = &mut excerpt {
-            excerpt.read_output(&self.hub, &mask).await;
+        if let Some((excerpt, mask)) = &mut found {
+            excerpt.read_output(&self.hub, mask).await;
         }
+        let excerpt = found.map(|(excerpt, _)| excerpt);
+
         // Include the epoch, because a restored cluster reuses notification numbers.
         let id = format!("{}-{epoch}-{handle}", self.cluster);
         let content =
             Message { id, cluster: self.cluster, notification, excerpt, ui_url: self.ui_url.as_deref() };
+
         match channel {
             Channel::Webhook(webhook) => self.send_webhook(&webhook, &content).await,
             Channel::PagerDuty(pagerduty) => {
@@ -204,15 +197,39 @@ impl Notifier {
         }
     }
 
+    /// Finds the task whose output a notification quotes, and the mask for the secrets in that output. Returns
+    /// `None` if there is no such task or no mask, in which case the notification is sent without an excerpt.
+    fn find_excerpt(&self, state: &State, event: &NotificationEvent) -> Option<(FailureExcerpt, Mask)> {
+        if matches!(event, NotificationEvent::ApprovalRequested { .. }) {
+            return None;
+        }
+
+        let run = event.run()?;
+        let excerpt = if event.is_success() {
+            FailureExcerpt::last_task(state, run)?
+        } else {
+            FailureExcerpt::first_failure(state, run)?
+        };
+
+        let mask = match state.run_with_id(run) {
+            Some(handle) => Mask::for_stream(state, handle, self.vault.as_deref())?,
+            None => Mask::default(),
+        };
+        Some((excerpt, mask))
+    }
+
+    /// Finds a channel among the tenant's own, or else in this server's channels file.
     async fn channel(&self, tenant: &str, name: &str) -> Result<Channel, DeliveryError> {
         let own = channels::tenant_channel(&self.log.latest().state, self.vault.as_deref(), tenant, name);
         if let Some(channel) = own {
             return channel.map_err(DeliveryError::new);
         }
+
         let file = self.channels.clone();
         let name = name.to_owned();
         let read = move || Channels::read(file.as_deref())?.get(&name);
         let found = tokio::task::spawn_blocking(read).await;
+
         let stopping = |_| DeliveryError::new("the server is shutting down".to_owned());
         let member = self.log.node().identity().member;
         found
@@ -231,7 +248,7 @@ impl Notifier {
     async fn post(&self, request: HttpRequest<'_>) -> Result<(), DeliveryError> {
         self.http.send(request).await.map_err(|error| {
             let wait = match &error {
-                http_client::Error::Status { retry_after, .. } => *retry_after,
+                HttpError::Status { retry_after, .. } => *retry_after,
                 _ => Duration::ZERO,
             };
             let wait = Millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
@@ -255,6 +272,6 @@ impl DeliveryError {
 }
 
 /// Reads a TOML file that contains secrets, with the same checks as the channels file. Blocks on file I/O.
-pub(crate) fn read_sections(file: &Path) -> Result<toml::Table, String> {
-    Channels::read(Some(file)).map(|file| file.sections).map_err(|error| with_causes(&error))
+pub(crate) fn read_sections(file: &Path) -> Result<toml::Table, FileError> {
+    Channels::read(Some(file)).map(|file| file.sections)
 }

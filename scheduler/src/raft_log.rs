@@ -117,7 +117,8 @@ impl Request {
     pub fn into_envelope(self, state: &State, term: u64, time: Timestamp) -> Envelope {
         let header = state.tables().header;
         let is_audited = matches!(self.origin, Origin::Client | Origin::Operator);
-        let audit_event = is_audited.then(|| audit::event_for(state, &self.command)).flatten();
+        let audit_event = if is_audited { audit::event_for(state, &self.command) } else { None };
+
         Envelope {
             feature_level: header.feature_level,
             cluster_epoch: header.cluster_epoch,
@@ -173,14 +174,16 @@ impl Log {
     /// Returns the warning for operators if cluster time is far ahead of the wall clock.
     pub fn time_ahead_alarm(&self) -> Option<String> {
         let lead = self.clocks.lead(&self.latest().state);
-        (lead > JUMP_THRESHOLD && self.time().skew != Some(ClockSkew::Unmeasured)).then(|| {
-            // Round to minutes, so that all servers report the same text.
-            let lead = Millis((lead + Millis(30_000)).0 / 60_000 * 60_000);
-            format!(
-                "cluster time is {lead} ahead of the wall clock, which delays schedules; if the wall clock is \
-                 right, run `berth operator reset-clock`"
-            )
-        })
+        if lead <= JUMP_THRESHOLD || self.time().skew == Some(ClockSkew::Unmeasured) {
+            return None;
+        }
+
+        // Round to minutes, so that all servers report the same text.
+        let lead = Millis((lead + Millis(30_000)).0 / 60_000 * 60_000);
+        Some(format!(
+            "cluster time is {lead} ahead of the wall clock, which delays schedules; if the wall clock is \
+             right, run `berth operator reset-clock`"
+        ))
     }
 
     /// See [`State::is_token_expired`].
@@ -234,6 +237,7 @@ impl Log {
         if let Reply::Rejected(rejection) = reply {
             return Err(from_rejection(&rejection));
         }
+
         // Wait until the local view includes the entry, for read-your-writes consistency.
         let lagging = || {
             let message =
@@ -242,6 +246,7 @@ impl Log {
         };
         let applied = timeout_at(deadlines.response, self.node.wait_applied(index)).await;
         applied.map_err(|_| lagging())?.map_err(|_| lagging())?;
+
         Ok((index, reply))
     }
 
@@ -261,6 +266,7 @@ impl Log {
             } else {
                 self.forward(request.clone(), attempt_deadlines).await
             };
+
             let error = match result {
                 Ok(done) => return Ok(done),
                 Err(error) => error,
@@ -294,6 +300,7 @@ impl Log {
         if stale_ok {
             return Ok(self.latest());
         }
+
         loop {
             let before = Leadership::of(&self.node.status().borrow());
             let started = clock::now().boot;
@@ -308,6 +315,7 @@ impl Log {
                 }
                 Err(error) => error,
             };
+
             let not_leader = matches!(error, ReadError::NotLeader { .. });
             if !not_leader || !self.wait_for_retry(before, deadlines).await {
                 return Err(self.explain(read_error_detail(&error)));
@@ -331,6 +339,7 @@ impl Log {
         if self.time().skew == Some(ClockSkew::Unmeasured) {
             return Err(ProposeError::Busy { retry_after_ms: UNMEASURED_RETRY_MS });
         }
+
         let priority = request.priority();
         let span = tracing::debug_span!(
             "raft.propose",
@@ -340,6 +349,7 @@ impl Log {
             index = Empty
         );
         let target = run_logging::run_of_command(&request.command);
+
         let envelope = {
             let state = &self.latest().state;
             let envelope = request.into_envelope(state, term, self.clocks.cluster_time(state));
@@ -351,9 +361,11 @@ impl Log {
             }
             envelope
         };
+
         let proposal =
             self.node.propose_with_priority(priority, term, feature_level::encode_entry(&envelope)?.into());
         let outcome = proposal.instrument(span.clone()).await;
+
         span.in_scope(|| match &outcome {
             Ok((entry, applied)) => {
                 span.record("index", entry.index);
@@ -402,6 +414,7 @@ impl Log {
     ) -> Result<(u64, Reply), ErrorDetail> {
         let term = self.leader_term(deadlines).await?;
         self.init_feature_level(term).await;
+
         let view = self.latest();
         // A duplicate request gets its original reply without a write, even if the command would now be
         // rejected.
@@ -409,11 +422,14 @@ impl Log {
         if let Some(first) = known {
             return Ok((view.applied.index, first));
         }
+
         if let Some(rejection) = self.check_admission(&view.state, &request) {
             return Err(rejection);
         }
+
         // A view keeps alive everything that later entries replace.
         drop(view);
+
         let timed_out = |_| {
             let message = "the leader timed out applying the request; retry with the same idempotency key";
             detail(ErrorCode::OutcomeUnknown, message)
@@ -452,6 +468,7 @@ impl Log {
         if let Some(rejection) = self.check_rate_limit(state, request) {
             return Some(rejection);
         }
+
         let Command::Submit(Submit { tenant, job, spec, .. }) = command else { return None };
         match spec {
             Some(spec) => admission::check_spec(state, spec),
@@ -462,20 +479,23 @@ impl Log {
     fn check_rate_limit(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
         if let Command::WriteKv { attempt, write, .. } = &request.command {
             let job = state.service_of_attempt(*attempt)?;
-            return self
-                .admit_kv(state, job, KvCall::Write, stored::footprint(write))
-                .err()
-                .map(|error| *error);
+            let admitted = self.admit_kv(state, job, KvCall::Write, stored::footprint(write));
+            return admitted.err().map(|error| *error);
         }
+
         let payer = state.payer(request.origin, &request.command);
         // No flood of writes may keep an operator from acting.
         if payer.is_none() && request.origin != Origin::Client {
             return None;
         }
+
         let wait =
             self.rate_limiter.admit(state, payer, &request.command, std::time::Instant::now()).err()?;
-        let sender = payer
-            .map_or_else(|| request.actor.clone(), |tenant| format!("tenant {}", state.tenant(tenant).name));
+
+        let sender = match payer {
+            Some(tenant) => format!("tenant {}", state.tenant(tenant).name),
+            None => request.actor.clone(),
+        };
         let message =
             format!("{sender} exceeded its rate limit for writes; retry in {} ms", wait.as_millis());
         let retry_after_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -493,6 +513,7 @@ impl Log {
         let tenant = state.job(job).tenant;
         let top = state.index().quotas.top(tenant);
         let user = crate::shared_rate::user_under(state, top, tenant);
+
         self.rate_limiter.admit_kv(top, user, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
             let name = &state.job(job).name;
             let wait_ms = u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX);
@@ -513,6 +534,7 @@ impl Log {
             // A timeout is handled below, where the term is still `None`.
             let _ = timeout_at(deadlines.leader, status.wait_for(settled)).await;
         }
+
         let term = status.borrow().leader_ready_term;
         term.ok_or_else(|| detail(ErrorCode::NotLeader, "this server is not the leader"))
     }

@@ -169,19 +169,24 @@ impl Server {
             let _ = fs::set_permissions(&config.data_dir, fs::Permissions::from_mode(0o700));
         }
 
+        // Refuse a data directory that has diverged, is partly restored, or has been replaced by a restore elsewhere.
         let data_dir = DataDir::open(&config.data_dir)?;
         StateHashCheck::check(&config.data_dir)?;
         restore::check_finished(&config.data_dir)?;
         let keys = keys::open(&config)?;
         epoch_fencing::check(keys.as_deref())?;
         let names = keys::server_names(&config, keys.as_deref())?;
+
         if config.insecure {
             tracing::warn!("anyone who can reach this server has full access (--insecure)");
         }
-        let open = config.insecure || keys.is_some();
-        let (listener, address) = listen::bind("clients and agents", config.listen, open).await?;
-        let (peers, peer_address) = listen::bind("members", config.peer_listen, open).await?;
+        let may_listen_publicly = config.insecure || keys.is_some();
+        let (listener, address) =
+            listen::bind("clients and agents", config.listen, may_listen_publicly).await?;
+        let (peers, peer_address) = listen::bind("members", config.peer_listen, may_listen_publicly).await?;
         let socket = config.socket.as_deref().and_then(Socket::bind);
+
+        // In mixed mode, peers without a TLS certificate are still accepted.
         let mixed = config.insecure || keys.as_ref().is_some_and(|keys| keys.is_mixed());
         let mixed = Arc::new(AtomicBool::new(mixed));
 
@@ -193,6 +198,7 @@ impl Server {
         let metrics = Arc::new(Metrics::default());
         let (publisher, views) = Publisher::new();
         let lag = publisher.lag();
+
         // The Raft node has its own cancellation token because it stops last, after transferring leadership.
         let member_stop = CancellationToken::new();
         let member = node_config(&config, peer_address, member_stop.clone())?;
@@ -208,11 +214,14 @@ impl Server {
             forward: Arc::new(peer_handler.clone()),
             metrics: Arc::clone(&metrics),
         };
+
         // Startup reads files and restores the state, so run it on the blocking thread pool.
         let started = tokio::task::spawn_blocking(move || Node::start(member, deps)).await;
         let (node, handle) = started.map_err(|_| StartError::Stopped)??;
         let transfer = transfer_on_shutdown(tasks.token(), member_stop.clone(), handle.clone());
         tasks.spawn("leadership-transfer", OnFailure::Log, transfer);
+
+        // The log needs the disk and clock monitors, and everything below needs the log.
         let free = registry
             .component("scheduler")
             .gauge("free_disk_bytes", "Free space on the data directory's disk, in bytes");
@@ -222,6 +231,7 @@ impl Server {
         let (clock_monitor, clocks) = ClockSkewMonitor::new(standalone);
         let log = Log::new(handle, views, clocks, disk_space, config.rate_limit);
         tasks.spawn("disk", OnFailure::StopProcess, disk_monitor.run(log.clone(), tasks.token()));
+
         let blobs = BlobStore::new(&config.data_dir, log.clone(), registry);
         let blob_maintenance = blobs::Maintenance::new(blobs.clone(), registry);
         tasks.spawn_until_stop("blobs", OnFailure::StopProcess, blob_maintenance.run());
@@ -230,17 +240,21 @@ impl Server {
         tasks.spawn_until_stop("standby-lag", OnFailure::StopProcess, standby_lag.clone().run());
         tasks.spawn("clock", OnFailure::StopProcess, clock_monitor.run(log.clone(), tasks.clone()));
 
+        // Every member has a runner, which waits until the member is elected.
         let (addresses, servers) = AddressPoller::new(log.clone(), client_address.clone());
         tasks.spawn_until_stop("addresses", OnFailure::StopProcess, addresses.run());
         let (runner, connections, renewals) =
             Runner::new(config.leader, registry, log.clone(), servers.clone(), tasks.clone());
         tasks.spawn("leader", OnFailure::StopProcess, runner.run());
         peer_handler.attach(log.clone(), blobs.clone(), standby_lag.clone(), renewals.clone());
+
         // Stops the process if this member's state diverges from the majority.
         let hash_check = StateHashCheck::new(log.clone(), &config.data_dir);
         tasks.spawn_until_stop("state-hash", OnFailure::StopProcess, hash_check.run());
         tasks.spawn_until_stop("confirm-skips", OnFailure::Log, log.clone().confirm_skipped_entries());
         metrics::register(registry, &log, metrics, lag);
+
+        // Keep the certificates and keys current.
         let require_auth = keys::enforce_peer_tls(log.clone(), keys.clone(), Arc::clone(&mixed));
         tasks.spawn_until_stop("require-auth", OnFailure::Log, require_auth);
         let key_metrics = keys::Metrics::new(registry);
@@ -261,6 +275,8 @@ impl Server {
         if let Some(certificate) = names.public.clone() {
             tasks.spawn_until_stop("grpc-certificate", OnFailure::Log, certificate.keep_current());
         }
+
+        // Start the subsystems that act outside the cluster: notifications, autoscaling and backups.
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
         let notifier =
@@ -268,6 +284,7 @@ impl Server {
         tasks.spawn_until_stop("notifier", OnFailure::StopProcess, notifier.run());
         let autoscaler = Autoscaler::new(log.clone(), config.providers.clone());
         tasks.spawn_until_stop("autoscaler", OnFailure::StopProcess, autoscaler.run());
+
         let source = backup::Source {
             log: log.clone(),
             blobs: blobs.clone(),
@@ -275,17 +292,22 @@ impl Server {
             stop: tasks.token(),
         };
         let backup_alarm = ScheduledBackups::spawn(config.backup, &config.data_dir, source, registry, &tasks);
+
         let rejections = Rejections::new(registry);
         let token_use = TokenUse::default();
         tasks.spawn_until_stop("rejections", OnFailure::StopProcess, rejections.clone().run(log.clone()));
         tasks.spawn_until_stop("token-use", OnFailure::StopProcess, token_use.clone().run(log.clone()));
         let access = AccessLayer::new(authenticator(&log), rejections, token_use.clone());
+
         let exec_broker = ExecBroker::new(hub.clone());
         let (sampler, usage) = Sampler::new(log.clone(), exec_broker.clone());
         tasks.spawn_until_stop("usage-sampler", OnFailure::Log, sampler.run());
+
         let task_logs = logs.start(&log, vault.clone(), registry, &tasks);
         let eraser = Eraser::new(log.clone(), task_logs.clone(), blobs.clone());
         tasks.spawn_until_stop("erasure", OnFailure::StopProcess, eraser.run());
+
+        // Serve the API last, when everything that its handlers use is running.
         let promotion = CancellationToken::new();
         let subsystems = Subsystems {
             log: log.clone(),
@@ -316,10 +338,12 @@ impl Server {
             hub,
             tasks: tasks.clone(),
         };
+
         let router = routes(subsystems, health, access, LeaderProxyLayer::new(log.clone(), dialer));
         let (socket, socket_file) = socket.map(Socket::into_parts).unzip();
         let incoming = listener::connections(listener, keys, names, socket, limiters, log.clone());
         serve(&tasks, incoming, socket_file, router);
+
         tracing::info!(%address, peer.address = %peer_address, "server started");
         Ok(Server { address, log, node, member_stop, promotion, tasks, _data_dir: data_dir })
     }
@@ -348,10 +372,12 @@ impl Server {
         let token = tasks.token();
         let ended = node.join();
         token.cancelled().await;
+
         // Stop the API first. Clients and agents retry pending requests on another server.
         if let Err(late) = tasks.shutdown(config::STOP_DEADLINE).await {
             tracing::warn!(%late, "some background tasks did not stop in time");
         }
+
         member_stop.cancel();
         drop(log);
         ended.await.map_err(FatalError::Member)
@@ -369,6 +395,7 @@ async fn transfer_on_shutdown(
         () = stop.cancelled() => {}
         () = member_stop.cancelled() => return stop.cancel(),
     }
+
     let transferred = async {
         // Fails if this member is not the leader or has no peers.
         if let Ok(successor) = handle.transfer_leadership(None).await {
@@ -379,6 +406,7 @@ async fn transfer_on_shutdown(
     if tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
         tracing::warn!("the leadership transfer timed out");
     }
+
     member_stop.cancel();
 }
 
@@ -400,13 +428,14 @@ fn node_config(
             (join(ClusterId(cluster.0), *id)?, members.clone(), address_of(*id, members, peer_address))
         }
     };
+
     Ok(node::Config {
         directory: config.data_dir.clone(),
         mode,
         address,
         peers,
         settings: config.raft.clone(),
-        seed: u64::from_be_bytes(random()?.to_be_bytes()[..8].try_into().expect("8 of 16 bytes")),
+        seed: random_u64()?,
         runtime: tokio::runtime::Handle::current(),
         shutdown,
     })
@@ -428,16 +457,19 @@ fn join(cluster: ClusterId, id: MemberId) -> Result<recovery::StartMode, StartEr
 }
 
 fn identity(cluster: ClusterId, id: MemberId) -> Result<Identity, StartError> {
-    let entropy = random()?.to_be_bytes();
-    let incarnation = u64::from_be_bytes(entropy[..8].try_into().expect("8 of 16 bytes"));
-    Ok(Identity { cluster, member: id, incarnation })
+    Ok(Identity { cluster, member: id, incarnation: random_u64()? })
 }
 
 fn address_of(id: MemberId, members: &[(MemberId, String)], own: SocketAddr) -> String {
-    members
-        .iter()
-        .find(|(listed, _)| *listed == id)
-        .map_or_else(|| own.to_string(), |(_, address)| address.clone())
+    match members.iter().find(|(listed, _)| *listed == id) {
+        Some((_, address)) => address.clone(),
+        None => own.to_string(),
+    }
+}
+
+fn random_u64() -> Result<u64, StartError> {
+    let entropy = random()?.to_be_bytes();
+    Ok(u64::from_be_bytes(entropy[..8].try_into().expect("8 of 16 bytes")))
 }
 
 fn random() -> Result<u128, StartError> {

@@ -107,7 +107,7 @@ fn package_wheels(tree: &Path, packages: &Path) -> Result<()> {
     let sdk = build_wheel(&venv)?;
     fs::copy(&sdk, packages.join(sdk.file_name().context("the wheel's path has no file name")?))?;
     let platform = format!("manylinux_2_{}_{ARCH}", binaries::glibc_minor(&tree.join("bin"))?);
-    let mut assemble = command("bash", &["xtask/dist/wheel"]);
+    let mut assemble = command("bash", &["packaging/wheel"]);
     quiet(assemble.arg(venv.bin_dir().join("python")).arg(sdk).arg(platform).args([tree, packages])).map(drop)
 }
 

@@ -113,6 +113,8 @@ impl Environment {
     /// Returns [`Missing`] if it is absent and cannot be installed with the current permissions.
     pub(crate) fn provide(&mut self, prerequisite: Prerequisite) -> Result<()> {
         let host = &self.host;
+
+        // Tests find most prerequisites through an environment variable. Those that need none return early.
         let (variable, path) = match prerequisite {
             SystemTools => {
                 return host.require(&[
@@ -137,7 +139,10 @@ impl Environment {
                 ]);
             }
             Docker => return self.provide_docker(),
-            Python => return Venv::require(host).and_then(|()| host.require(&[("openssl", "openssl")])),
+            Python => {
+                Venv::require(host)?;
+                return host.require(&[("openssl", "openssl")]);
+            }
             GoAndNode => {
                 // Debian ships the `.proto` files that `protoc` imports in a separate package.
                 if !Path::new("/usr/include/google/protobuf/descriptor.proto").exists() {
@@ -169,9 +174,13 @@ impl Environment {
             }
             Strace => return host.require(&[("strace", "strace")]),
             Cachegrind => {
-                return host.require(&[("valgrind", "valgrind")]).and_then(|()| dist::require(host, false));
+                host.require(&[("valgrind", "valgrind")])?;
+                return dist::require(host, false);
             }
-            Connect => return connect::require(host).and_then(|()| connect::build()),
+            Connect => {
+                connect::require(host)?;
+                return connect::build();
+            }
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
             MacosTarget => return client::require_macos_target(host),
@@ -213,6 +222,7 @@ impl Environment {
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)
             }
         };
+
         self.variables.push((variable, path.into()));
         Ok(())
     }
@@ -231,6 +241,7 @@ impl Environment {
             programs.push(("dockerd", "docker.io"));
         }
         self.host.require(&programs)?;
+
         let engine = match Engine::running() {
             Some(engine) => engine,
             None if self.host.is_root => Engine::start(self.engine_lifetime)?,
@@ -241,6 +252,7 @@ impl Environment {
             }),
         };
         image::ensure_imported(engine.socket())?;
+
         self.variables.extend([
             ("BERTH_TEST_DOCKER_HOST", engine.host().into()),
             ("DOCKER_HOST", engine.host().into()),
@@ -254,7 +266,9 @@ impl Environment {
     pub(crate) fn provide_available(&mut self, prerequisites: &[Prerequisite]) -> Result<()> {
         for &prerequisite in prerequisites {
             if let Err(error) = self.provide(prerequisite) {
-                eprintln!("skipping {prerequisite:?}: {}", error.downcast::<Missing>()?);
+                // Any other error, such as a failed download, ends the setup.
+                let missing = error.downcast::<Missing>()?;
+                eprintln!("skipping {prerequisite:?}: {missing}");
             }
         }
         Ok(())
@@ -265,6 +279,7 @@ impl Environment {
 fn oidc_provider(host: &Host) -> Result<PathBuf> {
     const PACKAGE: &str = "oidc-provider@9.16.1";
     host.require(&[("npm", "npm"), ("openssl", "openssl")])?;
+
     packages::cached("oidc-provider", PACKAGE, |dir| {
         fs::create_dir(dir)?;
         let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", PACKAGE, "--prefix"];
@@ -277,8 +292,10 @@ fn uv(host: &Host) -> Result<PathBuf> {
     const PACKAGE: &str = "uv==0.13.15";
     Venv::require(host)?;
     system_python(host)?;
+
     let install = |dir: &Path| Venv::named("uv")?.install(&["--target", &dir.to_string_lossy(), PACKAGE]);
-    Ok(packages::cached("uv", PACKAGE, install)?.join("bin"))
+    let dir = packages::cached("uv", PACKAGE, install)?;
+    Ok(dir.join("bin"))
 }
 
 /// Installs Patroni for the system's Python, and returns the directory to add to `PYTHONPATH`.
@@ -286,6 +303,7 @@ fn patroni(host: &Host) -> Result<PathBuf> {
     const PACKAGE: &str = "patroni[consul,etcd3,psycopg2-binary]==4.1.6";
     host.require(&[("pgrep", "procps")])?;
     Venv::require(host)?;
+
     let install = ["--python", system_python(host)?, "install", PACKAGE, "--target"];
     packages::cached("patroni", PACKAGE, |dir| {
         quiet(Venv::named("patroni")?.command("pip", &install).arg(dir)).map(drop)
@@ -312,12 +330,15 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         [] => [&[SystemTools], STORES, &[Docker]].concat(),
         _ => test::prerequisites(suites)?,
     };
+
     let mut environment = Environment::new(Host::detect(install), Lifetime::Detached);
     environment.provide_available(&prerequisites)?;
+
     println!("\nSet these variables before you run `cargo test`:");
     for (variable, value) in &environment.variables {
         println!("export {variable}={}", value.display());
     }
+
     if let Some(engine) = environment.engine {
         println!("If a private Docker engine was started, `cargo xtask setup --stop` stops it.");
         engine.detach();

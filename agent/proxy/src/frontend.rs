@@ -9,36 +9,19 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::either::Either;
 
-use crate::balancer::{self, Backend, Location, Upstream, WAIT_MAX};
-use crate::limits::{Origin, Permit, PortId};
-use crate::local::Target;
+use crate::backend::{Backend, Location};
+use crate::balancer::{self, Caller, WAIT_MAX};
+use crate::limits::{Origin, PortId};
 use crate::memory::SocketId;
-use crate::routes::{Destination, Route, Scope, Traffic};
-use crate::server::Proxy;
+use crate::shared::Proxy;
 use crate::source::{Addresses, Source};
 use crate::table::{Protocol, Task};
+use crate::target::{Destination, Scope, Target};
+use crate::upstream::Upstream;
 use crate::{http, socket};
 
 /// How long a connection waits for its route, which can reach the node after the task has started.
 const ROUTE_WAIT_MAX: Duration = Duration::from_secs(2);
-
-/// An admitted connection to a service.
-#[derive(Debug)]
-pub(crate) struct Caller {
-    pub(crate) proxy: Arc<Proxy>,
-    pub(crate) traffic: Arc<Traffic>,
-    destination: Destination,
-    pub(crate) source: Source,
-    _permit: Permit,
-}
-
-impl Caller {
-    /// Returns the current route, unless the destination no longer belongs to the service that was called.
-    pub(crate) fn route(&self) -> Option<Arc<Route>> {
-        let route = self.proxy.routes.load().route(&self.destination);
-        route.filter(|route| route.traffic.service == self.traffic.service)
-    }
-}
 
 /// Starts serving a connection to a virtual IP address. Its source address selects the names that it can see.
 pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: SocketAddr) {
@@ -146,7 +129,7 @@ fn accept_direct(proxy: &Arc<Proxy>, stream: TcpStream, source: Source, target: 
     let shared = Arc::clone(proxy);
     proxy.spawn_connection(async move {
         let _permit = permit;
-        match location.connect(&shared, &target, source).await {
+        match balancer::connect_at(&shared, &location, &target, source).await {
             Ok(upstream) => relay(stream, upstream).await,
             Err(error) => {
                 tracing::debug!(attempt = target.attempt.0, %error, "cannot connect to an instance");
@@ -160,7 +143,7 @@ async fn serve_tcp(caller: Caller, stream: TcpStream) {
     let source = caller.source;
     let proxy = &caller.proxy;
     let _active = caller.traffic.active.hold();
-    let open = |backend: Arc<Backend>| async move { backend.connect(proxy, source).await };
+    let open = |backend: Arc<Backend>| async move { balancer::connect(proxy, &backend, source).await };
     match balancer::acquire(&caller, Instant::now() + WAIT_MAX, open).await {
         Some(upstream) => relay(stream, upstream).await,
         None => {

@@ -3,7 +3,7 @@
 //! A request goes to another instance only if none of it was written, or once if it has a safe method and no body.
 
 mod body;
-pub(crate) mod pool;
+mod checkout;
 mod transport;
 
 use std::convert::Infallible;
@@ -27,18 +27,16 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use self::body::{RequestBody, ResponseBody};
-use self::pool::Checkout;
-use self::transport::{ClientSocket, InstanceSocket};
-use crate::balancer::{self, WAIT_MAX};
-use crate::frontend::Caller;
+use self::body::ResponseBody;
+use self::checkout::Checkout;
+use self::transport::ClientSocket;
+use crate::balancer::{self, Caller, WAIT_MAX};
 use crate::limits::GaugeGuard;
+use crate::pool::body::RequestBody;
+use crate::pool::transport::InstanceSocket;
+use crate::pool::{BUFFER_BYTES_MAX, HEADERS_MAX};
 use crate::socket;
 
-/// Bounds each buffer of a connection, and so the size of a message's headers.
-const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of header fields in a message.
-const HEADERS_MAX: usize = 256;
 /// How long a new connection may take to send the headers of its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the idle timeouts of common clients and load balancers, so that they close first.
@@ -93,6 +91,7 @@ pub(crate) async fn serve(caller: Caller, stream: TcpStream) {
         has_request: AtomicBool::new(false),
         is_upgraded: AtomicBool::new(false),
     };
+
     let stays_silent = async {
         sleep(FIRST_REQUEST_TIMEOUT).await;
         !session.has_request.load(Ordering::Relaxed)
@@ -103,12 +102,16 @@ pub(crate) async fn serve(caller: Caller, stream: TcpStream) {
         () = session.client.failed() => return,
         true = stays_silent => return,
     };
-    if !session.is_upgraded.load(Ordering::Relaxed) {
-        if served.is_ok() {
-            session.client.set_reset_on_close(false);
-        }
-        session.client.close().await;
+
+    // After an upgrade, the connection belongs to `relay_upgraded`.
+    if session.is_upgraded.load(Ordering::Relaxed) {
+        return;
     }
+
+    if served.is_ok() {
+        session.client.set_reset_on_close(false);
+    }
+    session.client.close().await;
 }
 
 async fn serve_requests(session: &Session) -> hyper::Result<()> {
@@ -122,6 +125,7 @@ async fn serve_requests(session: &Session) -> hyper::Result<()> {
             error.reply()
         }))
     });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(CLIENT_IDLE_TIMEOUT)
@@ -137,6 +141,8 @@ async fn serve_requests(session: &Session) -> hyper::Result<()> {
     if let Some(served) = caller.proxy.retired.child_token().run_until_cancelled(connection.as_mut()).await {
         return served;
     }
+
+    // A successor has taken over, so close after the request in progress.
     connection.as_mut().graceful_shutdown();
     connection.await
 }
@@ -146,10 +152,12 @@ async fn forward(session: &Session, mut request: Request<Incoming>) -> Result<Re
     if request.method() == Method::CONNECT {
         return Err(Error::Connect);
     }
+
     let active = caller.traffic.active.hold();
     let client_upgrade = request.extensions_mut().remove::<OnUpgrade>();
     let is_http_10 = request.version() == Version::HTTP_10;
     let has_body = !request.body().is_end_stream();
+
     *request.version_mut() = Version::HTTP_11;
     let headers = request.headers_mut();
     remove_hop_by_hop(headers, client_upgrade.is_some());
@@ -164,19 +172,23 @@ async fn forward(session: &Session, mut request: Request<Incoming>) -> Result<Re
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     // The instance may not read the rest of a body that it has rejected, and then no other request can follow it.
     let rejects_body = has_body && response.status().as_u16() >= 400 && closes_connection(&response);
+
     *response.version_mut() = Version::HTTP_11;
     remove_hop_by_hop(response.headers_mut(), is_upgrade);
+
     if is_upgrade {
         let client = client_upgrade.ok_or(Error::UnexpectedUpgrade)?;
         session.is_upgraded.store(true, Ordering::Relaxed);
         caller.proxy.spawn_connection(relay_upgraded(client, upgrade::on(&mut response), checkout, active));
         return Ok(response.map(|_| Either::Right(Full::default())));
     }
+
     // Without chunks, closing marks the end of the body, so only a reset can show that it is incomplete.
     let ends_by_closing = is_http_10 && response.body().size_hint().exact().is_none();
     if ends_by_closing {
         client.set_reset_on_close(true);
     }
+
     // Unlike closing an idle connection of a replaced proxy, this cannot cross the client's next request.
     if ends_by_closing || rejects_body || caller.proxy.replaced.is_cancelled() {
         // hyper would otherwise announce keep-alive to an HTTP/1.0 client that has asked for it.
@@ -185,15 +197,21 @@ async fn forward(session: &Session, mut request: Request<Incoming>) -> Result<Re
         }
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
+
     Ok(response.map(|body| Either::Left(ResponseBody::new(body, checkout, active))))
 }
 
 fn closes_connection(response: &Response<Incoming>) -> bool {
+    if response.version() == Version::HTTP_10 {
+        return true;
+    }
+
     let lists = response.headers().get_all(CONNECTION).iter().filter_map(|list| list.to_str().ok());
-    response.version() == Version::HTTP_10
-        || lists.flat_map(|list| list.split(',')).any(|option| option.trim().eq_ignore_ascii_case("close"))
+    let mut options = lists.flat_map(|list| list.split(','));
+    options.any(|option| option.trim().eq_ignore_ascii_case("close"))
 }
 
+/// Sends a request to an instance, and to another one if that fails and a repetition is safe.
 async fn send(
     Session { caller, client, .. }: &Session,
     request: Request<Incoming>,
@@ -202,18 +220,26 @@ async fn send(
     let is_repeatable = head.method.is_safe() && body.is_end_stream();
     let mut copy = is_repeatable.then(|| RequestBody::attach(head.clone(), None));
     let mut request = RequestBody::attach(head, Some(body));
+
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let checkout = balancer::acquire(caller, deadline, |backend| Checkout::open(caller, client, backend));
         let mut checkout = checkout.await.ok_or(Error::Unavailable)?;
-        match checkout.send(request).await {
+        let mut error = match checkout.send(request).await {
             Ok(response) => return Ok((response, checkout)),
-            Err(mut error) => {
-                // An instance may take a half-close to mean that the request is cancelled.
-                let again =
-                    error.take_message().or_else(|| copy.take().filter(|_| !checkout.is_half_closed()));
-                request = again.ok_or_else(|| Error::Instance(error.into_error()))?;
-            }
+            Err(error) => error,
+        };
+
+        // hyper returns a request of which nothing was written.
+        if let Some(unsent) = error.take_message() {
+            request = unsent;
+            continue;
+        }
+
+        // An instance may take a half-close to mean that the request is cancelled.
+        match copy.take() {
+            Some(repeated) if !checkout.is_half_closed() => request = repeated,
+            Some(_) | None => return Err(Error::Instance(error.into_error())),
         }
     }
 }
@@ -221,6 +247,7 @@ async fn send(
 async fn relay_upgraded(client: OnUpgrade, instance: OnUpgrade, mut checkout: Checkout, _active: GaugeGuard) {
     let Ok(mut instance) = checkout.drive_until(instance).await.map(TokioIo::new) else { return };
     let Ok(mut client) = client.await.map(TokioIo::new) else { return };
+
     if socket::copy(&mut client, &mut instance, checkout.lease().lost()).await.is_err() {
         checkout.client.set_reset_on_close(true);
         if let Ok(parts) = instance.into_inner().downcast::<TokioIo<InstanceSocket>>() {
@@ -239,6 +266,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
     if is_upgrade {
         return;
     }
+
     for name in options.iter().filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(',')) {
         // Trailers and transfer codings pass through, so the instance must know which the client accepts.
         if TE != name.trim() {

@@ -9,10 +9,14 @@
 //! Only the caller's proxy parses HTTP. The proxy of the instance's node accepts or refuses a tunnel before it carries
 //! a byte, so the caller can try another instance without ever replaying a request.
 //!
+//! The modules form layers, which `cargo xtask lint` checks. `shared` holds the state, such as `routes` and the `local`
+//! tasks. `peer`, `balancer`, `http` and `frontend` serve connections with it, and `server` starts and updates them.
+//!
 //! The agent configures the proxy through a [`Client`]. This crate knows nothing about jobs or the servers.
 
 #![forbid(unsafe_code)]
 
+mod backend;
 mod balancer;
 mod builtin;
 mod config;
@@ -21,19 +25,24 @@ mod frame;
 mod frontend;
 mod http;
 mod limits;
+mod link;
 mod local;
 mod memory;
 mod peer;
+mod pool;
 mod routes;
 mod server;
+mod shared;
 mod socket;
 mod source;
 mod table;
+mod target;
+mod upstream;
 
 pub use builtin::Builtin;
 pub use config::{CONNECTIONS_PER_TENANT, Config, PortGrant};
 pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
-pub use peer::ReadSerial;
 pub use server::{Error, Server, remove_saved_table, saved_table};
+pub use shared::ReadSerial;
 pub use source::Addresses;
 pub use table::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task, TaskHealth};

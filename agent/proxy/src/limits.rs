@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use rustix::process::{Resource, getrlimit};
 
-use crate::local::TargetPort;
-use crate::routes::Destination;
 use crate::source::Source;
 use crate::table::AttemptId;
+use crate::target::{Destination, TargetPort};
 
 /// A connection has two descriptors and three origins are relayed, so this leaves other tenants about half of them.
 const OPEN_FILES_PER_CONNECTION: u64 = 12;

@@ -21,37 +21,10 @@ use crate::limits::{Gauge, GaugeGuard};
 use crate::socket;
 use crate::source::Source;
 use crate::table::{AttemptId, Task};
+use crate::target::{Target, TargetPort};
 
 /// Allows for two retransmissions of the SYN when a task's accept queue is full.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// A port of a task, and the scope in which the caller found it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Target {
-    pub(crate) tenant: String,
-    pub(crate) run: Option<u64>,
-    pub(crate) attempt: AttemptId,
-    pub(crate) port: TargetPort,
-    /// Set if the caller wants the task only as its service's leader.
-    pub(crate) term: Option<Term>,
-}
-
-/// See [`crate::Service::term`].
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Term {
-    pub(crate) service: String,
-    pub(crate) number: u64,
-    /// See [`crate::Service::leader_restarts`].
-    pub(crate) restarts: u32,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum TargetPort {
-    /// A named port, through the service's name. Subject to draining.
-    Balanced(String),
-    /// Any port, through the instance's name.
-    Direct(u16),
-}
 
 /// Why a node did not open a connection. The task has received nothing.
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]

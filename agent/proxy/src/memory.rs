@@ -19,7 +19,8 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::server::Proxy;
+use crate::limits::Limits;
+use crate::local::LocalTasks;
 
 /// The minimum time between two measurements.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -88,17 +89,20 @@ impl Memory {
 }
 
 /// Keeps the tenants within their shares. Never returns.
-pub(crate) async fn enforce(proxy: Arc<Proxy>) {
+pub(crate) async fn enforce(memory: Arc<Memory>, tasks: Arc<LocalTasks>, limits: Arc<Limits>) {
     let mut warned_at: Option<Instant> = None;
     loop {
         let started = Instant::now();
         let mut suspended = BTreeSet::new();
+
         // No tenant can be over its share while the whole host holds less than a lone tenant may.
-        if host_tcp_bytes().is_none_or(|bytes| bytes > proxy.memory.capacity / 2) {
-            let measured = Arc::clone(&proxy);
-            let queues = spawn_blocking(move || measure(&measured)).await.unwrap_or_default();
-            let Excess { victims, suspended: still_over } = find_excess(queues, proxy.memory.capacity);
+        if host_tcp_bytes().is_none_or(|bytes| bytes > memory.capacity / 2) {
+            let measured = Arc::clone(&memory);
+            let tasks = Arc::clone(&tasks);
+            let queues = spawn_blocking(move || measure(&measured, &tasks)).await.unwrap_or_default();
+            let Excess { victims, suspended: still_over } = find_excess(queues, memory.capacity);
             suspended = still_over;
+
             let error = Vec::from_iter(victims.iter().filter_map(|(_, socket)| socket.abort().err())).pop();
             if !victims.is_empty() && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 warned_at = Some(Instant::now());
@@ -111,7 +115,8 @@ pub(crate) async fn enforce(proxy: Arc<Proxy>) {
                 );
             }
         }
-        proxy.limits.suspended.store(Arc::new(suspended));
+
+        limits.suspended.store(Arc::new(suspended));
         sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
@@ -124,16 +129,17 @@ fn host_tcp_bytes() -> Option<u64> {
 }
 
 /// Returns the queues of each tenant's sockets.
-fn measure(proxy: &Proxy) -> BTreeMap<String, Vec<Queue>> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
-    let owners = proxy.memory.owners().clone();
+fn measure(memory: &Memory, tasks: &LocalTasks) -> BTreeMap<String, Vec<Queue>> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(read_socket_table);
+    let owners = memory.owners().clone();
     let by_inode: HashMap<u64, (RawFd, String)> =
         owners.into_iter().map(|(descriptor, (inode, tenant))| (inode, (descriptor, tenant))).collect();
+
     let mut queues: BTreeMap<String, Vec<Queue>> = BTreeMap::new();
     let rows = tables.iter().flat_map(|table| table.lines()).filter_map(Row::parse);
     for Row { remote, bytes, inode } in rows.filter(|row| row.bytes > 0) {
         let owner = if inode == 0 {
-            remote.and_then(|address| proxy.tasks.owner(address)).map(|task| (task.tenant.clone(), None))
+            remote.and_then(|address| tasks.owner(address)).map(|task| (task.tenant.clone(), None))
         } else {
             let owner = by_inode.get(&inode);
             owner.map(|(descriptor, tenant)| {
@@ -148,6 +154,14 @@ fn measure(proxy: &Proxy) -> BTreeMap<String, Vec<Queue>> {
         }
     }
     queues
+}
+
+/// Returns no rows if the table cannot be read, which is normal for `tcp6` on a host without IPv6.
+fn read_socket_table(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_else(|error| {
+        tracing::debug!(path, %error, "cannot list the host's sockets");
+        String::new()
+    })
 }
 
 /// A line of `/proc/net/tcp` or `/proc/net/tcp6`.

@@ -1,9 +1,9 @@
 //! The protocol between proxies. After the TLS handshake, the caller sends a [`Hello`] that asks for one of two things:
 //!
 //! - A tunnel. The reply is a `Result<(), Refusal>`, after which the connection carries the task's bytes.
-//! - A [`link`]. The receiver sends a [`Heartbeat`] every second, and whenever one of its tasks starts to drain or changes its health.
+//! - A [link](crate::link). The receiver sends a [`Heartbeat`] every second, and whenever one of its tasks starts to drain or changes its health.
 
-pub(crate) mod link;
+pub(crate) mod client;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,18 +20,16 @@ use tokio_util::either::Either;
 
 use crate::frame;
 use crate::limits::{Origin, Permit, PortId};
-use crate::local::{Refusal, Target};
+use crate::local::Refusal;
 use crate::memory::SocketId;
-use crate::server::Proxy;
+use crate::shared::Proxy;
 use crate::socket::{self, Stream};
 use crate::source::Source;
 use crate::table::{AttemptId, is_granted};
+use crate::target::Target;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const HELLO_BYTES_MAX: u32 = 4 << 10;
-
-/// Extracts the serial from the claims of a node's certificate, for comparison with [`crate::Peer::min_serial`].
-pub type ReadSerial = fn(claims: &[u8]) -> Option<u64>;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Hello {
@@ -64,24 +62,29 @@ struct Remote {
 impl Remote {
     /// Checks that the other end is `node`, and that this is a peer.
     fn authenticate(proxy: &Proxy, node: String, certificate: Option<Certificate>) -> io::Result<Remote> {
-        let serial = certificate.map(|Certificate { identity, claims, .. }| {
-            (proxy.read_serial)(&claims)
-                .filter(|_| matches!(identity, Identity::Node(name) if name == node))
-                .ok_or_else(|| io::Error::other(format!("the certificate does not belong to node {node:?}")))
-        });
-        let remote = Remote { serial: serial.transpose()?, node };
+        let mut serial = None;
+        if let Some(Certificate { identity, claims, .. }) = certificate {
+            serial = (proxy.read_serial)(&claims);
+            let names_node = matches!(identity, Identity::Node(name) if name == node);
+            if serial.is_none() || !names_node {
+                return Err(io::Error::other(format!("the certificate does not belong to node {node:?}")));
+            }
+        }
+
+        let remote = Remote { node, serial };
         remote.check(proxy)?;
         Ok(remote)
     }
 
     fn check(&self, proxy: &Proxy) -> io::Result<()> {
-        match proxy.routes.load().table.peers.get(&self.node).filter(|_| self.node != proxy.config.node) {
-            Some(peer) if self.serial.is_none_or(|serial| serial >= peer.min_serial) => Ok(()),
-            _ => Err(io::Error::other(format!(
-                "node {:?} is unknown or its certificate is revoked",
-                self.node
-            ))),
+        if self.node != proxy.config.node
+            && let Some(peer) = proxy.routes.load().table.peers.get(&self.node)
+            && self.serial.is_none_or(|serial| serial >= peer.min_serial)
+        {
+            return Ok(());
         }
+
+        Err(io::Error::other(format!("node {:?} is unknown or its certificate is revoked", self.node)))
     }
 
     fn may_call(&self, proxy: &Proxy, target: &Target) -> bool {

@@ -5,28 +5,14 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::balancer::{Backend, Location};
+use crate::backend::{Backend, Location};
 use crate::config::Config;
 use crate::control::ServiceCounters;
 use crate::limits::Gauge;
-use crate::local::{Target, TargetPort, Term};
-use crate::peer::link::Link;
-use crate::server::Proxy;
+use crate::link::Link;
+use crate::local::LocalTasks;
 use crate::table::{AttemptId, Endpoint, Port, Protocol, Service, Table};
-
-/// The tasks that can see a name.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Scope {
-    pub(crate) tenant: String,
-    pub(crate) run: Option<u64>,
-}
-
-/// An address of a service's port.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Destination {
-    Virtual(Scope, SocketAddrV4),
-    Published(u16),
-}
+use crate::target::{Destination, Scope, Target, TargetPort, Term};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ServiceId {
@@ -61,19 +47,19 @@ impl Route {
     /// nodes find unready are last, whatever the table says.
     pub(crate) fn candidates<'a>(
         &'a self,
-        proxy: &'a Proxy,
+        tasks: &'a LocalTasks,
     ) -> impl Iterator<Item = &'a Arc<Backend>> + Send {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
 
         // Unready backends lose their turns, which would otherwise all go to the next ready one.
-        if let Some(skipped @ 1..) = rotate(&self.ready, turn).position(|backend| !backend.is_unready(proxy))
+        if let Some(skipped @ 1..) = rotate(&self.ready, turn).position(|backend| !backend.is_unready(tasks))
         {
             self.turn.fetch_add(skipped, Ordering::Relaxed);
         }
 
         let in_turn = || rotate(&self.ready, turn).chain(rotate(&self.fallback, turn));
-        let passing = in_turn().filter(move |backend| !backend.is_unready(proxy));
-        passing.chain(in_turn().filter(move |backend| backend.is_unready(proxy)))
+        let passing = in_turn().filter(move |backend| !backend.is_unready(tasks));
+        passing.chain(in_turn().filter(move |backend| backend.is_unready(tasks)))
     }
 
     pub(crate) fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {

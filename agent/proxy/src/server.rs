@@ -12,15 +12,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use berth_tls::NodeTls;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::TaskTracker;
 
 use self::files::Saved;
 pub use self::files::{remove_saved_table, saved_table};
@@ -29,13 +24,10 @@ use self::takeover::{Inheritance, Predecessor};
 use crate::builtin::Builtin;
 use crate::config::Config;
 use crate::control::{self, Counters, Request, Status};
-use crate::frame;
-use crate::limits::Limits;
-use crate::local::LocalTasks;
-use crate::memory::{self, Memory};
-use crate::peer::ReadSerial;
 use crate::routes::Routes;
+use crate::shared::{Proxy, ReadSerial};
 use crate::table::Table;
+use crate::{frame, memory};
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,60 +44,6 @@ pub enum Error {
     Takeover(#[source] io::Error),
 }
 
-/// What all connections share.
-#[derive(Debug)]
-pub(crate) struct Proxy {
-    pub(crate) config: Config,
-    pub(crate) routes: ArcSwap<Routes>,
-    pub(crate) routes_changed: Notify,
-    pub(crate) tasks: LocalTasks,
-    pub(crate) limits: Limits,
-    pub(crate) memory: Memory,
-    pub(crate) tls: ArcSwapOption<NodeTls>,
-    pub(crate) read_serial: ReadSerial,
-    pub(crate) builtin: Option<Arc<dyn Builtin>>,
-    /// Cancelled when a successor has the listeners.
-    pub(crate) replaced: CancellationToken,
-    /// Cancelled when clients have had time to move to the successor.
-    pub(crate) retired: CancellationToken,
-    stopped: CancellationToken,
-    connections: TaskTracker,
-    runtime: Handle,
-}
-
-impl Proxy {
-    /// Runs `work` until the proxy stops.
-    pub(crate) fn spawn(&self, work: impl Future<Output: Send> + Send + 'static) {
-        self.runtime.spawn(self.stopped.child_token().run_until_cancelled_owned(Box::pin(work)));
-    }
-
-    /// Like [`Proxy::spawn`], for work that a replaced proxy finishes before it exits.
-    pub(crate) fn spawn_connection(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.spawn(self.connections.track_future(work));
-    }
-
-    fn set_table(&self, table: Table) {
-        let previous = self.routes.load_full();
-        if previous.table != table {
-            let next = Arc::new(Routes::new(table, &self.config, &previous));
-            self.routes.store(Arc::clone(&next));
-            previous.depose_leaders(&next);
-            self.routes_changed.notify_waiters();
-        }
-    }
-
-    /// Completes when the routes meet a condition.
-    pub(crate) async fn wait_for_routes(&self, condition: impl Fn(&Routes) -> bool) {
-        loop {
-            let changed = self.routes_changed.notified();
-            if condition(&self.routes.load()) {
-                return;
-            }
-            changed.await;
-        }
-    }
-}
-
 /// A running proxy. Dropping it closes all of its connections.
 #[derive(Debug)]
 pub struct Server {
@@ -116,6 +54,7 @@ pub struct Server {
     _stop: DropGuard,
 }
 
+/// What the control loop does after a request or a round of housekeeping.
 enum Next {
     Continue,
     Stop,
@@ -134,50 +73,39 @@ impl Server {
         let path = config.dir.clone();
         let in_dir = |source| Error::Directory { path: path.clone(), source };
         berth_durable::create_private_dir(&path).map_err(in_dir)?;
+
         // Two proxies that start together must not both conclude that they are the first.
         let lock = File::open(&path).map_err(in_dir)?;
         lock.lock().map_err(in_dir)?;
 
-        let proxy = Arc::new(Proxy {
-            routes: ArcSwap::default(),
-            routes_changed: Notify::new(),
-            tasks: LocalTasks::default(),
-            // The proxy's own buffers get one half of the memory, and the kernel's queues the other.
-            limits: Limits::new(config.connections_per_tenant, config.memory_bytes / 2),
-            memory: Memory::new(config.memory_bytes / 2),
-            tls: ArcSwapOption::empty(),
-            read_serial,
-            builtin,
-            replaced: CancellationToken::new(),
-            retired: CancellationToken::new(),
-            stopped: CancellationToken::new(),
-            connections: TaskTracker::new(),
-            runtime: Handle::current(),
-            config,
-        });
+        let proxy = Arc::new(Proxy::new(config, read_serial, builtin));
         let stop = proxy.stopped.clone().drop_guard();
         if proxy.config.exit_with_stdin {
-            let stopped = proxy.stopped.clone();
-            // Not one of the runtime's threads, whose shutdown would wait for the read.
-            std::thread::spawn(move || {
-                let _ = io::copy(&mut io::stdin(), &mut io::sink());
-                stopped.cancel();
-            });
+            cancel_at_end_of_stdin(proxy.stopped.clone());
         }
         files::follow_credentials(&proxy)?;
+
         let inherited = takeover::request(&path, &proxy.tasks).map_err(Error::Takeover)?;
-        let Inheritance { saved: Saved { table, ports }, control, sockets, mut predecessor } = match inherited
-        {
+        let inheritance = match inherited {
             Some(inheritance) => inheritance,
             None => Inheritance::from_disk(&path).map_err(in_dir)?,
         };
+        let Inheritance { saved: Saved { table, ports }, control, sockets, mut predecessor } = inheritance;
+
         let control = UnixListener::from_std(control).map_err(in_dir)?;
         proxy.routes.store(Arc::new(Routes::new(table, &proxy.config, &Routes::default())));
         let listeners = Listeners::open(&proxy, ports, sockets)?;
+
+        // The predecessor keeps accepting until it gets this, so a failure above loses no traffic.
         if let Some(predecessor) = &mut predecessor {
             predecessor.confirm().map_err(Error::Takeover)?;
         }
-        proxy.spawn(memory::enforce(Arc::clone(&proxy)));
+
+        proxy.spawn(memory::enforce(
+            Arc::clone(&proxy.memory),
+            Arc::clone(&proxy.tasks),
+            Arc::clone(&proxy.limits),
+        ));
         proxy.spawn(files::save_changes(Arc::clone(&proxy), listeners.ports()));
         tracing::info!(
             release = proxy.config.release,
@@ -193,6 +121,7 @@ impl Server {
         if let Some(predecessor) = self.predecessor.take() {
             predecessor.retired().await;
         }
+
         let mut housekeeping = interval(HOUSEKEEPING_INTERVAL);
         housekeeping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let successor = loop {
@@ -211,6 +140,7 @@ impl Server {
                 }
             }
         };
+
         drop((self.control, self.listeners));
         if let Err(error) = retirement::run(&self.proxy, successor).await {
             tracing::warn!(%error, "cannot follow the routes after a takeover; closing the remaining connections");
@@ -220,6 +150,7 @@ impl Server {
     fn keep_house(&mut self) -> io::Result<Next> {
         self.proxy.limits.forget_idle();
         self.listeners.update_published();
+
         // Without the socket, nothing could update or stop this process.
         let is_reachable = self.proxy.config.dir.join(control::SOCKET).try_exists()?;
         Ok(if is_reachable { Next::Continue } else { Next::Stop })
@@ -229,6 +160,7 @@ impl Server {
         let request =
             timeout(control::TIMEOUT, frame::read(&mut stream, control::MESSAGE_BYTES_MAX)).await??;
         self.listeners.agent_seen = Instant::now();
+
         let next = if matches!(request, Request::Stop) { Next::Stop } else { Next::Continue };
         let routes = self.proxy.routes.load_full();
         let tasks = &self.proxy.tasks;
@@ -247,6 +179,7 @@ impl Server {
             Request::Stop => frame::encode(&()),
             Request::TakeOver => return takeover::hand_over(self, stream).await.map(Next::Retire),
         }?;
+
         timeout(control::TIMEOUT, stream.write_all(&reply)).await??;
         Ok(next)
     }
@@ -261,6 +194,7 @@ impl Server {
         let routes = self.proxy.routes.load();
         let contested =
             routes.contested_ports.iter().map(|port| (*port, "several tenants publish it".to_owned()));
+
         Status {
             pid: std::process::id(),
             config: self.proxy.config.clone(),
@@ -271,4 +205,13 @@ impl Server {
             unreachable_peers: routes.unreachable_peers(),
         }
     }
+}
+
+/// Uses its own thread, because the runtime's shutdown would wait for the read.
+fn cancel_at_end_of_stdin(stopped: CancellationToken) {
+    std::thread::spawn(move || {
+        // An error ends the input too.
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        stopped.cancel();
+    });
 }

@@ -19,7 +19,7 @@ use super::run_dirs::RunDirs;
 use crate::disk::quota::{self, Actions, Leftover, Owner, Pressure, Settings, TenantUsage};
 use crate::disk::reserve::{InodeReserve, Reserve};
 use crate::disk::space::Space;
-use crate::disk::{TRASH, measure, trash};
+use crate::disk::{TRASH, log_failure, measure, trash};
 use crate::journal::{LAYERS, UPLOADS, VENVS, VOLUMES};
 use crate::supervisor::{DiskUsers, Input};
 
@@ -100,10 +100,12 @@ impl DiskQuotas {
     /// flapping, a healthy disk needs twice the minimum free space, plus room for the emergency reserve file.
     pub(crate) fn missing_bytes(&self) -> u64 {
         let Some(space) = Space::of(&self.data_dir) else { return 0 };
-        let target = match self.reserve.is_released() {
-            true => self.reserve_size(space).saturating_add(2 * space.free_min()),
-            false if space.free < space.free_min() => 2 * space.free_min(),
-            false => 0,
+        let target = if self.reserve.is_released() {
+            self.reserve_size(space).saturating_add(2 * space.free_min())
+        } else if space.free < space.free_min() {
+            2 * space.free_min()
+        } else {
+            0
         };
         target.saturating_sub(space.free)
     }
@@ -117,14 +119,17 @@ impl DiskQuotas {
         if self.settings.reserve != Some(0) && users.blocked.is_empty() {
             self.inode_reserve.allocate(space);
         }
+
         self.size.set(space.bytes.try_into().unwrap_or(i64::MAX));
         self.free.set(space.free.try_into().unwrap_or(i64::MAX));
+
         let was_overcommitted = std::mem::take(&mut self.was_overcommitted);
         let pressure =
             Pressure { space, missing: self.missing_bytes(), has_blocked_tenants: !users.blocked.is_empty() };
         let Some(quota) = self.settings.quota(pressure) else {
             return Actions::default();
         };
+
         // Charge a minimum size per file, so that a tenant that uses half of all inodes reaches its quota.
         let per_file = quota.bytes.min(space.bytes).checked_div(space.inodes / 2).unwrap_or(0);
         if self.missing_bytes() == 0
@@ -134,13 +139,16 @@ impl DiskQuotas {
             // Total usage is within a single tenant's quota, so skip the directory walk.
             return Actions::default();
         }
+
         let mut tenants = self.volumes_and_attempts(users, per_file, stop);
         self.add_forgotten(&mut tenants, users, per_file, stop);
         let volumes_confirmed = self.confirm_volumes(&mut tenants);
         let is_complete = self.add_run_dirs(&mut tenants, users, per_file, stop) && volumes_confirmed;
+
         let mut actions = quota::enforce(&tenants, quota);
         let missing_bytes = self.missing_bytes();
         self.was_overcommitted = is_complete && missing_bytes > 0 && actions.is_empty();
+
         // Penalize tenants that are within their quota only if the disk is full at two consecutive checks.
         // The cause may be temporary, such as an attempt that just started or a volume that is still in the
         // trash.
@@ -148,8 +156,10 @@ impl DiskQuotas {
             let is_used_up = self.reserve.is_released() && space.free < space.free_min();
             actions = quota::relieve_full_disk(&tenants, missing_bytes, is_used_up);
         } else if self.was_overcommitted || !is_complete || stop() {
+            // This check is inconclusive, so it unblocks nobody.
             actions.blocked.extend(users.blocked.clone());
         }
+
         Actions { blocked: actions.blocked.into_iter().take(MAX_BLOCKED).collect(), ..actions }
     }
 
@@ -162,12 +172,19 @@ impl DiskQuotas {
     /// disk space or inodes if the disk is full and the tenants that filled it can no longer write.
     pub(crate) fn reclaim(&mut self, actions: &Actions, users: &DiskUsers, stop: &impl Fn() -> bool) {
         self.blocked.set(actions.blocked.len().try_into().unwrap_or(i64::MAX));
-        actions.delete.iter().for_each(|leftover| self.delete(leftover, users, stop));
+
+        for leftover in &actions.delete {
+            self.delete(leftover, users, stop);
+        }
         if let Some(retention) = self.settings.venv_retention {
-            names_in(&self.data_dir.join(VENVS))
-                .for_each(|name| _ = self.evict(&self.data_dir.join(VENVS).join(name), retention));
+            let venvs = self.data_dir.join(VENVS);
+            for name in names_in(&venvs) {
+                self.evict(&venvs.join(name), retention);
+            }
         }
         trash::empty(&self.data_dir.join(TRASH), stop);
+
+        // Unless they are blocked, the tenants that filled the disk would use up whatever is released.
         let blocks_in_effect =
             !users.blocked_still_writing && actions.blocked.keys().eq(users.blocked.keys());
         if blocks_in_effect
@@ -176,6 +193,7 @@ impl DiskQuotas {
         {
             self.inode_reserve.release();
         }
+
         if blocks_in_effect && self.missing_bytes() > 0 && self.reserve.blocked() != actions.blocked {
             match self.reserve.release(&actions.blocked) {
                 Ok(()) => {
@@ -199,7 +217,9 @@ impl DiskQuotas {
                 // files or none. The rename can fail on a full disk, in which case delete in place.
                 if trash::discard(&dir, &self.data_dir.join(TRASH)).is_err() {
                     trash::empty(&dir, stop);
-                    let _ = fs::remove_dir(&dir);
+                    if let Err(error) = fs::remove_dir(&dir) {
+                        tracing::debug!(dir = %dir.display(), %error, "cannot delete the directory of a finished run");
+                    }
                 }
             }
             Leftover::WorkFiles(attempt) => {
@@ -222,12 +242,11 @@ impl DiskQuotas {
             return false;
         }
 
-        let discarded = trash::discard(entry, &self.data_dir.join(TRASH));
-        discarded
-            .inspect_err(
-                |error| tracing::warn!(entry = %entry.display(), %error, "cannot evict a cache entry"),
-            )
-            .is_ok()
+        if let Err(error) = trash::discard(entry, &self.data_dir.join(TRASH)) {
+            tracing::warn!(entry = %entry.display(), %error, "cannot evict a cache entry");
+            return false;
+        }
+        true
     }
 
     /// Deletes the expired layers, and the least recently used ones while the cache is too large or the disk is
@@ -243,13 +262,16 @@ impl DiskQuotas {
 
         let retention = self.settings.image_retention.unwrap_or(Duration::MAX);
         for entry in entries {
-            if self.evict(&entry.path, if excess > 0 { Duration::ZERO } else { retention }) {
+            let min_age = if excess > 0 { Duration::ZERO } else { retention };
+            if self.evict(&entry.path, min_age) {
                 excess = excess.saturating_sub(entry.bytes);
                 trash::empty(&self.data_dir.join(TRASH), stop);
             }
         }
     }
 
+    /// Measures volumes, tracked attempts and caches. A cache entry in use is charged to an attempt that uses it, and
+    /// any other counts as a leftover of its tenant.
     fn volumes_and_attempts(
         &self,
         users: &DiskUsers,
@@ -257,18 +279,24 @@ impl DiskQuotas {
         stop: &impl Fn() -> bool,
     ) -> BTreeMap<Owner, TenantUsage> {
         let mut tenants: BTreeMap<Owner, TenantUsage> = BTreeMap::new();
+
         let volumes = self.data_dir.join(VOLUMES);
         for dir in names_in(&volumes) {
             let Some(VolumeDir { tenant, .. }) = Volume::parse_dir_name(&dir) else { continue };
             let bytes = measure::charged_bytes(&volumes.join(&dir), per_file, stop);
             tenants.entry(Owner::Tenant(tenant.to_owned())).or_default().unknown_volumes.push((bytes, dir));
         }
+
         let mut attempts = measure::attempt_usage(&users.attempts, per_file, stop);
-        let mut charge =
-            |attempt, bytes| _ = attempts.entry(attempt).and_modify(|sum| *sum = sum.saturating_add(bytes));
+        let mut charge = |attempt: AttemptHandle, bytes: u64| {
+            if let Some(sum) = attempts.get_mut(&attempt) {
+                *sum = sum.saturating_add(bytes);
+            }
+        };
         for (attempt, dir) in &users.attempts {
             charge(*attempt, measure::log_usage(dir, per_file, stop));
         }
+
         let uploads = self.data_dir.join(UPLOADS);
         for name in names_in(&uploads) {
             let bytes = measure::charged_bytes(&uploads.join(&name), per_file, stop);
@@ -281,6 +309,7 @@ impl DiskQuotas {
                 (None, _) => {}
             }
         }
+
         let venvs = self.data_dir.join(VENVS);
         let cache_users = LazyCell::new(|| cache_users(users));
         for name in names_in(&venvs) {
@@ -292,6 +321,7 @@ impl DiskQuotas {
                 usage.finished.push((bytes, Leftover::Venv(name)));
             }
         }
+
         for entry in cache_entries(&self.data_dir.join(LAYERS)) {
             let bytes = entry.bytes.max(entry.files.saturating_mul(per_file));
             if let Some(attempt) = cache_users.get(entry.path.file_name().unwrap_or_default()) {
@@ -301,6 +331,7 @@ impl DiskQuotas {
                 usage.finished.push((bytes, Leftover::Layer(entry.path)));
             }
         }
+
         for (attempt, bytes) in attempts {
             let Some((tenant, _)) = users.owners.get(&attempt) else { continue };
             tenants.entry(Owner::Tenant(tenant.clone())).or_default().attempts.push((bytes, attempt));
@@ -319,13 +350,9 @@ impl DiskQuotas {
         self.forgotten_sizes.retain(|attempt, _| users.forgotten.contains_key(attempt));
         for (&attempt, (dir, tenant)) in &users.forgotten {
             let sizes = self.forgotten_sizes.entry(attempt).or_insert_with(|| {
-                [
-                    (
-                        measure::charged_bytes(&dir.join(TASK_DIR), per_file, stop),
-                        Leftover::WorkFiles(attempt),
-                    ),
-                    (measure::log_usage(dir, per_file, stop), Leftover::Logs(attempt)),
-                ]
+                let work_bytes = measure::charged_bytes(&dir.join(TASK_DIR), per_file, stop);
+                let log_bytes = measure::log_usage(dir, per_file, stop);
+                [(work_bytes, Leftover::WorkFiles(attempt)), (log_bytes, Leftover::Logs(attempt))]
             });
             tenants.entry(Owner::Tenant(tenant.clone())).or_default().finished.extend_from_slice(sizes);
         }
@@ -363,6 +390,7 @@ impl DiskQuotas {
         if !self.counts_run_dirs {
             return true;
         }
+
         let run_dirs = &self.run_dirs;
         let names: Vec<String> =
             names_in(run_dirs.path()).filter(|name| Run::id_of_dir(name).is_some()).collect();
@@ -370,10 +398,12 @@ impl DiskQuotas {
             .iter()
             .map(|name| measure::charged_bytes(&run_dirs.path().join(name), per_file, stop))
             .collect();
+
         // Look up the owners after the slow directory walk, so that deletions are based on fresh data.
         let owners = run_dirs.owners(&names).map(|reply| reply.owners);
         let used: BTreeMap<_, _> =
             users.owners.values().filter_map(|(tenant, dir)| Some((dir.as_ref()?, tenant))).collect();
+
         for (name, bytes) in names.into_iter().zip(sizes) {
             let (owner, in_use) = match (used.get(&run_dirs.path().join(&name)), &owners) {
                 (Some(&tenant), _) => (Owner::Tenant(tenant.clone()), true),
@@ -383,6 +413,7 @@ impl DiskQuotas {
                 },
                 (None, None) => continue,
             };
+
             let usage = tenants.entry(owner).or_default();
             if in_use {
                 usage.active.push((bytes, name));
@@ -403,6 +434,7 @@ impl DiskQuotas {
         let size = self.reserve_size(space);
         let reserved = self.reserve.bytes();
         let has_space = space.free + reserved >= size.saturating_add(2 * space.free_min());
+
         if has_space
             && (reserved != size || self.reserve.is_released())
             && let Err(error) = self.reserve.allocate(size)
@@ -411,6 +443,7 @@ impl DiskQuotas {
             filling the disk");
             self.can_reserve = error.kind() != std::io::ErrorKind::Unsupported;
         }
+
         self.reserved.set(self.reserve.bytes().try_into().unwrap_or(i64::MAX));
     }
 }
@@ -440,7 +473,8 @@ pub(crate) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
                 *peak = now;
                 on_drop();
             }
-            (peak.free, peak.free_inodes) = (peak.free.max(now.free), peak.free_inodes.max(now.free_inodes));
+            peak.free = peak.free.max(now.free);
+            peak.free_inodes = peak.free_inodes.max(now.free_inodes);
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
@@ -459,7 +493,8 @@ fn cache_users(users: &DiskUsers) -> BTreeMap<OsString, AttemptHandle> {
 }
 
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {
-    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
+    let entries = log_failure(fs::read_dir(dir), "list", dir);
+    entries.into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 #[cfg(test)]
@@ -480,11 +515,13 @@ mod tests {
             dir.set_modified(std::time::SystemTime::now() - hour * hours).unwrap();
             dir
         };
+
         create("a.recent", 1, 0);
         create("a.old", 1, 2);
         create("b.large", 2 << 20, 0);
         let in_use = create("c.used", 2 << 20, 2);
         in_use.lock_shared().unwrap();
+
         let settings = Settings {
             tenant: Some(1 << 20),
             reserve: Some(0),
@@ -496,6 +533,7 @@ mod tests {
         let users = DiskUsers::default();
         let actions = quotas.evaluate(&users, &|| false);
         quotas.reclaim(&actions, &users, &|| false);
+
         let mut left: Vec<String> = names_in(&venvs).collect();
         left.sort();
         assert_eq!(left, ["a.recent", "c.used"]);
@@ -548,6 +586,7 @@ mod tests {
         write("attempts/live/log/stdout.0", 2);
         write("uploads/old.1/files/data", 2);
         write("attempts/small/log/stdout.0", 0);
+
         let dir = |name| home.path().join("attempts").join(name);
         let users = DiskUsers {
             attempts: vec![(AttemptHandle(1), dir("live"))],
@@ -561,10 +600,12 @@ mod tests {
             blocked: BTreeMap::new(),
             blocked_still_writing: false,
         };
+
         let settings = Settings { tenant: Some(1 << 20), reserve: Some(0), ..Settings::default() };
         let run_dirs = RunDirs::new(home.path().join("runs"));
         let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
         let actions = quotas.evaluate(&users, &|| false);
+
         assert_eq!(actions.stop, [AttemptHandle(1)]);
         let expected =
             Input::EvictForQuota { attempts: vec![AttemptHandle(2)], uploads: vec!["old.1".into()] };

@@ -12,7 +12,7 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 use std::{io, thread};
 
-use berth_executors::executor::Eraser;
+use berth_executors::executor::{BoxError, Eraser};
 use berth_executors::images::release_cache_entry;
 use berth_executors::volumes;
 use berth_shim::cache::lock_unused;
@@ -40,7 +40,7 @@ pub(crate) enum Error {
     #[error("the deletion in {} has not finished; check that its file system responds", .0.display())]
     Unfinished(PathBuf),
     #[error("{0}")]
-    Executor(String),
+    Executor(#[source] BoxError),
     #[error("the service proxy has not dropped their routes yet")]
     Routes,
 }
@@ -76,9 +76,8 @@ impl FileErasure {
         // The Docker eraser also chowns container-owned files in the trash, so it must run before the trash is emptied.
         for eraser in &self.erasers {
             let erasing = self.stop.run_until_cancelled(eraser.erase(self.tenants.clone()));
-            let result = Handle::current()
-                .block_on(erasing)
-                .unwrap_or_else(|| Err("the agent is stopping".to_owned()));
+            let result =
+                Handle::current().block_on(erasing).unwrap_or_else(|| Err("the agent is stopping".into()));
             steps.push(result.map_err(Error::Executor));
         }
 
@@ -134,6 +133,7 @@ impl FileErasure {
         let work = move || {
             let result = in_dir(&erasure.run_dirs, |dir| erasure.discard_run_dirs(dir));
             drop(lock);
+            // After the timeout, nobody waits for the result. The next erasure repeats the work.
             let _ = sender.send(result);
         };
         thread::Builder::new()
@@ -191,8 +191,8 @@ impl FileErasure {
             for name in names_in(dir)? {
                 let origin = trash::origin(&name);
                 let owners = [TenantKey::of_entry(origin), volume_owner(origin)];
-                if owners.iter().all(Option::is_none) || owners.into_iter().any(|owner| self.is_erased(owner))
-                {
+                let is_unknown = owners.iter().all(Option::is_none);
+                if is_unknown || owners.into_iter().any(|owner| self.is_erased(owner)) {
                     return Err(io::Error::other(format!("{name} is still in the trash")));
                 }
             }

@@ -61,7 +61,13 @@ impl RunDirs {
         for names in names.chunks(NAMES_MAX) {
             let mut servers = AgentsClient::new(self.channel.borrow().clone()?);
             let request = servers.run_dir_owners(proto::RunDirs { names: names.to_vec() });
-            let reply = Handle::current().block_on(timeout(OWNERS_TIMEOUT, request)).ok()?.ok()?.into_inner();
+            let reply = match Handle::current().block_on(timeout(OWNERS_TIMEOUT, request)) {
+                Ok(Ok(reply)) => reply.into_inner(),
+                failure => {
+                    tracing::debug!(?failure, "cannot look up the owners of run directories");
+                    return None;
+                }
+            };
             all.owners.extend(reply.owners);
             all.ownerless_volumes.extend(reply.ownerless_volumes);
         }

@@ -174,8 +174,10 @@ impl Disk for FsDisk {
             Durability::Synced => file.sync_data(),
             Durability::Buffered => Ok(()),
         });
-        if written.is_err() {
-            let _ = file.set_len(length);
+        if written.is_err()
+            && let Err(error) = file.set_len(length)
+        {
+            tracing::warn!(%error, "cannot truncate a file after a failed append");
         }
         written
     }

@@ -141,7 +141,9 @@ fn walk(path: &Path, stop: &impl Fn() -> bool, mut visit: impl FnMut(&Metadata))
     if errors.record(fs::symlink_metadata(path)).inspect(&mut visit).is_some_and(|top| top.is_dir()) {
         open.extend(errors.record(fs::read_dir(path)));
     }
-    while let Some(dir) = open.last_mut().filter(|_| !stop()) {
+    while let Some(dir) = open.last_mut()
+        && !stop()
+    {
         let Some(entry) = dir.next().and_then(|entry| errors.record(entry)) else {
             open.pop();
             continue;

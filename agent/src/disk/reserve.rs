@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
+use super::log_failure;
 use super::space::Space;
 
 const INODES_DIR: &str = "reserve-inodes";
@@ -64,7 +65,8 @@ impl Reserve {
 
     /// Returns the tenants that must not use the released space, with the reason.
     pub(crate) fn blocked(&self) -> BTreeMap<String, String> {
-        let text = fs::read_to_string(&self.released).unwrap_or_default();
+        let text =
+            log_failure(fs::read_to_string(&self.released), "read", &self.released).unwrap_or_default();
         text.lines()
             .filter_map(|line| line.split_once(' '))
             .map(|(tenant, reason)| (tenant.into(), reason.into()))

@@ -11,7 +11,7 @@ use berth_types::id::AttemptHandle;
 use berth_types::job_spec::ExecutorKind;
 
 use crate::disk::Disk;
-use crate::effect::{Effect, EffectResult};
+use crate::effect::{Effect, EffectResult, Forgotten};
 use crate::journal::{self, Journal};
 use crate::protocol::{Assignment, HighestFence, Intent, Launch};
 
@@ -20,6 +20,15 @@ const NO_DESCRIPTORS: &str = "the node's agent is out of file descriptors";
 
 fn describe_shortage(error: &std::io::Error) -> &'static str {
     if journal::is_full(error) { FULL } else { NO_DESCRIPTORS }
+}
+
+/// Returns the names of the attempts whose results `effects` record.
+fn ended_attempts(effects: &[Effect]) -> BTreeSet<String> {
+    let names = effects.iter().filter_map(|effect| match effect {
+        Effect::RecordResult { name, .. } => Some(name.clone()),
+        _ => None,
+    });
+    names.collect()
 }
 
 /// Paths that the agent passes to executors.
@@ -77,12 +86,9 @@ impl<D: Disk> EffectRunner<D> {
     pub fn run(&mut self, effects: Vec<Effect>) -> Result<Vec<EffectResult>, journal::Error> {
         self.persist_fence(&effects)?;
         let rejection = self.persist_assignments(&effects)?;
+        let ended = ended_attempts(&effects);
+
         let mut results = Vec::new();
-        let ended = effects.iter().filter_map(|effect| match effect {
-            Effect::RecordResult { name, .. } => Some(name.clone()),
-            _ => None,
-        });
-        let ended: BTreeSet<String> = ended.collect();
         for effect in effects {
             match effect {
                 // Skip the write: the attempt's result is in this batch and already includes the start time.
@@ -124,29 +130,8 @@ impl<D: Disk> EffectRunner<D> {
                     self.journal.record_forgotten(&name, at)?;
                     self.with_executor(kind, |executor| executor.remove(attempt));
                 }
-                Effect::Remove { attempt, forgotten } => {
-                    if let Err(error) = self.journal.remove(&forgotten.name) {
-                        let error = &error as &dyn std::error::Error;
-                        tracing::warn!(
-                            attempt = forgotten.name,
-                            error,
-                            "cannot remove the attempt directory; will retry"
-                        );
-                        results.push(EffectResult::RemoveFailed { attempt, forgotten });
-                    }
-                }
-                Effect::PurgeJournal => {
-                    let result = match self.journal.purge() {
-                        Ok(()) => Ok(()),
-                        Err(journal::Error::Read { source, .. } | journal::Error::Write { source, .. })
-                            if journal::is_resource_exhausted(&source) =>
-                        {
-                            Err(describe_shortage(&source).to_owned())
-                        }
-                        Err(error) => return Err(error),
-                    };
-                    results.push(EffectResult::JournalPurged(result));
-                }
+                Effect::Remove { attempt, forgotten } => results.extend(self.remove(attempt, forgotten)),
+                Effect::PurgeJournal => results.push(self.purge_journal()?),
                 Effect::RemoveUpload(upload) => self.journal.remove_upload(&upload),
                 Effect::RetainVolumes(volumes) => self.journal.retain_volumes(&volumes),
                 Effect::VerifyFrozen { kind, attempt, name } => {
@@ -166,6 +151,29 @@ impl<D: Disk> EffectRunner<D> {
         Ok(results)
     }
 
+    /// Removes an attempt's directory. Only a failure has a result.
+    fn remove(&mut self, attempt: AttemptHandle, forgotten: Forgotten) -> Option<EffectResult> {
+        let Err(error) = self.journal.remove(&forgotten.name) else { return None };
+
+        let error = &error as &dyn std::error::Error;
+        tracing::warn!(attempt = forgotten.name, error, "cannot remove the attempt directory; will retry");
+        Some(EffectResult::RemoveFailed { attempt, forgotten })
+    }
+
+    /// A shortage of space or descriptors fails only the purge, which is retried. Other errors end the agent.
+    fn purge_journal(&mut self) -> Result<EffectResult, journal::Error> {
+        let result = match self.journal.purge() {
+            Ok(()) => Ok(()),
+            Err(journal::Error::Read { source, .. } | journal::Error::Write { source, .. })
+                if journal::is_resource_exhausted(&source) =>
+            {
+                Err(describe_shortage(&source).to_owned())
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(EffectResult::JournalPurged(result))
+    }
+
     /// Persists the newest fencing token in the batch.
     fn persist_fence(&mut self, effects: &[Effect]) -> Result<(), journal::Error> {
         let newest = effects.iter().rev().find_map(|effect| match effect {
@@ -173,6 +181,7 @@ impl<D: Disk> EffectRunner<D> {
             _ => None,
         });
         let Some(fence) = newest.or(self.unpersisted_fence.map(|(fence, _)| fence)) else { return Ok(()) };
+
         match self.journal.persist_fence(fence) {
             Ok(()) => self.unpersisted_fence = None,
             Err(journal::Error::Write { path, source }) if journal::is_resource_exhausted(&source) => {
@@ -197,9 +206,12 @@ impl<D: Disk> EffectRunner<D> {
         if assignments.is_empty() {
             return Ok(None);
         }
-        if let Some((_, describe_shortage)) = self.unpersisted_fence {
-            return Ok(Some(describe_shortage.to_owned()));
+
+        // No attempt may start under a fencing token that a crash could lose.
+        if let Some((_, shortage)) = self.unpersisted_fence {
+            return Ok(Some(shortage.to_owned()));
         }
+
         match self.journal.persist_assignments(&assignments) {
             Ok(()) => Ok(None),
             Err(journal::Error::Write { source, .. }) if journal::is_resource_exhausted(&source) => {
@@ -227,7 +239,10 @@ impl<D: Disk> EffectRunner<D> {
         if let Err(error) = self.journal.self_test() {
             return Some(format!("cannot write to the node's disk: {error}"));
         }
-        self.executors.iter_mut().find_map(|executor| executor.self_test().err())
+        self.executors
+            .iter_mut()
+            .find_map(|executor| executor.self_test().err())
+            .map(|error| error.to_string())
     }
 
     fn start(&mut self, assignment: &Assignment, restarts: u32) {

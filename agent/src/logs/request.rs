@@ -30,6 +30,7 @@ pub(super) struct OpenRequest {
     follow: bool,
     finished: bool,
     may_restart: bool,
+    /// How many more bytes the reader is willing to receive.
     credit: u64,
     /// When the request ran out of flow-control credit.
     starved_since: Option<BootTime>,
@@ -54,6 +55,7 @@ impl OpenRequest {
             let reader = Reader::new(dir, stream, offset);
             Ok((stream, if open.times { reader.with_times() } else { reader }))
         };
+
         Ok(OpenRequest {
             attempt: AttemptHandle(open.attempt),
             streams: streams.iter().map(reader).collect::<io::Result<_>>()?,
@@ -82,6 +84,7 @@ impl OpenRequest {
         self.starved_since = (self.credit == 0).then_some(now);
     }
 
+    /// Produces at most one frame, from the first stream in turn that has data.
     pub(super) fn step(&mut self, now: BootTime) -> Step {
         if let Some(since) = self.starved_since {
             if now < since + IDLE_MAX {
@@ -90,6 +93,7 @@ impl OpenRequest {
             let message = "timed out waiting for the reader to consume the log".to_owned();
             return Step::Last(error_frame(Code::Io, message));
         }
+
         for _ in 0..self.streams.len() {
             let Some((stream, mut reader)) = self.streams.pop_front() else { break };
             match self.read(stream, &mut reader, now) {
@@ -98,12 +102,14 @@ impl OpenRequest {
                     return Step::Frame(frame);
                 }
                 Ok(None) if self.follow && !self.finished => self.streams.push_back((stream, reader)),
+                // The stream is complete, and leaves the queue.
                 Ok(None) => {}
                 Err(error) => {
                     return Step::Last(error_frame(Code::Io, error.to_string()));
                 }
             }
         }
+
         if self.streams.is_empty() {
             Step::Last(Frame::End(LogEnd { complete: self.finished }))
         } else {
@@ -117,9 +123,11 @@ impl OpenRequest {
             Stream::Stdout => LogStream::Stdout.into(),
             Stream::Stderr => LogStream::Stderr.into(),
         };
+
         let offset = reader.offset();
         let limit = usize::try_from(self.credit).unwrap_or(usize::MAX).min(DATA_MAX);
         let mut bytes = vec![0; limit];
+
         Ok(match reader.read(&mut bytes)? {
             Chunk::Data { offset, bytes: read, written_ms } => {
                 bytes.truncate(read);
@@ -131,7 +139,10 @@ impl OpenRequest {
             Chunk::Gap { bytes } => Some(Frame::Gap(LogGap { stream, offset, bytes })),
             Chunk::Wait => None,
             Chunk::End => {
-                self.finished |= !self.may_restart;
+                // A service's next process continues the same log.
+                if !self.may_restart {
+                    self.finished = true;
+                }
                 None
             }
         })
@@ -144,9 +155,11 @@ pub(super) fn streams(open: &LogOpen) -> Option<&'static [Stream]> {
         LogStream::Unspecified => return None,
         LogStream::Stdout => &[Stream::Stdout],
         LogStream::Stderr => &[Stream::Stderr],
+        // Each stream has its own offsets.
         LogStream::Both if matches!(open.from, Some(From::Offset(1..))) => return None,
         LogStream::Both => &[Stream::Stdout, Stream::Stderr],
     };
+
     // The processes of an attempt share one log, so only incarnation 0 exists.
     (open.incarnation == 0).then_some(streams)
 }

@@ -10,6 +10,7 @@ use berth_proxy::Status;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::error::Error;
 use super::{ServiceNetwork, lock};
 
 /// The minimum time between two checks.
@@ -47,6 +48,7 @@ pub(super) async fn run(network: Arc<ServiceNetwork>) {
         let started = Instant::now();
         let Ok(returned) = spawn_blocking(move || checker.check()).await else { return };
         checker = returned;
+
         let took = if checker.failures == 0 { started.elapsed() } else { Duration::ZERO };
         pause = (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
     }
@@ -54,31 +56,33 @@ pub(super) async fn run(network: Arc<ServiceNetwork>) {
 
 impl Checker {
     fn check(mut self) -> Checker {
-        let firewall = self.network.config.firewall.reconcile();
-        let firewall =
-            firewall.map_err(|cause| format!("cannot restore the firewall rules for tasks: {cause}"));
+        let firewall = self.network.config.firewall.reconcile().map_err(Error::Firewall);
         let proxy = self.check_proxy();
+
         let status = proxy.as_ref().ok().and_then(Option::as_ref);
         let unreachable_nodes = list(status.iter().flat_map(|status| &status.unreachable_peers));
         let occupied_ports = list(status.iter().flat_map(|status| status.unavailable_ports.keys()));
         let saturated_ports = list(status.iter().flat_map(|status| &status.saturated_ports));
-        let error = firewall.and(proxy).err();
+
+        let error = firewall.and(proxy).err().map(|error| error.to_string());
         self.failures = if error.is_some() { self.failures.saturating_add(1) } else { 0 };
         if (1..=FAILURES_MAX).contains(&self.failures) {
             tracing::warn!(error, "the check of the node's network has failed");
         }
-        let problem = error.filter(|_| self.failures >= FAILURES_MAX);
+
+        let problem = if self.failures >= FAILURES_MAX { error } else { None };
         lock(&self.network.state).findings =
             Findings { problem, unreachable_nodes, occupied_ports, saturated_ports };
         self
     }
 
     /// Returns the proxy's status, or `None` if no proxy is needed.
-    fn check_proxy(&mut self) -> Result<Option<Status>, String> {
+    fn check_proxy(&mut self) -> Result<Option<Status>, Error> {
         let state = lock(&self.network.state);
         let is_needed = state.needed_at.is_some();
         let start_error = state.start_error.clone();
         drop(state);
+
         if !is_needed {
             if self.probe.take().is_some() {
                 remove_probe(&self.network.config.cgroup_root);
@@ -86,19 +90,20 @@ impl Checker {
             return Ok(None);
         }
         if let Some(error) = start_error {
-            return Err(error);
+            return Err(error.into());
         }
+
         let status = self.network.client.status().map_err(|error| {
             if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
                 tracing::error!("the service proxy does not answer; restarting it");
                 lock(&self.network.proxy).kill();
             }
-            format!("cannot reach the service proxy: {error}")
+            Error::Unreachable(error)
         })?;
-        if status.redirect_address.is_some()
-            && self.network.config.firewall.is_required()
-            && self.try_path().is_err()
-        {
+
+        let redirects_tasks = status.redirect_address.is_some() && self.network.config.firewall.is_required();
+        if redirects_tasks && self.try_path().is_err() {
+            // Another program may have removed a part of the path, so rebuild all of it.
             self.probe = None;
             route_virtual_ips()?;
             self.network.config.firewall.reinstall()?;
@@ -108,14 +113,12 @@ impl Checker {
     }
 
     /// Connects to the proxy as a task does.
-    fn try_path(&mut self) -> Result<(), String> {
+    fn try_path(&mut self) -> Result<(), Error> {
         let probe = match &self.probe {
             Some(probe) => probe,
             None => self.probe.insert(Probe::create(&self.network.config.cgroup_root)?),
         };
-        probe.connect().map_err(|cause| {
-            format!("tasks cannot connect to services: {cause}; check for firewall rules that block the `berth-*` interfaces")
-        })
+        probe.connect().map_err(Error::Blocked)
     }
 }
 

@@ -15,7 +15,9 @@ use berth_executors::networks::task_hostname;
 use berth_types::assignment::VirtualIp;
 use nix::fcntl::OFlag;
 
+use super::error::Error;
 use super::routes::{Names, Routes, Scope};
+use crate::disk::log_failure;
 
 /// The subdirectory of the data directory.
 pub(crate) const DIR: &str = "hosts";
@@ -73,7 +75,7 @@ impl HostsFiles {
         attempt: &str,
         scope: &Scope,
         file: HostsFile<'_>,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, Error> {
         let path = match (file, scope.run) {
             (HostsFile::Container(path), _) => path.to_owned(),
             (HostsFile::Shared(_), None) => self.dir.join(&scope.tenant),
@@ -105,17 +107,17 @@ impl HostsFiles {
         let kept: BTreeSet<PathBuf> = tenants.iter().map(|tenant| self.dir.join(tenant)).collect();
         let paths = fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path());
         for path in paths.filter(|path| !self.files.contains_key(path) && !kept.contains(path)) {
-            let _ = fs::remove_file(path);
+            log_failure(fs::remove_file(&path), "remove", &path);
         }
     }
 
     /// Forgets the unused files, and rewrites those whose entries have changed.
-    pub(super) fn update(&mut self, routes: Option<Arc<Routes>>) -> Result<(), String> {
+    pub(super) fn update(&mut self, routes: Option<Arc<Routes>>) -> Result<(), Error> {
         let used: BTreeSet<&PathBuf> = self.users.values().collect();
         for (path, scope) in self.files.iter().filter(|(path, _)| !used.contains(path)) {
             // A tenant's file stays, because replacing it would invalidate the sandboxes of the tenant's slots.
             if scope.run.is_some() && path.starts_with(&self.dir) {
-                let _ = fs::remove_file(path);
+                log_failure(fs::remove_file(path), "remove", path);
             }
         }
         self.files.retain(|path, _| used.contains(path));
@@ -153,7 +155,7 @@ impl HostsFiles {
 
     /// Returns the number of names that it has written, or `None` if a task holds a lease on the file (fcntl(2)). Waiting for
     /// that would hold up every tenant.
-    fn write(&self, path: &Path, scope: &Scope) -> Result<Option<usize>, String> {
+    fn write(&self, path: &Path, scope: &Scope) -> Result<Option<usize>, Error> {
         let is_shared = path.starts_with(&self.dir);
         let write = || -> io::Result<usize> {
             fs::create_dir_all(&self.dir)?;
@@ -186,7 +188,7 @@ impl HostsFiles {
         match write() {
             Ok(names) => Ok(Some(names)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(format!("cannot write {}: {error}", path.display())),
+            Err(source) => Err(Error::HostsFile { path: path.to_owned(), source }),
         }
     }
 }

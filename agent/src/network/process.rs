@@ -1,4 +1,4 @@
-//! Starts, adopts and configures the proxy process. Every call blocks, and errors are human-readable.
+//! Starts, adopts and configures the proxy process. Every call blocks.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
@@ -19,7 +19,9 @@ use berth_types::assignment::VirtualIp;
 use nix::sys::signal::Signal;
 use nix::unistd::geteuid;
 
+use super::error::{Error, NotRunning};
 use super::{Config, POLL_INTERVAL, Routes};
+use crate::disk::log_failure;
 use crate::servers::save_servers;
 
 /// The default port for connections between proxies.
@@ -40,7 +42,7 @@ pub(super) struct ProxyProcess {
     /// The processes that this agent has started and not yet reaped.
     children: Vec<Child>,
     /// The running proxy, or the reason why there is none.
-    running: Result<Running, String>,
+    running: Result<Running, NotRunning>,
 }
 
 /// A proxy process, and what it has been told.
@@ -60,7 +62,7 @@ impl ProxyProcess {
         // The file's time tells apart two builds of one version.
         let modified = fs::metadata(&config.program).map_or(0, |file| file.mtime());
         let release = format!("{}+{modified}", env!("CARGO_PKG_VERSION"));
-        let running = Err("the service proxy has not started".to_owned());
+        let running = Err(NotRunning::NotStarted);
         ProxyProcess { dir: config.data_dir.join(DIR), config, release, children: Vec::new(), running }
     }
 
@@ -68,8 +70,8 @@ impl ProxyProcess {
         Client::new(&self.dir)
     }
 
-    fn call<T>(&self, request: impl FnOnce(&Client) -> io::Result<T>) -> Result<T, String> {
-        request(&self.client()).map_err(|error| format!("cannot reach the service proxy: {error}"))
+    fn call<T>(&self, request: impl FnOnce(&Client) -> io::Result<T>) -> Result<T, Error> {
+        request(&self.client()).map_err(Error::Unreachable)
     }
 
     pub(super) fn has_saved_state(&self) -> bool {
@@ -81,11 +83,11 @@ impl ProxyProcess {
         self.running.as_ref().ok()?.peer_address
     }
 
-    fn running(&mut self) -> Result<&mut Running, String> {
+    fn running(&mut self) -> Result<&mut Running, NotRunning> {
         self.running.as_mut().map_err(|reason| reason.clone())
     }
 
-    pub(super) fn ensure_running(&mut self) -> Result<(), String> {
+    pub(super) fn ensure_running(&mut self) -> Result<(), NotRunning> {
         self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         match &self.running {
             Ok(running) if !running.process.exits_within(Duration::ZERO) => return Ok(()),
@@ -94,7 +96,7 @@ impl ProxyProcess {
         }
         // The agents on a host may compete for the default port, and the loser then picks another.
         let started = self.adopt_or_start().or_else(|_| self.adopt_or_start());
-        self.running = started.map_err(|error| format!("cannot start the service proxy: {error}"));
+        self.running = started.map_err(|error| NotRunning::StartFailed(Arc::new(error)));
         self.running().map(drop)
     }
 
@@ -124,7 +126,7 @@ impl ProxyProcess {
         let config = &self.config;
         let has_names = geteuid().is_root()
             && route_virtual_ips()
-                .inspect_err(|error| tracing::warn!(error, "tasks cannot reach services by name"))
+                .inspect_err(|error| tracing::warn!(%error, "tasks cannot reach services by name"))
                 .is_ok();
         let current = running.and_then(|status| status.config.peer_listen);
         let peer_listen = config.peer_listen.map(|listen| {
@@ -189,7 +191,7 @@ impl ProxyProcess {
         SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), bound.port())
     }
 
-    pub(super) fn set_routes(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
+    pub(super) fn set_routes(&mut self, routes: &Arc<Routes>) -> Result<(), Error> {
         if self.running()?.routes.as_ref().is_none_or(|sent| !Arc::ptr_eq(sent, routes)) {
             self.call(|client| client.set_table(routes.table()))?;
             self.running()?.routes = Some(Arc::clone(routes));
@@ -197,16 +199,15 @@ impl ProxyProcess {
         Ok(())
     }
 
-    pub(super) fn set_servers(&mut self, servers: Vec<String>) -> Result<(), String> {
+    pub(super) fn set_servers(&mut self, servers: Vec<String>) -> Result<(), Error> {
         if self.running()?.servers != servers {
-            save_servers(&self.dir, &servers)
-                .map_err(|error| format!("cannot save the servers' addresses: {error}"))?;
+            save_servers(&self.dir, &servers).map_err(Error::SaveServers)?;
             self.running()?.servers = servers;
         }
         Ok(())
     }
 
-    pub(super) fn set_tasks(&mut self, tasks: Vec<Task>) -> Result<(), String> {
+    pub(super) fn set_tasks(&mut self, tasks: Vec<Task>) -> Result<(), Error> {
         let wanted: BTreeMap<AttemptId, Task> =
             tasks.iter().map(|task| (task.attempt, task.clone())).collect();
         if self.running()?.tasks.take().is_none_or(|known| known != wanted) {
@@ -216,7 +217,7 @@ impl ProxyProcess {
         self.ensure_redirected()
     }
 
-    pub(super) fn add_task(&mut self, task: Task) -> Result<(), String> {
+    pub(super) fn add_task(&mut self, task: Task) -> Result<(), Error> {
         if task.address.is_some() {
             self.ensure_redirected()?;
         }
@@ -237,7 +238,7 @@ impl ProxyProcess {
             known.remove(&attempt);
         }
         if let Err(error) = removed {
-            tracing::error!(error, "cannot remove a task from the service proxy; restarting the proxy");
+            tracing::error!(%error, "cannot remove a task from the service proxy; restarting the proxy");
             self.kill();
         }
     }
@@ -245,27 +246,29 @@ impl ProxyProcess {
     /// Kills the proxy, so that [`ProxyProcess::ensure_running`] starts another.
     pub(super) fn kill(&self) {
         if let Ok(running) = &self.running {
+            // This fails only if the process has exited already.
             let _ = running.process.signal(Signal::SIGKILL as i32);
         }
     }
 
-    fn ensure_redirected(&mut self) -> Result<(), String> {
-        self.running()?.redirect_port.map_or(Ok(()), |port| self.config.firewall.redirect(port))
+    fn ensure_redirected(&mut self) -> Result<(), Error> {
+        if let Some(port) = self.running()?.redirect_port {
+            self.config.firewall.redirect(port)?;
+        }
+        Ok(())
     }
 
     /// Stops the proxy, and removes its saved routes and its firewall rules.
     pub(super) fn stop(&mut self) {
         self.config.firewall.remove_redirect();
-        if let Ok(running) =
-            std::mem::replace(&mut self.running, Err("the service proxy has stopped".to_owned()))
-        {
+        if let Ok(running) = std::mem::replace(&mut self.running, Err(NotRunning::Stopped)) {
             if self.client().stop().is_err() {
                 let _ = running.process.signal(Signal::SIGKILL as i32);
             }
             running.process.exits_within(START_TIMEOUT);
         }
         self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
-        let _ = fs::remove_dir_all(&self.dir);
+        log_failure(fs::remove_dir_all(&self.dir), "remove", &self.dir);
     }
 }
 

@@ -31,7 +31,7 @@ use crate::network::ServiceNetwork;
 use crate::protocol::{
     ElectionStatus, HighestFence, Intent, LeaderMessage, RefusalCode, Rejection, ToAgent, wire,
 };
-use crate::servers::{endpoint, is_local};
+use crate::servers::{ServerChannel, endpoint, is_local};
 use crate::supervisor::Input;
 use crate::supervisor::handle::AgentHandle;
 use crate::supervisor::session::SessionId;
@@ -62,7 +62,9 @@ pub(super) struct Connection {
 impl Connection {
     /// Starts connecting in the background. Connection events are sent to the agent handle in `context`.
     pub(super) fn open(context: ConnectionContext) -> Connection {
-        context.secrets.iter().for_each(SecretClient::on_session_lost);
+        if let Some(secrets) = &context.secrets {
+            secrets.on_session_lost();
+        }
 
         let (outgoing, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (welcomed, welcome) = oneshot::channel();
@@ -70,6 +72,7 @@ impl Connection {
         let session = context.session;
         let tasks = context.tasks.clone();
         let token = open.clone();
+
         let span = tracing::info_span!(parent: None, "agent.session", node = context.node);
         let run = async move {
             let handle = context.handle.clone();
@@ -81,6 +84,7 @@ impl Connection {
             }
         };
         tasks.spawn("agent.session", OnFailure::Log, run.instrument(span));
+
         Connection { session, outgoing, welcomed: Some(welcomed), _open: open.drop_guard() }
     }
 
@@ -120,6 +124,7 @@ async fn run_session(
     if !context.handle.input(Input::Connected(context.session)).await {
         return;
     }
+
     let mut client = AgentsClient::new(server.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut incoming = match client.session(ReceiverStream::new(queue)).await {
         Ok(response) => {
@@ -136,40 +141,27 @@ async fn run_session(
             return;
         }
     };
-    context.secrets.iter().for_each(|secrets| secrets.set_channel(server.clone()));
+    if let Some(secrets) = &context.secrets {
+        secrets.set_channel(server.clone());
+    }
+
     let handle = context.handle.clone();
     let session = context.session;
     let tasks = context.tasks.clone();
     let closed = open.clone();
     let (renewed, mut reconnect) = oneshot::channel();
-    let serving = async move {
-        if let Ok(fence) = welcome.await {
-            if fence.cluster_epoch > FIRST_EPOCH {
-                restore::send_recovered_attempts(server.clone(), &context).await;
-            }
-            context.upload_channel.send_replace(Some(server.clone()));
-            let renewal = async {
-                context.renewer.run(server.clone()).await;
-                // If the session has ended meanwhile, the next one uses the new certificate anyway.
-                let _ = renewed.send(());
-            };
-            tokio::join!(
-                renewal,
-                routes::follow(server.clone(), &context),
-                log_stream::serve(server.clone(), fence, &context),
-                context.run_dirs.sweep_periodically(server.clone(), closed)
-            );
-        }
-    };
+    let serving = run_other_rpcs(context, server, welcome, renewed, closed);
     tasks.spawn("agent.logs", OnFailure::Log, async move {
         open.run_until_cancelled(serving).await;
     });
+
     loop {
         let received = tokio::select! {
             received = incoming.message() => received,
             // The sender is also dropped when the session is being closed.
             _ = &mut reconnect => return,
         };
+
         match received {
             Ok(Some(message)) => match wire::from_leader(message) {
                 Ok(decoded) => {
@@ -197,6 +189,34 @@ async fn run_session(
             }
         }
     }
+}
+
+/// Waits until the leader has accepted the session, and then runs the RPCs that share its connection. Signals `renewed`
+/// when the node has a new certificate, which takes a new connection.
+async fn run_other_rpcs(
+    context: ConnectionContext,
+    server: ServerChannel,
+    welcome: oneshot::Receiver<HighestFence>,
+    renewed: oneshot::Sender<()>,
+    closed: CancellationToken,
+) {
+    let Ok(fence) = welcome.await else { return };
+    if fence.cluster_epoch > FIRST_EPOCH {
+        restore::send_recovered_attempts(server.clone(), &context).await;
+    }
+    context.upload_channel.send_replace(Some(server.clone()));
+
+    let renewal = async {
+        context.renewer.run(server.clone()).await;
+        // If the session has ended meanwhile, the next one uses the new certificate anyway.
+        let _ = renewed.send(());
+    };
+    tokio::join!(
+        renewal,
+        routes::follow(server.clone(), &context),
+        log_stream::serve(server.clone(), fence, &context),
+        context.run_dirs.sweep_periodically(server.clone(), closed)
+    );
 }
 
 /// Converts a server's rejection of the agent's credentials. A revoked node stops its tasks, like a removed one.

@@ -39,7 +39,10 @@ impl ContactFile {
 
     /// Returns the last contact during the current boot, if any.
     pub(super) fn read(&self) -> Option<Contact> {
-        let contact = Contact::read(&self.path).ok().flatten()?;
+        let contact = Contact::read(&self.path).unwrap_or_else(|error| {
+            tracing::warn!(path = %self.path.display(), %error, "cannot read the contact file");
+            None
+        })?;
         (contact.boot_id == self.boot_id).then_some(contact)
     }
 

@@ -12,6 +12,7 @@ use berth_proto::agent::{FromAgent, from_agent};
 use berth_types::time::Millis;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use super::connection::inspect::InspectHandler;
 use super::connection::log_upload::UploadChannel;
@@ -19,7 +20,7 @@ use super::connection::renewal::Renewer;
 use super::connection::{Connection, ConnectionContext};
 use super::contact::ContactFile;
 use super::metrics::Metrics;
-use super::{Cancel, Config, duration_until};
+use super::{Config, duration_until};
 use crate::cleanup::disk_quota::DiskQuotas;
 use crate::cleanup::run_dirs::RunDirs;
 use crate::clock::Now;
@@ -36,6 +37,7 @@ mod cleanup;
 
 /// Interval for emptying the trash.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
+const FIRST_CLEANUP_DELAY: Duration = Duration::from_secs(5);
 /// The limits when the host shuts down. They fit into `TimeoutStopSec` of the packaged systemd unit.
 const HOST_SHUTDOWN: StopLimits =
     StopLimits { grace_max: Millis::from_secs(60), kill_after: Duration::from_secs(95) };
@@ -92,13 +94,13 @@ impl Driver {
             connection: None,
             effects: Vec::new(),
             batch_in_flight: false,
-            next_cleanup: Instant::now() + Duration::from_secs(5),
+            next_cleanup: Instant::now() + FIRST_CLEANUP_DELAY,
             cleanup_count: 0,
         }
     }
 
     /// Runs until `stop` is cancelled.
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>, stop: Cancel) {
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>, stop: CancellationToken) {
         self.handle(Input::Tick);
         loop {
             self.deps.metrics.update(self.deps.supervisor.stats());
@@ -116,6 +118,7 @@ impl Driver {
                 () = sleep_until(self.next_wakeup()) => self.on_timer(),
             }
         }
+
         if self.deps.config.stop_tasks_on_exit {
             self.stop_all(AGENT_EXIT, &mut requests).await;
             self.deps.contact.remove();
@@ -163,12 +166,14 @@ impl Driver {
             Request::Input(input) => self.handle(*input),
             Request::EffectsDone(results) => {
                 self.batch_in_flight = false;
-                results.into_iter().for_each(|result| self.handle(Input::EffectResult(result)));
+                for result in results {
+                    self.handle(Input::EffectResult(result));
+                }
                 self.dispatch_effects();
             }
             Request::Load(report) => {
-                if let Some(connection) =
-                    self.connection.as_ref().filter(|_| self.deps.supervisor.stats().connected)
+                if let Some(connection) = self.connection.as_ref()
+                    && self.deps.supervisor.stats().connected
                 {
                     connection.send(FromAgent { message: Some(from_agent::Message::Load(report)) });
                 }
@@ -200,6 +205,7 @@ impl Driver {
                 inputs.extend(self.apply_output(output));
             }
         }
+
         self.deps.server_file.update(self.deps.supervisor.advertised_servers());
         self.dispatch_effects();
     }
@@ -209,6 +215,7 @@ impl Driver {
         if self.batch_in_flight || self.effects.is_empty() {
             return;
         }
+
         // While status reports are held back for batching, hold back journal writes too. A short task then
         // needs only one write, for its result.
         if self.deps.supervisor.is_delaying_reports(Now::read())
@@ -216,6 +223,7 @@ impl Driver {
         {
             return;
         }
+
         // No batch is in flight, so the channel has capacity. It is only closed during shutdown.
         let _ = self.deps.batch_sender.try_send(std::mem::take(&mut self.effects));
         self.batch_in_flight = true;
@@ -224,25 +232,7 @@ impl Driver {
     /// Executes one supervisor output. Returns a follow-up input, if there is one.
     fn apply_output(&mut self, output: Output) -> Option<Input> {
         match output {
-            Output::Dial { session, address } => {
-                let context = ConnectionContext {
-                    session,
-                    address,
-                    node: self.deps.config.node.clone(),
-                    data_dir: self.deps.config.data_dir.clone(),
-                    bearer: self.deps.config.bearer.clone(),
-                    dialer: self.deps.config.dialer.clone(),
-                    renewer: self.deps.renewer.clone(),
-                    secrets: self.deps.config.secrets.clone(),
-                    network: self.deps.config.network.clone(),
-                    upload_channel: self.deps.upload_channel.clone(),
-                    handle: self.deps.handle.clone(),
-                    inspect_handler: self.deps.inspect_handler.clone(),
-                    run_dirs: self.deps.run_dirs.clone(),
-                    tasks: self.deps.tasks.clone(),
-                };
-                self.connection = Some(Connection::open(context));
-            }
+            Output::Dial { session, address } => self.dial(session, address),
             Output::Send { session, message } => {
                 let connection = self.connection_of(session)?;
                 if !connection.send(wire::to_leader(&message)) {
@@ -277,6 +267,27 @@ impl Driver {
             Output::Effect(effect) => self.effects.push(effect),
         }
         None
+    }
+
+    /// Opens a connection, which closes the previous one.
+    fn dial(&mut self, session: SessionId, address: String) {
+        let context = ConnectionContext {
+            session,
+            address,
+            node: self.deps.config.node.clone(),
+            data_dir: self.deps.config.data_dir.clone(),
+            bearer: self.deps.config.bearer.clone(),
+            dialer: self.deps.config.dialer.clone(),
+            renewer: self.deps.renewer.clone(),
+            secrets: self.deps.config.secrets.clone(),
+            network: self.deps.config.network.clone(),
+            upload_channel: self.deps.upload_channel.clone(),
+            handle: self.deps.handle.clone(),
+            inspect_handler: self.deps.inspect_handler.clone(),
+            run_dirs: self.deps.run_dirs.clone(),
+            tasks: self.deps.tasks.clone(),
+        };
+        self.connection = Some(Connection::open(context));
     }
 
     fn connection_of(&mut self, session: SessionId) -> Option<&mut Connection> {

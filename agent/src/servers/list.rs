@@ -10,13 +10,15 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::disk::log_failure;
+
 /// The file, next to the certificate, with the addresses of the servers for the agent's next start.
 const SERVERS: &str = "servers";
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns the server addresses that were last saved in a credentials directory.
 pub fn saved_servers(keys: &Credentials) -> Vec<String> {
-    servers_in(keys.dir()).unwrap_or_default()
+    log_failure(servers_in(keys.dir()), "read the servers' addresses in", keys.dir()).unwrap_or_default()
 }
 
 pub(crate) fn servers_in(dir: &Path) -> io::Result<Vec<String>> {

@@ -9,14 +9,14 @@ use berth_types::time::Millis;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::instance::Instance;
+use super::instance::{Error, Instance};
 use crate::clock::{BootTime, Now};
 
 /// A command fails once it has written this much, because the agent's work of discarding it is charged to no tenant.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the check's outcome, or `None` if it is inconclusive. `since` is when this agent began checking.
-pub(super) async fn run(instance: &Instance, since: BootTime) -> Option<Result<(), String>> {
+pub(super) async fn run(instance: &Instance, since: BootTime) -> Option<Result<(), Error>> {
     let limit = instance.service.health.timeout;
     match &instance.service.health.check {
         HealthCheck::Running => Some(Ok(())),
@@ -36,9 +36,9 @@ pub(super) async fn run(instance: &Instance, since: BootTime) -> Option<Result<(
 /// Fails `work` if it takes longer than `limit`.
 pub(super) async fn within<T>(
     limit: Millis,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    timeout(limit.into(), work).await.unwrap_or_else(|_| Err(format!("timed out after {limit}")))
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    timeout(limit.into(), work).await.unwrap_or(Err(Error::Timeout(limit)))
 }
 
 async fn http(
@@ -47,17 +47,19 @@ async fn http(
     path: &str,
     host: Option<&str>,
     expected: Option<u16>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let status = instance.get(port, path, host, |response| ready(Ok(response.status()))).await?;
     match expected {
         Some(expected) if status.as_u16() == expected => Ok(()),
-        Some(expected) => Err(format!("GET {path} returned {status} instead of {expected}")),
+        Some(expected) => {
+            Err(Error::Unexpected(format!("GET {path} returned {status} instead of {expected}")))
+        }
         None if status.is_success() || status.is_redirection() => Ok(()),
-        None => Err(format!("GET {path} returned {status}")),
+        None => Err(Error::Unexpected(format!("GET {path} returned {status}"))),
     }
 }
 
-async fn command(instance: &Instance, command: Vec<String>, limit: Millis) -> Option<Result<(), String>> {
+async fn command(instance: &Instance, command: Vec<String>, limit: Millis) -> Option<Result<(), Error>> {
     let spec = ExecSpec { command, environment: Vec::new(), terminal: None };
     let (to_process, input) = mpsc::channel(1);
     let (output, frames) = mpsc::channel(1);
@@ -69,19 +71,23 @@ async fn command(instance: &Instance, command: Vec<String>, limit: Millis) -> Op
     Some(outcome)
 }
 
-async fn wait_for_exit(mut frames: mpsc::Receiver<Frame>) -> Result<(), String> {
+async fn wait_for_exit(mut frames: mpsc::Receiver<Frame>) -> Result<(), Error> {
     let mut written = 0;
     while written <= OUTPUT_BYTES_MAX {
         match frames.recv().await {
             Some(Frame::Exited(0)) => return Ok(()),
-            Some(Frame::Exited(code)) => return Err(format!("the command exited with code {code}")),
-            Some(Frame::Failed(cause)) => return Err(format!("cannot run the command: {cause}")),
+            Some(Frame::Exited(code)) => {
+                return Err(Error::Unexpected(format!("the command exited with code {code}")));
+            }
+            Some(Frame::Failed(cause)) => {
+                return Err(Error::Unexpected(format!("cannot run the command: {cause}")));
+            }
             Some(Frame::Output(_, bytes)) => written += bytes.len(),
             Some(_) => {}
-            None => return Err("the command ended without an exit code".to_owned()),
+            None => return Err(Error::Unexpected("the command ended without an exit code".to_owned())),
         }
     }
-    Err("the command wrote more than 1 MiB; redirect its output to /dev/null".to_owned())
+    Err(Error::Unexpected("the command wrote more than 1 MiB; redirect its output to /dev/null".to_owned()))
 }
 
 fn notify(
@@ -89,9 +95,9 @@ fn notify(
     watchdog: Option<Millis>,
     since: BootTime,
     now: BootTime,
-) -> Option<Result<(), String>> {
+) -> Option<Result<(), Error>> {
     if !notified.ready {
-        return Some(Err("waiting for READY=1".to_owned()));
+        return Some(Err(Error::Unexpected("waiting for READY=1".to_owned())));
     }
     let Some(watchdog) = watchdog else { return Some(Ok(())) };
     let is_overdue = |last: BootTime| now > last + watchdog + Millis(Notified::LAG_MS);
@@ -99,7 +105,7 @@ fn notify(
         return Some(Ok(()));
     }
     // A container's messages are lost while no agent is running.
-    is_overdue(since).then(|| Err(format!("no WATCHDOG=1 for {watchdog}")))
+    is_overdue(since).then(|| Err(Error::Unexpected(format!("no WATCHDOG=1 for {watchdog}"))))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Access to a running attempt of a service. Errors are messages for its owner, and quote nothing that it sent.
 
+use std::io;
 use std::sync::Arc;
 
 use berth_executors::inspect::{AttemptRef, Inspector};
@@ -8,6 +9,7 @@ use berth_shim::cgroup::LiveUsage;
 use berth_shim::progress::Progress;
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::ServiceTask;
+use berth_types::time::Millis;
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
@@ -24,6 +26,26 @@ use crate::supervisor::AttemptLocation;
 /// The maximum size of a response's status line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
+/// Why a check or a scrape has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("cannot connect to port `{port}`: the task has no address")]
+    NoAddress { port: String },
+    #[error("cannot connect to port `{port}`: {}", source.kind())]
+    Connect { port: String, source: io::Error },
+    #[error("cannot GET {path}: {source}")]
+    InvalidRequest { path: String, source: hyper::http::Error },
+    #[error("cannot GET {path}: {source}")]
+    Request { path: String, source: hyper::Error },
+    #[error(transparent)]
+    Body(hyper::Error),
+    #[error("timed out after {0}")]
+    Timeout(Millis),
+    /// The instance was reached, but its response or the end of its command is not the required one.
+    #[error("{0}")]
+    Unexpected(String),
+}
+
 #[derive(Debug)]
 pub(super) struct Instance {
     pub(super) attempt: AttemptHandle,
@@ -37,15 +59,16 @@ pub(super) struct Instance {
 
 impl Instance {
     /// Connects to a declared port. Checks and scrapes open no other connections, and the node chooses the address.
-    pub(super) async fn connect(&self, port: &str) -> Result<TcpStream, String> {
+    pub(super) async fn connect(&self, port: &str) -> Result<TcpStream, Error> {
         let find = || {
             let address = self.network.as_ref().and_then(|network| network.port_address(self.attempt, port));
-            address.ok_or_else(|| format!("cannot connect to port `{port}`: the task has no address"))
+            address.ok_or_else(|| Error::NoAddress { port: port.to_owned() })
         };
         let stream = TcpStream::connect(find()?).await;
         // If the task has ended meanwhile, its address may belong to another one.
         find()?;
-        let failed = |error: std::io::Error| format!("cannot connect to port `{port}`: {}", error.kind());
+
+        let failed = |source| Error::Connect { port: port.to_owned(), source };
         let mut stream = stream.map_err(failed)?;
         if self.service.port(port).is_some_and(|port| port.proxy_protocol) {
             let client = stream.local_addr().map_err(failed)?;
@@ -57,24 +80,26 @@ impl Instance {
     }
 
     /// Sends a GET request, and keeps the connection open until `read` returns. Redirects are not followed.
-    pub(super) async fn get<T, F: Future<Output = Result<T, String>>>(
+    pub(super) async fn get<T, F: Future<Output = Result<T, Error>>>(
         &self,
         port: &str,
         path: &str,
         host: Option<&str>,
         read: impl FnOnce(Response<Incoming>) -> F,
-    ) -> Result<T, String> {
-        let failed = |error: hyper::Error| format!("cannot GET {path}: {error}");
+    ) -> Result<T, Error> {
+        let failed = |source| Error::Request { path: path.to_owned(), source };
         let request = Request::get(path)
             .header(HOST, host.unwrap_or("localhost"))
             .header(USER_AGENT, "berth-agent")
             .header(ACCEPT, "text/plain;version=0.0.4, */*;q=0.1")
             .header(CONNECTION, "close")
             .body(String::new())
-            .map_err(|error| format!("cannot GET {path}: {error}"))?;
+            .map_err(|source| Error::InvalidRequest { path: path.to_owned(), source })?;
+
         let stream = TokioIo::new(self.connect(port).await?);
         let (mut sender, connection) =
             http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(stream).await.map_err(failed)?;
+
         let exchange = async { read(sender.send_request(request).await.map_err(failed)?).await };
         // The exchange reports the connection's errors.
         let drive = async {

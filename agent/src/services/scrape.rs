@@ -11,7 +11,7 @@ use hyper::{Response, StatusCode};
 use tokio::time::timeout;
 
 use super::checks::within;
-use super::instance::Instance;
+use super::instance::{Error, Instance};
 
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// The time limit for each source. Clients fail over to another server after five seconds.
@@ -50,19 +50,19 @@ pub(super) async fn scrape(instance: &Instance, counters: impl Future<Output = O
     text
 }
 
-async fn read_text(response: Response<Incoming>) -> Result<String, String> {
+async fn read_text(response: Response<Incoming>) -> Result<String, Error> {
     if response.status() != StatusCode::OK {
-        return Err(format!("it returned {}", response.status()));
+        return Err(Error::Unexpected(format!("it returned {}", response.status())));
     }
     let mut body = response.into_body();
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
-        bytes.extend_from_slice(&frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default());
+        bytes.extend_from_slice(&frame.map_err(Error::Body)?.into_data().unwrap_or_default());
         if bytes.len() > RESPONSE_BYTES_MAX {
-            return Err("the response exceeds 2 MiB".to_owned());
+            return Err(Error::Unexpected("the response exceeds 2 MiB".to_owned()));
         }
     }
-    String::from_utf8(bytes).map_err(|_| "the response is not UTF-8".to_owned())
+    String::from_utf8(bytes).map_err(|_| Error::Unexpected("the response is not UTF-8".to_owned()))
 }
 
 fn format_metric(name: &str, value: impl Display) -> String {

@@ -35,14 +35,23 @@ pub(super) async fn pin(
     Ok(digest)
 }
 
+/// Returns the digest that an earlier process of the attempt has run.
 async fn saved_digest(launch: &Launch) -> Option<ImageDigest> {
     if launch.restarts == 0 {
         return None;
     }
+
     let path = launch.dir.join(IMAGE_DIGEST);
-    blocking(move || fs::read_to_string(path).map_err(Error::Io)).await.ok()?.parse().ok()
+    match blocking(move || fs::read_to_string(path).map_err(Error::Io)).await {
+        Ok(text) => text.parse().ok(),
+        Err(error) => {
+            tracing::debug!(%error, "cannot read the saved digest; asking the servers");
+            None
+        }
+    }
 }
 
+/// Proposes the digest that this node has resolved, and returns the one that the servers have recorded.
 async fn agree(
     servers: &BlobClient,
     resolver: &dyn ImageResolver,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_executors::executor::attempt_span;
 use berth_types::command::AttemptUpdate;
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::{ExecutorKind, ServiceTask};
@@ -90,21 +91,18 @@ impl Attempt {
     /// The `attempt.run` span. It is created for each event instead of stored, so an attempt that was recovered from
     /// the journal has the same span as a new one.
     pub(crate) fn span(&self, handle: AttemptHandle) -> tracing::Span {
-        let labels = self.launch.as_ref().map(|launch| &launch.labels);
-        tracing::debug_span!(
-            "attempt.run",
-            run = labels.map(|labels| tracing::field::display(labels.run)),
-            task = labels.map(|labels| labels.task.as_str()),
-            task.index = labels.map(|labels| labels.index),
-            attempt.number = labels.map(|labels| labels.number),
-            attempt.id = handle.0
-        )
+        attempt_span(handle, self.launch.as_ref().map(|launch| &launch.labels))
     }
 
     /// Returns when the attempt's backoff ends. A stop ends it at once, because there is no process to wait for.
     fn backoff_end(&self) -> Option<BootTime> {
-        let restart = self.state.restart.filter(|restart| restart.crashes.in_backoff)?;
-        Some(if self.state.stop.is_some() { BootTime(0) } else { restart.due })
+        let restart = self.state.restart?;
+        if !restart.crashes.in_backoff {
+            return None;
+        }
+
+        let end = if self.state.stop.is_some() { BootTime(0) } else { restart.due };
+        Some(end)
     }
 
     fn deadline(&self) -> Option<BootTime> {
@@ -137,6 +135,11 @@ impl Attempts {
         self.tracked.get(&attempt)
     }
 
+    /// Returns the attempt, unless it is unknown or has finished.
+    pub(super) fn get_live(&self, attempt: AttemptHandle) -> Option<&Attempt> {
+        self.get(attempt).filter(|attempt| attempt.is_live())
+    }
+
     pub fn forgotten(&self, attempt: AttemptHandle) -> Option<&Forgotten> {
         self.forgotten.get(&attempt).map(|(forgotten, _)| forgotten)
     }
@@ -144,6 +147,11 @@ impl Attempts {
     /// Iterates over all attempts that the server still tracks.
     pub fn iter(&self) -> impl Iterator<Item = (AttemptHandle, &Attempt)> {
         self.tracked.iter().map(|(&handle, attempt)| (handle, attempt))
+    }
+
+    /// Iterates over the unfinished attempts.
+    pub(super) fn iter_live(&self) -> impl Iterator<Item = (AttemptHandle, &Attempt)> {
+        self.iter().filter(|(_, attempt)| attempt.is_live())
     }
 
     /// Returns the number of unfinished attempts.
@@ -196,6 +204,7 @@ impl Attempts {
         let age = (forgotten.failed, forgotten.at, handle);
         self.ages.insert(age);
         self.ages_by_tenant.entry(forgotten.tenant.clone()).or_default().insert(age);
+
         self.names.insert(forgotten.name.clone());
         self.forgotten.insert(handle, (forgotten, self.next_cursor));
         self.cursors.insert(self.next_cursor, handle);
@@ -205,6 +214,7 @@ impl Attempts {
     pub fn take_forgotten(&mut self, handle: AttemptHandle) -> Option<Forgotten> {
         let (forgotten, cursor) = self.forgotten.remove(&handle)?;
         self.cursors.remove(&cursor);
+
         let age = (forgotten.failed, forgotten.at, handle);
         self.ages.remove(&age);
         if let Some(ages) = self.ages_by_tenant.get_mut(&forgotten.tenant) {
@@ -213,6 +223,7 @@ impl Attempts {
                 self.ages_by_tenant.remove(&forgotten.tenant);
             }
         }
+
         self.names.remove(&forgotten.name);
         Some(forgotten)
     }
@@ -281,16 +292,27 @@ impl Attempts {
             self.expired.remove(&handle);
             return;
         }
+
         self.live += 1;
-        self.backoffs.extend(attempt.backoff_end().map(|end| (end, handle)));
-        self.starting += usize::from(attempt.state.started.is_none());
+        if attempt.state.started.is_none() {
+            self.starting += 1;
+        }
+        if let Some(end) = attempt.backoff_end() {
+            self.backoffs.insert((end, handle));
+        }
+
+        // An expired attempt is frozen or being stopped, so its timers do not run.
         if self.expired.contains_key(&handle) {
             return;
         }
 
-        self.disconnect_timeouts.extend(attempt.disconnect_timeout().map(|timeout| (timeout, handle)));
-        if !attempt.stopping {
-            self.deadlines.extend(attempt.deadline().map(|deadline| (deadline, handle)));
+        if let Some(timeout) = attempt.disconnect_timeout() {
+            self.disconnect_timeouts.insert((timeout, handle));
+        }
+        if !attempt.stopping
+            && let Some(deadline) = attempt.deadline()
+        {
+            self.deadlines.insert((deadline, handle));
         }
     }
 
@@ -298,11 +320,15 @@ impl Attempts {
         if !attempt.is_live() {
             return;
         }
+
         self.live -= 1;
+        if attempt.state.started.is_none() {
+            self.starting -= 1;
+        }
+
         if let Some(end) = attempt.backoff_end() {
             self.backoffs.remove(&(end, handle));
         }
-        self.starting -= usize::from(attempt.state.started.is_none());
         if let Some(deadline) = attempt.deadline() {
             self.deadlines.remove(&(deadline, handle));
         }

@@ -32,6 +32,7 @@ impl Supervisor {
         let deadlines =
             self.attempts.disconnect_timeouts().map(|(timeout, handle)| (contact + timeout, handle));
         let due: Vec<_> = deadlines.take_while(|(deadline, _)| *deadline <= now).collect();
+
         for (deadline, handle) in due {
             self.expire(handle, deadline, out);
         }
@@ -59,14 +60,16 @@ impl Supervisor {
         }
     }
 
+    /// Leaves an attempt for its shim to freeze, or stops it if it cannot be frozen.
     fn expire(&mut self, handle: AttemptHandle, at: BootTime, out: &mut Vec<Output>) {
         self.attempts.set_expired(handle, Some(at));
-        let Some(attempt) = self.attempts.get(handle) else { return };
-        if !attempt.is_live() || attempt.stopping {
+        let Some(attempt) = self.attempts.get_live(handle) else { return };
+        if attempt.stopping {
             return;
         }
 
         if attempt.is_freezable() {
+            let _span = attempt.span(handle).entered();
             tracing::warn!(
                 attempt = attempt.name,
                 "the disconnect timeout has expired; freezing the attempt"
@@ -74,10 +77,12 @@ impl Supervisor {
             self.freeze_checks.insert((at + FREEZE_TIMEOUT, handle));
             return;
         }
+
         let grace = attempt.launch.as_ref().map_or(Millis(0), |launch| launch.disconnect_grace());
         self.stop(handle, grace, StopCause::Disconnected, out);
     }
 
+    /// Asks the executors about the attempts that their shims should have frozen by now.
     pub(super) fn verify_freezes(&mut self, now: BootTime, out: &mut Vec<Output>) {
         while let Some(&(due, handle)) = self.freeze_checks.first()
             && due <= now
@@ -136,6 +141,8 @@ impl Supervisor {
             attempt.state.started = attempt.state.started.map(|(wall, boot)| (wall, boot + frozen_for));
         });
         let Some(attempt) = attempt else { return };
+
+        let _span = attempt.span(handle).entered();
         tracing::info!(attempt = attempt.name, "the leader has confirmed the attempt; thawing it");
         out.push(Output::Effect(Effect::RecordState { name: attempt.name.clone(), state: attempt.state }));
     }
@@ -146,6 +153,7 @@ impl Supervisor {
         let at_ms = self.session.contact().0;
         let expired: BTreeMap<u64, u64> =
             self.attempts.expired().map(|(handle, at)| (handle.0, at.0)).collect();
+
         if let Some(written) = &self.contact
             && at_ms.checked_sub(written.at_ms).is_some_and(|age| age < CONTACT_WRITE_INTERVAL.0)
             && written.expired == expired

@@ -31,26 +31,32 @@ pub(crate) struct DiskUsers {
 
 impl Supervisor {
     pub(crate) fn disk_users(&self) -> DiskUsers {
-        let owner =
-            |launch: &Launch| (launch.labels.tenant.clone(), launch.run_dir.as_ref().map(PathBuf::from));
-        let all = || self.attempts.iter().filter(|(_, attempt)| attempt.journaled);
-        let forgotten = |handle| {
-            let Forgotten { name, tenant, .. } = self.attempts.forgotten(handle)?;
-            Some((handle, (self.dir(name), tenant.clone())))
-        };
-        let live = all().filter(|(_, attempt)| attempt.is_live());
-        DiskUsers {
-            forgotten: self.attempts.forgotten_in_order().filter_map(forgotten).collect(),
-            uploads: live
-                .filter_map(|(handle, attempt)| Some((attempt.launch.as_ref()?.upload.clone()?, handle)))
-                .collect(),
-            attempts: all().map(|(handle, attempt)| (handle, self.dir(&attempt.name))).collect(),
-            owners: all()
-                .filter_map(|(handle, attempt)| Some((handle, owner(attempt.launch.as_ref()?))))
-                .collect(),
+        let mut users = DiskUsers {
             blocked: self.config.facts.over_disk_quota.clone(),
             blocked_still_writing: self.blocked_writers().next().is_some(),
+            ..DiskUsers::default()
+        };
+
+        // Only journaled attempts have directories.
+        for (handle, attempt) in self.attempts.iter().filter(|(_, attempt)| attempt.journaled) {
+            users.attempts.push((handle, self.dir(&attempt.name)));
+
+            let Some(launch) = &attempt.launch else { continue };
+            let run_dir = launch.run_dir.as_ref().map(PathBuf::from);
+            users.owners.insert(handle, (launch.labels.tenant.clone(), run_dir));
+            if attempt.is_live()
+                && let Some(upload) = &launch.upload
+            {
+                users.uploads.insert(upload.clone(), handle);
+            }
         }
+
+        for handle in self.attempts.forgotten_in_order() {
+            if let Some(Forgotten { name, tenant, .. }) = self.attempts.forgotten(handle) {
+                users.forgotten.insert(handle, (self.dir(name), tenant.clone()));
+            }
+        }
+        users
     }
 
     pub(super) fn on_quota_exceeded(
@@ -71,8 +77,12 @@ impl Supervisor {
         for tenant in before.keys().filter(|tenant| !blocked.contains_key(*tenant)) {
             tracing::info!(tenant, "tenant is within its disk quota again");
         }
-        self.facts_sent &= *before == blocked;
+
+        if *before != blocked {
+            self.facts_sent = false;
+        }
         self.config.facts.over_disk_quota = blocked;
+
         stop.extend(self.blocked_writers());
         // Kill without a grace period, because the task could use that time to keep writing.
         let kill = |attempt| Action::Stop { attempt, grace: Millis(0), cause: StopCause::DiskExceeded };
@@ -86,6 +96,7 @@ impl Supervisor {
         out: &mut Vec<Output>,
     ) {
         self.remove_dirs(attempts, out);
+
         // An attempt may have started to use an upload since the measurement.
         let needed = self.needed_uploads();
         let unused = uploads.into_iter().filter(|upload| !needed.contains(upload));
@@ -96,8 +107,11 @@ impl Supervisor {
         self.config.facts.disk_quota_rejection(&launch.labels.tenant, launch.writes())
     }
 
+    /// Returns the live attempts that could not start now, because of their tenants' quotas.
     fn blocked_writers(&self) -> impl Iterator<Item = AttemptHandle> {
-        let live = self.attempts.iter().filter(|(_, attempt)| attempt.is_live());
-        live.filter_map(|(handle, attempt)| self.quota_rejection(attempt.launch.as_ref()?).map(|_| handle))
+        self.attempts.iter_live().filter_map(|(handle, attempt)| {
+            let is_blocked = self.quota_rejection(attempt.launch.as_ref()?).is_some();
+            is_blocked.then_some(handle)
+        })
     }
 }

@@ -43,6 +43,7 @@ impl Erasures {
 #[derive(Debug)]
 struct Erasure {
     tenants: BTreeSet<TenantKey>,
+    /// The number of the last erasure that the request covers, which the confirmation repeats.
     through: u64,
     /// After a restore, `through` stands for other erasures, and the tenants may exist again.
     cluster_epoch: u64,
@@ -52,6 +53,7 @@ struct Erasure {
 }
 
 impl Supervisor {
+    /// Begins an erasure, unless one is in progress or the pause after the last one has not ended.
     pub(super) fn erase(
         &mut self,
         mut tenants: BTreeSet<TenantKey>,
@@ -113,7 +115,9 @@ impl Supervisor {
 
         tracing::info!(tenants = tenants.len(), "erased the data of deleted tenants");
         self.erasures.consecutive_failures = 0;
-        self.erasures.retry_at = now + Millis(now.since(started).0 * PAUSE_FACTOR).min(PAUSE_MAX);
+        let pause = Millis(now.since(started).0 * PAUSE_FACTOR).min(PAUSE_MAX);
+        self.erasures.retry_at = now + pause;
+
         if let Some(session) = self.session.open_id() {
             out.push(Output::Send { session, message: FromAgent::TenantsErased { through } });
         }

@@ -43,32 +43,33 @@ impl AgentHandle {
     /// Returns the location of an attempt's logs, or `None` if the attempt is unknown or the agent has
     /// stopped.
     pub async fn locate(&self, attempt: AttemptHandle) -> Option<AttemptLocation> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(Request::Locate(attempt, reply)).await.ok()?;
-        response.await.ok().flatten()
+        self.ask(|reply| Request::Locate(attempt, reply)).await.flatten()
     }
 
     /// Returns the current statistics, or `None` if the agent has stopped.
     pub async fn stats(&self) -> Option<Stats> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(Request::Stats(reply)).await.ok()?;
-        response.await.ok()
+        self.ask(Request::Stats).await
     }
 
     /// Returns whether the journal may lag behind what the agent has accepted and reported, or `None` if the agent has
     /// stopped.
     pub(crate) async fn has_pending_effects(&self) -> Option<bool> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(Request::HasEffects(reply)).await.ok()?;
-        response.await.ok()
+        self.ask(Request::HasEffects).await
     }
 
+    /// Returns the attempts that may have written logs since `cursor`, or `None` if the agent has stopped.
     pub(crate) async fn writers(&self, cursor: u64) -> Option<LogSources> {
+        self.ask(|reply| Request::Writers(cursor, reply)).await
+    }
+
+    /// Sends a request and waits for its reply. Either fails only if the agent has stopped.
+    async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Option<T> {
         let (reply, response) = oneshot::channel();
-        self.requests.send(Request::Writers(cursor, reply)).await.ok()?;
+        self.requests.send(request(reply)).await.ok()?;
         response.await.ok()
     }
 
+    /// Passes an input to the supervisor. Returns false if the agent has stopped.
     pub(crate) async fn input(&self, input: Input) -> bool {
         self.requests.send(Request::Input(Box::new(input))).await.is_ok()
     }

@@ -43,7 +43,8 @@ impl NodeHealth {
     pub fn take_due_test(&mut self, now: BootTime) -> bool {
         let is_due = self.next_wakeup().is_some_and(|at| at <= now);
         if is_due {
-            (self.is_test_wanted, self.is_testing) = (false, true);
+            self.is_test_wanted = false;
+            self.is_testing = true;
         }
         is_due
     }
@@ -56,12 +57,24 @@ impl NodeHealth {
     /// Records the result of a self-test: the problem that it found, if any.
     pub fn on_tested(&mut self, problem: Option<String>, now: BootTime) {
         self.is_testing = false;
-        self.is_test_wanted |= problem.is_some();
-        let recent = self.backoff.filter(|_| now <= self.not_before + TEST_INTERVAL_MAX);
-        let pause = recent.map_or(TEST_INTERVAL_MIN, |last| Millis((last.0 * 2).min(TEST_INTERVAL_MAX.0)));
-        self.backoff = problem.is_none().then_some(pause);
-        self.not_before = now + self.backoff.unwrap_or(RETEST_INTERVAL);
         self.problem = problem;
+
+        if self.problem.is_some() {
+            self.is_test_wanted = true;
+            self.backoff = None;
+            self.not_before = now + RETEST_INTERVAL;
+            return;
+        }
+
+        // The pause doubles while tests follow each other closely, and starts over after a quiet period.
+        let pause = match self.backoff {
+            Some(last) if now <= self.not_before + TEST_INTERVAL_MAX => {
+                Millis(last.0 * 2).min(TEST_INTERVAL_MAX)
+            }
+            Some(_) | None => TEST_INTERVAL_MIN,
+        };
+        self.backoff = Some(pause);
+        self.not_before = now + pause;
     }
 }
 
@@ -82,6 +95,7 @@ mod tests {
             assert_eq!(health.reason(), None);
         }
         assert_eq!(tests, 6, "after 0, 2, 6, 14, 30 and 46 seconds");
+
         health.on_tested(None, BootTime(100_000));
         health.request_test();
         assert_eq!(health.next_wakeup(), Some(BootTime(102_000)), "a quiet period ends the backoff");
@@ -92,9 +106,12 @@ mod tests {
         let mut health = NodeHealth::default();
         health.request_test();
         assert!(health.take_due_test(BootTime(0)));
+
         health.on_tested(Some("full".into()), BootTime(100));
-        assert_eq!((health.reason(), health.next_wakeup()), (Some("full"), Some(BootTime(5_100))));
-        assert!(health.take_due_test(BootTime(5_100)));
+        let retest_at = BootTime(100) + RETEST_INTERVAL;
+        assert_eq!((health.reason(), health.next_wakeup()), (Some("full"), Some(retest_at)));
+
+        assert!(health.take_due_test(retest_at));
         health.on_tested(None, BootTime(5_200));
         assert_eq!((health.reason(), health.next_wakeup()), (None, None));
     }

@@ -16,6 +16,7 @@ use crate::protocol::{FromAgent, HighestFence, ToAgent};
 use crate::supervisor::retention::Retention;
 use crate::supervisor::session::SessionId;
 
+/// Everything that the supervisor knows about its node at startup, including all of its randomness.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub node: String,

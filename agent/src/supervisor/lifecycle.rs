@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use berth_executors::executor::{AttemptResult, Event, PublishedPort};
+use berth_executors::executor::{AttemptResult, Event, PublishedPort, attempt_span};
 use berth_proto::convert::report;
 use berth_types::command::AttemptUpdate;
 use berth_types::id::AttemptHandle;
@@ -31,14 +31,7 @@ impl Supervisor {
                     self.finish_unstarted(attempt, name, None, EndReason::StartFailed(cause.into()), now);
                 }
                 Action::Stop { attempt, grace, cause } => self.stop(attempt, grace, cause, out),
-                Action::Abandon { attempt } => {
-                    let name = self.attempts.get(attempt).map(|attempt| attempt.name.as_str());
-                    tracing::warn!(attempt = name, "stopping an attempt that the servers no longer track");
-                    let grace = stop_grace(&self.attempts, attempt);
-                    self.attempts.update(attempt, |attempt| attempt.abandoned = true);
-                    self.reports.withdraw(attempt);
-                    self.stop(attempt, grace, StopCause::Requested, out);
-                }
+                Action::Abandon { attempt } => self.abandon(attempt, out),
                 Action::ReportNeverStarted { attempt, name, reason } => {
                     self.finish_unstarted(attempt, name, None, reason, now);
                 }
@@ -51,13 +44,30 @@ impl Supervisor {
                 Action::Forget { attempt } => self.forget(attempt, now, out),
             }
         }
+
         self.start(starts, now, out);
+    }
+
+    /// Stops an attempt whose result the servers no longer want.
+    fn abandon(&mut self, handle: AttemptHandle, out: &mut Vec<Output>) {
+        if let Some(attempt) = self.attempts.update(handle, |attempt| attempt.abandoned = true) {
+            let _span = attempt.span(handle).entered();
+            tracing::warn!(attempt = attempt.name, "stopping an attempt that the servers no longer track");
+        }
+        self.reports.withdraw(handle);
+
+        let grace = stop_grace(&self.attempts, handle);
+        self.stop(handle, grace, StopCause::Requested, out);
     }
 
     /// Accepts and starts attempts. A node that is shutting down hands them back.
     fn start(&mut self, assignments: Vec<Assignment>, now: Now, out: &mut Vec<Output>) {
         if self.stopping {
-            for Assignment { attempt, name, .. } in assignments {
+            for Assignment { attempt, name, intent } in assignments {
+                if let Intent::Start(launch) = &intent {
+                    let _span = attempt_span(attempt, Some(&launch.labels)).entered();
+                    tracing::debug!("attempt handed back, because the node is shutting down");
+                }
                 self.finish_unstarted(attempt, name, None, EndReason::Preempted, now);
             }
             return;
@@ -72,6 +82,7 @@ impl Supervisor {
                 self.finish_unstarted(assignment.attempt, assignment.name, launch, reason, now);
                 continue;
             }
+
             self.started += 1;
             let attempt = Attempt {
                 name: assignment.name.clone(),
@@ -89,6 +100,7 @@ impl Supervisor {
             self.attempts.insert(assignment.attempt, attempt);
             accepted.push(assignment);
         }
+
         if !accepted.is_empty() {
             out.push(Output::Effect(Effect::Start(accepted)));
         }
@@ -103,19 +115,15 @@ impl Supervisor {
         if let Some(reason) = self.quota_rejection(launch) {
             return Some(reason.to_owned());
         }
+
         let run_dir = Path::new(launch.run_dir.as_deref()?);
-        let direct_child = run_dir.strip_prefix(&self.config.run_dirs).ok().and_then(|rest| {
-            let mut parts = rest.components();
-            let first = parts.next()?;
-            (parts.next().is_none() && matches!(first, Component::Normal(_))).then_some(())
-        });
-        match direct_child {
-            Some(()) => None,
-            None => Some(format!(
-                "the run's directory {} is outside the directory where this node keeps runs",
-                run_dir.display()
-            )),
+        if is_direct_child(run_dir, &self.config.run_dirs) {
+            return None;
         }
+        Some(format!(
+            "the run's directory {} is outside the directory where this node keeps runs",
+            run_dir.display()
+        ))
     }
 
     /// Records and reports the result of an attempt that never reached an executor.
@@ -139,6 +147,7 @@ impl Supervisor {
             progress: None,
         };
         self.reports.push(handle, end.clone());
+
         let attempt = Attempt {
             name,
             launch,
@@ -161,7 +170,8 @@ impl Supervisor {
         cause: StopCause,
         out: &mut Vec<Output>,
     ) {
-        let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
+        let Some(attempt) = self.attempts.get_live(handle) else { return };
+
         // A frozen attempt must not run again, not even to clean up, because its successor may be running.
         // One that is stopped for being disconnected may be on a node that cannot freeze, so its executor decides.
         let is_frozen = cause != StopCause::Disconnected
@@ -176,6 +186,7 @@ impl Supervisor {
             state.stop = Some(cause);
             out.push(Output::Effect(Effect::RecordState { name, state }));
         }
+
         let attempt = self.attempts.update(handle, |attempt| {
             attempt.state = state;
             attempt.stopping = true;
@@ -196,8 +207,8 @@ impl Supervisor {
         // The deadline also applies to attempts that are in a longer grace period already.
         let live: Vec<AttemptHandle> = self
             .attempts
-            .iter()
-            .filter(|(_, attempt)| attempt.is_live() && !attempt.killing)
+            .iter_live()
+            .filter(|(_, attempt)| !attempt.killing)
             .map(|(handle, _)| handle)
             .collect();
         for attempt in live {
@@ -210,19 +221,25 @@ impl Supervisor {
     pub(super) fn forget(&mut self, handle: AttemptHandle, now: Now, out: &mut Vec<Output>) {
         let Some(attempt) = self.attempts.take(handle) else { return };
         self.reports.withdraw(handle);
+        attempt.span(handle).in_scope(|| tracing::debug!("attempt forgotten"));
+
+        // An attempt that never reached the journal has left nothing to clean up.
+        if !attempt.journaled {
+            return;
+        }
+
         let failed = attempt.has_failed();
-        let Some(launch) = attempt.launch.filter(|_| attempt.journaled) else { return };
+        let Some(launch) = attempt.launch else { return };
         let kind = launch.program.kind();
         let name = attempt.name;
         let at = now.wall;
         let tenant_id = launch.labels.tenant_id;
         let tenant = launch.labels.tenant;
+
         out.push(Output::Effect(Effect::Forget { kind, attempt: handle, name: name.clone(), at }));
         self.attempts.insert_forgotten(handle, Forgotten { name, tenant, tenant_id, kind, at, failed });
     }
-}
 
-impl Supervisor {
     pub(super) fn on_executor_event(&mut self, event: Event, now: Now, out: &mut Vec<Output>) {
         match event {
             Event::Started { attempt, at, ports } => self.on_started(attempt, (at, now.boot), ports, out),
@@ -239,7 +256,7 @@ impl Supervisor {
         ports: Vec<PublishedPort>,
         out: &mut Vec<Output>,
     ) {
-        let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
+        let Some(attempt) = self.attempts.get_live(handle) else { return };
         if attempt.state.has_process() || attempt.state.is_in_backoff() {
             return;
         }
@@ -256,9 +273,9 @@ impl Supervisor {
             restart.has_started = true;
         }
         out.push(Output::Effect(Effect::RecordState { name, state }));
-        let tracked =
-            self.attempts.update(handle, |attempt| attempt.state = state).is_some_and(|a| !a.abandoned);
-        if tracked {
+
+        let updated = self.attempts.update(handle, |attempt| attempt.state = state);
+        if updated.is_some_and(|attempt| !attempt.abandoned) {
             self.reports.push(handle, AttemptUpdate::Started { at: started.0, ports });
             self.start_checks(handle, out);
         }
@@ -273,9 +290,10 @@ impl Supervisor {
         now: Now,
         out: &mut Vec<Output>,
     ) {
-        let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
+        let Some(attempt) = self.attempts.get_live(handle) else { return };
         let reason = effective_reason(attempt.state.stop, &end);
         attempt.span(handle).in_scope(|| tracing::debug!(result = reason.as_str(), "attempt finished"));
+
         let update = report::bounded(AttemptUpdate::Ended {
             reason,
             started: end.started.or(attempt.state.started.map(|(at, _)| at)),
@@ -286,17 +304,21 @@ impl Supervisor {
             stopped: end.stopped,
             progress: end.progress,
         });
+
         let abandoned = attempt.abandoned;
         if attempt.journaled {
             let name = attempt.name.clone();
             let end = update.clone();
             out.push(Output::Effect(Effect::RecordResult { name, attempt: handle, end }));
         }
+
         if end.fault == FailureSource::Node {
             self.health.request_test();
         }
+
         self.attempts.update(handle, |attempt| attempt.end = Some(update.clone()));
         self.stop_checks(handle, out);
+
         if abandoned {
             return self.forget(handle, now, out);
         }
@@ -317,13 +339,18 @@ impl Supervisor {
                 attempt.journaled = false;
             }
         });
-        self.on_finished(
-            attempt,
-            AttemptResult::not_started(EndReason::StartFailed(cause.into()), FailureSource::Node, now.wall),
-            now,
-            out,
-        );
+
+        let not_started =
+            AttemptResult::not_started(EndReason::StartFailed(cause.into()), FailureSource::Node, now.wall);
+        self.on_finished(attempt, not_started, now, out);
     }
+}
+
+/// Returns true if `path` is `parent` followed by one name other than `..`.
+fn is_direct_child(path: &Path, parent: &Path) -> bool {
+    let Ok(rest) = path.strip_prefix(parent) else { return false };
+    let mut components = rest.components();
+    matches!(components.next(), Some(Component::Normal(_))) && components.next().is_none()
 }
 
 /// Determines why an attempt ended. If the agent initiated the stop, the agent's cause overrides the exit
@@ -332,6 +359,7 @@ impl Supervisor {
 fn effective_reason(stop: Option<StopCause>, end: &AttemptResult) -> EndReason {
     // A fatal signal may have come from the agent, which kills the attempt if its shim is unresponsive.
     let exited_on_its_own = !end.stopped && !matches!(end.reason, EndReason::FailedSignal(_));
+
     match (stop, &end.reason) {
         // A shutdown also makes tasks fail by interrupting their start, or by stopping a neighbor that they need.
         (Some(StopCause::AgentShutdown), reason) if !reason.is_success() => EndReason::Preempted,

@@ -9,7 +9,7 @@ use super::{Output, Supervisor};
 use crate::clock::Now;
 use crate::effect::Effect;
 use crate::protocol::fence::{self, RegistrationKind};
-use crate::protocol::{Fence, Hello, LeaderMessage, RefusalCode, Rejection};
+use crate::protocol::{Desired, Fence, Hello, LeaderMessage, RefusalCode, Rejection};
 use crate::supervisor::reconcile::{reconcile, stop_all};
 use crate::supervisor::session::SessionId;
 
@@ -33,14 +33,16 @@ impl Supervisor {
         now: Now,
         out: &mut Vec<Output>,
     ) {
-        let permanent = rejection.is_permanent();
-        if permanent && self.rejection.replace(rejection.code) != Some(rejection.code) {
+        // The agent keeps reconnecting, so it warns only when the reason changes.
+        if rejection.is_permanent() && self.rejection.replace(rejection.code) != Some(rejection.code) {
             tracing::warn!(node = self.config.node, code = ?rejection.code, reason = rejection.message, "the server rejected this node");
         } else {
             tracing::debug!(code = ?rejection.code, reason = rejection.message, "session closed by the server");
         }
+
         self.session.on_closed(session, Some(rejection), now.boot);
         out.push(Output::Close { session });
+
         if rejection.code == RefusalCode::Removed {
             self.apply(stop_all(&self.attempts), now, out);
         }
@@ -61,6 +63,7 @@ impl Supervisor {
         if !expected {
             return;
         }
+
         let registration = if welcome { RegistrationKind::Renewed } else { RegistrationKind::Same };
         let highest = match fence::check(&self.fence, fence, registration) {
             Ok(highest) => highest,
@@ -70,6 +73,8 @@ impl Supervisor {
                 return self.close_session(session, now, out);
             }
         };
+
+        // A restore from a backup rewinds the log, whose positions number the generations.
         if highest.cluster_epoch != self.fence.cluster_epoch {
             self.session.reset_generation();
         }
@@ -79,23 +84,39 @@ impl Supervisor {
             // rejected after a crash.
             out.push(Output::Effect(Effect::PersistFence(highest)));
         }
+
         self.session.on_message(now.boot);
+        self.act_on_message(session, fence, message, now, out);
+    }
+
+    /// Acts on a message whose fencing token has been accepted.
+    fn act_on_message(
+        &mut self,
+        session: SessionId,
+        fence: &Fence,
+        message: LeaderMessage,
+        now: Now,
+        out: &mut Vec<Output>,
+    ) {
         match message {
             LeaderMessage::Welcome { lease, heartbeat, reported, maintenance, servers } => {
                 self.rejection = None;
                 self.session.on_welcome(lease, heartbeat, maintenance, now.boot);
                 self.session.update_servers(servers);
+
+                self.log_reports(self.reports.sent_up_to(reported), "report acknowledged");
                 self.reports.on_welcome(reported);
                 self.readiness.repeat_all();
                 self.sessions += 1;
                 self.record_ack(reported, out);
+
                 let home = Registration {
                     cluster: fence.cluster,
-                    cluster_epoch: highest.cluster_epoch,
-                    epoch: highest.epoch,
+                    cluster_epoch: self.fence.cluster_epoch,
+                    epoch: self.fence.epoch,
                 };
                 out.push(Output::Effect(Effect::SetHome(home)));
-                out.push(Output::Welcomed { session, fence: highest });
+                out.push(Output::Welcomed { session, fence: self.fence });
             }
             LeaderMessage::HeartbeatAck { boot, lease, maintenance, servers, idle_interval } => {
                 self.session.on_heartbeat_ack(boot, lease, maintenance, now.boot);
@@ -105,22 +126,14 @@ impl Supervisor {
                 self.session.update_servers(servers);
             }
             LeaderMessage::ReportsAck { up_to } => {
+                self.log_reports(self.reports.sent_up_to(up_to), "report acknowledged");
                 self.reports.acknowledge(up_to);
                 self.record_ack(up_to.max(self.reported), out);
             }
             LeaderMessage::EraseTenants { tenants, through } => self.erase(tenants, through, now, out),
             LeaderMessage::Desired(part) => match self.session.receive_part(part) {
                 Ok(None) => {}
-                Ok(Some(mut desired)) => {
-                    if desired.full {
-                        self.awaits_last_assignments = false;
-                        let volumes = std::mem::take(&mut desired.volumes);
-                        out.push(Output::Effect(Effect::RetainVolumes(volumes)));
-                    }
-                    let actions =
-                        reconcile(&self.attempts, |attempt| self.reports.has_result(attempt), desired);
-                    self.apply(actions, now, out);
-                }
+                Ok(Some(desired)) => self.on_desired_state(desired, now, out),
                 Err(error) => {
                     tracing::warn!(%error, "invalid desired state from the leader");
                     self.close_session(session, now, out);
@@ -129,10 +142,20 @@ impl Supervisor {
         }
     }
 
+    fn on_desired_state(&mut self, mut desired: Desired, now: Now, out: &mut Vec<Output>) {
+        if desired.full {
+            self.awaits_last_assignments = false;
+            let volumes = std::mem::take(&mut desired.volumes);
+            out.push(Output::Effect(Effect::RetainVolumes(volumes)));
+        }
+
+        let actions = reconcile(&self.attempts, |attempt| self.reports.has_result(attempt), desired);
+        self.apply(actions, now, out);
+    }
+
     /// Returns the names of the uploaded directories that live attempts need.
     pub(super) fn needed_uploads(&self) -> BTreeSet<String> {
-        let launches = self.attempts.iter().filter(|(_, attempt)| attempt.is_live());
-        launches.filter_map(|(_, attempt)| attempt.launch.as_ref()?.upload.clone()).collect()
+        self.attempts.iter_live().filter_map(|(_, attempt)| attempt.launch.as_ref()?.upload.clone()).collect()
     }
 
     fn record_ack(&mut self, up_to: u64, out: &mut Vec<Output>) {

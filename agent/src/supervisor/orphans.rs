@@ -28,14 +28,18 @@ pub struct ScanResult {
 impl Orphans {
     /// Records the complete list of orphans that one executor currently sees.
     pub fn scan(&mut self, kind: ExecutorKind, names: Vec<String>, now: BootTime) -> ScanResult {
-        let mut scan = ScanResult::default();
+        // Take out this executor's orphans, so that only those that it still sees are put back.
         let before = std::mem::take(&mut self.since);
-        let (of_kind, others): (BTreeMap<_, _>, _) = before.into_iter().partition(|((of, _), _)| *of == kind);
+        let (of_kind, others): (BTreeMap<_, _>, _) =
+            before.into_iter().partition(|((executor, _), _)| *executor == kind);
         self.since = others;
+
+        let mut scan = ScanResult::default();
         for name in names {
             let key = (kind, name.clone());
             let since = of_kind.get(&key).copied();
             self.since.insert(key, since.unwrap_or(now));
+
             match since {
                 None => scan.new.push(name),
                 Some(since) if now.since(since) >= KILL_AFTER => scan.overdue.push(name),

@@ -44,18 +44,26 @@ impl Readiness {
 
     /// Returns when the next message is due.
     pub(super) fn next_wakeup(&self) -> Option<BootTime> {
-        let due =
-            if self.unsent.is_empty() { self.next_repeat.max(self.next_batch) } else { self.next_batch };
-        (!self.statuses.is_empty()).then_some(due)
+        if self.statuses.is_empty() {
+            return None;
+        }
+        if self.unsent.is_empty() {
+            return Some(self.next_repeat.max(self.next_batch));
+        }
+        Some(self.next_batch)
     }
 
     /// Returns the statuses to send, if a message is due.
     pub(super) fn take_due(&mut self, now: BootTime) -> Option<Vec<(AttemptHandle, HealthStatus)>> {
-        self.next_wakeup().filter(|due| *due <= now)?;
+        if self.next_wakeup()? > now {
+            return None;
+        }
+
         if self.next_repeat <= now {
             self.next_repeat = now + REPEAT_INTERVAL;
             self.repeat_all();
         }
+
         self.next_batch = now + BATCH_INTERVAL;
         let batch = std::iter::from_fn(|| self.unsent.pop_first()).take(BATCH_MAX);
         Some(batch.map(|attempt| (attempt, self.statuses[&attempt].clone())).collect())
@@ -65,9 +73,11 @@ impl Readiness {
 impl Supervisor {
     /// Starts checking a running attempt, if it belongs to a service. A fake one has no process, and passes.
     pub(super) fn start_checks(&mut self, handle: AttemptHandle, out: &mut Vec<Output>) {
-        let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.service().is_some()) else {
+        let Some(attempt) = self.attempts.get(handle) else { return };
+        if attempt.service().is_none() {
             return;
-        };
+        }
+
         if let (Some(ExecutorKind::Fake), Some((_, started))) = (attempt.kind(), attempt.state.started) {
             self.on_health(handle, HealthStatus { ready: true, ..HealthStatus::default() }, started, out);
         } else {
@@ -80,6 +90,7 @@ impl Supervisor {
         let Some(restart) = self.attempts.get(handle).and_then(|attempt| attempt.state.restart) else {
             return;
         };
+
         let ready = restart.ready_since.is_some();
         self.readiness
             .set(handle, HealthStatus { ready, crashes: Some(restart.crashes), ..HealthStatus::default() });
@@ -104,6 +115,7 @@ impl Supervisor {
             return;
         }
 
+        attempt.span(handle).in_scope(|| tracing::debug!(ready = status.ready, "health changed"));
         self.track_recovery(handle, status.ready, now, out);
         let crashes = self.attempts.get(handle).and_then(|attempt| attempt.state.crashes());
         self.readiness.set(handle, HealthStatus { crashes, ..status });
@@ -119,15 +131,19 @@ mod tests {
         let status = |ready| HealthStatus { ready, ..HealthStatus::default() };
         let mut readiness = Readiness::default();
         let [first, second] = [1, 2].map(AttemptHandle);
+
         readiness.set(first, status(true));
         assert_eq!(readiness.take_due(BootTime(0)), Some(vec![(first, status(true))]));
+
         readiness.set(second, status(true));
         readiness.set(second, status(false));
         assert_eq!(readiness.take_due(BootTime(1)), None);
         assert_eq!(readiness.take_due(BootTime(BATCH_INTERVAL.0)), Some(vec![(second, status(false))]));
         assert_eq!(readiness.next_wakeup(), Some(BootTime(REPEAT_INTERVAL.0)));
+
         readiness.remove(second);
         assert_eq!(readiness.take_due(BootTime(REPEAT_INTERVAL.0)), Some(vec![(first, status(true))]));
+
         readiness.remove(first);
         assert_eq!(readiness.next_wakeup(), None);
     }

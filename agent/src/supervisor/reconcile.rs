@@ -41,23 +41,28 @@ pub fn reconcile(
     desired: Desired,
 ) -> Vec<Action> {
     let mut actions = Vec::new();
+
+    // A full state releases attempts by omitting them, and an incremental one by naming them.
     if desired.full {
         let listed: BTreeSet<AttemptHandle> =
             desired.set.iter().map(|assignment| assignment.attempt).collect();
         let unlisted = attempts.iter().filter(|(handle, _)| !listed.contains(handle));
         actions.extend(unlisted.filter_map(|(handle, attempt)| release(handle, attempt)));
+    } else {
+        for handle in desired.forget {
+            if let Some(attempt) = attempts.get(handle) {
+                actions.extend(release(handle, attempt));
+            }
+        }
     }
-    for handle in desired.forget {
-        let tracked = attempts.get(handle).filter(|_| !desired.full);
-        actions.extend(tracked.and_then(|attempt| release(handle, attempt)));
-    }
+
     for assignment in desired.set {
         let handle = assignment.attempt;
         let action = match attempts.get(handle) {
             Some(attempt) if attempt.is_live() => stop_live(attempt, &assignment),
-            Some(_) => {
-                (desired.full && !is_unacked(handle)).then_some(Action::ResendResult { attempt: handle })
-            }
+            // The servers still count a finished attempt as live, although no result is on its way to them.
+            Some(_) if desired.full && !is_unacked(handle) => Some(Action::ResendResult { attempt: handle }),
+            Some(_) => None,
             None => Some(first_action(attempts, assignment)),
         };
         actions.extend(action);
@@ -67,13 +72,16 @@ pub fn reconcile(
 
 /// Returns the action for an attempt that is no longer in the desired state.
 fn release(attempt: AttemptHandle, tracked: &Attempt) -> Option<Action> {
-    match (tracked.is_live(), tracked.abandoned) {
-        (true, true) => None,
-        (true, false) => Some(Action::Abandon { attempt }),
-        (false, _) => Some(Action::Forget { attempt }),
+    if !tracked.is_live() {
+        return Some(Action::Forget { attempt });
     }
+    if tracked.abandoned {
+        return None;
+    }
+    Some(Action::Abandon { attempt })
 }
 
+/// Returns the stop that an assignment asks of a live attempt, unless it is under way already.
 fn stop_live(attempt: &Attempt, assignment: &Assignment) -> Option<Action> {
     match &assignment.intent {
         Intent::Start(_) => None,
@@ -90,6 +98,7 @@ fn stop_live(attempt: &Attempt, assignment: &Assignment) -> Option<Action> {
     }
 }
 
+/// Returns the action for an assignment whose attempt this node does not track.
 fn first_action(attempts: &Attempts, assignment: Assignment) -> Action {
     let attempt = assignment.attempt;
     let name = assignment.name.clone();
@@ -113,7 +122,7 @@ pub fn overdue(attempts: &Attempts, now: BootTime) -> Vec<Action> {
 /// Returns stop actions for all attempts of a node that was removed or revoked. Their results are kept, because the
 /// servers may still wait for them when an operator admits the node again.
 pub fn stop_all(attempts: &Attempts) -> Vec<Action> {
-    let running = attempts.iter().filter(|(_, attempt)| attempt.is_live() && !attempt.stopping);
+    let running = attempts.iter_live().filter(|(_, attempt)| !attempt.stopping);
     let cause = StopCause::Disconnected;
     running
         .map(|(attempt, _)| Action::Stop { attempt, grace: stop_grace(attempts, attempt), cause })
@@ -122,16 +131,16 @@ pub fn stop_all(attempts: &Attempts) -> Vec<Action> {
 
 /// Returns stop actions for attempts that exceed their disk limit.
 pub fn over_disk_limit(attempts: &Attempts, used: &BTreeMap<AttemptHandle, u64>) -> Vec<Action> {
-    let over = used.iter().filter(|(attempt, used)| {
-        let tracked = attempts.get(**attempt).filter(|attempt| attempt.is_live() && !attempt.stopping);
-        tracked.and_then(Attempt::disk_max).is_some_and(|max| **used > max)
-    });
-    over.map(|(&attempt, _)| {
-        let grace = stop_grace(attempts, attempt);
-        let cause = StopCause::DiskExceeded;
-        Action::Stop { attempt, grace, cause }
-    })
-    .collect()
+    let mut actions = Vec::new();
+    for (&attempt, &bytes) in used {
+        let Some(tracked) = attempts.get_live(attempt) else { continue };
+        let is_over_limit = tracked.disk_max().is_some_and(|max| bytes > max);
+        if is_over_limit && !tracked.stopping {
+            let grace = stop_grace(attempts, attempt);
+            actions.push(Action::Stop { attempt, grace, cause: StopCause::DiskExceeded });
+        }
+    }
+    actions
 }
 
 /// Returns the attempt's own grace period, for stops that do not specify one.

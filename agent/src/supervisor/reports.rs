@@ -81,10 +81,12 @@ impl Reports {
             self.next = Some(reported + 1);
             return;
         };
+
         let first = self.sent.first().map_or(next, |report| report.sequence);
         if reported + 1 >= first {
             return self.acknowledge(reported);
         }
+
         // The servers have lost reports that they acknowledged, because the cluster was restored from a
         // backup. Renumber the pending reports; otherwise the servers would wait forever for the lost ones.
         let mut number = reported;
@@ -95,15 +97,22 @@ impl Reports {
         self.next = Some(number + 1);
     }
 
+    /// Returns the reports that an acknowledgment of sequence number `up_to` covers.
+    pub(super) fn sent_up_to(&self, up_to: u64) -> &[AttemptReport] {
+        let count = self.sent.partition_point(|report| report.sequence <= up_to);
+        &self.sent[..count]
+    }
+
     /// Drops the reports up to and including sequence number `up_to`.
     pub fn acknowledge(&mut self, up_to: u64) {
-        let acked = self.sent.iter().take_while(|report| report.sequence <= up_to).count();
+        let acked = self.sent_up_to(up_to).len();
         for report in self.sent.drain(..acked) {
             let requeued = self.waiting.iter().any(|(waiting, _)| *waiting == report.attempt);
             if matches!(report.update, AttemptUpdate::Ended { .. }) && !requeued {
                 self.results.remove(&report.attempt);
             }
         }
+
         if self.sent.is_empty() {
             self.in_flight = None;
         }
@@ -118,7 +127,10 @@ impl Reports {
     /// starting.
     pub fn delayed_until(&self, starting: usize) -> Option<BootTime> {
         let is_delayed = starting >= BUSY_THRESHOLD && self.sent.is_empty() && !self.waiting.is_empty();
-        self.last_sent.filter(|_| is_delayed).map(|sent| sent + BUSY_BATCH_INTERVAL)
+        if !is_delayed {
+            return None;
+        }
+        Some(self.last_sent? + BUSY_BATCH_INTERVAL)
     }
 
     /// Allows the batch in flight to be resent after a timeout.
@@ -132,6 +144,8 @@ impl Reports {
         if self.in_flight.is_some() {
             return None;
         }
+
+        // The batch repeats the unacknowledged reports, and is filled up with new ones.
         let mut bytes: usize = self.sent.iter().map(max_encoded_size).sum();
         while self.sent.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
             let Some((attempt, update)) = self.waiting.pop_front() else { break };
@@ -143,7 +157,9 @@ impl Reports {
         if self.sent.is_empty() {
             return None;
         }
-        (self.in_flight, self.last_sent) = (Some(now), Some(now));
+
+        self.in_flight = Some(now);
+        self.last_sent = Some(now);
         Some(self.sent.clone())
     }
 }

@@ -6,7 +6,7 @@
 //! ```
 //! The attempt stays live throughout. The servers learn of its crashes from its health reports.
 
-use berth_executors::executor::AttemptResult;
+use berth_executors::executor::{AttemptResult, attempt_span};
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::Restart;
 use berth_types::model::{Crashes, ProcessExit};
@@ -36,23 +36,26 @@ impl Supervisor {
         now: Now,
         out: &mut Vec<Output>,
     ) {
-        let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
+        let Some(attempt) = self.attempts.get_live(handle) else { return };
         if end.stopped || attempt.state.stop.is_some() {
             return self.on_finished(handle, end, now, out);
         }
 
-        // A failed start is for the servers to explain and to move. While they are away, trying again is all that helps.
+        // A failed start is normally reported, so that the servers can move the service. Without them, the node retries.
         if let Some(crashes) = attempt.state.crashes()
             && matches!(end.reason, EndReason::StartFailed(_))
             && self.session.open_id().is_none()
         {
-            tracing::warn!(attempt = attempt.name, reason = %end.reason, "cannot restart a service; will retry");
+            attempt.span(handle).in_scope(|| {
+                tracing::warn!(attempt = attempt.name, reason = %end.reason, "cannot restart a service; will retry");
+            });
             return self.begin_backoff(handle, crashes, now.boot + START_RETRY_DELAY, out);
         }
 
         let Some((service, exit)) = attempt.service().zip(ProcessExit::of(&end.reason)) else {
             return self.on_finished(handle, end, now, out);
         };
+
         // An executor reports the last exit again after an agent restart.
         if attempt.state.is_in_backoff() {
             return;
@@ -64,7 +67,9 @@ impl Supervisor {
         if crashes.consecutive > FAST_RESTARTS_MAX {
             backoff = backoff.max(BACKOFF_MIN);
         }
-        tracing::info!(attempt = attempt.name, ?exit, "a service has exited; restarting it in {backoff}");
+        attempt.span(handle).in_scope(|| {
+            tracing::info!(attempt = attempt.name, ?exit, "a service has exited; restarting it in {backoff}");
+        });
 
         // The process may have come and gone while no agent was running.
         if let (None, Some(at)) = (attempt.state.started, end.started) {
@@ -98,11 +103,9 @@ impl Supervisor {
         out: &mut Vec<Output>,
     ) {
         let crashes = Crashes { in_backoff: true, ..crashes };
-        self.record_restart_state(
-            handle,
-            RestartState { crashes, due, has_started: false, ready_since: None },
-            out,
-        );
+        let restart = RestartState { crashes, due, has_started: false, ready_since: None };
+        self.record_restart_state(handle, restart, out);
+
         self.stop_checks(handle, out);
         self.report_journaled_crashes(handle);
     }
@@ -142,12 +145,15 @@ impl Supervisor {
         });
         let Some(Attempt { name, launch: Some(launch), state, .. }) = attempt.cloned() else { return };
 
+        let _span = attempt_span(handle, Some(&launch.labels)).entered();
+        tracing::debug!(restarts = state.restarts(), "restarting attempt");
+
         let assignment = Assignment { attempt: handle, name, intent: Intent::Start(launch) };
         out.push(Output::Effect(Effect::Restart { assignment, state }));
         self.report_journaled_crashes(handle);
     }
 
-    /// Records since when a restarted process is ready, which resets its backoff in time.
+    /// Records since when a restarted process is ready, because staying ready resets its backoff.
     pub(super) fn track_recovery(
         &mut self,
         handle: AttemptHandle,

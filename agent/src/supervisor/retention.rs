@@ -43,12 +43,16 @@ pub fn expired(attempts: &Attempts, now: Timestamp, retention: Retention) -> Vec
     if surplus > 0 {
         let tenants = attempts.forgotten_by_tenant().into_iter();
         let usage = tenants.map(|(tenant, own)| (tenant, own.len() as u64)).collect();
+        // For this limit, each attempt has the size 1.
         return evict_from_largest(attempts, usage, surplus.min(BATCH_SIZE) as u64, |_| 1);
     }
+
     let old = |failed: bool, max_age: Millis| {
         attempts.by_age(failed).take_while(move |(at, _)| *at + max_age <= now).map(|(_, attempt)| attempt)
     };
-    old(false, retention.max_age).chain(old(true, retention.max_age_failed)).take(BATCH_SIZE).collect()
+    let succeeded = old(false, retention.max_age);
+    let failed = old(true, retention.max_age_failed);
+    succeeded.chain(failed).take(BATCH_SIZE).collect()
 }
 
 /// Returns the attempts to evict to bring the total size within the limit.
@@ -60,6 +64,7 @@ pub fn over_size_limit(
     let size = |attempt| sizes.get(&attempt).copied().unwrap_or(0);
     let tenants = attempts.forgotten_by_tenant().into_iter();
     let usage = tenants.map(|(tenant, own)| (tenant, own.map(size).sum::<u64>())).collect();
+
     let surplus = sizes.values().sum::<u64>().saturating_sub(retention.bytes);
     evict_from_largest(attempts, usage, surplus, size)
 }
@@ -72,16 +77,16 @@ fn evict_from_largest<'a>(
     size: impl Fn(AttemptHandle) -> u64,
 ) -> Vec<AttemptHandle> {
     let mut queues = attempts.forgotten_by_tenant();
-    let mut over = Vec::new();
+    let mut evicted = Vec::new();
     while surplus > 0
         && let Some((_, tenant)) = usage.largest()
         && let Some(attempt) = queues.get_mut(tenant).and_then(Iterator::next)
     {
         usage.subtract(tenant, size(attempt));
         surplus = surplus.saturating_sub(size(attempt));
-        over.push(attempt);
+        evicted.push(attempt);
     }
-    over
+    evicted
 }
 
 #[cfg(test)]
@@ -117,8 +122,10 @@ mod tests {
     fn evicts_old_and_surplus_attempts_and_keeps_failures_longer() {
         let attempts = four();
         assert_eq!(expired(&attempts, Timestamp(5_000), retention()), []);
+
         let old = [AttemptHandle(2), AttemptHandle(3)];
         assert_eq!(expired(&attempts, Timestamp(13_000), retention()), old);
+
         let few = Retention { attempts: 2, ..retention() };
         assert_eq!(expired(&attempts, Timestamp(5_000), few), old);
         assert_eq!(expired(&attempts, Timestamp(21_000), retention()).last(), Some(&AttemptHandle(1)));
@@ -146,8 +153,10 @@ mod tests {
             failed: false,
         };
         attempts.insert_forgotten(AttemptHandle(0), old);
+
         let sizes = (0..=4).map(|n| (AttemptHandle(n), 30)).collect();
         assert_eq!(over_size_limit(&attempts, &sizes, retention()), [2, 3].map(AttemptHandle));
+
         let few = Retention { attempts: 4, ..retention() };
         assert_eq!(expired(&attempts, Timestamp(5_000), few), [AttemptHandle(2)]);
     }

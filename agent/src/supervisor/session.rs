@@ -31,6 +31,9 @@ const RECONNECT_BACKOFF_MAX: Millis = Millis(2_500);
 /// The lease duration and heartbeat interval that apply until the first `Welcome` message.
 const DEFAULT_LEASE: Millis = Millis(5_000);
 const DEFAULT_HEARTBEAT: Millis = Millis(1_000);
+/// Lower bounds on what a server may ask for, so that the agent never spins.
+const LEASE_MIN: Millis = Millis(100);
+const HEARTBEAT_MIN: Millis = Millis(10);
 
 /// Identifies one connection, so that late messages from an earlier one can be ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -81,6 +84,7 @@ pub struct Session {
     last_acked: BootTime,
     election: Election,
     applied: EntryId,
+    /// The parts of a generation of the desired state that have arrived so far, merged.
     parts: Option<Desired>,
 }
 
@@ -191,8 +195,9 @@ impl Session {
             State::Open { .. } => {}
             State::Waiting { .. } | State::Dialing { .. } => return,
         }
-        self.lease = lease.max(Millis(100));
-        self.heartbeat = Millis(heartbeat.0.clamp(10, self.lease.0 / 2));
+
+        self.lease = lease.max(LEASE_MIN);
+        self.heartbeat = Millis(heartbeat.0.clamp(HEARTBEAT_MIN.0, self.lease.0 / 2));
         self.parts = None;
         self.state = State::Open { heartbeat_due: now, last_received: now, full: false, idle: false };
     }
@@ -200,9 +205,9 @@ impl Session {
     /// Handles any message from the leader. If the node was idle, the next heartbeat becomes due immediately,
     /// because a new attempt requires recent contact with the servers.
     pub fn on_message(&mut self, now: BootTime) {
-        if let State::Open { last_received: heard, heartbeat_due, idle: resting, .. } = &mut self.state {
-            *heard = now;
-            if std::mem::take(resting) {
+        if let State::Open { last_received, heartbeat_due, idle, .. } = &mut self.state {
+            *last_received = now;
+            if std::mem::take(idle) {
                 *heartbeat_due = now;
             }
         }
@@ -210,9 +215,11 @@ impl Session {
 
     /// Delays the next heartbeat, and extends the response timeout by the same amount.
     pub fn extend_idle(&mut self, duration: Millis) {
-        if let State::Open { last_received: heard, heartbeat_due, idle: resting, .. } = &mut self.state {
+        if let State::Open { last_received, heartbeat_due, idle, .. } = &mut self.state {
             let duration = duration.min(self.lease);
-            (*heard, *heartbeat_due, *resting) = (*heard + duration, *heartbeat_due + duration, true);
+            *last_received = *last_received + duration;
+            *heartbeat_due = *heartbeat_due + duration;
+            *idle = true;
         }
     }
 
@@ -221,7 +228,7 @@ impl Session {
         if sent <= now {
             self.timeouts.on_heartbeat_ack(now.since(sent));
             self.record_ack(sent, maintenance);
-            self.lease = lease.max(Millis(100));
+            self.lease = lease.max(LEASE_MIN);
         }
     }
 
@@ -232,6 +239,7 @@ impl Session {
     /// See [`Error`]. The caller must close the session.
     pub fn receive_part(&mut self, part: Desired) -> Result<Option<Desired>, Error> {
         let State::Open { full, .. } = &mut self.state else { return Ok(None) };
+
         let mut merged = match self.parts.take() {
             None => part,
             Some(mut before) if before.generation == part.generation && before.full == part.full => {
@@ -242,6 +250,7 @@ impl Session {
             }
             Some(_) => return Err(Error::MixedGenerations),
         };
+
         if !merged.full && !*full {
             return Err(Error::DeltaBeforeFull);
         }
@@ -249,12 +258,14 @@ impl Session {
             self.parts = Some(merged);
             return Ok(None);
         }
+
         // The current generation may be resent in full, but not as a delta.
         let is_stale =
             if merged.full { merged.generation < self.applied } else { merged.generation <= self.applied };
         if is_stale {
             return Ok(None);
         }
+
         *full = true;
         self.applied = merged.generation;
         merged.more = false;
@@ -286,35 +297,48 @@ impl Session {
         if !self.is_current(id) {
             return;
         }
-        let permanent = rejection.is_some_and(|rejection| rejection.is_permanent());
-        if let (State::Handshaking { since, .. }, Some(rejection)) = (&self.state, rejection)
-            && let Some(at) = self.election.observe(rejection.election, *since)
-        {
-            self.contact = self.contact.max(at);
-        }
-        if let (State::Handshaking { address, .. }, Some(_)) = (&self.state, rejection) {
-            self.dialing.on_response(address);
-        }
-        // A server that sets `retry_after` expects an operator to intervene soon.
-        let has_retry_after = rejection.is_some_and(|rejection| rejection.retry_after > Millis(0));
-        let max_backoff = if permanent && !has_retry_after {
-            REJECTED_BACKOFF_MAX
-        } else {
-            Millis(RECONNECT_BACKOFF_MAX.0.min(self.lease.0 / 2))
-        };
-        let hint = rejection.and_then(|rejection| rejection.leader.clone()).filter(|hint| !hint.is_empty());
-        let retry_after =
-            rejection.map_or(Millis(0), |rejection| rejection.retry_after.min(REJECTED_BACKOFF_MAX));
-        if rejection.is_some() {
-            self.timeouts.on_rejection(hint.as_deref());
-        }
 
-        let mut wait = self.dialing.on_failure(hint, max_backoff).max(retry_after);
-        if rejection.is_none() && self.open_id().is_some() {
-            wait = wait.max(self.dialing.random_delay(self.timeouts.scale(RECONNECT_JITTER)));
-        }
+        let wait = match rejection {
+            Some(rejection) => self.on_rejection(rejection),
+            None => self.on_connection_lost(),
+        };
         self.parts = None;
         self.state = State::Waiting { until: now + wait };
+    }
+
+    /// Records what a rejection says about the servers. Returns the delay before the next connection.
+    fn on_rejection(&mut self, rejection: &Rejection) -> Millis {
+        if let State::Handshaking { address, since } = &self.state {
+            if let Some(leaderless_at) = self.election.observe(rejection.election, *since) {
+                self.contact = self.contact.max(leaderless_at);
+            }
+            self.dialing.on_response(address);
+        }
+
+        let leader = rejection.leader.clone().filter(|address| !address.is_empty());
+        self.timeouts.on_rejection(leader.as_deref());
+
+        // A server that sets `retry_after` expects an operator to intervene soon.
+        let is_lasting = rejection.is_permanent() && rejection.retry_after == Millis(0);
+        let max_backoff = if is_lasting { REJECTED_BACKOFF_MAX } else { self.reconnect_backoff_max() };
+        let retry_after = rejection.retry_after.min(REJECTED_BACKOFF_MAX);
+        self.dialing.on_failure(leader, max_backoff).max(retry_after)
+    }
+
+    /// Returns the delay after a connection that has ended without a rejection.
+    fn on_connection_lost(&mut self) -> Millis {
+        let max_backoff = self.reconnect_backoff_max();
+        let backoff = self.dialing.on_failure(None, max_backoff);
+        if self.open_id().is_none() {
+            return backoff;
+        }
+
+        let jitter = self.dialing.random_delay(self.timeouts.scale(RECONNECT_JITTER));
+        backoff.max(jitter)
+    }
+
+    fn reconnect_backoff_max(&self) -> Millis {
+        RECONNECT_BACKOFF_MAX.min(Millis(self.lease.0 / 2))
     }
 
     /// Returns the next step that is due. Call it until it returns `None`.
@@ -322,6 +346,7 @@ impl Session {
         if self.next_wakeup() > now {
             return None;
         }
+
         match &mut self.state {
             State::Waiting { .. } => {
                 self.id = SessionId(self.id.0 + 1);
@@ -330,10 +355,11 @@ impl Session {
                 self.state = State::Dialing { address: address.clone(), since: now };
                 Some(Step::Dial { session: self.id, address })
             }
-            State::Open { heartbeat_due, last_received: heard, idle: resting, .. }
-                if *heard + self.timeouts.scale(response_timeout(self.lease)) > now =>
+            State::Open { heartbeat_due, last_received, idle, .. }
+                if *last_received + self.timeouts.scale(response_timeout(self.lease)) > now =>
             {
-                (*heartbeat_due, *resting) = (now + self.heartbeat, false);
+                *heartbeat_due = now + self.heartbeat;
+                *idle = false;
                 Some(Step::Heartbeat { session: self.id })
             }
             State::Dialing { .. } | State::Handshaking { .. } | State::Open { .. } => {
@@ -351,8 +377,8 @@ impl Session {
             State::Waiting { until } => *until,
             State::Dialing { since, .. } => *since + self.timeouts.scale(CONNECT_TIMEOUT),
             State::Handshaking { since, .. } => *since + self.timeouts.scale(HANDSHAKE_TIMEOUT),
-            State::Open { heartbeat_due, last_received: heard, .. } => {
-                (*heartbeat_due).min(*heard + self.timeouts.scale(response_timeout(self.lease)))
+            State::Open { heartbeat_due, last_received, .. } => {
+                (*heartbeat_due).min(*last_received + self.timeouts.scale(response_timeout(self.lease)))
             }
         }
     }
@@ -481,10 +507,13 @@ mod tests {
             BootTime(5_000_000),
             "the maintenance window carries over from the previous process"
         );
+
         session.on_heartbeat_ack(BootTime(9_000), DEFAULT_LEASE, hour, now);
         assert_eq!(session.contact(), BootTime(9_000) + hour);
+
         session.on_heartbeat_ack(BootTime(9_500), DEFAULT_LEASE, Millis(0), now);
         assert_eq!(session.contact(), BootTime(9_500));
+
         session.on_heartbeat_ack(BootTime(9_200), DEFAULT_LEASE, hour, now);
         assert_eq!(session.contact(), BootTime(9_500), "an out-of-order response is ignored");
     }

@@ -41,12 +41,13 @@ impl<D: Disk> Recovery<D> {
     /// # Errors
     /// Returns an error if the journal cannot be read or written.
     pub fn open(config: Config, disk: D) -> Result<Recovery<D>, journal::Error> {
-        let (journal, entry) = Journal::open(disk, config.new_journal_id, &config.boot_id)?;
+        let (journal, entries) = Journal::open(disk, config.new_journal_id, &config.boot_id)?;
+
         let attempts = Attempts::default();
         let launches = BTreeMap::new();
         let mut recovery =
             Recovery { config, journal, attempts, launches, from_earlier_boots: BTreeSet::new() };
-        for entry in entry {
+        for entry in entries {
             recovery.add_entry(entry);
         }
         Ok(recovery)
@@ -56,6 +57,7 @@ impl<D: Disk> Recovery<D> {
         let handle = entry.assignment.attempt;
         let Intent::Start(launch) = entry.assignment.intent else { return };
         let kind = launch.program.kind();
+
         if let Some(at) = entry.forgotten {
             let failed = entry.end.as_ref().is_some_and(has_failed);
             let name = entry.assignment.name;
@@ -64,10 +66,12 @@ impl<D: Disk> Recovery<D> {
             self.attempts.insert_forgotten(handle, Forgotten { name, tenant, tenant_id, kind, at, failed });
             return;
         }
+
         let is_current_boot = entry.boot_id == self.config.boot_id;
         if !is_current_boot {
             self.from_earlier_boots.insert(handle);
         }
+
         let executor_launch = self.config.paths.launch(
             &entry.boot_id,
             handle,
@@ -76,8 +80,13 @@ impl<D: Disk> Recovery<D> {
             entry.state.restarts(),
         );
         self.launches.entry(kind).or_default().push(executor_launch);
+
         let mut state = entry.state;
-        state.started = state.started.filter(|_| is_current_boot);
+        if !is_current_boot {
+            // The start time is on the clock of another boot.
+            state.started = None;
+        }
+
         let attempt = Attempt {
             name: entry.assignment.name,
             launch: Some(launch),
@@ -88,6 +97,7 @@ impl<D: Disk> Recovery<D> {
             abandoned: false,
             end: entry.end,
         };
+        attempt.span(handle).in_scope(|| tracing::debug!(is_current_boot, "attempt recovered"));
         self.attempts.insert(handle, attempt);
     }
 
@@ -139,16 +149,17 @@ impl<D: Disk> Recovery<D> {
             rejection: None,
             startup_outputs: Vec::new(),
         };
-        for (attempt, end) in supervisor.attempts.iter() {
-            // Resending is safe, because the server ignores results that it already has.
-            if let Some(end) = &end.end {
-                supervisor.reports.push(attempt, end.clone());
+
+        // Resending is safe, because the server ignores results that it already has.
+        for (handle, attempt) in supervisor.attempts.iter() {
+            if let Some(end) = &attempt.end {
+                supervisor.reports.push(handle, end.clone());
             }
         }
+
         let mut found_by_attempt: BTreeMap<AttemptHandle, Recovered> =
             found.into_iter().map(|found| (found.attempt(), found)).collect();
-        let live: Vec<AttemptHandle> =
-            supervisor.attempts.iter().filter(|(_, a)| a.is_live()).map(|(handle, _)| handle).collect();
+        let live: Vec<AttemptHandle> = supervisor.attempts.iter_live().map(|(handle, _)| handle).collect();
         let mut outputs = Vec::new();
         for attempt in live {
             let end = match found_by_attempt.remove(&attempt) {
@@ -159,6 +170,7 @@ impl<D: Disk> Recovery<D> {
                 Some(Recovered::Ended { end, .. }) => end,
                 None => AttemptResult::not_started(EndReason::NodeLost, FailureSource::Task, now.wall),
             };
+
             // `on_finished` only removes abandoned attempts, and there are none this early in startup.
             if self.from_earlier_boots.contains(&attempt) {
                 supervisor.on_finished(attempt, end, now, &mut outputs);
@@ -166,6 +178,7 @@ impl<D: Disk> Recovery<D> {
                 supervisor.recover_exit(attempt, end, now, &mut outputs);
             }
         }
+
         supervisor.recover_expired(now.boot, &mut outputs);
         supervisor.startup_outputs = outputs;
         (supervisor, self.journal)
@@ -191,7 +204,9 @@ impl Supervisor {
                 self.start_checks(attempt, out);
             }
             Some(_) | None => {
-                let since = BootTime(now.boot.0.saturating_sub(now.wall.since(started).0));
+                // The executor knows the start only on the wall clock, and timeouts run on the boot clock.
+                let age = now.wall.since(started);
+                let since = BootTime(now.boot.0.saturating_sub(age.0));
                 self.on_started(attempt, (started, since), ports, out);
             }
         }

@@ -157,13 +157,16 @@ pub(crate) enum Command {
 /// Splits a command line on whitespace, keeping double-quoted arguments together.
 #[cfg(test)]
 pub(crate) fn split_args(command: &str) -> Vec<String> {
-    let parts = command.split('"').enumerate();
-    parts
-        .flat_map(|(at, part)| match at % 2 {
-            0 => part.split_whitespace().map(str::to_owned).collect(),
-            _ => vec![part.to_owned()],
-        })
-        .collect()
+    let mut args = Vec::new();
+    for (position, part) in command.split('"').enumerate() {
+        let is_quoted = position % 2 == 1;
+        if is_quoted {
+            args.push(part.to_owned());
+        } else {
+            args.extend(part.split_whitespace().map(str::to_owned));
+        }
+    }
+    args
 }
 
 #[cfg(test)]
@@ -178,6 +181,7 @@ mod tests {
         let commands = rows.filter_map(|row| row.split(" | ").nth(1)?.strip_prefix('`')?.strip_suffix('`'));
         let commands: Vec<&str> = commands.flat_map(|commands| commands.split("; ")).collect();
         assert!(commands.len() >= 50, "{commands:?}");
+
         for command in commands {
             // Replace the `RUN` placeholder with a valid run ID.
             let command = command.replace(" RUN", " 1z");

@@ -125,7 +125,10 @@ impl Agent {
     pub(crate) fn all_attributes(&self) -> BTreeMap<String, String> {
         let pool =
             self.pool.as_ref().or(self.attributes.get(POOL_ATTRIBUTE)).map_or(DEFAULT_POOL, String::as_str);
-        self.attributes.clone().into_iter().chain([(POOL_ATTRIBUTE.to_owned(), pool.to_owned())]).collect()
+
+        let mut attributes = self.attributes.clone();
+        attributes.insert(POOL_ATTRIBUTE.to_owned(), pool.to_owned());
+        attributes
     }
 
     /// The root cgroup of the agent for this node.
@@ -169,6 +172,7 @@ impl Agent {
             if [CPU, MEMORY].contains(&name.as_str()) || !NameKind::Resource.is_valid(name) {
                 return Err(format!("`{name}` is not a valid name for a custom resource"));
             }
+
             let amount = if value.starts_with('/') {
                 let paths: Vec<String> = value.split(',').map(|path| path.trim().to_owned()).collect();
                 let count = paths.len() as u64 * 1000;
@@ -200,7 +204,7 @@ fn parse_reserved(
 }
 
 fn parse_optional_amount(resource: &str, text: Option<&str>) -> Result<Option<u64>, String> {
-    text.map(|text| berth_spec::parse_amount(resource, text.trim()))
-        .transpose()
-        .map_err(|error| error.to_string())
+    let Some(text) = text else { return Ok(None) };
+    let amount = berth_spec::parse_amount(resource, text.trim()).map_err(|error| error.to_string())?;
+    Ok(Some(amount))
 }

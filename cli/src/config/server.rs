@@ -90,8 +90,10 @@ pub(crate) struct Server {
 impl Server {
     /// Returns true if the server has TLS certificates or will obtain them at startup.
     pub(crate) fn uses_tls(&self) -> bool {
-        let joins = self.join.as_deref().is_none_or(|join| JoinToken::parse(join).is_some());
-        self.init_tls || (self.members.is_empty() && joins) || self.data_dir.join(KEYS).exists()
+        // Listing the members, or joining by the cluster's ID, forms a cluster without TLS.
+        let joins_by_id = self.join.as_deref().is_some_and(|join| JoinToken::parse(join).is_none());
+        let gets_certificates = self.members.is_empty() && !joins_by_id;
+        self.init_tls || gets_certificates || self.data_dir.join(KEYS).exists()
     }
 
     /// Returns true if the server has joined its cluster with a token, or will do so at startup.
@@ -116,6 +118,7 @@ impl Server {
         let bytes = |key, text: &str| {
             berth_spec::parse_amount(MEMORY, text).map_err(|error| (key, error.to_string()))
         };
+
         Ok(logs::Config {
             limits: Limits {
                 retention_ms: self.log_retention.millis().0,
@@ -170,10 +173,13 @@ pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
     if server.members.is_empty() {
         return Ok(vec![(server.id, server.peer_listen.to_string())]);
     }
+
     let members = listed_members(server)?;
     if server.data_dir.join(INITIALIZED_MARKER).exists() || server.join.is_some() {
         return Ok(members);
     }
+
+    // The remaining rules apply only to the first start of a new cluster.
     if ![1, 3, 5].contains(&members.len()) {
         return Err(format!("a cluster must start with 1, 3 or 5 servers, not {}", members.len()));
     }
@@ -189,11 +195,12 @@ pub(crate) fn listed_members(server: &Server) -> Result<Vec<(u64, String)>, Stri
     for text in &server.members {
         let invalid = || format!("invalid server `{text}`: expected ID=HOST:PORT, such as 1=10.0.0.1:7071");
         let (id, address) = text.split_once('=').ok_or_else(invalid)?;
-        let id: u64 = id.trim().parse().ok().filter(|&id| id > 0).ok_or_else(invalid)?;
+        let id: u64 = id.trim().parse().map_err(|_| invalid())?;
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-        if host.is_empty() || port.parse::<u16>().is_err() {
+        if id == 0 || host.is_empty() || port.parse::<u16>().is_err() {
             return Err(invalid());
         }
+
         if members.iter().any(|(other, existing): &(u64, String)| *other == id || existing == address) {
             return Err(format!("duplicate ID or address in `{text}`"));
         }

@@ -77,7 +77,7 @@ fn node_policy_reserves_the_configured_ports() {
 
 #[test]
 fn sample_file_is_valid_with_and_without_examples() {
-    let sample = include_str!("../../../xtask/dist/berth.toml");
+    let sample = include_str!("../../../packaging/berth.toml");
     let uncommented = |line: &str| {
         let setting = line.strip_prefix("# ").filter(|line| {
             line.split_once(" = ")

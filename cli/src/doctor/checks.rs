@@ -39,12 +39,15 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     servers::metrics(survey, &mut findings);
     servers::connections(survey, &mut findings);
     releases(survey, &mut findings);
+
     if let Some(nodes) = &survey.nodes {
         absent_nodes(nodes, &survey.pools, &mut findings);
+        unhealthy_nodes(nodes, &mut findings);
         disk_quotas(nodes, &mut findings);
         proxies(nodes, &mut findings);
         executors(nodes, &mut findings);
     }
+
     if let Some(status) = survey.newest() {
         let now_ms = time::timestamp_ms(status.time);
         settings(status, &mut findings);
@@ -53,11 +56,13 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         stuck_erasures(survey, now_ms, &mut findings);
         certificates::check(survey, now_ms, &mut findings);
     }
+
     findings.extend(survey.pools.iter().filter_map(broken_pool));
     findings.extend(survey.pools.iter().filter_map(failed_termination));
     findings.extend(survey.leader_services.iter().filter_map(leaderless_service));
     unhealthy_jobs(&survey.unhealthy_jobs, &mut findings);
     findings.extend(survey.errors.iter().map(|(what, gap)| not_examined(what, gap)));
+
     findings.sort_by_key(|finding| finding.severity);
     findings
 }
@@ -107,6 +112,7 @@ fn leaderless_service(service: &ServiceView) -> Option<Finding> {
         Some(leader) => format!("{} is {}", leader.name, leader.state()),
         None => "no instance holds its lock".to_owned(),
     };
+
     let text = format!("service {name} has no ready leader: {cause}");
     let remedy = format!("run `berth service show {name}`, and check the logs of its instances");
     Some(Finding::problem("service_without_leader", text, remedy))
@@ -126,10 +132,8 @@ fn broken_pool(pool: &PoolView) -> Option<Finding> {
     if let Some(error) = &pool.error {
         let remedy =
             format!("fix its provider, join token or instances (see `berth pool show {name}`), {retry}");
-        return Some(
-            Finding::problem("pool_cannot_grow", format!("pool {name} cannot scale up"), remedy)
-                .with_cause(error),
-        );
+        let text = format!("pool {name} cannot scale up");
+        return Some(Finding::problem("pool_cannot_grow", text, remedy).with_cause(error));
     }
     if pool.missing.is_empty() {
         return None;
@@ -189,18 +193,16 @@ fn remedy_without_leader(survey: &Survey) -> &'static str {
 fn members(survey: &Survey, findings: &mut Vec<Finding>) {
     if !survey.has_leader {
         let unresponsive = survey.members.iter().filter(|member| !survey.has_responded(member.id));
-        let unresponsive =
-            format_names("server", unresponsive.map(|member| format!("{} at {}", member.id, member.address)));
-        let unresponsive =
-            unresponsive.map(|servers| format!("; no response from {servers}")).unwrap_or_default();
-        let remedy = remedy_without_leader(survey);
-        findings.push(Finding::problem(
-            "no_leader",
-            format!("the cluster has no leader{unresponsive}"),
-            remedy,
-        ));
+        let names = unresponsive.map(|member| format!("{} at {}", member.id, member.address));
+        let text = match format_names("server", names) {
+            Some(servers) => format!("the cluster has no leader; no response from {servers}"),
+            None => "the cluster has no leader".to_owned(),
+        };
+
+        findings.push(Finding::problem("no_leader", text, remedy_without_leader(survey)));
         return;
     }
+
     let last = survey.members.iter().filter_map(|member| member.match_index).max().unwrap_or(0);
     for member in &survey.members {
         let id = member.id;
@@ -208,6 +210,7 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
         // A new leader initially reports all members as reachable, but only knows the client addresses of
         // those that have responded.
         let is_unresponsive = member.client_address.is_empty() && !survey.has_responded(id);
+
         if member.reachable == Some(false) || is_unresponsive {
             let text = format!("the leader cannot reach server {id} at {}", member.address);
             let remedy = format!(
@@ -222,53 +225,44 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
             findings.push(Finding::problem("server_stalled", text, remedy));
         } else if lag > LAG_ENTRIES_MAX {
             let text = format!("server {id} is {lag} entries behind the leader");
-            findings.push(Finding::problem(
-                "server_lags",
-                text,
-                "if the lag does not shrink, check its disk and network",
-            ));
+            let remedy = "if the lag does not shrink, check its disk and network";
+            findings.push(Finding::problem("server_lags", text, remedy));
         }
     }
 }
 
 fn redundancy(survey: &Survey, findings: &mut Vec<Finding>) {
     let roles = survey.members.iter().map(berth_client::api::MemberView::role);
-    let text = match roles.filter(|role| !matches!(role, MemberRole::Learner | MemberRole::Standby)).count() {
+    let voters = roles.filter(|role| !matches!(role, MemberRole::Learner | MemberRole::Standby)).count();
+    let text = match voters {
         1 => "the cluster has only one server, which is a single point of failure".to_owned(),
         even if even % 2 == 0 => format!("{even} servers are no more fault-tolerant than {}", even - 1),
         _ => return,
     };
-    findings.push(Finding::note(
-        "few_servers",
-        text,
-        "run three or five servers; add one with `berth operator join-token server`",
-    ));
+
+    let remedy = "run three or five servers; add one with `berth operator join-token server`";
+    findings.push(Finding::note("few_servers", text, remedy));
 }
 
 fn releases(survey: &Survey, findings: &mut Vec<Finding>) {
     let Some(upgrade) = &survey.upgrade else { return };
-    let all = upgrade
-        .members
-        .iter()
-        .map(|item| &item.release)
-        .chain(upgrade.nodes.iter().map(|item| &item.release));
+
+    let of_servers = upgrade.members.iter().map(|member| &member.release);
+    let of_nodes = upgrade.nodes.iter().map(|node| &node.release);
+    let releases = of_servers.chain(of_nodes).flatten();
     let versions: BTreeSet<&str> =
-        all.flatten().map(|release| &*release.version).filter(|item| !item.is_empty()).collect();
+        releases.map(|release| release.version.as_str()).filter(|version| !version.is_empty()).collect();
+
     if versions.len() > 1 {
         let text = format!("the cluster is running mixed versions: {}", Vec::from_iter(versions).join(", "));
-        findings.push(Finding::note(
-            "mixed_releases",
-            text,
-            "run `berth operator upgrade status` to see what remains to be upgraded",
-        ));
+        let remedy = "run `berth operator upgrade status` to see what remains to be upgraded";
+        findings.push(Finding::note("mixed_releases", text, remedy));
     }
+
     if upgrade.possible_level > upgrade.feature_level {
         let text = "the upgrade is not finalized, so new features are disabled";
-        findings.push(Finding::note(
-            "upgrade_not_finalized",
-            text,
-            "run `berth operator upgrade finalize` once you no longer need to roll back",
-        ));
+        let remedy = "run `berth operator upgrade finalize` once you no longer need to roll back";
+        findings.push(Finding::note("upgrade_not_finalized", text, remedy));
     }
 }
 
@@ -276,14 +270,15 @@ fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Findi
     let nodes_where = |predicate: &dyn Fn(&NodeView) -> bool| {
         format_names("node", nodes.iter().filter(|node| predicate(node)).map(|node| &node.name))
     };
+
     // A cluster that has scaled to zero gets nodes when it has tasks.
     let can_grow = pools.iter().any(|pool| pool.error.is_none() && pool.up < max_size(pool));
-    if !can_grow
-        && !nodes.iter().any(|node| is_ready(node) && node.drain.is_none() && node.unhealthy.is_none())
-    {
+    let is_schedulable = |node: &NodeView| is_ready(node) && node.drain.is_none() && node.unhealthy.is_none();
+    if !can_grow && !nodes.iter().any(is_schedulable) {
         let remedy = "restore a node, or add one with `berth operator join-token agent`";
         findings.push(Finding::problem("no_nodes", "no schedulable nodes", remedy));
     }
+
     // A fully drained node may have been shut down on purpose.
     let is_lost = |node: &NodeView| !is_ready(node) && (node.drain.is_none() || has_work(node));
     if let Some(lost) = nodes_where(&|node| is_lost(node) && !is_revoked(node)) {
@@ -291,11 +286,13 @@ fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Findi
          its tasks";
         findings.push(Finding::problem("node_lost", format!("lost contact with {lost}"), remedy));
     }
+
     if let Some(revoked) = nodes_where(&is_revoked) {
         let remedy = "if the host is off, run `berth node remove --dead NODE`; to trust it again, run `berth node \
             admit NODE` or `berth operator join-token agent --node NODE`, and then `berth node undrain NODE`";
         findings.push(Finding::problem("node_revoked", format!("revoked: {revoked}"), remedy));
     }
+
     let is_draining = |node: &NodeView| {
         is_ready(node) && has_work(node) && node.drain.as_ref().is_some_and(|drain| !drain.cordon)
     };
@@ -303,47 +300,46 @@ fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Findi
         let remedy = "do not shut the host down yet; `berth node drain NODE --wait` shows what remains, and `--deadline` stops it";
         findings.push(Finding::note("node_draining", format!("still draining: {draining}"), remedy));
     }
+
     let strands_runs = |node: &NodeView| node.runs > 0 && node.drain.is_some() && !has_work(node);
     if let Some(closed) = nodes_where(&strands_runs) {
         let text = format!("unfinished runs have their files on a drained or cordoned node: {closed}");
         let remedy = "run `berth node undrain NODE`, drain it without a deadline to let only them finish, or cancel them";
         findings.push(Finding::problem("runs_stranded", text, remedy));
     }
-    if let Some(drained) =
-        nodes_where(&|node| node.drain.is_some() && !is_draining(node) && !is_revoked(node))
-    {
-        findings.push(Finding::note(
-            "node_drained",
-            format!("drained: {drained}"),
-            "run `berth node undrain NODE` to make a node schedulable again",
-        ));
+
+    let is_drained = |node: &NodeView| node.drain.is_some() && !is_draining(node) && !is_revoked(node);
+    if let Some(drained) = nodes_where(&is_drained) {
+        let remedy = "run `berth node undrain NODE` to make a node schedulable again";
+        findings.push(Finding::note("node_drained", format!("drained: {drained}"), remedy));
     }
+}
+
+/// Reports the connected nodes that are unhealthy, with one finding for those that share a reason.
+fn unhealthy_nodes(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     let unhealthy = nodes.iter().filter(|node| is_ready(node)).filter_map(|node| {
         let shutting_down = node.facts.as_ref().is_some_and(|facts| facts.shutting_down);
         Some(((&node.unhealthy.as_ref()?.text, shutting_down), &node.name))
     });
+
     for ((reason, shutting_down), nodes) in group_by_key(unhealthy) {
+        let Some(names) = format_names("node", nodes) else { continue };
+        let text = format!("unhealthy: {names}");
         let remedy = if shutting_down {
             "wait for the host to restart; the node then recovers automatically"
         } else {
             "fix the cause on the host; the node then recovers automatically"
         };
-        let finding = |nodes| {
-            Finding::problem("node_unhealthy", format!("unhealthy: {nodes}"), remedy).with_cause(reason)
-        };
-        findings.extend(format_names("node", nodes).map(finding));
+        findings.push(Finding::problem("node_unhealthy", text, remedy).with_cause(reason));
     }
 }
 
 fn disk_quotas(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     let over_quota = nodes.iter().filter(|node| is_ready(node) && node.over_quota_tenants > 0);
     if let Some(nodes) = format_names("node", over_quota.map(|node| &node.name)) {
+        let text = format!("a tenant is over its disk quota on {nodes}");
         let remedy = "check the agent's log to identify the tenant and what uses the most space";
-        findings.push(Finding::problem(
-            "tenant_over_disk_quota",
-            format!("a tenant is over its disk quota on {nodes}"),
-            remedy,
-        ));
+        findings.push(Finding::problem("tenant_over_disk_quota", text, remedy));
     }
 }
 
@@ -356,32 +352,35 @@ fn proxies(nodes: &[NodeView], findings: &mut Vec<Finding>) {
             Discovery::listed(&facts.attributes, attribute).map(move |item| (item, reporter))
         }))
     };
+
     for (peer, reporters) in reported(Discovery::UNREACHABLE_ATTRIBUTE) {
         // A node that is lost has a finding of its own.
         let Some(facts) = ready().find(|node| node.name == peer).and_then(|node| node.facts.as_ref()) else {
             continue;
         };
         let address = facts.attributes.get(Discovery::PROXY_ATTRIBUTE).map_or("its proxy", String::as_str);
-        findings.extend(format_names("node", reporters).map(|reporters| {
-            let text = format!("{reporters} cannot reach the services on node {peer}");
-            let remedy =
-                format!("allow TCP connections to {address}, or correct `agent.proxy_advertise` on {peer}");
-            Finding::problem("proxy_unreachable", text, &remedy)
-        }));
+
+        let Some(reporters) = format_names("node", reporters) else { continue };
+        let text = format!("{reporters} cannot reach the services on node {peer}");
+        let remedy =
+            format!("allow TCP connections to {address}, or correct `agent.proxy_advertise` on {peer}");
+        findings.push(Finding::problem("proxy_unreachable", text, remedy));
     }
+
     for (port, reporters) in reported(Discovery::SATURATED_ATTRIBUTE) {
-        findings.extend(format_names("node", reporters).map(|reporters| {
-            let text = format!("{reporters} refused connections to the published port {port} in the last minute");
-            let remedy = "block the client that the agent's log names, or raise `agent.proxy_connections` and `agent.reserved_memory`";
-            Finding::problem("port_saturated", text, remedy)
-        }));
+        let Some(reporters) = format_names("node", reporters) else { continue };
+        let text = format!("{reporters} refused connections to the published port {port} in the last minute");
+        let remedy = "block the client that the agent's log names, or raise `agent.proxy_connections` and \
+                      `agent.reserved_memory`";
+        findings.push(Finding::problem("port_saturated", text, remedy));
     }
+
     for (port, reporters) in reported(Discovery::OCCUPIED_ATTRIBUTE) {
-        findings.extend(format_names("node", reporters).map(|reporters| {
-            let text = format!("{reporters} cannot listen on the published port {port}");
-            let remedy = "stop the program that has the port, or grant it to only one tenant in `policy.publish_ports` if several publish it";
-            Finding::problem("port_occupied", text, remedy)
-        }));
+        let Some(reporters) = format_names("node", reporters) else { continue };
+        let text = format!("{reporters} cannot listen on the published port {port}");
+        let remedy = "stop the program that has the port, or grant it to only one tenant in \
+                      `policy.publish_ports` if several publish it";
+        findings.push(Finding::problem("port_occupied", text, remedy));
     }
 }
 
@@ -394,13 +393,12 @@ fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     let by_problem = degraded.map(|(status, node)| {
         ((status.kind().to_string(), executor_problem(status)), (node, &status.detail))
     });
+
     for ((kind, (check, problem)), nodes) in group_by_key(by_problem) {
         let (first, detail) = nodes[0];
         let remedy = format!("see what `berth node show {first}` says is missing: {detail}");
-        let names = format_names("node", nodes.into_iter().map(|(node, _)| node));
-        findings.extend(
-            names.map(|nodes| Finding::note(check, format!("`{kind}` {problem} on {nodes}"), remedy)),
-        );
+        let Some(names) = format_names("node", nodes.into_iter().map(|(node, _)| node)) else { continue };
+        findings.push(Finding::note(check, format!("`{kind}` {problem} on {names}"), remedy));
     }
 }
 
@@ -422,28 +420,21 @@ fn executor_problem(status: &ExecutorStatus) -> (&'static str, &'static str) {
 
 fn settings(status: &StatusReply, findings: &mut Vec<Finding>) {
     if let Some(until) = status.maintenance_until.map(time::timestamp_ms) {
-        let text = format!(
-            "a maintenance window is active and ends {}",
-            units::relative(time::timestamp_ms(status.time), until)
-        );
-        findings.push(Finding::note(
-            "maintenance_window",
-            text,
-            "if the maintenance is done, run `berth operator maintenance --end`",
-        ));
+        let ends = units::relative(time::timestamp_ms(status.time), until);
+        let text = format!("a maintenance window is active and ends {ends}");
+        let remedy = "if the maintenance is done, run `berth operator maintenance --end`";
+        findings.push(Finding::note("maintenance_window", text, remedy));
     }
-    if let Some(retention) =
-        status.retention.as_ref().filter(|retention| retention.used_bytes > retention.bytes / 10 * 9)
+
+    if let Some(retention) = &status.retention
+        && retention.used_bytes > retention.bytes / 10 * 9
     {
         let text = format!(
             "run history is close to its {} limit, so old runs are reduced to summaries early",
             units::bytes(retention.bytes)
         );
-        findings.push(Finding::note(
-            "history_full",
-            text,
-            "raise the limit with `berth operator retention --memory BYTES`",
-        ));
+        let remedy = "raise the limit with `berth operator retention --memory BYTES`";
+        findings.push(Finding::note("history_full", text, remedy));
     }
 }
 
@@ -456,9 +447,9 @@ fn notifications(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
         .failed_notifications
         .iter()
         .filter(|notification| notification.trigger.is_some() && !is_old(notification));
-    for (channel, errors) in
-        group_by_key(failed.map(|notification| (&notification.channel, &notification.error)))
-    {
+    let by_channel = failed.map(|notification| (&notification.channel, &notification.error));
+
+    for (channel, errors) in group_by_key(by_channel) {
         let text = format!("channel `{channel}` failed to deliver {} of its notifications", errors.len());
         let remedy = format!(
             "fix the channel, check it with `berth notify test {channel}`, then run `berth notify \
@@ -472,16 +463,15 @@ fn tokens(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
     let soon = now_ms..now_ms.saturating_add(EXPIRES_SOON_MS);
     // Ignore short-lived tokens, which are meant to expire soon.
     let expiring = survey.tokens.iter().filter(|token| {
-        token.expires_at.map(time::timestamp_ms).is_some_and(|at| {
-            soon.contains(&at) && at.saturating_sub(time::timestamp_ms(token.created_at)) > EXPIRES_SOON_MS
-        })
+        let Some(expires_ms) = token.expires_at.map(time::timestamp_ms) else { return false };
+        let lifetime_ms = expires_ms.saturating_sub(time::timestamp_ms(token.created_at));
+        soon.contains(&expires_ms) && lifetime_ms > EXPIRES_SOON_MS
     });
+
     if let Some(tokens) = format_names("token", expiring.map(labels::token_name)) {
-        findings.push(Finding::note(
-            "token_expires",
-            format!("{tokens} will expire within a week"),
-            "create a replacement with `berth token create`",
-        ));
+        let text = format!("{tokens} will expire within a week");
+        let remedy = "create a replacement with `berth token create`";
+        findings.push(Finding::note("token_expires", text, remedy));
     }
 }
 
@@ -491,7 +481,9 @@ fn is_ready(node: &NodeView) -> bool {
 
 fn group_by_key<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
     let mut groups: BTreeMap<K, Vec<V>> = BTreeMap::new();
-    pairs.for_each(|(key, value)| groups.entry(key).or_default().push(value));
+    for (key, value) in pairs {
+        groups.entry(key).or_default().push(value);
+    }
     groups
 }
 

@@ -15,6 +15,7 @@ impl From<Error> for Failure {
         failure.help = help.map(str::to_owned);
         failure.unanswered =
             matches!(error, Error::Unreachable { .. } | Error::NoLeader { .. } | Error::Overloaded { .. });
+
         match error {
             Error::Unreachable { tried } => {
                 failure.message = "cannot reach any server".to_owned();
@@ -56,11 +57,14 @@ impl Failure {
     /// The failure of a write that may have been applied. `notes` say what each server did.
     pub(super) fn outcome_unknown(key: IdempotencyKey, notes: Vec<String>) -> Failure {
         let message = "no leader confirmed the request; it may or may not have been applied";
-        let failure = Failure::new(Exit::Unavailable, Code::OutcomeUnknown, message);
-        Failure { notes, key: Some(Box::new(key)), ..failure }.note(format!("idempotency key: {key}")).help(format!(
+        let help = format!(
             "if the command has that option, repeat it with `--idempotency-key {key}`: it is applied at most once \
              and reports the outcome. For other commands, check the state before retrying"
-        ))
+        );
+
+        let failure = Failure::new(Exit::Unavailable, Code::OutcomeUnknown, message);
+        let failure = Failure { notes, key: Some(Box::new(key)), ..failure };
+        failure.note(format!("idempotency key: {key}")).help(help)
     }
 }
 

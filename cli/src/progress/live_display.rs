@@ -77,7 +77,7 @@ impl Bar {
     fn update(&self, progress: &Progress, columns: usize) {
         let total = view::total(progress);
         // Reserve four columns: two brackets, a space, and the terminal's last column, which stays empty.
-        let left = columns.checked_sub(BAR_COLUMNS + 4).filter(|_| total.is_some());
+        let left = if total.is_some() { columns.checked_sub(BAR_COLUMNS + 4) } else { None };
         let template =
             if left.is_some() { format!("[{{bar:{BAR_COLUMNS}}}] {{msg}}") } else { "{msg}".to_owned() };
         let text = simplify_emoji(&escape(&view::details(progress)));

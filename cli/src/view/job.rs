@@ -1,3 +1,5 @@
+//! Renders jobs, with their versions, instances and schedules.
+
 use berth_client::api::{JobInstanceView, JobVersionView, JobView, RunView};
 use berth_client::time;
 use berth_proto::convert::job_spec::schedule_from_proto;
@@ -13,6 +15,7 @@ pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
     let has_metadata = jobs.iter().any(|job| !job.owner.is_empty() || !job.labels.is_empty());
     let columns = if has_metadata { header.len() } else { header.len() - 2 };
     let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
+
     let mut table = Table::new(header.into_iter().take(columns)).right([1, 5]);
     for job in jobs {
         let cells = [
@@ -62,6 +65,7 @@ pub(crate) fn instances(instances: &[JobInstanceView], now_ms: u64) -> String {
         ];
         table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
     }
+
     let errors =
         key_values(instances.iter().map(|instance| (instance.tenant.as_str(), instance.error.clone())));
     if errors.is_empty() { table.render() } else { format!("{}\n{errors}", table.render()) }
@@ -80,8 +84,9 @@ fn last(run: &RunView, now_ms: u64) -> String {
 /// Describes the limit that applies to a job's runs, even if its spec sets none.
 fn concurrency(job: &JobView, overlap: Option<Overlap>) -> String {
     let Some(limit) = job.concurrency_limit else {
-        return overlap.map(|_| "unlimited".to_owned()).unwrap_or_default();
+        return if overlap.is_some() { "unlimited".to_owned() } else { String::new() };
     };
+
     let source = if job.has_default_limit { " (default; backfills and repairs do not count)" } else { "" };
     let policy = overlap.map(|overlap| format!(", overlap: {}", overlap.as_str())).unwrap_or_default();
     format!("{limit}{source}{policy}")
@@ -97,25 +102,24 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         let value = rules.iter().find(|(field, _)| *field == name).map(|(_, value)| value.clone());
         (name, value.unwrap_or_default())
     };
-    let next = job
-        .next_fire_at
-        .map(time::timestamp_ms)
-        .map(|at| format!("{} ({})", units::timestamp(at), units::relative(now_ms, at)));
+
+    let describe_time =
+        |at_ms: u64| format!("{} ({})", units::timestamp(at_ms), units::relative(now_ms, at_ms));
+    let next = job.next_fire_at.map(time::timestamp_ms).map(describe_time);
+    let source = job.source.as_ref().map(|source| format!("{}/{}", source.repository, source.path));
     let template = if job.template_tenant.is_empty() {
         String::new()
     } else {
         format!("{}/{}", job.template_tenant, job.name)
     };
+
     let mut text = key_values([
         ("job", format!("{}/{}", job.tenant, job.name)),
         ("description", job.description.split_whitespace().collect::<Vec<_>>().join(" ")),
         ("owner", job.owner.clone()),
         ("labels", label_list(job)),
         ("version", job.version.to_string()),
-        (
-            "source",
-            job.source.iter().map(|source| format!("{}/{}", source.repository, source.path)).collect(),
-        ),
+        ("source", source.unwrap_or_default()),
         ("kind", job.kind().to_string()),
         ("state", long_state(job, now_ms)),
         ("cause", job.health.as_ref().map(|health| health.text.clone()).unwrap_or_default()),
@@ -129,15 +133,9 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         ("concurrency", concurrency),
         ("next", next.unwrap_or_default()),
         ("tasks", job.tasks.to_string()),
-        (
-            "updated",
-            format!(
-                "{} ({})",
-                units::timestamp(time::timestamp_ms(job.updated_at)),
-                units::relative(now_ms, time::timestamp_ms(job.updated_at))
-            ),
-        ),
+        ("updated", describe_time(time::timestamp_ms(job.updated_at))),
     ]);
+
     if !job.next_times.is_empty() {
         text.push('\n');
         text.push_str(&next_fire_times(job, local_zone));
@@ -164,18 +162,21 @@ fn next_fire_times(job: &JobView, local_zone: &TimeZone) -> String {
         job.next_times.iter().map(|at| units::in_zone(time::timestamp_ms(*at), &zone)).collect();
     let in_local_zone: Vec<String> =
         job.next_times.iter().map(|at| units::in_zone(time::timestamp_ms(*at), local_zone)).collect();
+
     let header = format!("NEXT IN {name}");
     if in_local_zone == in_schedule_zone {
         let mut table = Table::new([header.as_str()]);
-        in_schedule_zone.into_iter().for_each(|in_schedule_zone| table.row([in_schedule_zone]));
+        for scheduled in in_schedule_zone {
+            table.row([scheduled]);
+        }
         return table.render();
     }
-    let mut table =
-        Table::new([header.as_str(), &format!("IN {}", local_zone.iana_name().unwrap_or("LOCAL TIME"))]);
-    in_schedule_zone
-        .into_iter()
-        .zip(in_local_zone)
-        .for_each(|(in_schedule_zone, in_local_zone)| table.row([in_schedule_zone, in_local_zone]));
+
+    let local_header = format!("IN {}", local_zone.iana_name().unwrap_or("LOCAL TIME"));
+    let mut table = Table::new([header.as_str(), local_header.as_str()]);
+    for (scheduled, local) in in_schedule_zone.into_iter().zip(in_local_zone) {
+        table.row([scheduled, local]);
+    }
     table.render()
 }
 
@@ -226,18 +227,18 @@ fn state(job: &JobView) -> String {
 /// Describes a job's state in full, such as `paused by ann 2h ago, until 2026-07-31T12:10:00Z: the source is
 /// down`.
 fn long_state(job: &JobView, now_ms: u64) -> String {
-    let Some(pause) = job.pause.as_ref().filter(|_| job.enabled) else { return state(job) };
-    let until = pause
-        .until
-        .map(time::timestamp_ms)
-        .map(|until| format!(", until {}", units::timestamp(until)))
-        .unwrap_or_default();
+    let pause = match &job.pause {
+        Some(pause) if job.enabled => pause,
+        Some(_) | None => return state(job),
+    };
+
+    let since = units::relative(now_ms, time::timestamp_ms(pause.since));
+    let until = match pause.until {
+        Some(until) => format!(", until {}", units::timestamp(time::timestamp_ms(until))),
+        None => String::new(),
+    };
     let note = if pause.note.is_empty() { String::new() } else { format!(": {}", pause.note) };
-    format!(
-        "paused by {} {}{until}{note}",
-        pause.by,
-        units::relative(now_ms, time::timestamp_ms(pause.since))
-    )
+    format!("paused by {} {since}{until}{note}", pause.by)
 }
 
 fn schedule(job: &JobView) -> String {

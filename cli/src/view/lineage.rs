@@ -23,15 +23,16 @@ pub(crate) fn datasets(datasets: &[DatasetView]) -> String {
             }
         }));
         lines.extend(dataset.outputs.iter().map(|output| format!("  writes        {output}")));
+
         for (label, count, ranges) in [
             ("materialized", dataset.materialized, &dataset.materialized_ranges),
             ("stale       ", dataset.stale, &dataset.stale_ranges),
         ] {
-            lines.extend(
-                (count > 0)
-                    .then(|| format!("  {label}  {}: {}", pluralize(count, "window"), range_names(ranges))),
-            );
+            if count > 0 {
+                lines.push(format!("  {label}  {}: {}", pluralize(count, "window"), range_names(ranges)));
+            }
         }
+
         text.extend(lines.iter().map(|line| escape(line) + "\n"));
     }
     text
@@ -44,16 +45,19 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
     let is_same = |one: &WindowView, next: &WindowView| {
         let is_adjacent = one.range.as_ref().map(|range| range.end_time)
             == next.range.as_ref().map(|range| range.start_time);
-        !expand
-            && is_adjacent
-            && (one.depth, &one.tenant, &one.job, &one.state)
-                == (next.depth, &next.tenant, &next.job, &next.state)
+        let is_same_job = one.depth == next.depth && one.tenant == next.tenant && one.job == next.job;
+        !expand && is_adjacent && is_same_job && one.state == next.state
     };
+
     for group in lineage.windows.chunk_by(is_same) {
         let first = &group[0];
         let last = &group[group.len() - 1];
-        let role =
-            ["upstream", "this", "downstream"][usize::from(first.depth >= 0) + usize::from(first.depth > 0)];
+        let role = match first.depth {
+            ..0 => "upstream",
+            0 => "this",
+            1.. => "downstream",
+        };
+
         let (window, run, data_version) = match (group.len(), first.run.as_str()) {
             (1, "") if first.materialized_at.is_some() => {
                 (name(first).to_owned(), "accepted".to_owned(), String::new())
@@ -65,12 +69,14 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
                 (format!("{}..{}", name(first), name(last)), format!("({count} windows)"), String::new())
             }
         };
+
         let materialized = group
             .iter()
             .filter_map(|window| window.materialized_at.map(time::timestamp_ms))
             .max()
             .map(units::timestamp)
             .unwrap_or_default();
+
         let job = format!("{}/{}", first.tenant, first.job);
         table.row([
             role.to_owned(),
@@ -83,17 +89,20 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
             first.reason.clone(),
         ]);
     }
+
     let mut text = if lineage.windows.is_empty() {
         "the run has no time window; see `berth explain outputs` for how jobs declare data\n".to_owned()
     } else {
         table.render() + &hidden(lineage.hidden)
     };
+
     let outputs =
         lineage.windows.iter().filter(|window| window.depth == 0).flat_map(|window| &window.outputs);
     text += &uris("data", outputs.collect(), expand);
     let external =
         lineage.windows.iter().filter(|window| window.depth <= 0).flat_map(|window| &window.external_inputs);
     text += &uris("external input", external.collect(), expand);
+
     if lineage.truncated {
         text.push_str("the result is truncated; query a shorter time range\n");
     }
@@ -105,21 +114,18 @@ pub(crate) fn datasets_as_dot(datasets: &[DatasetView]) -> String {
     let mut lines = Vec::new();
     for dataset in datasets {
         let job = format!("{}/{}", dataset.tenant, dataset.job);
-        lines.push(format!(
-            "{} [color={}]",
-            quoted(&job),
-            color(if dataset.stale > 0 { WindowState::Stale } else { WindowState::Fresh })
-        ));
+        let state = if dataset.stale > 0 { WindowState::Stale } else { WindowState::Fresh };
+        lines.push(format!("{} [color={}]", quoted(&job), color(state)));
+
         for input in &dataset.inputs {
-            let external = input.producers.is_empty().then_some(&input.uri);
-            lines.extend(external.map(|uri| format!("{} [shape=note]", quoted(uri))));
-            lines.extend(
-                input
-                    .producers
-                    .iter()
-                    .chain(external)
-                    .map(|from| format!("{} -> {}", quoted(from), quoted(&job))),
-            );
+            // No job writes an external input, so it gets a node of its own.
+            if input.producers.is_empty() {
+                lines.push(format!("{} [shape=note]", quoted(&input.uri)));
+                lines.push(format!("{} -> {}", quoted(&input.uri), quoted(&job)));
+            }
+            for producer in &input.producers {
+                lines.push(format!("{} -> {}", quoted(producer), quoted(&job)));
+            }
         }
     }
     digraph(lines)
@@ -129,13 +135,11 @@ pub(crate) fn lineage_as_dot(lineage: &TraceReply) -> String {
     let nodes = lineage.windows.iter().enumerate().map(|(at, window)| {
         let label =
             quoted(&format!("{}/{} {} ({})", window.tenant, window.job, name(window), window.state()));
-        format!(
-            "{at} [label={label}, color={}, penwidth={}]",
-            color(window.state()),
-            if window.depth == 0 { 3 } else { 1 }
-        )
+        let pen_width = if window.depth == 0 { 3 } else { 1 };
+        format!("{at} [label={label}, color={}, penwidth={pen_width}]", color(window.state()))
     });
-    digraph(nodes.chain(lineage.edges.iter().map(|edge| format!("{} -> {}", edge.from, edge.to))))
+    let edges = lineage.edges.iter().map(|edge| format!("{} -> {}", edge.from, edge.to));
+    digraph(nodes.chain(edges))
 }
 
 pub(super) fn hidden(count: u32) -> String {
@@ -149,14 +153,18 @@ pub(super) fn hidden(count: u32) -> String {
 /// Formats the most recent ranges of time windows as a list.
 pub(super) fn range_names(ranges: &[WindowRange]) -> String {
     let (older, newest) = ranges.split_at(ranges.len().saturating_sub(RANGES_SHOWN));
-    let names = newest.iter().map(|range| range.window.as_str());
-    (!older.is_empty()).then_some("...").into_iter().chain(names).collect::<Vec<_>>().join(", ")
+    let mut names: Vec<&str> = newest.iter().map(|range| range.window.as_str()).collect();
+    if !older.is_empty() {
+        names.insert(0, "...");
+    }
+    names.join(", ")
 }
 
 fn name(window: &WindowView) -> &str {
     window.range.as_ref().map_or("", |range| &range.window)
 }
 
+/// Lists URIs, one per line. Unless `expand` is set, four or more are shown as a range.
 fn uris(what: &str, mut uris: Vec<&String>, expand: bool) -> String {
     uris.sort_unstable();
     uris.dedup();

@@ -1,3 +1,5 @@
+//! Renders nodes, with their resources, executors and bindings.
+
 use berth_client::api::{CertificateView, NodeBinding, NodeFacts, NodeState, NodeView};
 use berth_client::time;
 use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
@@ -23,12 +25,14 @@ pub(crate) fn list(nodes: &[NodeView]) -> String {
     let mut table = Table::new(["NODE", "STATE", "TASKS", "CPU", "MEMORY", "EXECUTORS", last]).right([2]);
     for node in nodes {
         let facts = node.facts.clone().unwrap_or_default();
+        let state = match &node.unhealthy {
+            Some(unhealthy) => units::ellipsize(format!("{}: {}", labels::node(node), unhealthy.text)),
+            None => labels::node(node),
+        };
+
         table.row([
             node.name.clone(),
-            match &node.unhealthy {
-                Some(unhealthy) => units::ellipsize(format!("{}: {}", labels::node(node), unhealthy.text)),
-                None => labels::node(node),
-            },
+            state,
             node.attempts.to_string(),
             usage(node, &facts, "cpu"),
             usage(node, &facts, "memory"),
@@ -52,16 +56,15 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
             None if drain.cordon => "cordoned, so running tasks and service instances stay".to_owned(),
             None => "running tasks are allowed to finish".to_owned(),
         };
-        format!(
-            "requested by {} {}; {deadline}",
-            drain.by,
-            units::relative(now_ms, time::timestamp_ms(drain.since))
-        )
+        let since = units::relative(now_ms, time::timestamp_ms(drain.since));
+        format!("requested by {} {since}; {deadline}", drain.by)
     });
-    let unhealthy = node.unhealthy.as_ref();
-    let unhealthy = unhealthy.map(|unhealthy| {
+
+    let lost = node.lost_at.map(|at| units::relative(now_ms, time::timestamp_ms(at)));
+    let unhealthy = node.unhealthy.as_ref().map(|unhealthy| {
         format!("{}: {}", units::relative(now_ms, time::timestamp_ms(unhealthy.since)), unhealthy.text)
     });
+
     let previous = match node.previous_host_attempts {
         0 => String::new(),
         tasks => format!(
@@ -70,6 +73,7 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
             node.name
         ),
     };
+
     let tasks = match (node.state(), node.attempts) {
         (NodeState::Lost, attempts) if attempts > 0 => format!(
             "{attempts}, possibly still running; if the host is dead: berth node remove --dead {}",
@@ -77,17 +81,16 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
         ),
         (_, attempts) => attempts.to_string(),
     };
+
     let run_dirs = match &host.shared {
         Some(shared) => format!("{} (in shared directory {shared})", host.run_dirs),
         None => format!("{} (local to this node)", host.run_dirs),
     };
+
     let mut text = key_values([
         ("node", node.name.clone()),
         ("state", labels::node(node)),
-        (
-            "lost",
-            node.lost_at.map(time::timestamp_ms).map(|at| units::relative(now_ms, at)).unwrap_or_default(),
-        ),
+        ("lost", lost.unwrap_or_default()),
         ("drain", drain.unwrap_or_default()),
         ("unhealthy", unhealthy.unwrap_or_default()),
         ("previous", previous),
@@ -98,19 +101,23 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
         ("runs", if node.runs == 0 { String::new() } else { format!("{} with files only here", node.runs) }),
         ("run dirs", if host.run_dirs.is_empty() { String::new() } else { run_dirs }),
     ]);
+
     let mut resources = Table::new(["RESOURCE", "USED", "TOTAL"]).right([1, 2]);
     for (name, &capacity) in &host.capacity {
         let used = node.used.get(name).copied().unwrap_or(0);
         resources.row([name.clone(), units::amount(name, used), units::amount(name, capacity)]);
     }
+
     let mut executors = Table::new(["EXECUTOR", "STATE", "DETAIL"]);
     for status in &host.executors {
         executors.row([status.kind().to_string(), labels::executor_status(status), status.detail.clone()]);
     }
+
     let mut attributes = Table::new(["ATTRIBUTE", "VALUE"]);
     for (name, value) in &host.attributes {
         attributes.row([name.clone(), value.clone()]);
     }
+
     for table in [resources, executors, attributes] {
         text.push('\n');
         text.push_str(&table.render());
@@ -126,12 +133,11 @@ pub(crate) fn binding(binding: &NodeBinding) -> String {
         [only] => format!("tenant {only}"),
         several => format!("tenants {}", several.join(", ")),
     };
-    [format!("pool {}", binding.pool)]
-        .into_iter()
-        .chain(attributes)
-        .chain([tenants])
-        .collect::<Vec<_>>()
-        .join("; ")
+
+    let mut parts = vec![format!("pool {}", binding.pool)];
+    parts.extend(attributes);
+    parts.push(tenants);
+    parts.join("; ")
 }
 
 fn certificate(certificate: &CertificateView, now_ms: u64) -> String {

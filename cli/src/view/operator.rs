@@ -37,6 +37,7 @@ pub(crate) fn standbys(site: &StandbysReply) -> String {
         return "the cluster has no standbys; add one with `berth server --standby --join TOKEN`\n"
             .to_owned();
     }
+
     let mut table = Table::new(["ID", "PEER ADDRESS", "ENTRIES BEHIND", "LOG LAG", "BLOB LAG", "STATUS"])
         .right([0, 2, 3, 4]);
     let unknown = || "unknown".to_owned();
@@ -50,6 +51,7 @@ pub(crate) fn standbys(site: &StandbysReply) -> String {
             if standby.reachable { "reachable" } else { "unreachable" }.to_owned(),
         ]);
     }
+
     let mut text = table.render();
     if let Some(duration) = site.fence_after.map(time::duration_ms).map(units::duration) {
         text.push_str(&format!("\nthe cluster stops serving if no standby responds for {duration}\n"));
@@ -71,6 +73,7 @@ pub(crate) fn status(responses: &[(String, Result<StatusReply, Error>)]) -> Stri
         .right([1, 3, 4, 5]);
     let mut totals = None;
     let mut alarms = String::new();
+
     for (endpoint, response) in responses {
         match response {
             Ok(status) => {
@@ -87,12 +90,14 @@ pub(crate) fn status(responses: &[(String, Result<StatusReply, Error>)]) -> Stri
                 for alarm in &status.alarms {
                     alarms.push_str(&format!("{endpoint}: {}\n", escape(alarm)));
                 }
+
+                // Take the cluster's totals from the server that has applied the most entries.
                 totals = totals.max(Some((status.applied_index, cluster_summary(status))));
             }
             Err(error) => {
                 let reason = match error {
                     Error::Unreachable { tried } => {
-                        tried.first().map_or_else(String::new, |t| t.reason.clone())
+                        tried.first().map_or_else(String::new, |failure| failure.reason.clone())
                     }
                     other => other.to_string(),
                 };
@@ -101,63 +106,67 @@ pub(crate) fn status(responses: &[(String, Result<StatusReply, Error>)]) -> Stri
             }
         }
     }
+
     let totals = totals.map(|(_, text)| format!("\n{text}\n")).unwrap_or_default();
     let space = if alarms.is_empty() { "" } else { "\n" };
     format!("{}{totals}{space}{alarms}", table.render())
 }
 
 fn state(status: &StatusReply) -> String {
-    let leader = || format!(", leader is {}", status.leader_id);
     if status.leader_id == 0 {
-        "no leader".to_owned()
-    } else {
-        let health = if status.alarms.is_empty() { "healthy" } else { "alarm" };
-        let by = if status.leader_id == status.member_id { String::new() } else { leader() };
-        format!("{health}{by}")
+        return "no leader".to_owned();
     }
+
+    let health = if status.alarms.is_empty() { "healthy" } else { "alarm" };
+    if status.leader_id == status.member_id {
+        return health.to_owned();
+    }
+    format!("{health}, leader is {}", status.leader_id)
 }
 
 fn cluster_summary(status: &StatusReply) -> String {
-    let maintenance = status.maintenance_until.map(time::timestamp_ms).map(|until| {
-        let left = units::relative(time::timestamp_ms(status.time), until);
-        format!("\na maintenance window is active and ends {left}; to end it now: berth operator maintenance --end")
-    });
+    let mut lines = vec![format!(
+        "cluster {}: nodes ready {}, runs active {}, tasks running {}, waiting {}",
+        status.cluster_id, status.nodes_ready, status.active_runs, status.tasks_running, status.tasks_waiting,
+    )];
+
     let stop_after = Millis(time::duration_ms(status.stop_after));
-    let retention = status.retention.as_ref().map(|retention| {
-        format!(
-            "\nrun details are retained for {}, or {} for failed runs, up to {} ({} used)",
+    lines.push(format!("by default, tasks keep running for {stop_after} on a disconnected node"));
+
+    if let Some(retention) = &status.retention {
+        lines.push(format!(
+            "run details are retained for {}, or {} for failed runs, up to {} ({} used)",
             Millis(time::duration_ms(retention.succeeded)),
             Millis(time::duration_ms(retention.failed)),
             units::bytes(retention.bytes),
             units::bytes(retention.used_bytes),
-        )
-    });
-    let state_memory = (status.state_memory_bytes > 0).then(|| {
-        let [limit, used] = [status.state_memory_bytes, status.state_memory_used_bytes].map(units::bytes);
-        format!("\njobs and unfinished runs may use {limit} on each server ({used} used)")
-    });
-    let user_ids = status.user_ids.as_ref().map(|ids| {
+        ));
+    }
+
+    if status.state_memory_bytes > 0 {
+        let limit = units::bytes(status.state_memory_bytes);
+        let used = units::bytes(status.state_memory_used_bytes);
+        lines.push(format!("jobs and unfinished runs may use {limit} on each server ({used} used)"));
+    }
+
+    if let Some(ids) = &status.user_ids {
         let last = u64::from(ids.first) + u64::from(ids.count).saturating_sub(1);
-        format!("\nnew runs are assigned user IDs from {} to {last}", ids.first)
-    });
-    format!(
-        "cluster {}: nodes ready {}, runs active {}, tasks running {}, waiting {}\nby default, \
-         tasks keep running for {stop_after} on a disconnected node{}{}{}{}",
-        status.cluster_id,
-        status.nodes_ready,
-        status.active_runs,
-        status.tasks_running,
-        status.tasks_waiting,
-        retention.unwrap_or_default(),
-        state_memory.unwrap_or_default(),
-        user_ids.unwrap_or_default(),
-        maintenance.unwrap_or_default()
-    )
+        lines.push(format!("new runs are assigned user IDs from {} to {last}", ids.first));
+    }
+
+    if let Some(until) = status.maintenance_until {
+        let left = units::relative(time::timestamp_ms(status.time), time::timestamp_ms(until));
+        lines.push(format!(
+            "a maintenance window is active and ends {left}; to end it now: berth operator maintenance --end"
+        ));
+    }
+    lines.join("\n")
 }
 
 #[cfg(test)]
 mod tests {
     use berth_client::ServerFailure;
+    use berth_client::api::MemberRole;
 
     use super::*;
 
@@ -166,7 +175,7 @@ mod tests {
         let healthy = StatusReply {
             cluster_id: "7zq0".into(),
             member_id: 1,
-            role: 1,
+            role: MemberRole::Leader.into(),
             term: 3,
             leader_id: 1,
             commit_index: 120,
@@ -183,7 +192,7 @@ mod tests {
         };
         let full = StatusReply {
             member_id: 2,
-            role: 2,
+            role: MemberRole::Voter.into(),
             alarms: vec!["the disk is almost full".into()],
             ..healthy.clone()
         };
@@ -210,16 +219,19 @@ mod tests {
 
     #[test]
     fn members_show_role_and_log_index() {
-        let member = |id, role, match_index, reachable| MemberView {
+        let member = |id, role: MemberRole, match_index, reachable| MemberView {
             id,
-            role,
+            role: role.into(),
             address: format!("10.0.0.{id}:7071"),
             client_address: format!("10.0.0.{id}:7070"),
             match_index,
             reachable,
             healthy: reachable,
         };
-        insta::assert_snapshot!(members(&[member(1, 1, Some(120), Some(true)), member(4, 3, None, Some(false))]), @r"
+        let leader = member(1, MemberRole::Leader, Some(120), Some(true));
+        let learner = member(4, MemberRole::Learner, None, Some(false));
+
+        insta::assert_snapshot!(members(&[leader, learner]), @r"
         ID  ROLE     PEER ADDRESS   CLIENT ADDRESS  LOG  HEALTH
          1  leader   10.0.0.1:7071  10.0.0.1:7070   120  healthy
          4  learner  10.0.0.4:7071  10.0.0.4:7070     -  unreachable

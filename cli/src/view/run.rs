@@ -14,14 +14,16 @@ pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
     let mut table = Table::new(["RUN", "JOB", "STATE", "TASKS", "LOGICAL DATE", "CREATED", "TOOK", "WHY"])
         .colored(2, color);
     for run in runs {
+        let tasks = match run.tasks_tolerated {
+            0 => format!("{}/{}", run.tasks_succeeded, run.tasks),
+            tolerated => format!("{}/{}, {tolerated} tolerated", run.tasks_succeeded, run.tasks),
+        };
+
         table.row([
             labels::short_id(&run.id).to_owned(),
             format!("{}/{}", run.tenant, run.job),
             labels::run_status(run).to_string(),
-            match run.tasks_tolerated {
-                0 => format!("{}/{}", run.tasks_succeeded, run.tasks),
-                tolerated => format!("{}/{}, {tolerated} tolerated", run.tasks_succeeded, run.tasks),
-            },
+            tasks,
             units::timestamp(time::timestamp_ms(run.logical_date)),
             units::relative(now_ms, time::timestamp_ms(run.created_at)),
             elapsed(run, now_ms),
@@ -42,12 +44,26 @@ fn color(state: &str) -> &'static str {
     }
 }
 
-pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String {
+/// Renders the fields that are shown above a run's steps. Empty ones are omitted.
+fn summary(run: &RunView, now_ms: u64) -> String {
     let state = match run.state() {
         RunState::Ended => format!("ended: {}", labels::run(run)),
         RunState::Cancelling => format!("cancelling, requested by {}", run.cancelled_by),
         _ => labels::run_status(run).to_string(),
     };
+
+    // Omit the logical date if it adds nothing, as for a manual run, where it equals the creation time.
+    let logical_date = if run.logical_date == run.created_at || !run.window.is_empty() {
+        String::new()
+    } else {
+        units::timestamp(time::timestamp_ms(run.logical_date))
+    };
+
+    let params: Vec<String> = run.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let stale = if run.stale { "an upstream job has since been rerun for this logical date" } else { "" };
+    let created_ms = time::timestamp_ms(run.created_at);
+    let since_retry = if run.retries.is_some() { " since it was retried" } else { "" };
+
     let fields = [
         ("run", run.id.clone()),
         ("job", format!("{}/{}, version {}", run.tenant, run.job, run.version)),
@@ -56,38 +72,22 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         ("cause", cause(run)),
         ("started by", run.started_by.clone()),
         ("window", run.window.clone()),
-        // Omit the logical date if it adds nothing, as for a manual run, where it equals the creation time.
-        (
-            "logical date",
-            if run.logical_date == run.created_at || !run.window.is_empty() {
-                String::new()
-            } else {
-                units::timestamp(time::timestamp_ms(run.logical_date))
-            },
-        ),
+        ("logical date", logical_date),
         ("time zone", run.timezone.clone()),
-        (
-            "params",
-            run.params.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", "),
-        ),
-        (
-            "stale",
-            if run.stale { "an upstream job has since been rerun for this logical date" } else { "" }
-                .to_owned(),
-        ),
-        (
-            "created",
-            format!(
-                "{} ({})",
-                units::timestamp(time::timestamp_ms(run.created_at)),
-                units::relative(now_ms, time::timestamp_ms(run.created_at))
-            ),
-        ),
-        ("took", elapsed(run, now_ms) + if run.retries.is_some() { " since it was retried" } else { "" }),
+        ("params", params.join(", ")),
+        ("stale", stale.to_owned()),
+        ("created", format!("{} ({})", units::timestamp(created_ms), units::relative(now_ms, created_ms))),
+        ("took", elapsed(run, now_ms) + since_retry),
         ("blocked jobs", run.blocked_jobs.join(", ")),
         ("retried", run.retries.as_ref().map(|retries| retried(retries, now_ms)).unwrap_or_default()),
     ];
-    let mut text = key_values(fields.into_iter().chain(super::image::fields(&run.images)));
+
+    key_values(fields.into_iter().chain(super::image::fields(&run.images)))
+}
+
+pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String {
+    let mut text = summary(run, now_ms);
+
     if run.compacted {
         text.push_str(&format!(
             "\nThis run has been compacted to a summary: {} of {} tasks succeeded.\n",
@@ -102,11 +102,14 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
             }
         }
     }
+
     text.push_str(&warnings(&run.steps));
     for warning in run.retries.iter().flat_map(|retries| &retries.warnings) {
         text.push_str(&format!("\nwarning: {}\n", berth_spec::escape(warning)));
     }
     text.push_str(&super::control::paragraphs(run, now_ms));
+
+    // A failure with log lines is a paragraph of its own. Those without are listed together.
     let mut after_lines = true;
     for failed in failed {
         if after_lines || failed.lines.is_some() {
@@ -115,6 +118,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         text.push_str(&failure(failed));
         after_lines = failed.lines.is_some();
     }
+
     let more = run.tasks_failed.saturating_sub(failed.len() as u64);
     if !failed.is_empty() && more > 0 {
         let id = labels::short_id(&run.id);
@@ -152,10 +156,12 @@ fn cause(run: &RunView) -> String {
 
 /// Returns the reason why a run has not started, or `None` if it has.
 pub(crate) fn wait_reason(run: &RunView) -> Option<&WaitReason> {
+    if run.state() != RunState::Waiting {
+        return None;
+    }
+
     let mut reasons = run.steps.iter().filter_map(|step| step.wait.as_ref());
-    reasons
-        .find(|wait| wait.kind() != wait_reason::Kind::Dependency)
-        .filter(|_| run.state() == RunState::Waiting)
+    reasons.find(|wait| wait.kind() != wait_reason::Kind::Dependency)
 }
 
 /// Renders one row per step, with its task counts and why it is waiting or has failed.
@@ -210,12 +216,9 @@ fn failures(step: &StepView) -> String {
 
 /// Returns the state of a step. For an unfinished step, it is derived from the step's tasks.
 pub(crate) fn step_state(step: &StepView) -> String {
+    let awaits_approval = step.wait.as_ref().is_some_and(|wait| wait.kind() == wait_reason::Kind::Approval);
     let derived = match step.state() {
-        StepState::Open
-            if step.wait.as_ref().is_some_and(|wait| wait.kind() == wait_reason::Kind::Approval) =>
-        {
-            "waiting"
-        }
+        StepState::Open if awaits_approval => "waiting",
         StepState::Open if step.live > 0 => "running",
         StepState::Open if step.backoff > 0 && step.ready == 0 => "retrying",
         StepState::Open => "waiting",
@@ -244,6 +247,7 @@ pub(crate) fn why(step: &StepView, now_ms: u64) -> String {
     if let Some(mark) = &step.mark {
         return format!("marked by {}: {}", mark.by, mark.note);
     }
+
     match step.state() {
         StepState::Succeeded if step.skipped > 0 => format!("{} skipped: {}", step.skipped, step.skip_cause),
         StepState::Skipped if step.note.is_empty() => step.skip_cause.clone(),
@@ -266,11 +270,15 @@ pub(crate) fn why(step: &StepView, now_ms: u64) -> String {
 /// Like [`why`], but without relative times. Those change constantly, so append-only output would keep
 /// repeating the line.
 pub(crate) fn why_without_times(step: &StepView) -> String {
+    if let Some(disconnection) = &step.disconnection {
+        return format!("node {} is disconnected", disconnection.node);
+    }
+
     let mut step = step.clone();
-    step.wait.iter_mut().for_each(|wait| wait.until = None);
-    step.disconnection
-        .take()
-        .map_or_else(|| why(&step, 0), |disconnection| format!("node {} is disconnected", disconnection.node))
+    if let Some(wait) = &mut step.wait {
+        wait.until = None;
+    }
+    why(&step, 0)
 }
 
 fn retried(retries: &RunRetries, now_ms: u64) -> String {
@@ -282,7 +290,8 @@ fn retried(retries: &RunRetries, now_ms: u64) -> String {
 /// not recorded.
 pub(crate) fn elapsed(run: &RunView, now_ms: u64) -> String {
     let started = time::timestamp_ms(run.retries.as_ref().map_or(run.created_at, |retries| retries.time));
-    units::duration(run.ended_at.map_or(now_ms, time::timestamp_ms).saturating_sub(started))
+    let ended = run.ended_at.map_or(now_ms, time::timestamp_ms);
+    units::duration(ended.saturating_sub(started))
 }
 
 #[cfg(test)]

@@ -12,23 +12,35 @@ use crate::output::{labels, units};
 const ROWS_MAX: usize = 20;
 
 pub(crate) fn why(why: &WhyReply) -> String {
-    let quota = why.steps.iter().any(|step| step.ready > 0).then(|| quota(why, "USED"));
-    paragraphs(steps(why, "is waiting").chain(preemptions(why, false)).chain(quota))
+    let mut paragraphs = steps(why, "is waiting");
+    paragraphs.extend(preemptions(why, false));
+    if why.steps.iter().any(|step| step.ready > 0) {
+        paragraphs.push(quota(why, "USED"));
+    }
+    paragraphs.join("\n")
 }
 
 pub(crate) fn plan(plan: &PlanReply) -> String {
     let Some(then) = &plan.then else {
         return format!("a run would currently be rejected: {}\n", escape(&plan.rejection));
     };
+
     let mut table = Table::new(["WOULD START", "TASKS", "NODE"]).right([1]);
     let mut shown = 0;
     for placed in plan.placed.iter().take(ROWS_MAX) {
         table.row([placed.task.clone(), placed.count.to_string(), placed.node.clone()]);
         shown += u64::from(placed.count);
     }
-    let placed = (shown > 0).then(|| table.render() + &more(plan.placed_tasks - shown));
-    let parts = placed.into_iter().chain(steps(then, "would wait")).chain(preemptions(then, true));
-    format!("\nif it ran now:\n{}", paragraphs(parts.chain([quota(then, "WOULD USE")])))
+
+    let mut paragraphs = Vec::new();
+    if shown > 0 {
+        paragraphs.push(table.render() + &more(plan.placed_tasks - shown));
+    }
+    paragraphs.extend(steps(then, "would wait"));
+    paragraphs.extend(preemptions(then, true));
+    paragraphs.push(quota(then, "WOULD USE"));
+
+    format!("\nif it ran now:\n{}", paragraphs.join("\n"))
 }
 
 pub(crate) fn queue(steps: &[QueuedStep], now_ms: u64) -> String {
@@ -47,19 +59,25 @@ pub(crate) fn queue(steps: &[QueuedStep], now_ms: u64) -> String {
     table.render()
 }
 
-fn steps(why: &WhyReply, verb: &str) -> impl Iterator<Item = String> {
-    let omitted = more(u64::from(why.waiting_steps).saturating_sub(why.steps.len() as u64));
-    let shown = why
-        .steps
-        .iter()
-        .map(move |step| format!("{} {verb}: {}\n{}", step.task, escape(&step.text), details(step)));
-    shown.chain(Some(omitted).filter(|text| !text.is_empty()))
+/// Returns a paragraph for each waiting step, and one that counts the steps that the server has omitted.
+fn steps(why: &WhyReply, verb: &str) -> Vec<String> {
+    let mut paragraphs = Vec::new();
+    for step in &why.steps {
+        paragraphs.push(format!("{} {verb}: {}\n{}", step.task, escape(&step.text), details(step)));
+    }
+
+    let omitted = u64::from(why.waiting_steps).saturating_sub(why.steps.len() as u64);
+    if omitted > 0 {
+        paragraphs.push(more(omitted));
+    }
+    paragraphs
 }
 
 fn details(step: &WaitingStep) -> String {
     if step.ready == 0 {
         return String::new();
     }
+
     let nodes = step.excluded.iter().map(|excluded| {
         let others = if excluded.count > excluded.nodes.len() as u64 { ", ..." } else { "" };
         format!("{}: {}{others}", excluded.text, excluded.nodes.join(", "))
@@ -68,6 +86,7 @@ fn details(step: &WaitingStep) -> String {
         let who = if holder.tenant.is_empty() { "other tenants" } else { &holder.tenant };
         format!("{who}: {} in {}", units::amounts(&holder.used), pluralize(holder.tasks, "task"))
     });
+
     let position = match (step.tasks_ahead, step.tenants_ahead) {
         (0, 0) => "first".to_owned(),
         (tasks, tenants) => format!(
@@ -76,11 +95,10 @@ fn details(step: &WaitingStep) -> String {
             pluralize(tenants, "other tenant")
         ),
     };
+    let requests = format!("{} with {}", pluralize(step.ready, "task"), units::amounts(&step.requests));
+
     let rows = [
-        (
-            "requests",
-            vec![format!("{} with {}", pluralize(step.ready, "task"), units::amounts(&step.requests))],
-        ),
+        ("requests", vec![requests]),
         ("position", vec![position]),
         ("shares", step.shares.clone()),
         ("nodes", nodes.collect()),
@@ -88,12 +106,22 @@ fn details(step: &WaitingStep) -> String {
         ("pools", step.pools.lines().map(str::to_owned).collect()),
         ("suggestion", step.advice.clone()),
     ];
-    let lines =
-        rows.iter().flat_map(|(name, lines)| [*name].into_iter().chain(std::iter::repeat("")).zip(lines));
-    lines.map(|(name, line)| format!("  {name:<10}  {}\n", escape(line))).collect()
+
+    let mut text = String::new();
+    for (name, lines) in rows {
+        for (number, line) in lines.iter().enumerate() {
+            let label = if number == 0 { name } else { "" };
+            text += &format!("  {label:<10}  {}\n", escape(line));
+        }
+    }
+    text
 }
 
 fn preemptions(why: &WhyReply, is_plan: bool) -> Option<String> {
+    if why.preempted == 0 {
+        return None;
+    }
+
     let describe_run = |tenant: &str, run| {
         if tenant.is_empty() {
             "another tenant".to_owned()
@@ -101,35 +129,35 @@ fn preemptions(why: &WhyReply, is_plan: bool) -> Option<String> {
             format!("{tenant}, run {}", labels::short_id(run))
         }
     };
+
     let mut table =
         Table::new([if is_plan { "WOULD STOP" } else { "PREEMPTED" }, "OF", "NODE", "FOR", "WHY", "WHEN"]);
     for preemption in why.preemptions.iter().rev().take(ROWS_MAX) {
-        table.row([
-            if preemption.task.is_empty() {
-                "a task".to_owned()
-            } else {
-                labels::task(&preemption.task, preemption.index, "", true)
-            },
-            describe_run(&preemption.tenant, &preemption.run),
-            preemption.node.clone(),
-            if is_plan {
-                "this job".to_owned()
-            } else {
-                describe_run(&preemption.for_tenant, &preemption.for_run)
-            },
-            if preemption.guarantor.is_empty() {
-                preemption.cause().to_string()
-            } else {
-                format!("{} (guarantee of {})", preemption.cause(), preemption.guarantor)
-            },
-            if is_plan {
-                "immediately".to_owned()
-            } else {
-                units::timestamp(time::timestamp_ms(preemption.time))
-            },
-        ]);
+        let task = if preemption.task.is_empty() {
+            "a task".to_owned()
+        } else {
+            labels::task(&preemption.task, preemption.index, "", true)
+        };
+        let victim = describe_run(&preemption.tenant, &preemption.run);
+
+        let cause = if preemption.guarantor.is_empty() {
+            preemption.cause().to_string()
+        } else {
+            format!("{} (guarantee of {})", preemption.cause(), preemption.guarantor)
+        };
+
+        let (preemptor, when) = if is_plan {
+            ("this job".to_owned(), "immediately".to_owned())
+        } else {
+            let when = units::timestamp(time::timestamp_ms(preemption.time));
+            (describe_run(&preemption.for_tenant, &preemption.for_run), when)
+        };
+
+        table.row([task, victim, preemption.node.clone(), preemptor, cause, when]);
     }
-    (why.preempted > 0).then(|| table.render() + &more(why.preempted.saturating_sub(ROWS_MAX as u64)))
+
+    let omitted = why.preempted.saturating_sub(ROWS_MAX as u64);
+    Some(table.render() + &more(omitted))
 }
 
 fn quota(why: &WhyReply, used: &str) -> String {
@@ -138,7 +166,8 @@ fn quota(why: &WhyReply, used: &str) -> String {
         let shown = |amount: Option<u64>| {
             amount.map_or_else(|| "none".to_owned(), |amount| units::amount(&line.resource, amount))
         };
-        let guarantee = Some(line.guarantee).filter(|amount| *amount > 0);
+        let guarantee = if line.guarantee > 0 { Some(line.guarantee) } else { None };
+
         table.row([
             line.tenant.clone(),
             line.resource.clone(),
@@ -148,10 +177,6 @@ fn quota(why: &WhyReply, used: &str) -> String {
         ]);
     }
     table.render()
-}
-
-fn paragraphs(parts: impl Iterator<Item = String>) -> String {
-    parts.collect::<Vec<_>>().join("\n")
 }
 
 fn more(count: u64) -> String {

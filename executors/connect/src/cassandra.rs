@@ -80,8 +80,10 @@ impl Cassandra {
         let table = table.filter(|table| table.key().all(|name| specs.get_by_name(name).is_some()));
         let column = |name: &str, returned| {
             // Only the schema records which types are frozen.
-            let declared =
-                table.as_ref().filter(|_| self.query.is_none()).and_then(|table| table.type_of(name));
+            let declared = match &table {
+                Some(table) if self.query.is_none() => table.type_of(name),
+                _ => None,
+            };
             let key = table.as_ref().and_then(|table| table.key_position(name));
             Ok(Column { key, ..types::column(name, declared.unwrap_or(returned))? })
         };
@@ -117,7 +119,11 @@ impl Connector for Cassandra {
     }
 
     fn omissions(&self) -> Result<Vec<Omission>> {
-        let Some(table) = self.table().filter(|_| self.query.is_none()) else { return Ok(Vec::new()) };
+        if self.query.is_some() {
+            return Ok(Vec::new());
+        }
+
+        let Some(table) = self.table() else { return Ok(Vec::new()) };
         let mut found = server::empty_if_denied(omissions::definitions(&self.client, &table))?;
         found.extend(server::empty_if_denied(omissions::expiry(&self.client, &table))?);
         Ok(found)

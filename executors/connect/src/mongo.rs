@@ -244,11 +244,17 @@ fn parse_query(text: &str) -> Result<Vec<Document>> {
 }
 
 fn lower_bound(Since { column, value }: &Since) -> Result<Bson> {
-    let number = value.parse().map(Bson::Int64).or_else(|_| value.parse().map(Bson::Decimal128));
-    // In a filter, a dot would select a nested field.
-    number.ok().or_else(|| value::floor_date(value)).filter(|_| !column.contains('.')).ok_or_else(|| {
+    let incomparable = || {
         Error::invalid(format!("cannot compare `{column}` with {value}; use another field for `newer_by`"))
-    })
+    };
+
+    // In a filter, a dot would select a nested field.
+    if column.contains('.') {
+        return Err(incomparable());
+    }
+
+    let number = value.parse().map(Bson::Int64).or_else(|_| value.parse().map(Bson::Decimal128));
+    number.ok().or_else(|| value::floor_date(value)).ok_or_else(incomparable)
 }
 
 /// Unlike `$gte`, this also matches null, a missing field and values of other types, and it still uses an index.

@@ -56,6 +56,10 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 const POLL_INTERVAL_MS: u16 = 500;
 /// Maximum length of a child's error message, in bytes.
 const FAILURE_TEXT_MAX: u16 = 4_096;
+/// The exit code of a child that could not run its program, as in a shell. The cause is reported separately.
+pub(crate) const EXIT_NOT_STARTED: i32 = 127;
+/// Makes the OOM killer prefer tasks to the host's other processes. See proc_pid_oom_score_adj(5).
+const TASK_OOM_SCORE_ADJ: &[u8] = b"500";
 
 /// A running task.
 #[derive(Debug)]
@@ -84,21 +88,21 @@ pub(crate) enum Error {
     RunDir(#[from] run_dir::Error),
     /// A volume could not be set up. The inner error already has a complete message.
     #[error("{0}")]
-    Volume(io::Error),
+    Volume(#[source] io::Error),
     #[error("cannot mount the task's volumes (their paths must not contain symlinks): {0}")]
-    Root(Errno),
+    Root(#[source] Errno),
     #[error("cannot publish the container's ports: {0}")]
-    Ports(io::Error),
+    Ports(#[source] io::Error),
     #[error("cannot write the task's files: {0}")]
-    Files(io::Error),
+    Files(#[source] io::Error),
     #[error("cannot open the cache of Python environments: {0}")]
-    VenvCache(io::Error),
+    VenvCache(#[source] io::Error),
     #[error("cannot build the Python environment: {0}")]
     VenvBuild(String),
     #[error("cannot preload: {0}")]
     Preload(String),
     #[error("cannot read the task's secrets: {0}")]
-    Secrets(io::Error),
+    Secrets(#[source] io::Error),
     #[error("{}", .0.text)]
     Explained(download::Failure),
     /// Names the text instead of quoting it, because it may contain a secret.
@@ -107,9 +111,17 @@ pub(crate) enum Error {
     #[error("cannot {what}: {source}")]
     Prepare { what: &'static str, source: io::Error },
     #[error("cannot run `{program}`: {errno}")]
-    Exec { program: String, errno: Errno },
+    Exec {
+        program: String,
+        #[source]
+        errno: Errno,
+    },
     #[error("cannot {what}: {errno}")]
-    Child { what: &'static str, errno: Errno },
+    Child {
+        what: &'static str,
+        #[source]
+        errno: Errno,
+    },
 }
 
 impl Error {
@@ -267,12 +279,14 @@ pub(crate) fn launch(
             sys::message_sockets().map_err(io::Error::from).map_err(Error::prepare("create a socket"))?;
         let visible = sandbox.as_ref().map(Sandbox::visible_paths);
         let child = start_child(Role::Init(theirs), sandbox, spec, dir, stdin, control)?;
-        return Init::new(child, channel, visible).map_err(Error::prepare("open the init"))?.start(spec, dir);
+        let init = Init::new(child, channel, visible).map_err(Error::prepare("open the init"))?;
+        return init.start(spec, dir);
     }
 
     // A container's init enters the working directory itself.
     let work_dir = if reservation.is_some() { PathBuf::from("/") } else { spec.work_dir(dir) };
-    let args = ExecArgs::new(&Command::new(spec, resolve_program(spec, &work_dir, None)?, work_dir))?;
+    let program = resolve_program(spec, &work_dir, None)?;
+    let args = ExecArgs::new(&Command::new(spec, program, work_dir))?;
     let (stdout, stdout_end) = output_pipe(spec)?;
     let (stderr, stderr_end) = output_pipe(spec)?;
 
@@ -291,13 +305,10 @@ fn start_child(
     control: &mut Server,
 ) -> Result<Pid, Error> {
     let (failure, failure_end) = pipe().map_err(Error::prepare("create a pipe"))?;
-    let cgroup = spec
-        .cgroups
-        .unified
-        .as_deref()
-        .map(open_dir)
-        .transpose()
-        .map_err(Error::prepare("open the cgroup"))?;
+    let cgroup = match &spec.cgroups.unified {
+        Some(path) => Some(open_dir(path).map_err(Error::prepare("open the cgroup"))?),
+        None => None,
+    };
     let null = OpenOptions::new().read(true).write(true).open("/dev/null");
     let prepared = Prepared {
         role,
@@ -342,11 +353,12 @@ fn output_pipe(spec: &LaunchSpec) -> Result<(File, OwnedFd), Error> {
     let create = || -> io::Result<_> {
         let (reader, writer) = pipe()?;
         fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+
         // The task's user must own the pipe to open `/dev/stdout` and `/dev/stderr`.
         if let Some(user) = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user) {
             fchown(&writer, Some(user), Some(user))?;
         }
-        // So must any user that a container switches to.
+        // A container can switch to other users, who must be able to open them too.
         if spec.container().is_some() {
             fchmod(&writer, Mode::from_bits_truncate(0o622))?;
         }
@@ -365,7 +377,7 @@ impl Prepared<'_> {
             Ok(code) => code,
             Err((step, errno)) => {
                 self.report(step, errno);
-                127
+                EXIT_NOT_STARTED
             }
         }
     }
@@ -377,12 +389,14 @@ impl Prepared<'_> {
         if self.shim_is_gone() {
             return Ok(1);
         }
+
         for tasks_file in &self.v1_tasks_files {
             // Writing "0" moves the calling thread into the cgroup. Unlike writing to `cgroup.procs`, writing
             // to `tasks` does not block every fork and exec on the host, and it suffices because this process
             // is single-threaded.
             write(tasks_file, b"0").map_err(|error| (Step::JoinCgroup, error))?;
         }
+
         self.redirect_streams().map_err(|error| (Step::Fork, error))?;
         match (&self.sandbox, &self.role) {
             (Some(sandbox), _) => sandbox.enter_root().map_err(|error| (Step::Root, error))?,
@@ -393,7 +407,7 @@ impl Prepared<'_> {
 
         match (&self.role, &self.sandbox) {
             (Role::Program { args, .. }, Some(sandbox)) => self.exec_container(sandbox, args),
-            _ if !self.fetch() => Ok(127),
+            _ if !self.fetch() => Ok(EXIT_NOT_STARTED),
             (Role::Program { args, .. }, None) => {
                 sandbox::enter(&args.work_dir, None)?;
                 Err((Step::Exec, args.exec()))
@@ -421,7 +435,7 @@ impl Prepared<'_> {
     fn exec_container(&self, sandbox: &Sandbox, args: &ExecArgs) -> Result<i32, (Step, Errno)> {
         if let Err(error) = sandbox.enter_image() {
             self.explain(&error.to_string(), error.depends_on_node());
-            return Ok(127);
+            return Ok(EXIT_NOT_STARTED);
         }
         sandbox::enter(&args.work_dir, Some(sandbox.security()))?;
 
@@ -442,6 +456,7 @@ impl Prepared<'_> {
         if self.downloads.is_empty() {
             return true;
         }
+
         let child = sys::clone_process(Namespaces::None, None, || {
             // A path in an archive could otherwise reach the host through `/proc/self/fd`.
             sys::close_others(3, Some(self.failure.as_fd()));
@@ -451,6 +466,7 @@ impl Prepared<'_> {
                 self.report(step, errno);
                 return 1;
             }
+
             // Set the parent-death signal after changing the user, because the change clears it.
             let _ = set_pdeathsig(Signal::SIGKILL);
             sys::set_variables(&self.proxies);
@@ -458,6 +474,7 @@ impl Prepared<'_> {
             self.explain(&failure.text, failure.retry_elsewhere);
             1
         });
+
         match child.map(|child| waitpid(Pid::from_raw(child), None)) {
             Ok(Ok(WaitStatus::Exited(_, code))) => code == 0,
             // The download process was killed, possibly for exceeding the task's memory limit.
@@ -468,12 +485,16 @@ impl Prepared<'_> {
         }
     }
 
+    /// Reports a failure with a message for the user. The error number only encodes `retry_elsewhere`.
     fn explain(&self, message: &str, retry_elsewhere: bool) {
         self.report(Step::WithMessage, if retry_elsewhere { Errno::EAGAIN } else { Errno::EINVAL });
+
         // The shim reads no more than this, and a longer write could block.
-        let _ = write(&self.failure, &message.as_bytes()[..message.len().min(FAILURE_TEXT_MAX.into())]);
+        let length = message.len().min(FAILURE_TEXT_MAX.into());
+        let _ = write(&self.failure, &message.as_bytes()[..length]);
     }
 
+    /// Sends a failure to [`read_failure`], as two 32-bit numbers. The write fails only if the shim has died.
     fn report(&self, step: Step, errno: Errno) {
         let mut bytes = [0; 8];
         bytes[..4].copy_from_slice(&(step as i32).to_le_bytes());
@@ -497,23 +518,24 @@ pub(crate) fn reset_inherited_limits(open_files: Option<u64>) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, soft.min(hard), hard);
     }
     if let Ok(file) = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty()) {
-        let _ = write(&file, b"500");
+        let _ = write(&file, TASK_OOM_SCORE_ADJ);
     }
 }
 
 /// Waits until the child reports a failure or calls exec. Downloading files or filling a volume can be slow,
-/// so the task may be stopped
-/// or its disconnect timeout may expire in the meantime. In that case the task must not start, and this
-/// function returns the reason.
+/// so the task may be stopped or its disconnect timeout may expire in the meantime. In that case the task must
+/// not start, and this function returns the reason.
 fn wait_for_files(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) -> Option<&'static str> {
     if spec.container().is_none() && !spec.files.iter().any(FileSpec::is_download) {
         return None;
     }
+
     // A task that has not started has no work to lose, so it is not frozen.
     let mut timeout = spec
         .disconnect_timeout
         .clone()
         .map(|timeout| DisconnectTimeout::new(timeout, spec.boot_id.clone(), CgroupSet::default()));
+
     let mut fds = [PollFd::new(failure.as_fd(), PollFlags::POLLIN)];
     while poll(&mut fds, POLL_INTERVAL_MS).is_ok_and(|ready| ready == 0) {
         let mut stopped = false;
@@ -541,6 +563,7 @@ fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
     if failure.read_exact(&mut bytes).is_err() {
         return None;
     }
+
     let number = |at: usize| i32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
     let errno = Errno::from_raw(number(4));
     let step = Step::from_number(number(0)).unwrap_or(Step::Session);
@@ -619,6 +642,7 @@ mod tests {
             downloads: Vec::new(),
             proxies: Vec::new(),
         };
+
         let (go_reader, go_writer) = pipe().unwrap();
         let mut byte = [0];
         let child = sys::clone_process(Namespaces::None, None, || {
@@ -626,6 +650,7 @@ mod tests {
             prepared.run(failure.as_fd())
         })
         .unwrap();
+
         let failure = (!shim_dies).then_some(failure);
         File::from(go_writer).write_all(b"g").unwrap();
         let status = waitpid(Pid::from_raw(child), None).unwrap();

@@ -79,7 +79,7 @@ const DEPTH_MAX: usize = 64;
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 const OUTPUT_FILES_MAX: usize = 1_024;
 const NAMES_MAX: usize = 32;
-/// The output is part of the servers' state, for each task of an array.
+/// Limits the length of the summary, which the servers store for each task of an array.
 const NAMED_BYTES_MAX: usize = 160;
 
 /// An uploaded project, and the attempt that works on a copy of it.
@@ -99,7 +99,7 @@ pub struct Comparison {
     work_dir: Option<File>,
     /// The inodes of the files that the task passes on with `KEY<PATH`.
     outputs: BTreeSet<u64>,
-    /// The path of an output may lead through any of the copies.
+    /// True if no copy may be deleted, because the path of an output may lead through any of them.
     needs_copies: bool,
     /// The first [`NAMES_MAX`] differences, with truncated paths.
     named: BTreeSet<(Difference, String)>,
@@ -136,6 +136,7 @@ impl Project {
     pub fn copy(&self, owner: Option<(u32, u32)>) -> io::Result<()> {
         let work_dir = self.attempt_dir.join(WORK_DIR);
         let (user, group) = owner.unzip();
+
         let mut pending = vec![PathBuf::new()];
         while let Some(dir) = pending.pop() {
             for entry in fs::read_dir(self.source.join(&dir))? {
@@ -144,6 +145,7 @@ impl Project {
                 if self.skipped.contains(&path) {
                     continue;
                 }
+
                 let target = work_dir.join(&path);
                 let original = entry.metadata()?;
                 if original.is_dir() {
@@ -154,6 +156,7 @@ impl Project {
                     pending.push(path);
                     continue;
                 }
+
                 let mut copy = File::create_new(target).map_err(|error| {
                     io::Error::new(
                         error.kind(),
@@ -184,6 +187,7 @@ impl Project {
             differences: 0,
             new_entries: 0,
         };
+
         if let Some(dir) = &work_dir {
             found.find_outputs(dir);
             found.compare_dir(dir, Path::new(""));
@@ -207,7 +211,9 @@ fn copy_time(path: &Path, original: &Metadata) -> SystemTime {
     // Some file systems store only whole seconds.
     let has_fractions = original.ctime_nsec() != 0;
     let micros = if has_fractions { crc32c::crc32c(path.as_os_str().as_bytes()) % 1_000_000 } else { 0 };
-    SystemTime::UNIX_EPOCH + Duration::new(u64::try_from(original.mtime() - 1).unwrap_or(0), micros * 1000)
+
+    let seconds = u64::try_from(original.mtime() - 1).unwrap_or(0);
+    SystemTime::UNIX_EPOCH + Duration::new(seconds, micros * 1000)
 }
 
 fn is_untouched(path: &Path, copy: &Metadata, original: &Metadata) -> bool {
@@ -226,7 +232,10 @@ fn open_dir(parent: &File, name: &OsStr) -> Option<File> {
 
 /// Opens the entry of `parent` whose path from the working directory is `path`, unless that is too deep.
 fn descend(parent: &File, path: &Path) -> Option<File> {
-    open_dir(parent, path.file_name().filter(|_| path.iter().count() <= DEPTH_MAX)?)
+    if path.iter().count() > DEPTH_MAX {
+        return None;
+    }
+    open_dir(parent, path.file_name()?)
 }
 
 fn entry_metadata(parent: &File, name: &OsStr) -> Option<Metadata> {
@@ -235,30 +244,42 @@ fn entry_metadata(parent: &File, name: &OsStr) -> Option<Metadata> {
 }
 
 impl Comparison {
+    /// Finds the files that the task passes on with `KEY<PATH` lines, which are neither reported nor deleted.
     fn find_outputs(&mut self, work_dir: &File) {
         let Some(output) = open_output(&self.project.attempt_dir) else { return };
         let mut bytes = Vec::new();
         let read = output.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
         let mut paths = text.lines().filter_map(|line| line[line.find(['=', '<'])?..].strip_prefix('<'));
+
+        // A task can know its working directory under any of these absolute paths.
         let on_host = std::path::absolute(self.project.attempt_dir.join(WORK_DIR)).unwrap_or_default();
         let roots = [PROJECT_IN_SANDBOX.into(), Path::new(SANDBOX_DIR).join(WORK_DIR), on_host];
         for path in paths.by_ref().take(OUTPUT_FILES_MAX).map(Path::new) {
             let path = roots.iter().find_map(|root| path.strip_prefix(root).ok()).unwrap_or(path);
-            let inode = |flags: OFlags, resolve: ResolveFlags| {
-                let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
-                let file =
-                    openat2(work_dir, path, flags, Mode::empty(), resolve | ResolveFlags::BENEATH).ok()?;
-                File::from(file).metadata().ok().map(|metadata| metadata.ino())
-            };
-            let is_direct = inode(OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_some()
-                && path.components().all(|part| part != Component::ParentDir);
-            self.needs_copies |= path.is_relative() && !is_direct;
-            self.outputs.extend(inode(OFlags::empty(), ResolveFlags::NO_MAGICLINKS));
-            self.outputs.extend(inode(OFlags::NOFOLLOW, ResolveFlags::NO_MAGICLINKS));
+            self.add_output(work_dir, path);
         }
-        self.needs_copies |=
-            read.is_err() || bytes.len() as u64 == OUTPUT_BYTES_MAX || paths.next().is_some();
+
+        // An output that was not examined may refer to any of the copies.
+        let is_incomplete = read.is_err() || bytes.len() as u64 == OUTPUT_BYTES_MAX || paths.next().is_some();
+        self.needs_copies |= is_incomplete;
+    }
+
+    /// Records the inode of an output, and also that of its target if it is a symlink.
+    fn add_output(&mut self, work_dir: &File, path: &Path) {
+        let inode = |flags: OFlags, resolve: ResolveFlags| {
+            let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
+            let file = openat2(work_dir, path, flags, Mode::empty(), resolve | ResolveFlags::BENEATH).ok()?;
+            File::from(file).metadata().ok().map(|metadata| metadata.ino())
+        };
+
+        // A path through a symlink or `..` depends on other entries than the file itself.
+        let is_direct = inode(OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_some()
+            && path.components().all(|part| part != Component::ParentDir);
+        self.needs_copies |= path.is_relative() && !is_direct;
+
+        self.outputs.extend(inode(OFlags::empty(), ResolveFlags::NO_MAGICLINKS));
+        self.outputs.extend(inode(OFlags::NOFOLLOW, ResolveFlags::NO_MAGICLINKS));
     }
 
     fn compare_dir(&mut self, dir: &File, dir_path: &Path) {
@@ -272,16 +293,16 @@ impl Comparison {
                 Some(_) => self.add(Difference::Changed, &path),
             }
         }
+
+        // New entries come last, so that they cannot crowd out the project's own files.
         for entry in Dir::read_from(dir).into_iter().flatten().map_while(Result::ok) {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             let path = dir_path.join(name);
-            if name == "."
-                || name == ".."
-                || originals.contains_key(name)
-                || self.project.skipped.contains(&path)
-            {
+            let is_known = originals.contains_key(name) || self.project.skipped.contains(&path);
+            if name == "." || name == ".." || is_known {
                 continue;
             }
+
             self.new_entries += 1;
             if self.new_entries > NEW_ENTRIES_MAX {
                 self.add(Difference::Unchecked, &path);
@@ -290,6 +311,7 @@ impl Comparison {
             if belongs_to_tool(&path) {
                 continue;
             }
+
             match entry_metadata(dir, name) {
                 Some(new) if new.is_dir() => self.compare_subdir(dir, &path),
                 Some(new) if !self.outputs.contains(&new.ino()) => self.add(Difference::Created, &path),
@@ -308,6 +330,7 @@ impl Comparison {
     fn add(&mut self, difference: Difference, path: &Path) {
         let name = path.to_string_lossy();
         let name = name[..name.floor_char_boundary(NAMED_BYTES_MAX)].replace(char::is_control, "?");
+
         self.differences += 1;
         self.named.insert((difference, name));
         if self.named.len() > NAMES_MAX {
@@ -324,6 +347,7 @@ impl Comparison {
             Difference::Deleted => format!("{name} (deleted)"),
             Difference::Unchecked => format!("{name} (not compared)"),
         });
+
         let mut summary = names.next()?;
         let mut more = self.differences - 1;
         for name in names {
@@ -333,6 +357,7 @@ impl Comparison {
             summary.extend([", ", &name]);
             more -= 1;
         }
+
         let bound = if self.new_entries > NEW_ENTRIES_MAX { "at least " } else { "" };
         Some(if more == 0 { summary } else { format!("{summary} and {bound}{more} more") })
     }
@@ -357,13 +382,17 @@ impl Comparison {
         if !file.metadata()?.is_file() {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         // The task's last line may lack its line feed.
         file.write_all(format!("\n{LEFT_BEHIND_KEY}={summary}\n").as_bytes())
     }
 
     /// Deletes the untouched copies, which would occupy the disk for as long as the attempt's files are retained.
     pub fn remove_unchanged(self) {
-        if let Some(dir) = self.work_dir.as_ref().filter(|_| !self.needs_copies) {
+        if self.needs_copies {
+            return;
+        }
+        if let Some(dir) = &self.work_dir {
             self.remove_in(dir, Path::new(""));
         }
     }
@@ -412,13 +441,16 @@ mod tests {
              echo true > tool; chmod +x tool; echo 2 > twin; touch -d yesterday rates twin
              cp -p rates ../outside",
         );
+
         let attempt = home.path().join("attempt");
         let project = Project::new(&home.path().join("project"), &attempt, ["given"].into_iter());
         project.copy(None).unwrap();
         shell(&attempt.join(WORK_DIR), script);
+
         let comparison = project.compare();
         let summary = comparison.summary();
         assert!(comparison.named.len() <= NAMES_MAX);
+
         shell(&attempt.join(WORK_DIR), racing);
         comparison.remove_unchanged();
         assert_eq!(shell(home.path(), "cat project/rates outside/rates"), "1 1 ");
@@ -452,8 +484,10 @@ mod tests {
         ] {
             assert_eq!(run(script).0.as_deref(), Some(expected), "{script}");
         }
+
         let many = run("cd out; touch $(seq 1000 1999)").0.unwrap();
-        assert!(many.starts_with("out/1000, ") && many.ends_with(" and 984 more"), "{many}");
+        let unnamed = 1_000 - NAMED_BYTES_MAX / "out/1000, ".len();
+        assert!(many.starts_with("out/1000, ") && many.ends_with(&format!(" and {unnamed} more")), "{many}");
     }
 
     #[test]

@@ -46,21 +46,27 @@ struct Inputs {
     run_dir: Option<PathBuf>,
     project: Option<PathBuf>,
     has_secrets: bool,
-    /// It is part of `/etc/passwd`.
+    /// The task's `HOME`, which is written into `/etc/passwd`.
     home: Option<String>,
     preloader: Option<Vec<String>>,
     preloader_environment: Vec<(String, String)>,
-    /// A bind mount keeps showing a file or directory that has been replaced on the host.
+    /// The identity of each mounted path, because a bind mount keeps showing a file or directory that has been
+    /// replaced on the host.
     inodes: Vec<Option<(u64, u64)>>,
 }
 
 impl Inputs {
     fn of(spec: &LaunchSpec) -> Inputs {
-        let sources = spec.sandbox.iter().flat_map(|sandbox| {
-            let single =
+        let mounted_paths = spec.sandbox.iter().flat_map(|sandbox| {
+            let optional =
                 [&sandbox.upload, &sandbox.venv, &sandbox.hosts, &sandbox.resolv_conf, &spec.run_dir];
-            sandbox.read_only_paths.iter().chain(&sandbox.writable_paths).chain(single.into_iter().flatten())
+            sandbox
+                .read_only_paths
+                .iter()
+                .chain(&sandbox.writable_paths)
+                .chain(optional.into_iter().flatten())
         });
+
         Inputs {
             sandbox: spec.sandbox.clone(),
             run_dir: spec.run_dir.clone(),
@@ -69,11 +75,14 @@ impl Inputs {
             home: spec.variable("HOME").map(str::to_owned),
             preloader: spec.preloader.clone(),
             preloader_environment: spec.preloader_environment(),
-            inodes: sources
-                .map(|path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino())))
-                .collect(),
+            inodes: mounted_paths.map(|path| device_and_inode(path)).collect(),
         }
     }
+}
+
+fn device_and_inode(path: &Path) -> Option<(u64, u64)> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.dev(), metadata.ino()))
 }
 
 impl Origin {
@@ -103,14 +112,20 @@ pub(crate) struct IdleSandbox {
 impl IdleSandbox {
     /// Mounts the directories of the attempt in `dir`. Returns false if its task needs a new sandbox instead.
     pub(crate) fn prepare_for(&self, spec: &LaunchSpec, dir: &Path) -> bool {
-        spec.may_reuse_slot
-            && self.origin.inputs == Inputs::of(spec)
-            && self.discard_progress()
-            && mounts::replace(&self.init, spec, dir).is_ok()
+        if !spec.may_reuse_slot || self.origin.inputs != Inputs::of(spec) {
+            return false;
+        }
+        if !self.discard_progress() {
+            return false;
+        }
+
+        // A failure here costs only the time for building a new sandbox.
+        mounts::replace(&self.init, spec, dir).is_ok()
     }
 
     /// Discards the previous task's progress datagrams. Returns false if more keep arriving.
     fn discard_progress(&self) -> bool {
+        // The socket does not block, so an error means that it is empty.
         (0..DATAGRAMS_MAX).any(|_| self.origin.progress.recv(&mut []).is_err())
     }
 }

@@ -168,6 +168,7 @@ impl<'a> Supervisor<'a> {
             exit_status: None,
             buffer: vec![0; INITIAL_BUFFER_BYTES],
         };
+
         match spec.stop_with.map(Process::open) {
             Some(Ok(process)) => supervisor.stop_with = Some(process),
             Some(Err(_)) => supervisor.termination.stop(ORPHAN_GRACE),
@@ -201,7 +202,7 @@ impl<'a> Supervisor<'a> {
             && !self.termination.is_stopping()
             && !self.termination.was_status_queried()
             && !self.watchdog.as_ref().is_some_and(Watchdog::has_fired)
-            // The kernel's counter cannot be reset.
+            // The kernel's counter cannot be reset, so the next task would be blamed for an OOM kill.
             && self.spec.cgroups.oom_kills() == 0
     }
 
@@ -218,6 +219,7 @@ impl<'a> Supervisor<'a> {
         if is_v1 && self.spec.cgroups.oom_kills() > 0 {
             self.kill_all();
         }
+
         let listening = self.control.listen();
         self.next_periodic_check = (is_v1 || listening.is_err()).then(|| Instant::now() + CHECK_INTERVAL);
         listening
@@ -225,18 +227,7 @@ impl<'a> Supervisor<'a> {
 
     fn event_loop(&mut self, until: Option<Instant>) {
         while !self.has_finished() && until.is_none_or(|until| Instant::now() < until) {
-            let next_check = self.timeout.as_ref().map(DisconnectTimeout::next_check);
-            let next_save = self.progress.due_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms));
-            let exit_check = self.exit_status.map(|_| Instant::now() + EXIT_CHECK_INTERVAL);
-            let times = [
-                self.termination.kill_at(),
-                exit_check,
-                next_check,
-                next_save,
-                self.next_periodic_check,
-                until,
-            ];
-            let owner_gone = self.wait(times.into_iter().flatten().min());
+            let owner_gone = self.wait(self.next_wakeup(until));
             self.reap();
             self.read_report();
             self.copy_output();
@@ -245,13 +236,16 @@ impl<'a> Supervisor<'a> {
             if self.has_finished() {
                 break;
             }
+
             self.control.serve(|request| self.termination.handle(request));
             if owner_gone {
                 self.stop_with = None;
                 self.termination.stop(ORPHAN_GRACE);
             }
+
             self.enforce_disconnect_timeout();
             if self.next_periodic_check.is_some_and(|at| Instant::now() >= at) {
+                // After a failure, the check schedules its own retry.
                 let _ = self.periodic_check();
             }
             if self.termination.kill_is_due() {
@@ -260,6 +254,17 @@ impl<'a> Supervisor<'a> {
                 self.kill_all();
             }
         }
+    }
+
+    /// Returns the time at which the event loop has work to do even without an event, but no later than `until`.
+    fn next_wakeup(&self, until: Option<Instant>) -> Option<Instant> {
+        let next_check = self.timeout.as_ref().map(DisconnectTimeout::next_check);
+        let next_save = self.progress.due_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms));
+        let exit_check = self.exit_status.map(|_| Instant::now() + EXIT_CHECK_INTERVAL);
+
+        let times =
+            [self.termination.kill_at(), exit_check, next_check, next_save, self.next_periodic_check, until];
+        times.into_iter().flatten().min()
     }
 
     fn enforce_disconnect_timeout(&mut self) {
@@ -271,7 +276,7 @@ impl<'a> Supervisor<'a> {
         if timeout.is_frozen() {
             self.frozen_since.get_or_insert_with(Instant::now);
         } else if self.frozen_since.is_some() {
-            // The write to the log may block.
+            // Logging the thaw may block on the disk, and the watchdog enforces the timeout in the meantime.
             if self.watchdog.is_none() && !self.is_preparing && self.exit_status.is_none() {
                 self.watchdog = start_watchdog(self.spec, &self.termination);
             }
@@ -280,7 +285,9 @@ impl<'a> Supervisor<'a> {
 
         if must_stop {
             self.timeout = None;
-            self.watchdog.iter().for_each(Watchdog::mark_stop_requested);
+            if let Some(watchdog) = &self.watchdog {
+                watchdog.mark_stop_requested();
+            }
             self.disconnected |= !self.termination.is_stopping();
             self.termination.stop(grace);
         }
@@ -294,7 +301,7 @@ impl<'a> Supervisor<'a> {
 
     /// Runs until the task has exited, its processes are gone and its output is in the log.
     pub(crate) fn run(&mut self) -> TaskResult {
-        self.timeout = (!self.has_finished()).then(|| disconnect_timeout_of(self.spec)).flatten();
+        self.timeout = if self.has_finished() { None } else { disconnect_timeout_of(self.spec) };
         self.event_loop(None);
 
         if self.frozen_since.is_some() && !self.termination.is_stopping() {
@@ -312,31 +319,44 @@ impl<'a> Supervisor<'a> {
             self.init = None;
         }
         let has_survivors = self.init.is_none() && !self.kill_remaining();
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
-        while self.outputs.iter().any(|output| output.pipe.is_some()) && Instant::now() < deadline {
-            self.wait(Some(deadline));
-            self.copy_output();
-        }
+        self.drain_output();
         self.reap();
         self.progress.receive();
         self.progress.save(true);
+
         let mut outcome = self.outcome();
         if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
         }
         if let Err(error) = crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref()) {
             self.log(&format!("error: the outputs are discarded, because they may contain a token: {error}"));
-            let _ = std::fs::remove_file(crate::OUTPUT_FILE);
+            if let Err(error) = std::fs::remove_file(crate::OUTPUT_FILE)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                self.log(&format!("error: cannot delete the outputs: {error}"));
+            }
             if outcome == Outcome::Exited(0) {
                 outcome = Outcome::Exited(1);
             }
         }
-        self.outputs.iter_mut().for_each(|output| output.log.flush());
+
+        for output in &mut self.outputs {
+            output.log.flush();
+        }
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
         let [stdout, stderr] = self.outputs.each_ref().map(|output| Some(output.log.offset()));
         let stopped = self.termination.is_stopping();
         let exit = if let Some(Report::Exited { exit, .. }) = self.report { Some(exit) } else { None };
         TaskResult { outcome, exit, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
+    }
+
+    /// Copies the rest of the output, until both pipes are closed or [`DRAIN_TIMEOUT`] has passed.
+    fn drain_output(&mut self) {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        while self.outputs.iter().any(|output| output.pipe.is_some()) && Instant::now() < deadline {
+            self.wait(Some(deadline));
+            self.copy_output();
+        }
     }
 
     /// Reports the files that a task has left in its copy of the project, and removes the rest of the copy.
@@ -429,6 +449,8 @@ impl<'a> Supervisor<'a> {
             }
             None => PollTimeout::NONE,
         };
+
+        // The `stop_with` process comes first, so that its result is at a known position.
         let mut fds: Vec<PollFd<'_>> = Vec::with_capacity(16);
         fds.extend(self.stop_with.iter().map(|owner| PollFd::new(owner.as_fd(), PollFlags::POLLIN)));
         fds.push(PollFd::new(self.signals.as_fd(), PollFlags::POLLIN));
@@ -437,6 +459,7 @@ impl<'a> Supervisor<'a> {
         let pipes = self.outputs.iter().filter_map(|output| output.pipe.as_ref());
         let report = self.report_channel();
         fds.extend(pipes.map(AsFd::as_fd).chain(report).map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
+
         match poll(&mut fds, timeout) {
             Ok(_) => self.stop_with.is_some() && fds[0].any().unwrap_or(false),
             Err(Errno::EINTR) => false,
@@ -504,6 +527,7 @@ impl<'a> Supervisor<'a> {
         if !self.spec.cgroups.is_empty() {
             return self.spec.cgroups.kill(KILL_TIMEOUT).unwrap_or(false);
         }
+
         if !self.spec.namespaces {
             let deadline = Instant::now() + KILL_TIMEOUT;
             while self.termination.kill_descendants() {
@@ -522,6 +546,7 @@ impl<'a> Supervisor<'a> {
         if self.disconnected || self.watchdog.as_ref().is_some_and(Watchdog::has_fired) {
             return Outcome::Disconnected;
         }
+
         let status = match &self.report {
             Some(Report::Exited { exit, .. }) => Some(exit.status),
             Some(Report::Failed(failure)) => {
@@ -532,6 +557,7 @@ impl<'a> Supervisor<'a> {
             _ if self.spec.namespaces && self.spec.container().is_none() => None,
             _ => self.exit_status,
         };
+
         match status {
             Some(ExitStatus::Exited(code)) if self.spec.container().is_some() => Outcome::of_container(code),
             Some(ExitStatus::Exited(code)) => Outcome::Exited(code),

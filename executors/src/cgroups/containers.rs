@@ -44,7 +44,7 @@ pub(crate) fn limit_cgroup() -> Result<String, Error> {
 /// Like [`limit_cgroup`], for the `systemd` driver. systemd would overwrite a limit that it did not set.
 pub(crate) fn limit_slice() -> Result<String, Error> {
     let limit = format!("TasksMax={}", total_pids_max());
-    run_tool("systemctl", &["set-property", "--runtime", SLICE, &limit], "").map_err(Error::Unavailable)?;
+    run_tool("systemctl", &["set-property", "--runtime", SLICE, &limit], "").map_err(Error::Systemctl)?;
     Ok(SLICE.to_owned())
 }
 

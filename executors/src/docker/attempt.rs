@@ -86,6 +86,8 @@ impl Attempt {
         log.mask(self.shared.config.secrets.get(Kind::Container, &self.launch.name));
         let mut usage = Usage::default();
         let socket = self.socket.take();
+
+        // Copy the output and sample the usage for as long as the container runs.
         let phase = {
             let engine = self.shared.engine.clone();
             let container = self.container.clone();
@@ -95,6 +97,7 @@ impl Attempt {
                 () = usage.sample(&engine, &container) => None,
             }
         };
+
         let end = match phase {
             Some(Phase::Exited(mut exited)) => {
                 if !self.stopped
@@ -140,11 +143,15 @@ impl Attempt {
         let mut timed = None;
         loop {
             let requested = *self.stop_request.borrow_and_update();
-            if let Some(grace) = requested.filter(|_| timed != requested) {
+            if let Some(grace) = requested
+                && timed != requested
+            {
+                // A later request can shorten the grace period, but not extend it.
                 let at = Instant::now() + Duration::from(grace);
                 kill_at = Some(kill_at.map_or(at, |earlier| earlier.min(at)));
                 timed = requested;
             }
+
             if delivered != requested {
                 if !self.stopped {
                     // Persist the stop request before sending the signal, so that a restarted agent knows
@@ -155,18 +162,22 @@ impl Attempt {
                 match signal(&self.shared, &self.container, STOP_REQUEST).await {
                     SignalOutcome::Delivered => delivered = requested,
                     SignalOutcome::NotRunning if delivered.is_none() => {
-                        (self.stopped, delivered) = (false, requested)
+                        // The container finished before any request reached it, so its exit code counts.
+                        self.stopped = false;
+                        delivered = requested;
                     }
                     SignalOutcome::NotRunning => delivered = requested,
                     SignalOutcome::Unconfirmed => {}
                 }
             }
+
             let Attempt { shared, launch, container, stop_request, missed_engine, .. } = self;
             let engine = &shared.engine;
             if kill_at.is_some_and(|at| at <= Instant::now()) {
                 let killed = signal(shared, container, "SIGKILL").await != SignalOutcome::Unconfirmed;
                 kill_at = Some(Instant::now() + if killed { KILL_INTERVAL } else { RETRY_DELAY });
             }
+
             match engine.inspect(container).await.inspect(|response| storage::record(launch, response)) {
                 Ok(response) => match parse_phase(response) {
                     Phase::Running { .. } => *missed_engine = false,
@@ -180,10 +191,12 @@ impl Attempt {
                     continue;
                 }
             }
+
+            let resend_at = (delivered != requested).then(|| Instant::now() + RETRY_DELAY);
             select! {
                 () = engine.wait(container) => sleep(RECHECK_DELAY).await,
                 () = until(kill_at) => {}
-                () = until((delivered != requested).then(|| Instant::now() + RETRY_DELAY)) => {}
+                () = until(resend_at) => {}
                 changed = stop_request.changed() => if changed.is_err() { pending::<()>().await },
             }
         }
@@ -195,6 +208,7 @@ impl Attempt {
         if !killed || self.stopped || self.launch.params.limits.memory_max.is_none() {
             return phase;
         }
+
         sleep(OOM_REPORT_DELAY).await;
         self.shared.engine.inspect(&self.container).await.map_or(phase, parse_phase)
     }
@@ -209,6 +223,7 @@ impl Attempt {
         if let Some(disconnect_timeouts) = &self.shared.config.disconnect_timeouts {
             disconnect_timeouts.unregister(&self.container);
         }
+
         self.shared.emit(Event::Ended { attempt: self.launch.attempt, end }).await
     }
 }
@@ -262,6 +277,7 @@ async fn record_exit(
     if let Some(warning) = comparison.as_ref().and_then(Comparison::warning) {
         log.append_message(&warning);
     }
+
     let outcome =
         if launch.dir.join(DISCONNECTED_FILE).exists() { Outcome::Disconnected } else { exited.outcome };
     let record = ExitRecord {
@@ -277,13 +293,16 @@ async fn record_exit(
         stopped,
         log_ends: log.ends(),
     };
-    if let Some(comparison) = comparison.as_ref().filter(|_| record.outcome == Outcome::Exited(0))
+    if record.outcome == Outcome::Exited(0)
+        && let Some(comparison) = &comparison
         && let Err(error) = comparison.add_to_outputs(&launch.dir)
     {
         tracing::warn!(attempt = launch.name, %error, "cannot report the files that the task left behind");
     }
     exit::write(&launch.dir, &record);
-    // Only now, because a restarted agent that finds no result compares the files again.
+
+    // Delete the copies only after writing the result. A restarted agent that finds no result compares the files again,
+    // and would report them as deleted by the task.
     if let Some(comparison) = comparison {
         spawn_blocking(|| comparison.remove_unchanged()).await.expect("the blocking task does not panic");
     }
@@ -301,6 +320,7 @@ pub(super) fn record_removed(
     if started.is_some() {
         log.mark_truncated();
     }
+
     let finished_ms = clock::wall_ms();
     let outcome = match started {
         Some(_) => outcome,
@@ -361,16 +381,18 @@ async fn until(deadline: Option<Instant>) {
 mod tests {
     use super::*;
 
+    const TERMINATED: Outcome = Outcome::Signaled(nix::libc::SIGTERM);
+
     #[test]
     fn only_exits_that_the_engine_caused_are_losses() {
         for (outcome, ending, missed_engine, is_lost) in [
-            (Outcome::Signaled(15), Ending::Stopped, false, true),
+            (TERMINATED, Ending::Stopped, false, true),
             (Outcome::Exited(0), Ending::Stopped, false, true),
-            (Outcome::Exited(255), Ending::Unknown, false, true),
+            (Outcome::Exited(EXIT_CODE_UNKNOWN), Ending::Unknown, false, true),
             (KILLED, Ending::Unknown, true, true),
             (KILLED, Ending::Unknown, false, false),
-            (Outcome::Exited(255), Ending::Exited, true, false),
-            (Outcome::Signaled(15), Ending::Exited, true, false),
+            (Outcome::Exited(EXIT_CODE_UNKNOWN), Ending::Exited, true, false),
+            (TERMINATED, Ending::Exited, true, false),
             (Outcome::Exited(0), Ending::Unknown, true, false),
         ] {
             let exit = Exit { started: Timestamp(1), finished: Timestamp(2), outcome, oom: false };

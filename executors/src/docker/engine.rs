@@ -107,6 +107,32 @@ impl Error {
     }
 }
 
+/// The reason why a health check could not connect to the engine.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("{0}")]
+    InvalidHost(String),
+    #[error(
+        "no Docker engine: socket {socket} not found; install and start Docker (systemctl start docker), or \
+         configure the agent with its socket path"
+    )]
+    NotFound { socket: PathBuf },
+    #[error("socket path {socket} is not valid UTF-8")]
+    NotUtf8 { socket: PathBuf },
+    #[error("cannot use socket {socket}: {source}")]
+    Client { socket: PathBuf, source: ClientError },
+    #[error("the Docker engine at {socket} is not responding ({}); {UNRESPONSIVE_REMEDY}", format_chain(.source))]
+    Handshake { socket: PathBuf, source: ClientError },
+    #[error(
+        "the Docker engine at {socket} is not responding (timed out after {} s); {UNRESPONSIVE_REMEDY}",
+        PROBE_TIMEOUT.as_secs()
+    )]
+    TimedOut { socket: PathBuf },
+}
+
+const UNRESPONSIVE_REMEDY: &str =
+    "check that it is running and that this user can open its socket (root or the docker group)";
+
 /// Cloneable engine handle for the attempts' async tasks.
 #[derive(Debug, Clone)]
 pub(super) struct Engine {
@@ -153,9 +179,9 @@ impl Connection {
                 }
                 health(detail, rules, self.host_network)
             }
-            Err(reason) => {
+            Err(error) => {
                 self.client.send_replace(None);
-                Health::Unavailable { reason }
+                Health::Unavailable { reason: error.to_string() }
             }
         }
     }
@@ -193,29 +219,23 @@ impl Connection {
             return FirewallStatus::Failed("firewall setup timed out".to_owned());
         };
         let installed = installed.expect("the blocking task does not panic");
-        installed.map_or_else(FirewallStatus::Failed, |()| FirewallStatus::Installed)
+        match installed {
+            Ok(()) => FirewallStatus::Installed,
+            Err(error) => FirewallStatus::Failed(error.to_string()),
+        }
     }
 
-    async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), String> {
-        let socket = self.socket.clone()?;
-        let socket_name = socket.display();
+    async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), ConnectError> {
+        let socket = self.socket.clone().map_err(ConnectError::InvalidHost)?;
         if !socket.exists() {
-            return Err(format!(
-                "no Docker engine: socket {socket_name} not found; install and start Docker (systemctl \
-                 start docker), or configure the agent with its socket path"
-            ));
+            return Err(ConnectError::NotFound { socket });
         }
-        let path = socket.to_str().ok_or_else(|| format!("socket path {socket_name} is not valid UTF-8"))?;
+        let path = socket.to_str().ok_or_else(|| ConnectError::NotUtf8 { socket: socket.clone() })?;
+
         // Start with the default API version, then negotiate, because older engines reject newer client
         // versions.
         let client = Docker::connect_with_unix(path, WRITE_TIMEOUT.as_secs(), API_DEFAULT_VERSION)
-            .map_err(|error| format!("cannot use socket {socket_name}: {error}"))?;
-        let unresponsive = |cause: String| {
-            format!(
-                "the Docker engine at {socket_name} is not responding ({cause}); check that it is running \
-                 and that this user can open its socket (root or the docker group)"
-            )
-        };
+            .map_err(|source| ConnectError::Client { socket: socket.clone(), source })?;
         let handshake = async {
             let client = client.negotiate_version().await?;
             let version = client.version().await?;
@@ -229,10 +249,11 @@ impl Connection {
             let detail = format!("engine {name}, API {api}{restart_note}");
             Ok::<_, ClientError>((client, detail, info.cgroup_driver))
         };
+
         match timeout(PROBE_TIMEOUT, handshake).await {
             Ok(Ok(ready)) => Ok(ready),
-            Ok(Err(error)) => Err(unresponsive(format_chain(&error))),
-            Err(_) => Err(unresponsive(format!("timed out after {} s", PROBE_TIMEOUT.as_secs()))),
+            Ok(Err(source)) => Err(ConnectError::Handshake { socket, source }),
+            Err(_) => Err(ConnectError::TimedOut { socket }),
         }
     }
 }

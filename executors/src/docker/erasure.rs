@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use super::images::gc::PulledImage;
 use super::ownership::{self, Owners};
 use super::{EngineHandle, Shared, container, engine};
-use crate::executor::Eraser;
+use crate::executor::{BoxError, Eraser};
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -24,10 +24,10 @@ enum Error {
 }
 
 impl Eraser for EngineHandle {
-    fn erase(&self, tenants: BTreeSet<TenantKey>) -> BoxFuture<'static, Result<(), String>> {
+    fn erase(&self, tenants: BTreeSet<TenantKey>) -> BoxFuture<'static, Result<(), BoxError>> {
         let shared = Arc::clone(&self.shared);
         let erased: BTreeSet<String> = tenants.iter().map(TenantKey::to_string).collect();
-        Box::pin(async move { erase(&shared, &erased).await.map_err(|error| error.to_string()) })
+        Box::pin(async move { erase(&shared, &erased).await.map_err(BoxError::from) })
     }
 }
 

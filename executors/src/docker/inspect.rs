@@ -24,6 +24,8 @@ use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Frame, Inspector, Resiz
 const MAX_POLLS: u32 = 40;
 /// Interval between polls for the command's PID.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The exit code that a shell reports for a command that was killed.
+const EXIT_CODE_KILLED: i32 = 128 + Signal::SIGKILL as i32;
 
 #[derive(Debug)]
 pub(super) struct DockerInspector(pub(super) Engine);
@@ -46,6 +48,8 @@ impl Inspector for DockerInspector {
                     Err(error) => Frame::Failed(error.to_string()),
                 },
             };
+
+            // The client may have disconnected.
             let _ = output.send(last).await;
         })
     }
@@ -53,10 +57,20 @@ impl Inspector for DockerInspector {
     fn usage(&self, attempt: AttemptRef<'_>) -> BoxFuture<'static, Option<LiveUsage>> {
         let engine = self.0.clone();
         let record = ContainerRecord::find(attempt.dir).flatten();
-        Box::pin(async move { engine.stats(&record?.container).await.ok().map(|stats| live_usage(&stats)) })
+        Box::pin(async move {
+            let container = record?.container;
+            match engine.stats(&container).await {
+                Ok(stats) => Some(live_usage(&stats)),
+                Err(error) => {
+                    tracing::debug!(container, %error, "cannot read a container's resource usage");
+                    None
+                }
+            }
+        })
     }
 }
 
+/// Runs a command in the container, relays its input and output, and returns its exit code.
 async fn run_exec(
     engine: &Engine,
     container: &str,
@@ -76,12 +90,14 @@ async fn run_exec(
         cmd: Some(init::in_work_dir(&entrypoint.unwrap_or_default(), spec.command)),
         ..Default::default()
     };
+
     let exec = engine.create_exec(container, options).await?;
     let start = StartExecOptions { detach: false, tty, output_capacity: None };
     let StartExecResults::Attached { mut output, mut input } = engine.start_exec(&exec, start).await? else {
         return Ok(0);
     };
     let _ = channels.output.send(Frame::Started).await;
+
     let resize = async |Resize { rows, columns }| {
         // Ignore errors, because the terminal is still usable at the wrong size.
         let _ = client.resize_exec(&exec, ResizeExecOptions { height: rows, width: columns }).await;
@@ -89,6 +105,7 @@ async fn run_exec(
     if let Some(size) = spec.terminal {
         resize(size).await;
     }
+
     let forward_input = async {
         while let Some(frame) = channels.input.recv().await {
             let written = match frame {
@@ -104,8 +121,11 @@ async fn run_exec(
                 break;
             }
         }
+
+        // The end of the input does not end the session.
         std::future::pending::<()>().await;
     };
+
     let forward_output = async {
         while let Some(Ok(chunk)) = output.next().await {
             let (stream, message) = match chunk {
@@ -117,25 +137,34 @@ async fn run_exec(
                 return;
             }
         }
+
         // A command can close its output and keep running.
         while engine.inspect_exec(&exec).await.is_ok_and(|state| state.running == Some(true)) {
             sleep(POLL_INTERVAL).await;
         }
     };
+
     tokio::select! {
         () = forward_output => {}
         () = forward_input => {}
         () = channels.output.closed() => {}
     }
-    let mut state = engine.inspect_exec(&exec).await?;
+
+    finish_exec(engine, &exec).await
+}
+
+/// Returns the exit code of a command whose session has ended, and kills the command if it is still running.
+async fn finish_exec(engine: &Engine, exec: &str) -> Result<i32, Error> {
+    let mut state = engine.inspect_exec(exec).await?;
     for _ in 0..MAX_POLLS {
         // The client may disconnect while the command is still starting.
         if state.exit_code.is_some() || state.pid.is_some_and(|pid| pid > 0) {
             break;
         }
         sleep(POLL_INTERVAL).await;
-        state = engine.inspect_exec(&exec).await?;
+        state = engine.inspect_exec(exec).await?;
     }
+
     if state.running == Some(true)
         && let Some(pid) = state.pid.and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 1)
         && is_in_container(pid, state.container_id.as_deref())
@@ -145,7 +174,9 @@ async fn run_exec(
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
     }
-    Ok(state.exit_code.and_then(|code| i32::try_from(code).ok()).unwrap_or(128 + Signal::SIGKILL as i32))
+
+    let exit_code = state.exit_code.and_then(|code| i32::try_from(code).ok());
+    Ok(exit_code.unwrap_or(EXIT_CODE_KILLED))
 }
 
 /// Returns `true` if the local process `pid` belongs to `container`. PIDs from a remote engine, or from
@@ -158,19 +189,21 @@ fn is_in_container(pid: i32, container: Option<&str>) -> bool {
 fn live_usage(stats: &ContainerStatsResponse) -> LiveUsage {
     let memory = stats.memory_stats.as_ref();
     let bytes = memory.and_then(|memory| memory.usage).unwrap_or(0);
+
     let cpu = stats.cpu_stats.as_ref();
-    let total = cpu.and_then(|cpu| cpu.cpu_usage.as_ref()?.total_usage).unwrap_or(0);
-    let throttled = cpu.and_then(|cpu| cpu.throttling_data.as_ref()?.throttled_time).unwrap_or(0);
+    let cpu_ns = cpu.and_then(|cpu| cpu.cpu_usage.as_ref()?.total_usage).unwrap_or(0);
+    let throttled_ns = cpu.and_then(|cpu| cpu.throttling_data.as_ref()?.throttled_time).unwrap_or(0);
+
     LiveUsage {
         usage: Usage {
             memory: bytes,
             memory_peak: memory.and_then(|memory| memory.max_usage).unwrap_or(0).max(bytes),
-            cpu_us: total / 1000,
+            cpu_us: cpu_ns / 1000,
             pids: stats.pids_stats.as_ref().and_then(|pids| pids.current).unwrap_or(0),
             oom_kills: 0,
         },
         unreclaimable_memory: unreclaimable_memory(|key| memory?.stats.as_ref()?.get(key).copied()),
-        throttled_us: throttled / 1000,
+        throttled_us: throttled_ns / 1000,
         io: None,
     }
 }

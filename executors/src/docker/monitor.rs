@@ -15,6 +15,7 @@ use tokio::select;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
+use tracing::Instrument as _;
 
 use super::attempt::Attempt;
 use super::attempt::record::ContainerRecord;
@@ -141,12 +142,16 @@ impl Monitor {
         runtime.block_on(async {
             self.probed = Some(probed);
             self.probe();
+
             let mut probes = interval(PROBE_INTERVAL);
             let mut sweeps = interval(self.shared.config.sweep_interval);
             probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
             sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+            // An interval would otherwise tick at once.
             probes.reset();
             sweeps.reset();
+
             let wake = Arc::clone(&self.wake);
             loop {
                 select! {
@@ -177,8 +182,10 @@ impl Monitor {
             TaskOutcome::Probed(now) => self.handle_probe(&now),
             TaskOutcome::Listed(listed) => {
                 self.listing = false;
-                if let Ok(listed) = listed {
-                    self.sweep(&listed);
+                match listed {
+                    Ok(listed) => self.sweep(&listed),
+                    // Many nodes have no engine, and the health check reports one that has failed.
+                    Err(error) => tracing::debug!(%error, "cannot list containers"),
                 }
             }
         }
@@ -186,10 +193,13 @@ impl Monitor {
 
     /// Starts an engine health check, unless one is already in flight.
     fn probe(&mut self) {
-        if !std::mem::replace(&mut self.probing, true) {
-            let connection = Arc::clone(&self.connection);
-            self.tasks.spawn(async move { TaskOutcome::Probed(connection.probe().await) });
+        if self.probing {
+            return;
         }
+        self.probing = true;
+
+        let connection = Arc::clone(&self.connection);
+        self.tasks.spawn(async move { TaskOutcome::Probed(connection.probe().await) });
     }
 
     fn handle_probe(&mut self, now: &Health) {
@@ -197,6 +207,7 @@ impl Monitor {
         if !self.attempts.is_empty() {
             self.ensure_enforcer();
         }
+
         let before = self.health.send_replace(now.clone());
         match (&before, now) {
             (Health::Ready { .. }, Health::Unavailable { reason }) => {
@@ -211,6 +222,7 @@ impl Monitor {
             (Health::Ready { .. }, Health::Ready { .. })
             | (Health::Unavailable { .. }, Health::Unavailable { .. }) => {}
         }
+
         if let Some(probed) = self.probed.take() {
             // Ignore errors, because the executor may have stopped waiting for the first health check.
             let _ = probed.try_send(());
@@ -243,10 +255,12 @@ impl Monitor {
                     self.ensure_enforcer();
                 }
                 let starting = Arc::clone(&self.starting);
-                let (handle, attempt) = self.register_attempt(*launch);
+                let handle = launch.attempt;
+                let span = launch.span();
+                let attempt = self.register_attempt(*launch);
                 self.tasks.spawn(async move {
                     // An error means that the event receiver was dropped, so there is nothing left to do.
-                    let _ = Box::pin(attempt.start(starting)).await;
+                    let _ = Box::pin(attempt.start(starting)).instrument(span).await;
                     TaskOutcome::Attempt(handle)
                 });
             }
@@ -281,33 +295,28 @@ impl Monitor {
     }
 
     /// Registers an attempt. Its container is retained until the result is acknowledged.
-    fn register_attempt(&mut self, launch: Launch) -> (AttemptHandle, Attempt) {
-        let handle = launch.attempt;
+    fn register_attempt(&mut self, launch: Launch) -> Attempt {
         let container = container::resolve_name(&self.shared.config, &launch);
         let (sender, stop_request) = watch::channel(None);
-        self.attempts.insert(handle, sender);
+        self.attempts.insert(launch.attempt, sender);
         self.containers.insert(launch.name.clone(), container.clone());
-        let shared = Arc::clone(&self.shared);
-        let home = self.home;
-        let (stopped, ports) = ContainerRecord::find(&launch.dir)
-            .flatten()
-            .map(|record| (record.stopped, record.ports))
-            .unwrap_or_default();
-        let socket = OnceLock::new();
-        (
-            handle,
-            Attempt {
-                shared,
-                launch,
-                container,
-                home,
-                stop_request,
-                stopped,
-                missed_engine: false,
-                ports,
-                socket,
-            },
-        )
+
+        // Only a recovered attempt has a record already.
+        let record = ContainerRecord::find(&launch.dir).flatten();
+        let stopped = record.as_ref().is_some_and(|record| record.stopped);
+        let ports = record.map(|record| record.ports).unwrap_or_default();
+
+        Attempt {
+            shared: Arc::clone(&self.shared),
+            launch,
+            container,
+            home: self.home,
+            stop_request,
+            stopped,
+            missed_engine: false,
+            ports,
+            socket: OnceLock::new(),
+        }
     }
 
     async fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
@@ -324,6 +333,8 @@ impl Monitor {
             }
             found.extend(state);
         }
+
+        // All attempts are known now, so sweeps may start to look for orphans.
         self.unknown.get_or_insert_default();
         found
     }
@@ -344,9 +355,10 @@ impl Monitor {
     }
 
     fn adopt(&mut self, launch: Launch, started_at: Option<Timestamp>, handle: AttemptHandle) {
-        let (_, attempt) = self.register_attempt(launch);
+        let span = launch.span();
+        let attempt = self.register_attempt(launch);
         self.tasks.spawn(async move {
-            let _ = attempt.watch(started_at).await;
+            let _ = attempt.watch(started_at).instrument(span).await;
             TaskOutcome::Attempt(handle)
         });
     }
@@ -380,11 +392,14 @@ impl Monitor {
 
     /// Lists all containers in the background, unless a listing is in flight.
     fn list(&mut self) {
-        if !std::mem::replace(&mut self.listing, true) {
-            let shared = Arc::clone(&self.shared);
-            let home = self.home;
-            self.tasks.spawn(async move { TaskOutcome::Listed(list(&shared, home).await) });
+        if self.listing {
+            return;
         }
+        self.listing = true;
+
+        let shared = Arc::clone(&self.shared);
+        let home = self.home;
+        self.tasks.spawn(async move { TaskOutcome::Listed(list(&shared, home).await) });
     }
 
     /// Removes unused images and makes the agent's trash deletable, if that is due.
@@ -405,12 +420,15 @@ impl Monitor {
     fn sweep(&mut self, listed: &[ContainerSummary]) {
         self.wake_attempts();
         self.collect_images();
+
         let Some(before) = &mut self.unknown else { return };
         let mut unknown = BTreeMap::new();
         let containers: BTreeSet<&String> = self.containers.values().collect();
-        for (name, is_running) in
-            listed.iter().filter_map(name_and_state).filter(|(name, _)| !containers.contains(name))
-        {
+        for (name, is_running) in listed.iter().filter_map(name_and_state) {
+            if containers.contains(&name) {
+                continue;
+            }
+
             let seen = before.get(&name).map_or(1, |seen| seen + 1);
             if seen == ORPHAN_SWEEPS {
                 tracing::error!(container = name, is_running, "removing orphaned container");

@@ -206,8 +206,11 @@ impl OutputLog {
         // No fsync is needed, because containers do not survive a power loss. A stale or missing cursor only
         // causes more of the engine's log to be replayed.
         let temp_path = self.cursor_path.with_extension("tmp");
-        let _ =
+        let saved =
             fs::write(&temp_path, cursor.encode()).and_then(|()| fs::rename(&temp_path, &self.cursor_path));
+        if let Err(error) = saved {
+            tracing::debug!(path = %self.cursor_path.display(), %error, "cannot save the log cursor");
+        }
     }
 }
 

@@ -7,12 +7,12 @@ use berth_shim::record::{LaunchSpec, SandboxSpec};
 use berth_types::job_spec::Network;
 
 use super::Host;
-use crate::discovery::{Endpoint, TaskNetwork};
+use crate::discovery::{Endpoint, Error, TaskNetwork};
 use crate::executor::Launch;
 use crate::networks;
 
 /// Registers a task that is about to start, and adds its ports, its hostname and its hosts file to `spec`.
-pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), String> {
+pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), Error> {
     let shares_ports =
         host.isolation.networks.is_none() && launch.params.runtime.network != Some(Network::Host);
     let ports = if shares_ports { launch.unused_ports()? } else { launch.declared_ports() };
@@ -22,7 +22,7 @@ pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Res
         spec.environment.push((variable, ports[&port.name].to_string()));
     }
     if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, spec)) {
-        let hosts = registry.attach(launch, endpoint)?;
+        let hosts = registry.attach(launch, endpoint).map_err(Error::Registry)?;
         if let Some(sandbox) = &mut spec.sandbox {
             sandbox.hosts = hosts;
         }
@@ -57,7 +57,7 @@ pub(super) fn recover(host: &Host, running: &[(&Launch, LaunchSpec)]) {
         if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, spec))
             && let Err(error) = registry.attach(launch, endpoint)
         {
-            tracing::warn!(attempt = launch.name, error, "cannot reconnect a task to services");
+            tracing::warn!(attempt = launch.name, %error, "cannot reconnect a task to services");
         }
         used.extend(
             spec.sandbox.as_ref().and_then(|sandbox| Some((spec.slot.clone(), sandbox.network.clone()?))),

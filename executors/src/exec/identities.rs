@@ -82,18 +82,30 @@ impl TokenGrant {
     }
 }
 
-/// The reason why there is no token.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("cannot read the task's secrets: {0}")]
+    ReadSecrets(#[source] io::Error),
+    #[error("cannot use the node identity of connection `{connection}`: {reason}")]
+    Unsupported { connection: String, reason: &'static str },
+    #[error("cannot get a token for connection `{connection}`: {source}")]
+    Token { connection: String, source: TokenError },
+    #[error("cannot store a token of the node's identity: {0}")]
+    Store(#[source] io::Error),
+}
+
+/// The reason why there is no token. It is cached as text, because most reasons are the output of `berth-transfer`.
 #[derive(Debug, Clone, thiserror::Error)]
-enum Error {
+pub(super) enum TokenError {
     #[error("{0}")]
     Temporary(String),
     #[error("{0}")]
     Permanent(String),
 }
 
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Error {
-        Error::Temporary(error.to_string())
+impl From<io::Error> for TokenError {
+    fn from(error: io::Error) -> TokenError {
+        TokenError::Temporary(error.to_string())
     }
 }
 
@@ -103,14 +115,14 @@ struct Cache {
     /// During an outage of the token service, the last token serves until it expires.
     token: Option<String>,
     /// Set if the last fetch failed.
-    error: Option<Error>,
+    error: Option<TokenError>,
     /// `None` until the first fetch has finished.
     refresh_at: Option<Instant>,
     is_fetching: bool,
 }
 
 impl Cache {
-    fn current(&self) -> Result<String, Error> {
+    fn current(&self) -> Result<String, TokenError> {
         if let Some(token) = &self.token
             && !remaining(token).is_zero()
         {
@@ -119,10 +131,10 @@ impl Cache {
         Err(self
             .error
             .clone()
-            .unwrap_or_else(|| Error::Temporary("the token service has not responded".to_owned())))
+            .unwrap_or_else(|| TokenError::Temporary("the token service has not responded".to_owned())))
     }
 
-    fn update(&mut self, fetched: Result<String, Error>) {
+    fn update(&mut self, fetched: Result<String, TokenError>) {
         let interval = fetched.as_ref().map_or(FAILURE_INTERVAL, |token| {
             (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL)
         });
@@ -163,10 +175,10 @@ impl Identities {
     /// Gives a task the credentials of its cloud connections.
     ///
     /// # Errors
-    /// Returns the reason if the task cannot use a node identity that it needs.
-    pub(super) fn provide(&self, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), String> {
+    /// Fails if the task cannot use a node identity that it needs.
+    pub(super) fn provide(&self, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), Error> {
         let Some(dir) = spec.secrets.clone() else { return Ok(()) };
-        let values = dir.values().map_err(|error| format!("cannot read the task's secrets: {error}"))?;
+        let values = dir.values().map_err(Error::ReadSecrets)?;
         let files_dir = if launch.params.program == Program::Transfer {
             TRANSFER_DIR
         } else {
@@ -182,19 +194,20 @@ impl Identities {
         launch: &Launch,
         values: &SecretValues,
         spec: &mut LaunchSpec,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let connections = Vec::from_iter(cloud_connections(launch, values));
+        if connections.is_empty() {
+            return Ok(());
+        }
+
         // An image may lack the libraries that `berth-transfer` needs.
-        let has_image = spec.container().is_some();
-        let Some(program) = self.program.as_ref().filter(|_| !has_image && !connections.is_empty()) else {
-            // The other connections have their secrets in variables.
-            let Some((name, _)) = connections.iter().find(|(_, settings)| uses_node_identity(settings))
-            else {
-                return Ok(());
-            };
-            let cause = if has_image { "the task has an image" } else { "berth-transfer is not installed" };
-            return Err(format!("cannot use the node identity of connection `{name}`: {cause}"));
+        if spec.container().is_some() {
+            return reject_node_identities(&connections, "the task has an image");
+        }
+        let Some(program) = &self.program else {
+            return reject_node_identities(&connections, "berth-transfer is not installed");
         };
+
         spec.files.extend(connections.iter().map(|(name, _)| FileSpec {
             path: format!("{CONNECTIONS_DIR}/{name}.connection"),
             executable: false,
@@ -219,8 +232,7 @@ impl Identities {
         mut values: SecretValues,
         files_dir: &str,
         spec: &mut LaunchSpec,
-    ) -> Result<(), String> {
-        let failed = |error: io::Error| format!("cannot store a token of the node's identity: {error}");
+    ) -> Result<(), Error> {
         let mut grants = Vec::new();
         let mut issued = Vec::new();
         for (connection, settings) in
@@ -229,8 +241,8 @@ impl Identities {
             let grant = TokenGrant::new(launch, &settings, spec.files.len());
             let token = self
                 .token(&grant)
-                .map_err(|error| format!("cannot get a token for connection `{connection}`: {error}"))?;
-            tokens::register(dir, &token, grants.len() + 1).map_err(failed)?;
+                .map_err(|source| Error::Token { connection: connection.to_owned(), source })?;
+            tokens::register(dir, &token, grants.len() + 1).map_err(Error::Store)?;
 
             // A tenant's secrets cannot have a colon in their names.
             let secret = format!("token:{connection}");
@@ -246,18 +258,18 @@ impl Identities {
             return Ok(());
         }
         values.0.extend(issued);
-        dir.set_values(&values).map_err(failed)?;
-        let grants = serde_json::to_vec(&grants).map_err(|error| failed(error.into()))?;
-        dir.write_private(GRANTS_FILE, &grants).map_err(failed)
+        dir.set_values(&values).map_err(Error::Store)?;
+        let grants = serde_json::to_vec(&grants).map_err(|error| Error::Store(error.into()))?;
+        dir.write_private(GRANTS_FILE, &grants).map_err(Error::Store)
     }
 
     /// Returns the current token for a grant, without blocking. This is the only place that checks who may use an identity.
-    fn token(&self, grant: &TokenGrant) -> Result<String, Error> {
+    fn token(&self, grant: &TokenGrant) -> Result<String, TokenError> {
         let TokenGrant { tenant, identity: name, kind, .. } = grant;
         let Some((identity, cache)) =
             self.by_name.get(name).filter(|(found, _)| found.tenants.includes(tenant))
         else {
-            return Err(Error::Permanent(format!(
+            return Err(TokenError::Permanent(format!(
                 "this node has no identity `{name}` for tenant `{tenant}`; add the tenant to that entry of \
                  `[[policy.identities]]` in the agent's configuration"
             )));
@@ -265,7 +277,7 @@ impl Identities {
         // Blobs, tables and queues accept the same token.
         let audience = |kind| if matches!(kind, "aztable" | "azqueue") { "az" } else { kind };
         if audience(identity.kind.as_str()) != audience(kind.as_str()) {
-            return Err(Error::Permanent(format!(
+            return Err(TokenError::Permanent(format!(
                 "the node's identity `{name}` is for {}://, not for {kind}://",
                 identity.kind
             )));
@@ -292,7 +304,7 @@ impl Identities {
             return;
         }
         let Some(program) = self.program.clone() else {
-            cache.update(Err(Error::Permanent("berth-transfer is not installed".to_owned())));
+            cache.update(Err(TokenError::Permanent("berth-transfer is not installed".to_owned())));
             return;
         };
 
@@ -320,7 +332,16 @@ impl Identities {
 
     /// Replaces the outdated tokens of one attempt.
     fn renew(&self, dir: &SecretDir) {
-        let Ok(grants) = fs::read(dir.0.join(GRANTS_FILE)) else { return };
+        let grants = match fs::read(dir.0.join(GRANTS_FILE)) {
+            Ok(grants) => grants,
+            // The attempt uses no node identity.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => {
+                tracing::warn!(dir = %dir.0.display(), %error, "cannot list a task's tokens to renew them");
+                return;
+            }
+        };
+
         let grants: Vec<TokenGrant> = serde_json::from_slice(&grants).unwrap_or_default();
         for grant in &grants {
             // Without a new token, the transfer fails with its own error when the old one expires.
@@ -335,6 +356,15 @@ impl Identities {
                 Ok(()) => {}
             }
         }
+    }
+}
+
+/// Fails if a connection uses a node identity. The others work without `berth-transfer`, because their secrets are in
+/// variables.
+fn reject_node_identities(connections: &[(&str, Settings)], reason: &'static str) -> Result<(), Error> {
+    match connections.iter().find(|(_, settings)| uses_node_identity(settings)) {
+        Some((name, _)) => Err(Error::Unsupported { connection: (*name).to_owned(), reason }),
+        None => Ok(()),
     }
 }
 
@@ -382,7 +412,7 @@ pub(super) fn wait_for_tokens(host: &Arc<Host>, launch: &Launch) -> Option<BoxFu
 async fn poll_tokens(host: &Host, launch: &Launch) {
     let mut progress = Tracker::default();
     for grant in look_up_grants(host, launch).await {
-        while let Err(Error::Temporary(cause)) = host.identities.token(&grant) {
+        while let Err(TokenError::Temporary(cause)) = host.identities.token(&grant) {
             progress.apply(Update::note(format!(
                 "waiting for a token of identity `{}`: {cause}",
                 grant.identity
@@ -437,7 +467,7 @@ fn remaining(token: &str) -> Duration {
 }
 
 /// Fetches a token, as one line of JSON.
-fn run_fetch(program: &Path, identity: &Identity) -> Result<String, Error> {
+fn run_fetch(program: &Path, identity: &Identity) -> Result<String, TokenError> {
     let mut command = Command::new(program);
     command.arg("--fetch-token").env_remove("BERTH_TASK");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -449,14 +479,14 @@ fn run_fetch(program: &Path, identity: &Identity) -> Result<String, Error> {
     if !handle.is_ok_and(|handle| handle.exits_within(FETCH_TIMEOUT)) {
         let _ = child.kill();
         let _ = child.wait();
-        return Err(Error::Temporary(format!("no response within {} s", FETCH_TIMEOUT.as_secs())));
+        return Err(TokenError::Temporary(format!("no response within {} s", FETCH_TIMEOUT.as_secs())));
     }
     let output = child.wait_with_output()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match output.status.code() {
         Some(0) => Ok(text(&output.stdout)),
-        Some(EX_UNAVAILABLE) | None => Err(Error::Temporary(text(&output.stderr))),
-        Some(_) => Err(Error::Permanent(text(&output.stderr))),
+        Some(EX_UNAVAILABLE) | None => Err(TokenError::Temporary(text(&output.stderr))),
+        Some(_) => Err(TokenError::Permanent(text(&output.stderr))),
     }
 }
 
@@ -467,11 +497,11 @@ mod tests {
     #[test]
     fn last_token_serves_until_it_expires() {
         let mut cache = Cache::default();
-        assert!(matches!(cache.current(), Err(Error::Temporary(_))));
+        assert!(matches!(cache.current(), Err(TokenError::Temporary(_))));
 
         for (expires_at_ms, is_valid) in [(u64::MAX, true), (1, false)] {
             cache.update(Ok(serde_json::json!({ "expires_at_ms": expires_at_ms }).to_string()));
-            cache.update(Err(Error::Temporary("down".to_owned())));
+            cache.update(Err(TokenError::Temporary("down".to_owned())));
             assert_eq!(cache.current().is_ok(), is_valid);
         }
     }

@@ -1,10 +1,10 @@
 //! Detects the isolation that this host and user support.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
+use std::{fs, io};
 
 use berth_shim::{KERNEL_MIN, Probe};
 use nix::unistd::geteuid;
@@ -13,6 +13,17 @@ use super::{Config, IsolationChoice};
 use crate::cgroups::{self, Cgroups};
 use crate::executor::Isolation as Missing;
 use crate::networks::Networks;
+
+/// The reason why the shim could not probe the host's features.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("shim binary {program} not found")]
+    NotFound { program: PathBuf },
+    #[error("cannot run shim binary {program}: {source}")]
+    Spawn { program: PathBuf, source: io::Error },
+    #[error("shim binary {program} failed: {status}")]
+    Failed { program: PathBuf, status: ExitStatus },
+}
 
 /// The isolation applied to tasks.
 #[derive(Debug)]
@@ -39,22 +50,27 @@ impl Isolation {
         {
             tracing::warn!(dir = %config.root_dir.display(), %error, "cannot create the sandbox root directory; sandboxing is unavailable");
         }
+
         let found = match config.isolation {
             IsolationChoice::Best => Some(cgroups::detect(&config.cgroup_root)),
             IsolationChoice::Plain => None,
         };
-        let probe_cgroup =
-            found.as_ref().and_then(|found| found.as_ref().ok()).and_then(|cgroups| cgroups.probe_cgroup());
+        let probe_cgroup = match &found {
+            Some(Ok(cgroups)) => cgroups.probe_cgroup(),
+            Some(Err(_)) | None => None,
+        };
         let probe = run_probe(config, probe_cgroup);
         let mut isolation = Isolation::from_probe(found, probe);
         if !geteuid().is_root() {
             return isolation;
         }
+
         if isolation.sandbox {
             isolation.add_networks(config);
         }
-        if config.isolation == IsolationChoice::Best && !config.policy.no_sandbox {
-            isolation.unusable = isolation.unusable.take().or_else(|| isolation.unsafe_for_root());
+        let requires_sandbox = config.isolation == IsolationChoice::Best && !config.policy.no_sandbox;
+        if requires_sandbox && isolation.unusable.is_none() {
+            isolation.unusable = isolation.unsafe_for_root();
         }
         isolation
     }
@@ -94,7 +110,7 @@ impl Isolation {
 
     /// Determines the isolation from the result of cgroup detection (`None` if isolation is disabled) and the
     /// result of the shim's feature probe.
-    fn from_probe(found: Option<Result<Cgroups, cgroups::Error>>, probe: Result<Probe, String>) -> Isolation {
+    fn from_probe(found: Option<Result<Cgroups, cgroups::Error>>, probe: Result<Probe, Error>) -> Isolation {
         let unusable = match &probe {
             Ok(Probe { kernel: true, .. }) => None,
             Ok(_) => Some(format!(
@@ -102,8 +118,9 @@ impl Isolation {
                  needs: Linux {KERNEL_MIN} or later is required",
                 kernel_release()
             )),
-            Err(cause) => Some(cause.clone()),
+            Err(cause) => Some(cause.to_string()),
         };
+
         let Some(found) = found else {
             let detail = "plain: isolation is disabled".to_owned();
             let missing =
@@ -118,9 +135,13 @@ impl Isolation {
                 unusable,
             };
         };
+
         let user = if geteuid().is_root() { "" } else { " (not root)" };
-        let (namespaces, sandbox, can_spawn_in_cgroup) = probe
-            .map_or((false, false, true), |probe| (probe.namespaces, probe.sandbox, probe.clone_into_cgroup));
+        let namespaces = probe.as_ref().is_ok_and(|probe| probe.namespaces);
+        let sandbox = probe.as_ref().is_ok_and(|probe| probe.sandbox);
+        // If the probe could not run, nothing speaks against the cgroups that were found.
+        let can_spawn_in_cgroup = !matches!(probe, Ok(Probe { clone_into_cgroup: false, .. }));
+
         let (cgroup_detail, cgroups) = match found {
             Ok(cgroups) if can_spawn_in_cgroup => (format!("cgroup {}", cgroups.mode()), Some(cgroups)),
             Ok(_) => (format!("plain: cannot start a process in a v2 cgroup{user}"), None),
@@ -131,25 +152,31 @@ impl Isolation {
             (true, false) => format!("pid namespace, no sandbox{user}"),
             (false, false) => format!("no pid namespace{user}"),
         };
-        let parts = [
-            (cgroups.is_some(), Missing::Cgroups),
-            (namespaces, Missing::PidNamespace),
-            (sandbox, Missing::Sandbox),
-            // Networks are added later by `add_networks`.
-            (false, Missing::Network),
-        ];
-        let missing = parts.into_iter().filter(|(works, _)| !works).map(|(_, part)| part).collect();
+
+        // Networks are added later by `add_networks`.
+        let mut missing = BTreeSet::from([Missing::Network]);
+        if cgroups.is_none() {
+            missing.insert(Missing::Cgroups);
+        }
+        if !namespaces {
+            missing.insert(Missing::PidNamespace);
+        }
+        if !sandbox {
+            missing.insert(Missing::Sandbox);
+        }
+
         let detail = format!("{cgroup_detail}, {sandbox_detail}");
         Isolation { cgroups, namespaces, sandbox, networks: None, missing, detail, unusable }
     }
 }
 
-/// Runs a shim that probes the available features. The error is a user-facing message.
-pub(super) fn run_probe(config: &Config, probe_cgroup: Option<PathBuf>) -> Result<Probe, String> {
+/// Runs a shim that probes the available features.
+pub(super) fn run_probe(config: &Config, probe_cgroup: Option<PathBuf>) -> Result<Probe, Error> {
     let program = &config.shim_program;
     if !program.is_file() {
-        return Err(format!("shim binary {} not found", program.display()));
+        return Err(Error::NotFound { program: program.clone() });
     }
+
     let status = Command::new(program)
         .args([berth_shim::SHIM, berth_shim::PROBE])
         .arg(&config.root_dir)
@@ -159,9 +186,10 @@ pub(super) fn run_probe(config: &Config, probe_cgroup: Option<PathBuf>) -> Resul
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status()
-        .map_err(|error| format!("cannot run shim binary {}: {error}", program.display()))?;
+        .map_err(|source| Error::Spawn { program: program.clone(), source })?;
+
     let probe = status.code().and_then(Probe::from_exit_code);
-    probe.ok_or_else(|| format!("shim binary {} failed: {status}", program.display()))
+    probe.ok_or_else(|| Error::Failed { program: program.clone(), status })
 }
 
 fn kernel_release() -> String {
@@ -176,7 +204,7 @@ mod tests {
 
     const ALL: Probe = Probe { kernel: true, namespaces: true, clone_into_cgroup: true, sandbox: true };
 
-    fn isolation(probe: Result<Probe, String>) -> Isolation {
+    fn isolation(probe: Result<Probe, Error>) -> Isolation {
         let dir = tempfile::tempdir().unwrap();
         let mounts = Mounts { unified: Some(dir.path().into()), ..Mounts::default() };
         Isolation::from_probe(Some(Cgroups::new(Mode::V2, &mounts, "berth")), probe)
@@ -187,6 +215,7 @@ mod tests {
         let all = isolation(Ok(ALL));
         assert_eq!(all.detail.trim_end_matches(" (not root)"), "cgroup v2, sandbox");
         assert_eq!(all.missing, [Missing::Network].into());
+
         let no_cgroup_spawn = isolation(Ok(Probe { clone_into_cgroup: false, ..ALL }));
         assert!(no_cgroup_spawn.cgroups.is_none() && no_cgroup_spawn.unusable.is_none());
         assert_eq!(no_cgroup_spawn.missing, [Missing::Cgroups, Missing::Network].into());
@@ -195,6 +224,7 @@ mod tests {
             "{}",
             no_cgroup_spawn.detail
         );
+
         let no_sandbox = isolation(Ok(Probe { sandbox: false, ..ALL }));
         assert_eq!(no_sandbox.missing, [Missing::Sandbox, Missing::Network].into());
     }
@@ -211,7 +241,9 @@ mod tests {
     fn rejects_old_kernel_with_explanation() {
         let message = isolation(Ok(Probe { kernel: false, ..ALL })).unusable.unwrap();
         assert!(message.contains("Linux 5.9 or later is required"), "{message}");
-        let message = isolation(Err("cannot run shim binary x".to_owned())).unusable.unwrap();
+
+        let denied = Error::Spawn { program: "x".into(), source: io::ErrorKind::PermissionDenied.into() };
+        let message = isolation(Err(denied)).unusable.unwrap();
         assert!(message.contains("cannot run shim binary x"), "{message}");
         assert!(isolation(Ok(ALL)).unusable.is_none());
     }

@@ -15,13 +15,13 @@ use berth_types::reason::EndReason;
 
 use super::request::{QueuedLaunch, Request, Spawned, WatcherHandle};
 use super::slots::{self, HeldSlot, IdleSlot, ReusableShim, SlotKey};
-use super::{Host, endpoint, python};
+use super::{Host, endpoint, identities, python, read_grants};
 use crate::cgroups::{self, CgroupLimits, Cgroups};
 use crate::container::ports;
-use crate::devices;
 use crate::executor::{self, Kind, Launch, exit, function};
 use crate::images::store::UnpackedImage;
 use crate::secrets::SecretError;
+use crate::{devices, discovery, networks, volumes};
 use container::ContainerPlan;
 pub(super) use container::install_init;
 
@@ -49,17 +49,27 @@ enum Error {
     #[error("{0}")]
     Ports(#[from] ports::Error),
     #[error("cannot create the task's network: {0}")]
-    Network(String),
+    Network(#[source] networks::Error),
+    #[error("cannot create the task's network: {0}")]
+    Endpoint(#[source] discovery::Error),
+    #[error(transparent)]
+    HostPorts(discovery::Error),
+    #[error(transparent)]
+    Identity(#[from] identities::Error),
+    #[error(transparent)]
+    ReadGrant(#[from] read_grants::Error),
+    #[error(transparent)]
+    Volume(#[from] volumes::Error),
     #[error("directory name {0} is not valid UTF-8")]
     DirName(String),
     #[error("{0}")]
     Group(#[from] cgroups::Error),
     #[error("cannot create {LAUNCH_SPEC_FILE}: {0}")]
-    LaunchSpec(io::Error),
+    LaunchSpec(#[source] io::Error),
     #[error("cannot write {LAUNCH_SPEC_FILE}: {0}")]
-    Write(io::Error),
+    Write(#[source] io::Error),
     #[error("cannot start the task's supervisor process: {0}")]
-    Spawn(io::Error),
+    Spawn(#[source] io::Error),
 }
 
 impl Error {
@@ -73,11 +83,17 @@ impl Error {
                 FailureSource::Task
             }
             Error::Devices(devices::Error::Fractional(_)) | Error::Container(_) => FailureSource::Task,
-            Error::Refused(_) | Error::Ports(_) => FailureSource::MissingProgram,
+            Error::Refused(_)
+            | Error::Ports(_)
+            | Error::HostPorts(_)
+            | Error::Identity(_)
+            | Error::ReadGrant(_)
+            | Error::Volume(_) => FailureSource::MissingProgram,
             Error::Python(error) => error.failure_source(),
             Error::Secrets(missing) => missing.failure_source(),
             Error::Devices(_)
             | Error::Network(_)
+            | Error::Endpoint(_)
             | Error::Group(_)
             | Error::LaunchSpec(_)
             | Error::Write(_)
@@ -101,6 +117,7 @@ impl Launcher {
     /// Launches queued attempts until the executor is dropped.
     pub(super) fn run(self) {
         while let Some(QueuedLaunch { launch, image, stopped }) = self.host.launches.next() {
+            let _span = launch.span().entered();
             let attempt = launch.attempt;
             let command = if stopped.load(Ordering::Acquire) {
                 let reason = EndReason::Cancelled("stopped before it started".into());
@@ -176,12 +193,14 @@ impl Launcher {
             image.as_ref().map(|image| ContainerPlan::new(&self.host.config, launch, image)).transpose()?;
         let mut spec = self.build_spec(launch, slot, container.as_ref())?;
         function::expect_result(launch, &spec.command).map_err(Error::Write)?;
-        launch.reserve_host_ports(self.host.config.registry.as_deref()).map_err(Error::Refused)?;
-        endpoint::attach(&self.host, launch, &mut spec).map_err(Error::Network)?;
+
+        launch.reserve_host_ports(self.host.config.registry.as_deref()).map_err(Error::HostPorts)?;
+        endpoint::attach(&self.host, launch, &mut spec).map_err(Error::Endpoint)?;
         if let Some(container) = container {
             container.apply(&self.host.config, launch, &mut spec)?;
             self.host.add_container(&spec, image);
         }
+
         let devices =
             self.host.config.devices.allocate(Kind::Exec, launch.attempt, &launch.params.resources)?;
         spec.environment.extend(devices.variables);
@@ -189,8 +208,9 @@ impl Launcher {
             sandbox.devices.extend(devices.paths.iter().map(PathBuf::from));
             sandbox.groups.extend(devices.groups);
         }
+
         spec.secrets = self.host.config.secrets.prepare(Kind::Exec, launch)?;
-        self.host.identities.provide(launch, &mut spec).map_err(Error::Refused)?;
+        self.host.identities.provide(launch, &mut spec)?;
         Ok(spec)
     }
 
@@ -219,6 +239,7 @@ impl Launcher {
                 return Ok(Spawned { pid: None, shim, status: status_reader, reusable });
             }
         }
+
         let child = Command::new(&self.host.config.shim_program)
             .arg(berth_shim::SHIM)
             .arg(&launch.dir)

@@ -146,17 +146,24 @@ impl<'a> Source<'a> {
             PythonEntry::Code(text) => (None, text.clone()),
             PythonEntry::Module(_) => (None, String::new()),
         };
+
+        // Pins from the client take precedence over anything that the project declares.
         let path = python.pins_path();
         if let Some(pins) = read(upload, &path)? {
+            if pins.is_empty() {
+                return Ok(None);
+            }
             let has_local_packages = pins.lines().any(|line| line.starts_with("-e "));
-            let source = Source::Pinned { path, digest: sha256(&pins), has_local_packages };
-            return Ok((!pins.is_empty()).then_some(source));
+            return Ok(Some(Source::Pinned { path, digest: sha256(&pins), has_local_packages }));
         }
+
         let dependencies = python.dependencies.as_deref();
-        dependencies.map(require).transpose()?;
-        let lines = text.lines().skip_while(|line| *line != METADATA_START);
-        let metadata: String =
-            lines.take_while(|line| line.starts_with('#')).flat_map(|line| [line, "\n"]).collect();
+        if let Some(path) = dependencies {
+            require(path)?;
+        }
+
+        // Only the builder parses these files, so any sign of a declaration leads to a build.
+        let metadata = inline_metadata(&text);
         let exists = |path: PathBuf| upload.is_some_and(|root| root.join(path).is_file());
         let is_project =
             |dir: &Path| ["pyproject.toml", "requirements.txt"].iter().any(|name| exists(dir.join(name)));
@@ -164,14 +171,19 @@ impl<'a> Source<'a> {
             || !python.requirements.is_empty()
             || !metadata.is_empty()
             || Path::new(script.unwrap_or_default()).ancestors().any(is_project);
+        if !may_declare {
+            return Ok(None);
+        }
+
         let code = script.is_none().then_some(metadata);
-        Ok(may_declare.then_some(Source::Declared {
-            script,
-            code,
-            dependencies,
-            requirements: &python.requirements,
-        }))
+        Ok(Some(Source::Declared { script, code, dependencies, requirements: &python.requirements }))
     }
+}
+
+/// Returns the block of comments that starts with [`METADATA_START`], or an empty string.
+fn inline_metadata(script: &str) -> String {
+    let lines = script.lines().skip_while(|line| *line != METADATA_START);
+    lines.take_while(|line| line.starts_with('#')).flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Reads an uploaded file, if it exists.
@@ -221,11 +233,13 @@ impl PythonTasks {
                 vec![path]
             }
         };
+
         // Unbuffered output reaches the log at once, and is not lost if the task is killed.
         spec.command.splice(1..1, ["-u".to_owned()].into_iter().chain(entry));
         if let Some(root) = root {
             prepend_path(spec, "PYTHONPATH", format!("{0}:{0}/src", root.display()));
         }
+
         self.add_environment(launch, python, upload, spec)?;
         spec.preloader = preloader_arguments(python, &spec.command[0], &spec.work_dir(&launch.dir));
         Ok(())
@@ -245,6 +259,7 @@ impl PythonTasks {
         spec: &mut LaunchSpec,
     ) -> Result<(), Error> {
         let Some(source) = Source::find(python, upload)? else { return Ok(()) };
+
         let builder_root = upload.map(|dir| match (&spec.sandbox, &spec.project) {
             (Some(_), _) => PathBuf::from(UPLOAD_DIR),
             (None, Some(_)) => spec.work_dir(&launch.dir.join(BUILDER_DIR)),
@@ -258,9 +273,11 @@ impl PythonTasks {
             builder_root,
             spec.attempt_dir(&builder_dir),
         )?;
+
         let mut dir = venv.entry.join(VENV_DIR);
         if let Some(sandbox) = &mut spec.sandbox {
-            sandbox.venv = Some(std::mem::replace(&mut dir, VENV_IN_SANDBOX.into()));
+            sandbox.venv = Some(dir);
+            dir = PathBuf::from(VENV_IN_SANDBOX);
             sandbox.read_only_paths.extend(self.config.interpreters.clone());
         }
         spec.command[0] = format!("{}/bin/{INTERPRETER}", dir.display());
@@ -269,6 +286,7 @@ impl PythonTasks {
         Ok(())
     }
 
+    /// Describes how to build the environment, and names its entry in the cache.
     fn venv(
         &self,
         launch: &Launch,
@@ -279,10 +297,12 @@ impl PythonTasks {
     ) -> Result<BuildSpec, Error> {
         let config = &self.config;
         let uv = self.uv().ok_or(Error::NoUv)?;
+
         // The node's other sources would take precedence over the index that the task asks for.
         let uses_defaults = !variables.contains_key(INDEX_VARIABLE);
         let settings: Vec<String> =
             variables.iter().map(|(name, parts)| format!("{name}={parts:?}")).collect();
+
         let has_fixed_root = root.as_deref() == Some(Path::new(UPLOAD_DIR));
         let (pins, uses_upload) = match source {
             // An editable package only refers to the project, whereas the others are copied from it.
@@ -291,15 +311,17 @@ impl PythonTasks {
             }
             Source::Declared { .. } => (None, true),
         };
+
         let plan = Plan {
             source,
-            upload: launch.params.upload.as_ref().filter(|_| uses_upload),
-            index: config.index.as_ref().filter(|_| uses_defaults),
+            upload: if uses_upload { launch.params.upload.as_ref() } else { None },
+            index: if uses_defaults { config.index.as_ref() } else { None },
             extra_indexes: if uses_defaults { config.extra_indexes.as_slice() } else { &[] },
             find_links: if uses_defaults { config.find_links.as_slice() } else { &[] },
             variables: settings,
             interpreters: self.interpreters(),
         };
+
         let output = builder_dir.join(BUILD_DIR);
         let error_file = builder_dir.join(ERROR_FILE);
         let request = serde_json::to_string(&Request {
@@ -311,10 +333,13 @@ impl PythonTasks {
             output,
             error_file,
         })?;
+
+        // The sandbox of the builder must see the package sources that are local directories.
         let sources = plan.find_links.iter().chain(plan.extra_indexes).chain(plan.index);
         let wheel_dirs = sources
             .map(|url| PathBuf::from(url.trim_start_matches("file://")))
             .filter(|path| path.is_absolute());
+
         Ok(BuildSpec {
             entry: self.cache_entry(launch, &plan)?,
             command: [INTERPRETER, "-I", "-Xutf8", "-c", BUILDER, DEPENDENCIES, request.as_str()]
@@ -331,6 +356,7 @@ impl PythonTasks {
             task.environment.iter().map(|(name, value)| (name.clone(), vec![Part::Text(value.clone())]));
         let mut variables: Variables = plain.chain(task.secret_environment.iter().cloned()).collect();
         variables.retain(|name, _| name.starts_with("UV_") || is_proxy(name));
+
         let index = python.index.as_ref();
         let path = |path: &PathBuf| Part::Text(path.display().to_string());
         let own = [
@@ -358,7 +384,9 @@ impl PythonTasks {
         if let Some(uv) = self.uv.get() {
             return Some(uv);
         }
-        let found = unwrap_uv(find_program("uv", self.config.search_path.iter().cloned())?)?;
+
+        let in_path = find_program("uv", self.config.search_path.iter().cloned())?;
+        let found = unwrap_uv(in_path)?;
         Some(self.uv.get_or_init(|| found).as_path())
     }
 }
@@ -368,6 +396,7 @@ fn preloader_arguments(python: &Python, interpreter: &str, work_dir: &Path) -> O
     if python.preload.is_empty() {
         return None;
     }
+
     let script_dir = match &python.entry {
         PythonEntry::Script(path) => work_dir.join(path).parent()?.display().to_string(),
         PythonEntry::Module(_) | PythonEntry::Code(_) => work_dir.display().to_string(),
@@ -406,9 +435,12 @@ fn unwrap_uv(path: PathBuf) -> Option<PathBuf> {
     if magic != *b"#!" {
         return Some(path);
     }
+
     // uv passes its own path to the commands that it runs.
     let arguments = ["run", "--no-project", "--no-config", "--no-cache", "--offline", "printenv", "UV"];
-    let output = Command::new(path).args(arguments).output().ok()?;
+    let output = Command::new(&path).args(arguments).output();
+    let output =
+        output.inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot run uv")).ok()?;
     fs::canonicalize(String::from_utf8(output.stdout).ok()?.trim_end()).ok()
 }
 

@@ -5,9 +5,9 @@
 //! tenant controls the process's environment, so the namespace is the only boundary: it holds the granted
 //! paths and public system files, and nothing else. See capabilities(7) and proc_pid_mountinfo(5).
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use berth_shim::record::SandboxSpec;
 use berth_transfer_spec::document::Document;
@@ -18,6 +18,22 @@ use crate::policy::Policy;
 
 /// The number of `CAP_DAC_READ_SEARCH`.
 const READ_ANY_FILE: u8 = 2;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("cannot check the read grant: cannot read the mount table: {0}")]
+    MountTable(#[source] io::Error),
+    #[error(
+        "cannot use the read grant for {path}: {component} is a symlink, or a user other than root can replace it \
+         with one; grant a path without symlinks whose parent directories only root can write to"
+    )]
+    Replaceable { path: PathBuf, component: PathBuf },
+    #[error(
+        "the read grant for {path} would expose {exposed}, which holds the files of other tenants; grant \
+         narrower paths in the node's policy"
+    )]
+    Exposes { path: PathBuf, exposed: PathBuf },
+}
 
 /// Returns the paths granted to a transfer's tenant, if its source is in one of them.
 pub(super) fn granted_paths<'a>(policy: &'a Policy, launch: &Launch) -> Option<Vec<&'a Path>> {
@@ -45,43 +61,35 @@ fn source(launch: &Launch) -> Option<PathBuf> {
 /// Restricts a transfer's sandbox to the granted `paths` and its `binaries`, and lets it read all files there.
 ///
 /// # Errors
-/// Returns the reason if a path would expose the files of the agent or of other tasks, or if a user could
+/// Fails if a path would expose the files of the agent or of other tasks, or if a user could
 /// redirect it.
 pub(super) fn apply(
     sandbox: &mut SandboxSpec,
     paths: &[&Path],
     binaries: Vec<PathBuf>,
     run_dir: Option<&Path>,
-) -> Result<(), String> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo")
-        .map_err(|error| format!("cannot check the read grant: cannot read the mount table: {error}"))?;
+) -> Result<(), Error> {
+    let mounts = fs::read_to_string("/proc/self/mountinfo").map_err(Error::MountTable)?;
     let mounts = MountTable::parse(&mounts);
+
     let data_dir = sandbox.root.parent().unwrap_or(&sandbox.root);
     // The operator may have moved a subdirectory, such as the volumes, and left a symlink.
     let children = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|child| child.path());
     let private =
         children.chain([data_dir.to_owned()]).chain(run_dir.and_then(Path::parent).map(PathBuf::from));
     let private: Vec<PathBuf> = private.filter_map(|path| path.canonicalize().ok()).collect();
+
     // A path that is missing now is not mounted, because it cannot be checked.
     let paths: Vec<&Path> = paths.iter().copied().filter(|path| path.symlink_metadata().is_ok()).collect();
     for path in &paths {
         if let Some(component) = replaceable_component(path) {
-            return Err(format!(
-                "cannot use the read grant for {}: {} is a symlink, or a user other than root can replace it \
-                 with one; grant a path without symlinks whose parent directories only root can write to",
-                path.display(),
-                component.display()
-            ));
+            return Err(Error::Replaceable { path: path.to_path_buf(), component: component.to_owned() });
         }
         if let Some(exposed) = private.iter().find(|private| mounts.overlap(path, private)) {
-            return Err(format!(
-                "the read grant for {} would expose {}, which holds the files of other tenants; grant \
-                 narrower paths in the node's policy",
-                path.display(),
-                exposed.display()
-            ));
+            return Err(Error::Exposes { path: path.to_path_buf(), exposed: exposed.clone() });
         }
     }
+
     sandbox.minimal_root = true;
     sandbox.capabilities = vec![READ_ANY_FILE];
     sandbox.read_only_paths = paths.iter().map(PathBuf::from).chain(binaries).collect();

@@ -123,6 +123,22 @@ struct State {
 }
 
 impl State {
+    /// Ends the oldest idle slot of the tenants that share resources with `tenant`, if they have enough spare ones.
+    fn end_surplus_idle(&mut self, tenant: &str) {
+        let holder = berth_shares::holder(tenant);
+        let mut positions = Vec::new();
+        for (position, slot) in self.idle.iter().enumerate() {
+            if berth_shares::is_member(&slot.reusable.key.tenant, holder) {
+                positions.push(position);
+            }
+        }
+
+        if positions.len() >= SPARE_SLOTS_PER_TENANT {
+            self.end_idle(positions[0]);
+        }
+    }
+
+    /// Ends an idle slot, and returns its shim. Dropping the slot's channel makes that shim exit.
     fn end_idle(&mut self, position: usize) -> Option<Pidfd> {
         let slot = self.idle.remove(position)?;
         self.ending.insert(slot.name);
@@ -142,13 +158,7 @@ impl Slots {
         }
 
         // Idle slots count toward no quota, so they must not accumulate.
-        let group = berth_shares::holder(&launch.params.labels.tenant);
-        let is_own =
-            |position: &usize| berth_shares::is_member(&state.idle[*position].reusable.key.tenant, group);
-        let own: Vec<usize> = (0..state.idle.len()).filter(is_own).collect();
-        if own.len() >= SPARE_SLOTS_PER_TENANT {
-            state.end_idle(own[0]);
-        }
+        state.end_surplus_idle(&launch.params.labels.tenant);
 
         // A restarted service takes over whatever is left of its previous slot.
         state.ending.remove(&launch.name);
@@ -208,9 +218,11 @@ impl Slots {
     pub(super) fn names(&self) -> HashSet<String> {
         let state = self.state();
         let held = state.held.values().map(|slot| &slot.name);
-        held.chain(state.idle.iter().map(|slot| &slot.name)).chain(&state.ending).cloned().collect()
+        let idle = state.idle.iter().map(|slot| &slot.name);
+        held.chain(idle).chain(&state.ending).cloned().collect()
     }
 
+    /// Returns true if a slot is idle or ending, and must therefore be polled.
     pub(super) fn has_unused(&self) -> bool {
         let state = self.state();
         !state.idle.is_empty() || !state.ending.is_empty()
@@ -221,11 +233,17 @@ impl Slots {
     }
 }
 
+/// Returns false if the host does not report its memory. Idle slots then end by their timeout.
 fn is_memory_short() -> bool {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let value = |name| {
-        text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok())
-    };
-    let sizes = value("MemAvailable:").zip(value("MemTotal:"));
-    sizes.is_some_and(|(available, total)| available * 100 < total * AVAILABLE_MEMORY_MIN)
+    let Ok(meminfo) = fs::read_to_string("/proc/meminfo") else { return false };
+    let Some(available) = meminfo_kib(&meminfo, "MemAvailable:") else { return false };
+    let Some(total) = meminfo_kib(&meminfo, "MemTotal:") else { return false };
+
+    available * 100 < total * AVAILABLE_MEMORY_MIN
+}
+
+/// Parses a line such as `MemTotal: 16384 kB`. See proc_meminfo(5).
+fn meminfo_kib(meminfo: &str, label: &str) -> Option<u64> {
+    let value = meminfo.lines().find_map(|line| line.strip_prefix(label))?;
+    value.split_whitespace().next()?.parse().ok()
 }

@@ -17,10 +17,11 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
+use super::recovery::{self, ShimState};
 use super::request::{Request, Spawned, WatcherHandle};
 use super::slots::ReusableShim;
 use super::straggler::{Straggler, Stragglers};
-use super::{Host, lost, recovery};
+use super::{Host, lost};
 use crate::executor::{Event, EventSink, Kind, exit};
 use attempt::{Phase, ShimStatus, WatchedAttempt};
 
@@ -31,6 +32,8 @@ const REQUEST_QUEUE_CAPACITY: usize = 4096;
 const EPOLL_BATCH_SIZE: usize = 256;
 /// Poll interval for state that has no file descriptor to wait on.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long one wait lasts while nothing needs polling.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The epoll token of the eventfd that wakes the watcher.
 const WAKE: u64 = 0;
 
@@ -72,6 +75,7 @@ impl Watcher {
         epoll
             .add(&*wake, EpollEvent::new(EpollFlags::EPOLLIN, WAKE))
             .expect("cannot register the eventfd with epoll");
+
         let handle = WatcherHandle { requests: Some(sender), wake: Arc::clone(&wake) };
         let watcher = Watcher {
             host,
@@ -94,9 +98,10 @@ impl Watcher {
         let mut ready = [EpollEvent::empty(); EPOLL_BATCH_SIZE];
         let mut poll_at = Instant::now();
         loop {
-            let timeout = if self.needs_poll() { POLL_INTERVAL } else { Duration::from_secs(3600) };
+            let timeout = if self.needs_poll() { POLL_INTERVAL } else { IDLE_TIMEOUT };
             let timeout = EpollTimeout::try_from(timeout).unwrap_or(EpollTimeout::NONE);
             let count = self.epoll.wait(&mut ready, timeout).unwrap_or(0);
+
             for event in &ready[..count] {
                 let source = self.sources.get(&event.data()).copied();
                 let result = match source {
@@ -109,17 +114,20 @@ impl Watcher {
                     return;
                 }
             }
+
+            // Reset the eventfd before reading the queue, so that no wakeup is lost. The read fails if it was not set.
             let _ = self.wake.read();
             loop {
-                match self.requests.try_recv() {
-                    Ok(request) => match self.handle_request(request) {
-                        Ok(()) => {}
-                        Err(SinkClosed) => return,
-                    },
+                let request = match self.requests.try_recv() {
+                    Ok(request) => request,
                     Err(TryRecvError::Empty) => break,
                     Err(TryRecvError::Disconnected) => return,
+                };
+                if self.handle_request(request).is_err() {
+                    return;
                 }
             }
+
             if self.needs_poll() && Instant::now() >= poll_at {
                 poll_at = Instant::now() + POLL_INTERVAL;
                 if self.poll().is_err() {
@@ -134,21 +142,7 @@ impl Watcher {
             Request::Expect { attempt, name, dir, stopped } => {
                 self.attempts.insert(attempt, WatchedAttempt::new(name, dir, Phase::Queued { stopped }));
             }
-            Request::Spawned { attempt, spawned: Spawned { pid, shim, status, reusable } } => {
-                let is_watched = match &reusable {
-                    Some(reusable) => self.watch(&reusable.channel, Source::ShimChannel(attempt)),
-                    None => {
-                        self.watch(&status, Source::StatusPipe(attempt))
-                            && self.watch(&shim, Source::Shim(attempt))
-                    }
-                };
-                self.polling |= !is_watched;
-                if let Some(watched) = self.attempts.get_mut(&attempt) {
-                    (watched.child, watched.reusable) = (pid, reusable.filter(|_| is_watched));
-                    let supervised = Phase::Supervised { shim, status: Some(status) };
-                    watched.phase = if is_watched { supervised } else { Phase::Polled };
-                }
-            }
+            Request::Spawned { attempt, spawned } => self.watch_spawned(attempt, spawned),
             Request::NotStarted { attempt, reason, fault } => {
                 let end = exit::not_started(reason, fault);
                 let holds_slot = |watched: &WatchedAttempt| self.host.slots.held_by(&watched.name).is_some();
@@ -187,6 +181,29 @@ impl Watcher {
         Ok(())
     }
 
+    /// Starts watching the shim of a launched attempt. If epoll cannot do that, its directory is polled instead.
+    fn watch_spawned(&mut self, attempt: AttemptHandle, spawned: Spawned) {
+        let Spawned { pid, shim, status, reusable } = spawned;
+        let is_watched = match &reusable {
+            Some(reusable) => self.watch(&reusable.channel, Source::ShimChannel(attempt)),
+            None => {
+                self.watch(&status, Source::StatusPipe(attempt)) && self.watch(&shim, Source::Shim(attempt))
+            }
+        };
+        self.polling |= !is_watched;
+
+        let Some(watched) = self.attempts.get_mut(&attempt) else { return };
+        watched.child = pid;
+        if is_watched {
+            watched.reusable = reusable;
+            watched.phase = Phase::Supervised { shim, status: Some(status) };
+        } else {
+            // Its channel is dropped, so the shim exits after this task.
+            watched.reusable = None;
+            watched.phase = Phase::Polled;
+        }
+    }
+
     /// Handles data or EOF on a shim's status pipe.
     fn handle_status(&mut self, token: u64, attempt: AttemptHandle) -> Result<(), SinkClosed> {
         // `read_status` closes the pipe, which also removes it from epoll.
@@ -215,10 +232,12 @@ impl Watcher {
             Some(ShimMessage::Idle) => true,
             Some(ShimMessage::Closed) | None => false,
         };
+
         self.sources.remove(&token);
         let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };
         let Some(reusable) = watched.reusable.take() else { return Ok(()) };
         let _ = self.epoll.delete(&reusable.channel);
+
         let mut idle = None;
         match std::mem::replace(&mut watched.phase, Phase::Polled) {
             // A stop may have ended with a kill of the cgroup, which must then not be used again.
@@ -232,7 +251,11 @@ impl Watcher {
         }
         self.attempts.insert(attempt, watched);
 
-        let Some(straggler) = is_free.then(|| self.read_end(attempt)).flatten() else { return Ok(()) };
+        // A shim that has closed its channel is about to exit, and its result is read then.
+        if !is_free {
+            return Ok(());
+        }
+        let Some(straggler) = self.read_end(attempt) else { return Ok(()) };
         if idle.is_some() { self.report_end(straggler, idle) } else { self.finish(straggler) }
     }
 
@@ -245,16 +268,19 @@ impl Watcher {
     /// Reads the result of an attempt whose shim has exited, and reports it once the attempt has no processes
     /// left.
     fn end(&mut self, attempt: AttemptHandle) -> Result<(), SinkClosed> {
-        self.read_end(attempt).map_or(Ok(()), |straggler| self.finish(straggler))
+        let Some(straggler) = self.read_end(attempt) else { return Ok(()) };
+        self.finish(straggler)
     }
 
     /// Stops watching an attempt whose shim has exited or become idle, and reads its result.
     fn read_end(&mut self, attempt: AttemptHandle) -> Option<Straggler> {
         let mut watched = self.attempts.remove(&attempt)?;
+
         // If the shim is a child of this process, it has exited or is about to, and must be reaped. Shims
         // spawned by a previous agent process are not our children.
         self.unreaped.extend(watched.child);
         self.reap_children();
+
         let end = exit::recorded(&watched.dir).unwrap_or_else(|| {
             // Read the status pipe once more, because the shim's exit can be observed before its last status
             // line has been read.
@@ -318,6 +344,7 @@ impl Watcher {
     fn watch(&mut self, fd: impl AsFd, source: Source) -> bool {
         let token = self.next_token;
         self.next_token += 1;
+
         // This fails only if the kernel is out of memory or the limit on epoll watches is very low.
         match self.epoll.add(fd, EpollEvent::new(EpollFlags::EPOLLIN, token)) {
             Ok(()) => {
@@ -357,6 +384,7 @@ impl Watcher {
             watched.forward_stop();
             watched.escalate(groups, now);
         }
+
         let unknown: Vec<AttemptHandle> = self
             .attempts
             .iter()
@@ -364,33 +392,33 @@ impl Watcher {
             .map(|(attempt, _)| *attempt)
             .collect();
         for attempt in unknown {
-            let Some(watched) = self.attempts.get_mut(&attempt) else { continue };
-            match recovery::shim_state(&watched.dir) {
-                recovery::ShimState::Unknown => {}
-                recovery::ShimState::Running { shim, started } => {
-                    let reported_start = watched.started.replace(started).is_some();
-                    if self.watch(&shim, Source::Shim(attempt))
-                        && let Some(watched) = self.attempts.get_mut(&attempt)
-                    {
-                        watched.phase = Phase::Supervised { shim, status: None };
-                    }
-                    if !reported_start {
-                        self.emit(Event::Started {
-                            attempt,
-                            at: started,
-                            ports: self.host.published_ports(attempt),
-                        })?;
-                    }
-                }
-                recovery::ShimState::Recorded(_)
-                | recovery::ShimState::Gone
-                | recovery::ShimState::NotLaunched => {
-                    self.end(attempt)?;
-                }
-            }
+            self.poll_shim(attempt)?;
         }
+
         self.polling = self.attempts.values().any(WatchedAttempt::needs_poll);
         Ok(())
+    }
+
+    /// Learns the state of an unwatched shim from its attempt's directory, and watches it if it is running.
+    fn poll_shim(&mut self, attempt: AttemptHandle) -> Result<(), SinkClosed> {
+        let Some(watched) = self.attempts.get_mut(&attempt) else { return Ok(()) };
+        let (shim, started) = match recovery::shim_state(&watched.dir) {
+            ShimState::Running { shim, started } => (shim, started),
+            ShimState::Unknown => return Ok(()),
+            ShimState::Recorded(_) | ShimState::Gone | ShimState::NotLaunched => return self.end(attempt),
+        };
+        let was_start_reported = watched.started.replace(started).is_some();
+
+        if self.watch(&shim, Source::Shim(attempt))
+            && let Some(watched) = self.attempts.get_mut(&attempt)
+        {
+            watched.phase = Phase::Supervised { shim, status: None };
+        }
+
+        if was_start_reported {
+            return Ok(());
+        }
+        self.emit(Event::Started { attempt, at: started, ports: self.host.published_ports(attempt) })
     }
 }
 

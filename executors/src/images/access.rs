@@ -28,7 +28,7 @@ pub(crate) enum Denial {
     #[error("tasks on this node may not connect to its address")]
     Address,
     #[error("its name does not resolve: {0}")]
-    Unresolved(io::Error),
+    Unresolved(#[source] io::Error),
 }
 
 /// The credentials and the address rules for a tenant's requests to a registry.

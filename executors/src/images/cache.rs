@@ -136,7 +136,9 @@ impl Cache {
         let contents = read(&lease.entry.join(file))?;
         if lease.entry != self.own_entry(key) {
             // Without the record, the entry may have to be pulled again after its owner is erased.
-            let _ = self.record_use(&lease.entry);
+            if let Err(error) = self.record_use(&lease.entry) {
+                tracing::warn!(%error, "cannot record the use of a shared image layer");
+            }
         }
         Some((lease, contents))
     }

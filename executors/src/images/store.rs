@@ -23,6 +23,7 @@ use tokio::time::sleep;
 use super::access::Access;
 use super::cache::{Cache, Description, evict_unused_layers, read_users};
 use super::{Error, Resolution, TenantLimits, helper};
+use crate::cleanup;
 use crate::executor::Launch;
 
 /// The pauses before each repetition of a request that did not reach the registry.
@@ -88,12 +89,13 @@ impl Store {
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
+
         let result = helper::probe(&self.program, &dir);
-        let _ = fs::remove_dir_all(&dir);
+        cleanup::remove_dir_all(&dir);
         result
     }
 
-    /// Asks the registry what a name stands for. Only if it gives no answer does the cache decide.
+    /// Asks the registry for the digest of a name. If the registry is unreachable, a fully cached image is used instead.
     pub(crate) async fn resolve(
         &self,
         launch: &Launch,
@@ -115,24 +117,30 @@ impl Store {
             drop(permit);
 
             if failure.kind == FailureKind::Denied {
-                // A later outage must not bring the image back.
+                // Forget the image, or the cache would grant access during the next outage of the registry.
                 cache.remove_description(reference, access.is_public)?;
             }
             if failure.kind != FailureKind::Unreachable {
                 return Err(Error::not_pulled(reference, failure));
             }
-            match (delays.next(), &known_digest) {
-                (Some(delay), _) => sleep(delay).await,
-                (None, Some(digest)) if self.cached(launch, reference, digest).await.is_some() => {
-                    return Ok(Resolution::from_cache(digest.clone(), &failure));
-                }
-                (None, _) => return Err(Error::not_pulled(reference, failure)),
+            if let Some(delay) = delays.next() {
+                sleep(delay).await;
+                continue;
             }
+
+            if let Some(digest) = &known_digest
+                && self.cached(launch, reference, digest).await.is_some()
+            {
+                return Ok(Resolution::from_cache(digest.clone(), &failure));
+            }
+            return Err(Error::not_pulled(reference, failure));
         };
 
+        // The helper returns no image if the digest is still the known one.
         let description = image.map(|image| Description { image, is_local: false }).or(known);
         let description = description.ok_or_else(|| io::Error::other("the image has no description"))?;
         let digest = description.image.digest.clone();
+
         let names = [reference.with_digest(&digest)?, reference.clone()];
         let is_public = access.is_public;
         let _one_writer = self.limits.acquire(&cache.tenant, "describe", 1).await;
@@ -192,12 +200,8 @@ impl Store {
         access: &Access,
     ) -> Result<UnpackedImage, Error> {
         self.resolve(launch, name, access).await?;
-        self.pull_layers(
-            launch,
-            name,
-            LayerSource { source: access.source(name), is_public: access.is_public },
-        )
-        .await
+        let origin = LayerSource { source: access.source(name), is_public: access.is_public };
+        self.pull_layers(launch, name, origin).await
     }
 
     /// Unpacks the local image at `path`. Its name has the ID that [`Store::resolve_local`] has returned.
@@ -207,13 +211,10 @@ impl Store {
         name: &Reference,
         path: &Path,
     ) -> Result<UnpackedImage, Error> {
-        // Only the descriptions of local images lead to these layers, and a tenant gets those from the policy.
-        self.pull_layers(
-            launch,
-            name,
-            LayerSource { source: Source::Local(path.to_owned()), is_public: true },
-        )
-        .await
+        // Tenants can share these layers. They are found only through the description of a local image, which a tenant
+        // gets only if the node's policy offers it that image.
+        let origin = LayerSource { source: Source::Local(path.to_owned()), is_public: true };
+        self.pull_layers(launch, name, origin).await
     }
 
     async fn pull_layers(
@@ -230,6 +231,7 @@ impl Store {
         let scratch = ScratchDir::create(launch, "pull")?;
 
         for (layer, key) in description.image.layers.iter().zip(description.layer_keys()) {
+            // Wait for any other pull of this layer, after which it is in the cache.
             let _same_layer = self.limits.acquire(&cache.tenant, &key, 1).await;
             let (lease, info) = match self.layer(launch, &key).await {
                 Some(found) => found,
@@ -251,12 +253,14 @@ impl Store {
                     .await?
                 }
             };
+
             image.push(lease, info);
             progress.done = progress.done.saturating_add(layer.bytes);
         }
         Ok(image)
     }
 
+    /// Retries [`Store::unpack`] if the registry is unreachable, or if evicting unused layers has freed disk space.
     async fn unpack_with_retries(
         &self,
         source: &Source,
@@ -266,8 +270,8 @@ impl Store {
         progress: &mut Progress,
     ) -> Result<UnpackedLayer, Failure> {
         for delay in RETRY_DELAYS {
-            let is_limited_by_disk =
-                self.usable_disk_bytes()? < self.bytes_max.saturating_sub(below.info.bytes);
+            let allowed_bytes = self.bytes_max.saturating_sub(below.info.bytes);
+            let is_limited_by_disk = self.usable_disk_bytes()? < allowed_bytes;
             match self.unpack(source, layer, below, dir, progress).await {
                 Err(failure) if failure.kind == FailureKind::Unreachable => {
                     tracing::warn!(%failure, "cannot download a layer; will retry");
@@ -281,6 +285,7 @@ impl Store {
                 }
                 result => return result,
             }
+
             tokio::fs::remove_dir_all(dir).await?;
             sleep(delay).await;
         }
@@ -374,7 +379,7 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        let _ = fs::remove_file(self.dir.join(PROGRESS_FILE));
+        cleanup::remove_file(&self.dir.join(PROGRESS_FILE));
     }
 }
 

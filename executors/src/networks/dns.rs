@@ -68,7 +68,11 @@ impl NameServers {
     }
 
     fn configure(&mut self, firewall: &Firewall) -> io::Result<Option<PathBuf>> {
-        let host_conf = fs::read_to_string(HOST_CONF).unwrap_or_default();
+        let host_conf = match fs::read_to_string(HOST_CONF) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error),
+        };
         let Some(server) = host_conf.lines().find_map(local_server) else { return Ok(None) };
 
         // Tasks that query these servers directly keep working while the agent is down.

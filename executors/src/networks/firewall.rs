@@ -18,7 +18,7 @@ use ipnet::Ipv4Net;
 use super::dns::RelayPorts;
 use super::ruleset::Position::{First, Last};
 use super::ruleset::{Installed, Ruleset};
-use super::{CONTAINER_BRIDGE, GATEWAY, RANGE, VETH_PREFIX, interface_prefix, lock, prefix, routing};
+use super::{CONTAINER_BRIDGE, Error, GATEWAY, RANGE, VETH_PREFIX, interface_prefix, lock, prefix, routing};
 use crate::policy::{DEFAULT_PORTS, Grant, granted};
 
 /// Matches all host interfaces that lead to tasks.
@@ -51,7 +51,7 @@ const CHECK_VALIDITY_MIN: Duration = Duration::from_millis(250);
 /// A check also stays valid for this many times as long as it took, which matters on hosts with very many rules.
 const CHECK_VALIDITY_FACTOR: u32 = 20;
 
-/// An agent's firewall and routing rules. Its methods block and require root, and their errors are human-readable.
+/// An agent's firewall and routing rules. Its methods block and require root.
 #[derive(Debug)]
 pub struct Firewall {
     /// Distinguishes the agents on a host.
@@ -100,7 +100,7 @@ impl Firewall {
     }
 
     /// Installs the rules, unless that has succeeded before. From then on, they are required and kept in place.
-    pub fn install(&self) -> Result<(), String> {
+    pub fn install(&self) -> Result<(), Error> {
         let mut state = self.state();
         if !state.is_required {
             self.reconcile_all(&mut state, false)?;
@@ -111,19 +111,19 @@ impl Firewall {
     }
 
     /// Checks all rules if they are required, and repairs them. Call this periodically.
-    pub fn reconcile(&self) -> Result<(), String> {
+    pub fn reconcile(&self) -> Result<(), Error> {
         let mut state = self.state();
         if state.is_required { self.reconcile_all(&mut state, false) } else { Ok(()) }
     }
 
     /// Like [`Firewall::reconcile`], but also moves intact rules ahead of those that other software has put before them.
-    pub fn reinstall(&self) -> Result<(), String> {
+    pub fn reinstall(&self) -> Result<(), Error> {
         let mut state = self.state();
         if state.is_required { self.reconcile_all(&mut state, true) } else { Ok(()) }
     }
 
     /// Checks and repairs the rules for IPv4, unless that was done a moment ago.
-    pub(crate) fn check_before_start(&self) -> Result<(), String> {
+    pub(crate) fn check_before_start(&self) -> Result<(), Error> {
         let mut state = self.state();
         let is_valid = state.valid_until.is_some_and(|until| Instant::now() < until);
         if !state.is_required || is_valid { Ok(()) } else { self.reconcile_ipv4(&mut state, false) }
@@ -139,14 +139,14 @@ impl Firewall {
     }
 
     /// Sends the connections from the agent's tasks to virtual IP addresses to `port` on [`VirtualIp::PROXY`].
-    pub fn redirect(&self, port: u16) -> Result<(), String> {
+    pub fn redirect(&self, port: u16) -> Result<(), Error> {
         let mut state = self.state();
         let has_changed = state.redirect_port.replace(port) != Some(port);
         if state.is_required && has_changed { self.reconcile_ipv4(&mut state, false) } else { Ok(()) }
     }
 
     /// Sends the DNS queries that the agent's tasks address to their gateway to its relay.
-    pub(super) fn redirect_dns(&self, ports: RelayPorts) -> Result<(), String> {
+    pub(super) fn redirect_dns(&self, ports: RelayPorts) -> Result<(), Error> {
         let mut state = self.state();
         let has_changed = state.dns_relay.replace(ports) != Some(ports);
         if state.is_required && has_changed { self.reconcile_ipv4(&mut state, false) } else { Ok(()) }
@@ -173,7 +173,7 @@ impl Firewall {
         granted(&self.cloud_endpoints, tenant).copied().collect()
     }
 
-    fn reconcile_all(&self, state: &mut State, is_forced: bool) -> Result<(), String> {
+    fn reconcile_all(&self, state: &mut State, is_forced: bool) -> Result<(), Error> {
         // Each layer is repaired even if the other cannot be.
         let routed = routing::reconcile_host(&self.endpoints_of_all());
         if Path::new("/proc/net/if_inet6").exists()
@@ -181,7 +181,7 @@ impl Firewall {
             && !std::mem::replace(&mut state.has_warned_of_ipv6, true)
         {
             tracing::warn!(
-                error,
+                %error,
                 "cannot block IPv6 traffic from tasks; do not enable IPv6 for their networks"
             );
         }
@@ -192,7 +192,7 @@ impl Firewall {
         self.cloud_endpoints.iter().filter(|grant| grant.tenants.is_all()).map(|grant| grant.value).collect()
     }
 
-    fn reconcile_ipv4(&self, state: &mut State, is_forced: bool) -> Result<(), String> {
+    fn reconcile_ipv4(&self, state: &mut State, is_forced: bool) -> Result<(), Error> {
         let started = Instant::now();
         state.valid_until = None;
         let wanted = |installed: &Installed| {
@@ -209,8 +209,12 @@ impl Firewall {
         let has_bridge = Path::new("/proc/sys/net/ipv4/conf").join(CONTAINER_BRIDGE).exists();
         let had_engine_rules =
             has_bridge && fs::read_to_string(&alias).is_ok_and(|text| text.trim() == MASQUERADED);
-        if has_bridge && has_engine_rules && !had_engine_rules {
-            let _ = fs::write(&alias, MASQUERADED);
+        if has_bridge
+            && has_engine_rules
+            && !had_engine_rules
+            && let Err(error) = fs::write(&alias, MASQUERADED)
+        {
+            tracing::debug!(%error, "cannot set the alias of the container bridge");
         }
         self.has_lost_engine_rules.store(had_engine_rules && !has_engine_rules, Ordering::Relaxed);
         Ok(())
@@ -319,7 +323,7 @@ fn replace_if_different(
     program: &'static str,
     wanted: impl Fn(&Installed) -> Vec<Ruleset>,
     is_forced: bool,
-) -> Result<Installed, String> {
+) -> Result<Installed, Error> {
     let mut installed = Installed::read(program)?;
     if !is_forced && wanted(&installed).iter().all(|rules| rules.is_installed(&installed)) {
         return Ok(installed);
@@ -354,7 +358,7 @@ fn uninstall(tags: &[String]) {
     let Ok(installed) = Installed::read("iptables") else { return };
     for tag in tags {
         if let Err(error) = Ruleset::new(tag.clone()).install(&installed) {
-            tracing::warn!(error, "cannot remove firewall rules");
+            tracing::warn!(%error, "cannot remove firewall rules");
         }
     }
 }

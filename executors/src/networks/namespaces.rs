@@ -10,6 +10,8 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 
+use super::Error;
+
 const DIRECTORY: &str = "/run/netns";
 const NONE: Option<&str> = None;
 
@@ -25,7 +27,7 @@ pub(super) fn names() -> impl Iterator<Item = String> {
 /// Creates an empty namespace without a mount, which every new sandbox would have to copy.
 ///
 /// Its name is a link to the returned descriptor. Once that is closed, the link can lead anywhere, so [`delete`] it first.
-pub(super) fn create_linked(name: &str) -> Result<File, String> {
+pub(super) fn create_linked(name: &str) -> Result<File, Error> {
     let created = on_new_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let descriptor = File::open("/proc/thread-self/ns/net")?;
@@ -36,22 +38,21 @@ pub(super) fn create_linked(name: &str) -> Result<File, String> {
         symlink(target, path(name))?;
         Ok(descriptor)
     });
-    created.map_err(|error| format!("cannot create the network namespace {name}: {error}"))
+    created.map_err(|source| Error::CreateNamespace { name: name.to_owned(), source })
 }
 
 /// Creates and mounts an empty namespace, and returns its path.
-pub(super) fn create(name: &str) -> Result<PathBuf, String> {
+pub(super) fn create(name: &str) -> Result<PathBuf, Error> {
     let created = on_new_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
         bind("/proc/thread-self/ns/net", name)
     });
-    created.map_err(|error| format!("cannot create the network namespace {name}: {error}"))
+    created.map_err(|source| Error::CreateNamespace { name: name.to_owned(), source })
 }
 
 /// Gives a name to the namespace of a process, and returns its path.
-pub(super) fn attach(name: &str, pid: i32) -> Result<PathBuf, String> {
-    bind(&format!("/proc/{pid}/ns/net"), name)
-        .map_err(|error| format!("cannot mount the network namespace of process {pid}: {error}"))
+pub(super) fn attach(name: &str, pid: i32) -> Result<PathBuf, Error> {
+    bind(&format!("/proc/{pid}/ns/net"), name).map_err(|source| Error::MountNamespace { pid, source })
 }
 
 fn bind(source: &str, name: &str) -> io::Result<PathBuf> {

@@ -10,7 +10,7 @@ use ipnet::Ipv4Net;
 
 use super::firewall::CLOUD_ENDPOINTS;
 use super::netlink::{self, Action, Rule};
-use super::{CONTAINER_BRIDGE, GATEWAY, RANGE, namespaces};
+use super::{CONTAINER_BRIDGE, Error, GATEWAY, RANGE, namespaces};
 
 /// The priorities of the routing rules. They come right after the lookup of the host's own addresses.
 const ALLOW: u32 = 190;
@@ -46,7 +46,7 @@ pub(super) fn change_endpoints(
     namespace: &str,
     old: &BTreeSet<Ipv4Addr>,
     new: &BTreeSet<Ipv4Addr>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if old == new {
         return Ok(());
     }
@@ -55,12 +55,12 @@ pub(super) fn change_endpoints(
         new.difference(old).try_for_each(|address| allow(*address).add())
     };
     namespaces::inside(&namespaces::path(namespace), change)
-        .map_err(|error| format!("cannot update the network namespace {namespace}: {error}"))
+        .map_err(|source| Error::UpdateNamespace { name: namespace.to_owned(), source })
 }
 
 /// Enables forwarding on the host, except from one task to another and from containers to the cloud's host endpoints that
 /// are not `allowed`. Adds only what is missing.
-pub(super) fn reconcile_host(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), String> {
+pub(super) fn reconcile_host(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), Error> {
     let from_containers = allowed.iter().copied().map(allow).chain(deny_endpoints()).chain([deny(RANGE)]);
     let between_tasks = Rule { source: Some(RANGE), ..deny(RANGE) };
     // Each rule is added even if another cannot be.
@@ -69,25 +69,29 @@ pub(super) fn reconcile_host(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), String>
         if let Err(error) = rule.add()
             && error.kind() != io::ErrorKind::AlreadyExists
         {
-            added = Err(error.to_string());
+            added = Err(Error::Netlink(error));
         }
     }
     added?;
     isolate_bridge_ports();
     if fs::read_to_string(IP_FORWARD).is_ok_and(|text| text.trim() != "1") {
-        fs::write(IP_FORWARD, "1").map_err(|error| format!("cannot write {IP_FORWARD}: {error}"))?;
+        fs::write(IP_FORWARD, "1").map_err(|source| Error::File {
+            verb: "write",
+            path: IP_FORWARD,
+            source,
+        })?;
     }
     Ok(())
 }
 
 /// Removes the rules that let containers reach endpoints that an earlier policy granted, and this one does not.
-pub(super) fn revoke_endpoints(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), String> {
+pub(super) fn revoke_endpoints(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), Error> {
     let revoke = || {
         let granted = netlink::list_rule_destinations(ALLOW, CONTAINER_BRIDGE)?;
         let mut revoked = granted.into_iter().filter(|address| !allowed.contains(address));
         revoked.try_for_each(|address| for_containers(allow(address)).delete())
     };
-    revoke().map_err(|error| error.to_string())
+    revoke().map_err(Error::Netlink)
 }
 
 /// Keeps the bridge from switching frames between containers. Failures are ignored, because a port disappears when its

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use berth_types::encoding::hash;
 
-use super::run_tool;
+use super::{Error, run_tool};
 
 /// The rules that are installed, for IPv4 or IPv6.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(super) enum Position {
 }
 
 impl Installed {
-    pub(super) fn read(program: &'static str) -> Result<Installed, String> {
+    pub(super) fn read(program: &'static str) -> Result<Installed, Error> {
         Ok(Installed { program, text: run_tool(&format!("{program}-save"), &[], "")? })
     }
 
@@ -98,7 +98,7 @@ impl Ruleset {
     }
 
     /// Replaces the rules that have the set's tag, atomically within each table. Creates the chains that are missing.
-    pub(super) fn install(&self, installed: &Installed) -> Result<(), String> {
+    pub(super) fn install(&self, installed: &Installed) -> Result<(), Error> {
         let script = self.script(installed);
         if script.is_empty() {
             return Ok(());

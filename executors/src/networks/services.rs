@@ -4,7 +4,7 @@
 //!   task 198.18.0.7 ──> web-0 = 198.19.4.1 ── DNAT on the host ──> proxy
 //!   proxy ──> 198.18.0.9 ── DNAT in the instance's namespace ──> 198.19.4.1 on its own interface
 //! ```
-//! All functions require root, and their errors are human-readable. `owner` distinguishes the agents on a host.
+//! All functions require root. `owner` distinguishes the agents on a host.
 
 use std::io::Read as _;
 use std::net::{Ipv4Addr, TcpStream};
@@ -20,7 +20,7 @@ use ipnet::Ipv4Net;
 use super::namespaces::{self, delete, inside, names};
 use super::netlink::Link;
 use super::{
-    NO_ADDRESSES, address, address_of, allocate_numbers, connect, lock, number_of, prefix, run_tool, set_up,
+    Error, address, address_of, allocate_numbers, connect, lock, number_of, prefix, run_tool, set_up,
 };
 
 /// A container's interface for traffic to and from services.
@@ -30,9 +30,9 @@ const PROBE: &str = "probe-";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Makes all virtual IP addresses local to the host, so that the proxy can listen on one and connect from any.
-pub fn route_virtual_ips() -> Result<(), String> {
+pub fn route_virtual_ips() -> Result<(), Error> {
     let routed = Link::find("lo").and_then(|loopback| loopback.replace_local_route(virtual_range()));
-    routed.map_err(|error| error.to_string())
+    routed.map_err(Error::Netlink)
 }
 
 fn virtual_range() -> Ipv4Net {
@@ -45,11 +45,11 @@ pub struct Probe(PathBuf);
 
 impl Probe {
     /// Creates the agent's namespace for probes, replacing an earlier one.
-    pub fn create(owner: &str) -> Result<Probe, String> {
+    pub fn create(owner: &str) -> Result<Probe, Error> {
         remove_probe(owner);
         let prefix = prefix(owner);
         let _guard = lock()?;
-        let number = allocate_numbers(1).pop().ok_or(NO_ADDRESSES)?;
+        let number = allocate_numbers(1).pop().ok_or(Error::NoAddresses)?;
         let name = format!("{prefix}{PROBE}{number}");
         let namespace = namespaces::create(&name)?;
         set_up(&prefix, number, &namespace)?;
@@ -58,7 +58,7 @@ impl Probe {
 
     /// Connects to a virtual IP address, and waits for the proxy to answer. It resets the connection of a caller that it
     /// does not know, whereas a missing rule or route refuses the connection or lets it time out.
-    pub fn connect(&self) -> Result<(), String> {
+    pub fn connect(&self) -> Result<(), Error> {
         let connect = || {
             let mut stream =
                 TcpStream::connect_timeout(&(VirtualIp::PROXY.address(), 1).into(), PROBE_TIMEOUT)?;
@@ -66,7 +66,7 @@ impl Probe {
             stream.read(&mut [0]).map(drop)
         };
         match inside(&self.0, connect) {
-            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(error.to_string()),
+            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(Error::Probe(error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -80,8 +80,8 @@ pub fn remove_probe(owner: &str) {
 
 /// Lets the task in a namespace bind to its virtual IP address, on any port. The host still sees only the task's
 /// own address, because virtual ones repeat across tenants.
-pub(super) fn assign_virtual_ip(namespace: &Path, device: &str, virtual_ip: VirtualIp) -> Result<(), String> {
-    let own = address_of(namespace).ok_or("invalid namespace name")?;
+pub(super) fn assign_virtual_ip(namespace: &Path, device: &str, virtual_ip: VirtualIp) -> Result<(), Error> {
+    let own = address_of(namespace).ok_or(Error::InvalidNamespace)?;
     let virtual_ip = virtual_ip.address();
     let rules = format!(
         "*nat\n\
@@ -94,7 +94,7 @@ pub(super) fn assign_virtual_ip(namespace: &Path, device: &str, virtual_ip: Virt
         run_tool("iptables-restore", &["--noflush", "-w"], &rules).map_err(io::Error::other)?;
         fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")
     };
-    inside(namespace, assign).map_err(|error| format!("cannot assign a virtual IP address: {error}"))
+    inside(namespace, assign).map_err(Error::VirtualIp)
 }
 
 /// Gives a container a second interface, unless it has one, and returns its address. The engine reuses its own
@@ -104,22 +104,21 @@ pub fn link_container(
     attempt: AttemptHandle,
     init: Process,
     virtual_ip: Option<VirtualIp>,
-) -> Result<Ipv4Addr, String> {
+) -> Result<Ipv4Addr, Error> {
     let prefix = prefix(owner);
     let existing = names().find(|name| linked_attempt(&prefix, name) == Some(attempt));
     if let Some(number) = existing.as_deref().and_then(number_of) {
         return Ok(address(number));
     }
     let _guard = lock()?;
-    let number = allocate_numbers(1).pop().ok_or(NO_ADDRESSES)?;
+    let number = allocate_numbers(1).pop().ok_or(Error::NoAddresses)?;
     let name = format!("{prefix}{}-{number}", attempt.0);
     let link = || {
         let namespace = namespaces::attach(&name, init.pid)?;
         if Process::from_pid(init.pid).ok() != Some(init) {
-            return Err("the container has exited".to_owned());
+            return Err(Error::ContainerExited);
         }
-        connect(&prefix, number, &namespace, CONTAINER_DEVICE, virtual_range())
-            .map_err(|error| error.to_string())?;
+        connect(&prefix, number, &namespace, CONTAINER_DEVICE, virtual_range()).map_err(Error::Netlink)?;
         virtual_ip.map_or(Ok(()), |virtual_ip| assign_virtual_ip(&namespace, CONTAINER_DEVICE, virtual_ip))
     };
     link().map(|()| address(number)).inspect_err(|_| unlink_containers(owner, |linked| linked == attempt))

@@ -95,6 +95,7 @@ impl Resolver {
             bytes_max: config.engine.images.bytes_max,
             limits: TenantLimits::default(),
         };
+
         let sandbox_obstacle = sandbox.container_obstacle().or_else(|| {
             let cause = store.probe().err()?;
             Some(format!(
@@ -102,6 +103,7 @@ impl Resolver {
                  ext4, XFS or Btrfs"
             ))
         });
+
         Resolver {
             policy: Arc::new(config.sandbox.policy.clone()),
             secrets: config.sandbox.secrets.clone(),
@@ -147,10 +149,11 @@ impl Resolver {
     }
 
     async fn choose_and_resolve(&self, launch: &Launch) -> Result<ResolvedImage, ImageFailure> {
-        // The name becomes part of paths in the cache.
+        // The tenant's name becomes part of paths in the cache.
         if !NameKind::Object.is_valid(&launch.params.labels.tenant) {
             return Err(Error::InvalidAssignment.into());
         }
+
         let reference = images::reference_of(launch).map_err(Error::from)?;
         let runtime = self.choose_runtime(launch, &reference).await?;
         let is_sandboxed = runtime == ContainerRuntime::Sandbox;
@@ -160,8 +163,8 @@ impl Resolver {
             None => self.look_up(launch, &reference, runtime).await?,
         };
 
-        self.prepared()
-            .insert(launch.attempt, if is_sandboxed { Prepared::Sandbox(None) } else { Prepared::Engine });
+        let prepared = if is_sandboxed { Prepared::Sandbox(None) } else { Prepared::Engine };
+        self.prepared().insert(launch.attempt, prepared);
         Ok(ResolvedImage { digest, runtime, warning })
     }
 
@@ -184,9 +187,12 @@ impl Resolver {
             }
             Ok(self.engine.resolve(launch, reference).await.map_err(Error::from)?)
         };
+
         self.lookups.get_or_insert(key, OnceCell::new()).get_or_init(resolve).await.clone()
     }
 
+    /// Prefers the engine for a tenant with the `docker_engine` grant, and the sandbox for any other. If the preferred
+    /// runtime cannot run the container, the other one does.
     async fn choose_runtime(
         &self,
         launch: &Launch,
@@ -227,6 +233,7 @@ impl Resolver {
         let digest = launch.params.image_digest.as_ref().ok_or(Error::InvalidAssignment)?;
         let name = &reference.with_digest(digest).map_err(images::Error::from)?;
 
+        // Wait for any other pull of this image, after which it is in the cache.
         let _same_image = store.limits.acquire(&launch.params.labels.tenant, digest, 1).await;
         if let Some(image) = store.cached(launch, reference, digest).await {
             return Ok(image);
@@ -235,12 +242,12 @@ impl Resolver {
         match self.origin(launch, reference).await? {
             Origin::Registry(access) => Ok(store.pull(launch, name, &access).await?),
             Origin::ImageDir(path) => {
-                if store.resolve_local(launch, reference, &path, None).await? != *digest {
-                    return Err(images::Error::Changed {
-                        image: reference.to_string(),
-                        digest: digest.clone(),
-                    }
-                    .into());
+                // The operator may have replaced the file since the name was resolved.
+                let current_digest = store.resolve_local(launch, reference, &path, None).await?;
+                if current_digest != *digest {
+                    let changed =
+                        images::Error::Changed { image: reference.to_string(), digest: digest.clone() };
+                    return Err(changed.into());
                 }
                 Ok(store.import(launch, name, &path).await?)
             }
@@ -270,7 +277,8 @@ impl Resolver {
             return Ok(Origin::Engine(id));
         }
 
-        Ok(Origin::Registry(Box::new(Access::check(&self.policy, &self.secrets, launch, reference).await?)))
+        let access = Access::check(&self.policy, &self.secrets, launch, reference).await?;
+        Ok(Origin::Registry(Box::new(access)))
     }
 
     async fn find_in_image_dir(
@@ -293,6 +301,7 @@ fn host_privilege(launch: &Launch) -> Option<String> {
     if security.privileged {
         return Some("the task is `privileged`".to_owned());
     }
+
     let capability =
         security.capabilities.iter().find(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str()))?;
     Some(format!("the task requests the capability {capability}"))
@@ -310,6 +319,7 @@ impl ImageResolver for Resolver {
             if !matches!(resolver.prepared().get(&launch.attempt), Some(Prepared::Sandbox(_))) {
                 return Ok(());
             }
+
             let image = resolver.pull_for_sandbox(&launch).await?;
             if let Some(prepared) = resolver.prepared().get_mut(&launch.attempt) {
                 *prepared = Prepared::Sandbox(Some(Box::new(image)));

@@ -29,7 +29,8 @@ const A: u32 = 1_900_000_021;
 const B: u32 = 1_900_000_022;
 
 fn privileged_fixture() -> Option<DockerFixture> {
-    DockerFixture::new().filter(|_| require_root())
+    let fixture = DockerFixture::new()?;
+    require_root().then_some(fixture)
 }
 
 fn with_policy(fixture: &DockerFixture, policy: Policy) -> Agent {

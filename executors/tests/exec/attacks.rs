@@ -90,7 +90,11 @@ fn check_isolation() {
 
 #[test]
 fn agent_data_is_hidden_in_any_location() {
-    for parent in ["/opt", "/var/tmp", "/run"].into_iter().filter(|_| require_root()) {
+    if !require_root() {
+        return;
+    }
+
+    for parent in ["/opt", "/var/tmp", "/run"] {
         let fixture = ExecFixture::new_in(parent, Best);
         fs::write(fixture.path().join("journal"), "secret").unwrap();
         let mut agent = fixture.start();

@@ -22,7 +22,11 @@ use crate::fixture::{Agent, ExecFixture, has_cgroups, wait_for};
 fn state(process: Process) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid)).ok()?;
     let now = Process::from_pid(process.pid).ok()?;
-    stat[stat.rfind(')')? + 1..].trim_start().chars().next().filter(|_| now == process)
+    if now != process {
+        return None;
+    }
+
+    stat[stat.rfind(')')? + 1..].trim_start().chars().next()
 }
 
 fn start_task(fixture: &ExecFixture, agent: &mut Agent) -> Launch {
@@ -107,11 +111,12 @@ struct Freezer(PathBuf);
 impl Freezer {
     fn new(name: &str) -> Option<Freezer> {
         let mounts = Mounts::read().unwrap();
-        let Some(mount) = mounts.v1.get("freezer").filter(|_| has_cgroups().is_some()) else {
+        if !mounts.v1.contains_key("freezer") || has_cgroups().is_none() {
             skip("unkillable processes require the cgroup v1 freezer");
             return None;
-        };
-        let group = mount.join(name);
+        }
+
+        let group = mounts.v1["freezer"].join(name);
         fs::create_dir(&group).unwrap();
         Some(Freezer(group))
     }

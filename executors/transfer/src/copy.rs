@@ -84,11 +84,14 @@ pub struct Summary {
 pub(crate) fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
     with_transfer(location::open(spec)?, spec, counts, |transfer| {
         let mut summary = transfer.run()?;
+
         if spec.options.verify == Verify::ReadBack {
-            // The same transfer covers the same paths, measures ages from the same instant, and
-            // has the same body of a URL.
-            let verification = transfer.verify(&*location::open_destination(spec)?, true)?;
-            (summary.is_verified, summary.data_version) = (true, verification.data_version());
+            // Verification reuses the transfer, so that it covers the same paths, measures ages from the same
+            // instant, and sees the same download of a URL.
+            let destination = location::open_destination(spec)?;
+            let verification = transfer.verify(&*destination, true)?;
+            summary.is_verified = true;
+            summary.data_version = verification.data_version();
         }
         Ok(summary)
     })
@@ -118,13 +121,15 @@ fn with_transfer<T>(
         let cause = "it is not a directory; end its name with `/`, or remove `mirror`";
         return Err(Error::invalid(format!("cannot mirror {}: {cause}", spec.from)));
     }
-    let destination = (!spec.options.replace).then(|| location::open_destination(spec)).transpose()?;
+
+    let destination = if spec.options.replace { None } else { Some(location::open_destination(spec)?) };
     let transfer =
         Transfer { destination: destination.as_deref(), ..Transfer::new(&endpoints, spec, counts)? };
     location::ensure_separate(spec, &transfer.filter.prune())?;
     operation(&transfer)
 }
 
+/// One attempt to copy files from a source to a sink. Its workers share it.
 #[derive(Debug)]
 pub struct Transfer<'a> {
     endpoints: &'a Endpoints,
@@ -143,7 +148,7 @@ pub struct Transfer<'a> {
     first_listing: OnceLock<SortedListing>,
     /// A mirror has found files to delete.
     has_surplus: AtomicBool,
-    /// From then on, the union of the first listing and the next one takes its place.
+    /// The union of the first listing and the next one. It replaces `first_listing` once `has_surplus` is set.
     extended_listing: OnceLock<SortedListing>,
 }
 
@@ -194,33 +199,45 @@ impl<'a> Transfer<'a> {
         let mut summary = Summary::default();
         let mut passes = 0;
         let mut is_first = true;
+
         loop {
-            let (mut found, tally) = self
-                .run_pass(std::mem::take(&mut is_first), None)
-                .map_err(|error| self.with_progress(error))?;
+            let (mut found, tally) =
+                self.run_pass(is_first, None).map_err(|error| self.with_progress(error))?;
+            is_first = false;
             summary.copied += tally.copied;
-            (summary.files, summary.bytes) = (found.files, found.bytes);
-            if tally.pending_parts > 0 && self.options.shard.is_some_and(|share| share.index == 0) {
+            summary.files = found.files;
+            summary.bytes = found.bytes;
+
+            // The first shard does not end before the files that all shards upload together are complete.
+            let is_first_shard = self.options.shard.is_some_and(|shard| shard.index == 0);
+            if tally.pending_parts > 0 && is_first_shard {
                 self.other_shards.wait(tally.pending_parts)?;
                 continue;
             }
+
             // A listing can miss a file that is being renamed under both names. Its old copy is only deleted
             // after another listing has had the chance to find the new name.
             if found.surplus.files > 0 && !self.has_surplus.swap(true, Relaxed) && tally.failures.is_empty() {
                 continue;
             }
+
             passes += 1;
             let is_last = passes == MAX_PASSES || found.is_write_only;
             if !tally.failures.is_empty() {
                 let obstacles = self.remove_obstacles(&mut found, &tally.failures)?;
                 summary.deleted += obstacles.files;
-                if is_last || (!obstacles.any && tally.changed == 0) {
-                    self.finish(found)?;
-                    return Err(self.failure(&tally));
+
+                let may_succeed_next = obstacles.any || tally.changed > 0;
+                if may_succeed_next && !is_last {
+                    continue;
                 }
-            } else if tally.changed == 0
-                && (tally.unsettled.is_empty() || self.options.verify == Verify::None)
-            {
+
+                self.finish(found)?;
+                return Err(self.failure(&tally));
+            }
+
+            let is_settled = tally.unsettled.is_empty() || self.options.verify == Verify::None;
+            if tally.changed == 0 && is_settled {
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);
@@ -228,7 +245,9 @@ impl<'a> Transfer<'a> {
                 self.finish(found)?;
                 summary.deleted += deleted?;
                 return Ok(summary);
-            } else if is_last {
+            }
+
+            if is_last {
                 let error = unsettled_error(&tally.unsettled, found.is_write_only);
                 self.finish(found)?;
                 return Err(error);
@@ -241,12 +260,14 @@ impl<'a> Transfer<'a> {
         tracing::debug!(is_first, workers = self.workers(), "comparing both sides and copying");
         let pass = Pass { is_first, work: WorkQueue::new(self.memory_max()), dry_run };
         let mut found = Findings::default();
+
         thread::scope(|scope| {
             for _ in 0..self.workers() {
                 scope.spawn(|| self.work(&pass));
             }
             pass.work.close(self.compare(&pass, &mut found));
         });
+
         Ok((found, pass.work.into_tally()?))
     }
 
@@ -262,6 +283,7 @@ impl<'a> Transfer<'a> {
                 finished => finished?,
             }
         }
+
         sink.sync()
     }
 
@@ -297,7 +319,8 @@ impl<'a> Transfer<'a> {
     /// Returns a source entry with the path that it gets at the destination.
     fn at_destination(&self, mut source: Entry) -> Entry {
         if let Some(name) = &self.endpoints.renamed {
-            (source.path, source.raw_path) = (name.clone(), None);
+            source.path = name.clone();
+            source.raw_path = None;
         }
         source
     }
@@ -306,10 +329,10 @@ impl<'a> Transfer<'a> {
     /// copied twice.
     fn add_progress(&self, bytes: u64) {
         let total = self.counts.bytes.load(Relaxed);
-        let _ = self
-            .counts
-            .done_bytes
-            .fetch_update(Relaxed, Relaxed, |done| Some((done + bytes).min(total.max(done))));
+        let add = |done: u64| Some((done + bytes).min(total.max(done)));
+
+        // The update cannot fail, because `add` always returns a value.
+        let _ = self.counts.done_bytes.fetch_update(Relaxed, Relaxed, add);
     }
 }
 

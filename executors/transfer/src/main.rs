@@ -47,12 +47,17 @@ struct DirGuard<'a>(&'a Path);
 
 impl Drop for DirGuard<'_> {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(self.0);
+        // The directory holds credentials, so the user must know if it stays.
+        if let Err(error) = fs::remove_dir_all(self.0)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            log(&format!("cannot delete {}: {error}", self.0.display()));
+        }
     }
 }
 
 fn main() -> ExitCode {
-    // The command would inherit the signal mask that the other modes set.
+    // These two modes come first, because a task's command would inherit the signal mask that the others set.
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let failure = match arguments.as_slice() {
         [flag, dir, command @ ..] if flag == WITH_CONNECTIONS_FLAG => sdks::exec(dir.as_ref(), command).err(),
@@ -66,10 +71,11 @@ fn main() -> ExitCode {
         log(&error.message);
         return ExitCode::from(error.kind as u8);
     }
+
     shutdown::install_signal_handler();
     let Some(dir) = std::env::args_os().nth(1) else {
         log("usage: berth-transfer DIR, where DIR contains a transfer spec; `berth cp FROM TO` creates one");
-        return ExitCode::from(64);
+        return ExitCode::from(Kind::Invalid as u8);
     };
     if dir == FETCH_TOKEN_FLAG {
         return fetch_token();
@@ -80,28 +86,28 @@ fn main() -> ExitCode {
     }
 
     let dir = Path::new(&dir);
+    let is_interactive = arguments.get(1).is_some_and(|flag| flag == DELETE_SPEC_FLAG);
     // `berth cp` created the directory for this process only. Clean it up even if `berth cp` is killed.
-    let temp_dir = std::env::args_os().nth(2).filter(|flag| flag == DELETE_SPEC_FLAG).map(|_| {
+    let _dir_guard = if is_interactive { Some(DirGuard(dir)) } else { None };
+    if is_interactive {
         shutdown::stop_on_parent_exit();
+
+        // Enforce the timeout here, because there is no supervisor to kill this process if a service hangs.
         let path = dir.to_owned();
         thread::spawn(move || {
-            while !shutdown::is_requested() {
-                thread::sleep(POLL_INTERVAL);
-            }
-            // Enforce the timeout here, because there is no supervisor to kill this process if a service
-            // hangs.
-            thread::sleep(SHUTDOWN_TIMEOUT);
+            wait_for_shutdown_timeout();
             drop(DirGuard(&path));
             process::exit(Kind::Stopped as i32)
         });
-        DirGuard(dir)
-    });
+    }
+
     let result = read_document(dir).and_then(|document| match document {
         Document::Transfer(task) => copy(task, dir),
         Document::Wait(task) => wait(task, dir),
         Document::Sql(task) => run_sql(task, dir),
         Document::Remote(task) => run_remote_job(task, dir),
     });
+
     let (code, final_status, hint) = match result {
         Ok(final_status) => (ExitCode::SUCCESS, final_status, ""),
         Err(error) => {
@@ -111,11 +117,20 @@ fn main() -> ExitCode {
             (ExitCode::from(error.kind as u8), message, hint)
         }
     };
+
     // An interactive user has already seen the message on stderr.
-    if temp_dir.is_none() {
+    if !is_interactive {
         progress::final_status(&final_status, hint);
     }
     code
+}
+
+/// Returns once shutdown has been requested and the time allowed for it has passed.
+fn wait_for_shutdown_timeout() {
+    while !shutdown::is_requested() {
+        thread::sleep(POLL_INTERVAL);
+    }
+    thread::sleep(SHUTDOWN_TIMEOUT);
 }
 
 /// Reads an identity's settings from stdin, and prints a token for it as one line of JSON.
@@ -173,22 +188,12 @@ fn copy(task: document::Transfer, dir: &Path) -> Result<String, Error> {
     let outcome = run(&spec);
     let totals = spec.report.totals();
     publish_warnings(&totals);
+
     let message = match outcome? {
         Outcome::Copied(summary) => {
             log(&(full_summary(&summary) + &totals.counts()));
-            let Summary { files, bytes, copied, deleted, rows, rejected_rows: bad, data_version, .. } =
-                &summary;
-            let rows = rows.map(|rows| format!("rows={rows}\nbad={bad}\n")).unwrap_or_default();
-            let data_version = data_version
-                .as_ref()
-                .map(|data_version| format!("data_version={data_version}\n"))
-                .unwrap_or_default();
-            write_outputs(&format!(
-                "files={files}\nbytes={bytes}\ncopied={copied}\ndeleted={deleted}\n{rows}{data_version}"
-            ));
-            if let Some(name) = &summary.generation {
-                write_outputs(&format!("generation={name}\n"));
-            }
+            publish_summary(&summary);
+
             let first = totals.messages.first().map(|first| format!(" ({first})")).unwrap_or_default();
             return Ok(short_summary(&summary) + &totals.counts() + &first);
         }
@@ -205,14 +210,35 @@ fn copy(task: document::Transfer, dir: &Path) -> Result<String, Error> {
             format!("verified: {}, {} bytes", file_count(verification.files), verification.bytes)
         }
     };
+
     let message = message + &totals.counts();
     log(&message);
     Ok(message)
 }
 
+/// Writes the figures of a finished transfer to the task's outputs.
+fn publish_summary(summary: &Summary) {
+    let Summary { files, bytes, copied, deleted, rejected_rows, .. } = summary;
+    let mut outputs = format!("files={files}\nbytes={bytes}\ncopied={copied}\ndeleted={deleted}\n");
+
+    if let Some(rows) = summary.rows {
+        outputs.push_str(&format!("rows={rows}\nbad={rejected_rows}\n"));
+    }
+    if let Some(data_version) = &summary.data_version {
+        outputs.push_str(&format!("data_version={data_version}\n"));
+    }
+    if let Some(name) = &summary.generation {
+        outputs.push_str(&format!("generation={name}\n"));
+    }
+    write_outputs(&outputs);
+}
+
 /// Writes what was skipped or altered to the log and the outputs, whether or not the transfer succeeded.
 fn publish_warnings(totals: &Totals) {
-    totals.first_messages(usize::MAX).iter().for_each(|message| log(&format!("warning: {message}")));
+    for message in totals.first_messages(usize::MAX) {
+        log(&format!("warning: {message}"));
+    }
+
     let Totals { skipped, altered, .. } = totals;
     let warnings = totals.first_messages(WARNINGS_IN_OUTPUT).join(" | ");
     write_outputs(&format!("skipped={skipped}\naltered={altered}\nwarnings={warnings}\n"));
@@ -222,12 +248,14 @@ fn publish_warnings(totals: &Totals) {
 fn describe_plan(plan: &Plan) -> Result<String, Error> {
     let Plan { files, missing, bytes, surplus, rejection, lines, rate } = plan;
     lines.iter().for_each(|line| log(line));
+
     let copied = format!("{missing} of {files} files ({bytes} bytes) would be copied");
     if let Some(message) = rejection {
         let message =
             format!("{copied}, and then the transfer would fail: {message}, so nothing would be deleted");
         return Err(Error::new(Kind::Conflict, message));
     }
+
     let message = format!("{copied}, and {surplus} would be deleted at the destination");
     Ok(match rate {
         Some(rate) => {

@@ -51,6 +51,7 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
         Some(selector) => restore(spec, plan, selector)?,
         None => start(spec, plan)?,
     };
+
     spec.report.ensure_exact()?;
     if spec.options.rerun > 0 && spec.receipt().is_some() && plan.work != Work::Stream {
         spec.report.warn(
@@ -67,16 +68,24 @@ fn start(spec: &TransferSpec, plan: plan::Plan) -> Result<Outcome, Error> {
             volume, or a writable path in the node's policy";
         return Err(Error::invalid(format!("{} {why}", spec.to)));
     }
+
     let mut spec = spec.clone();
-    match spec.options.shard.take_if(|_| !plan.is_divisible()) {
-        Some(shard) if shard.index > 0 => return Ok(Outcome::Copied(Summary::default())),
-        Some(_) => spec
-            .report
-            .warn("`count` has no effect: this transfer cannot be split, so the first task does all of it"),
-        None => {}
+    if !plan.is_divisible()
+        && let Some(shard) = spec.options.shard.take()
+    {
+        if shard.index > 0 {
+            return Ok(Outcome::Copied(Summary::default()));
+        }
+        spec.report
+            .warn("`count` has no effect: this transfer cannot be split, so the first task does all of it");
     }
+
     let next = |staged: &TransferSpec| execute(staged, plan.work);
-    match plan.staging.filter(|_| !matches!(spec.options.mode, Mode::List | Mode::Generations)) {
+    if matches!(spec.options.mode, Mode::List | Mode::Generations) {
+        return next(&spec);
+    }
+
+    match plan.staging {
         Some(Staging::Command) => pipe::from(&spec, plan.work, next),
         Some(Staging::Documents) => documents::stage(&spec, plan.work, next),
         None => next(&spec),
@@ -87,6 +96,7 @@ fn execute(spec: &TransferSpec, work: Work) -> Result<Outcome, Error> {
     if work == Work::Files && matches!(spec.options.mode, Mode::Copy | Mode::Plan) {
         rows::refuse_unconverted(spec)?;
     }
+
     Ok(match (spec.options.mode, work) {
         (Mode::Copy, _) => Outcome::Copied(transfer(spec, work)?),
         (Mode::List, _) => Outcome::Listed(list(spec)?),
@@ -131,6 +141,7 @@ fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
 fn restore(spec: &TransferSpec, plan: plan::Plan, selector: &str) -> Result<Outcome, Error> {
     let snapshot = backup::Snapshot::open(spec, selector)?;
     let spec = snapshot.as_source_of(spec);
+
     let mut outcome = start(&spec, plan)?;
     if let Outcome::Copied(summary) = &mut outcome {
         snapshot.report_lost_attributes(&spec)?;
@@ -147,6 +158,7 @@ fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
     let counts = Counts::default();
     let verification = Transfer::new(&ends, spec, &counts)?
         .verify(&*location::open_destination(spec)?, data_version.is_none())?;
+
     if data_version.is_some() && data_version != verification.data_version().as_ref() {
         let why = "at least one file was changed, renamed, added or deleted";
         let text = format!("{} has changed since the transfer: {why}", spec.to);
@@ -160,17 +172,20 @@ fn with_progress<T>(counts: &Counts, operation: impl FnOnce() -> Result<T, Error
     thread::scope(|scope| {
         let reporter = scope.spawn(|| counts.report());
         // The guard stops the progress reporter even if `operation` panics.
-        let _guard = ReporterGuard(counts, reporter.thread().clone());
+        let _guard = ReporterGuard { counts, reporter: reporter.thread().clone() };
         operation()
     })
 }
 
 /// Stops the progress reporter on drop.
-struct ReporterGuard<'a>(&'a Counts, Thread);
+struct ReporterGuard<'a> {
+    counts: &'a Counts,
+    reporter: Thread,
+}
 
 impl Drop for ReporterGuard<'_> {
     fn drop(&mut self) {
-        self.0.is_finished.store(true, Relaxed);
-        self.1.unpark();
+        self.counts.is_finished.store(true, Relaxed);
+        self.reporter.unpark();
     }
 }

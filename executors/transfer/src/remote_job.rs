@@ -189,7 +189,10 @@ impl RemoteJob {
             };
             if error.kind != Kind::Unavailable {
                 // The service may have rejected the request as a duplicate of one that was delayed.
-                return self.find().ok().flatten().ok_or(error);
+                let found = self.find().inspect_err(|failure| {
+                    tracing::debug!(kind = ?failure.kind, "cannot look for an earlier submission of the job");
+                });
+                return found.ok().flatten().ok_or(error);
             }
             progress::note(&format!("{error}; checking whether it was started"));
             if !self.api.can_find() {

@@ -86,6 +86,7 @@ impl Report {
         let totals = &mut self.entries().totals;
         let messages = other.messages.iter().take(MAX_MESSAGES - totals.messages.len());
         totals.messages.extend(messages.map(|message| printable(&format!("{prefix}{message}"))));
+
         totals.skipped += other.skipped;
         totals.altered += other.altered;
         totals.warnings += other.warnings;
@@ -106,24 +107,23 @@ impl Report {
 
     /// Fails if the spec is `exact` and anything has been reported. Call it before a commit.
     pub fn ensure_exact(&self) -> Result<(), Error> {
-        let totals = &self.entries().totals;
-        match totals.messages.first().filter(|_| self.is_exact) {
-            None => Ok(()),
-            Some(first) => {
-                let more = if totals.warnings > 1 {
-                    format!(" (and {} more)", totals.warnings - 1)
-                } else {
-                    String::new()
-                };
-                Err(Error::new(Kind::Rejected, format!("cannot make an exact copy: {first}{more}")))
-            }
+        if !self.is_exact {
+            return Ok(());
         }
+
+        let totals = &self.entries().totals;
+        let Some(first) = totals.messages.first() else { return Ok(()) };
+        let more =
+            if totals.warnings > 1 { format!(" (and {} more)", totals.warnings - 1) } else { String::new() };
+        Err(Error::new(Kind::Rejected, format!("cannot make an exact copy: {first}{more}")))
     }
 
+    /// Records a message and lets `count` update the totals, unless the same message was recorded before.
     fn add(&self, message: &str, count: impl FnOnce(&mut Totals)) {
         let mut hash = [0; 16];
         blake3::Hasher::new().update(message.as_bytes()).finalize_xof().fill(&mut hash);
         let hash = u128::from_le_bytes(hash);
+
         let Entries { totals, seen } = &mut *self.entries();
         if seen.contains(&hash) {
             return;
@@ -131,6 +131,7 @@ impl Report {
         if seen.len() < MAX_REMEMBERED {
             seen.insert(hash);
         }
+
         count(totals);
         totals.warnings += 1;
         if totals.messages.len() < MAX_MESSAGES {
@@ -149,6 +150,7 @@ impl Totals {
         let counts = [(self.skipped, "skipped"), (self.altered, "altered")];
         let counts = counts.iter().filter(|(count, _)| *count > 0);
         let text: String = counts.map(|(count, what)| format!(", {count} {what}")).collect();
+
         match self.warnings {
             1 if text.is_empty() => ", 1 warning".to_owned(),
             2.. if text.is_empty() => format!(", {} warnings", self.warnings),
@@ -160,7 +162,9 @@ impl Totals {
     pub fn first_messages(&self, count: usize) -> Vec<String> {
         let mut lines: Vec<String> = self.messages.iter().take(count).cloned().collect();
         let omitted = self.warnings - lines.len() as u64;
-        lines.extend((omitted > 0).then(|| format!("and {omitted} more")));
+        if omitted > 0 {
+            lines.push(format!("and {omitted} more"));
+        }
         lines
     }
 }
@@ -193,6 +197,7 @@ mod tests {
             report.skipped("a\nfiles=0", "it is a FIFO");
             report.altered_many(3, "3 values of `rate`", "rounded");
         }
+
         let totals = report.totals();
         assert_eq!(totals.counts(), ", 1 skipped, 3 altered");
         assert_eq!(totals.first_messages(1), ["skipped a\\nfiles=0: it is a FIFO", "and 1 more"]);

@@ -18,7 +18,7 @@ use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::options::{Options, RowsMode};
 use crate::store::Source;
-use crate::store::connector::Batch;
+use crate::store::rows::connector::Batch;
 use crate::task;
 
 #[derive(Debug, Clone, Default)]
@@ -68,8 +68,11 @@ impl TransferSpec {
     /// Returns the key under which the destination notes that this run has appended its rows. A stream needs none,
     /// because it has a position.
     pub(crate) fn receipt(&self) -> Option<String> {
+        if self.options.rows != RowsMode::Append || self.batch.is_some() {
+            return None;
+        }
+
         task::receipt_key(self.options.rerun)
-            .filter(|_| self.options.rows == RowsMode::Append && self.batch.is_none())
     }
 
     /// Keeps a truncated export or a wrong filter from emptying a table or an index, which would get this many rows.

@@ -13,7 +13,7 @@ use berth_transfer_spec::document::{Piece, Sql};
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
-use crate::store::{connector, mysql, postgres};
+use crate::store::rows::{connector, mysql, postgres};
 use crate::task::{self, progress, shutdown};
 
 /// The table of receipts, in the connection's default schema.

@@ -1,5 +1,5 @@
-//! The store interface. A transfer has no checkpoint of its own; its progress is derived from the
-//! destination.
+//! The stores, and the interface of those that hold files. File stores are in [`files`], and databases and search
+//! engines in `rows`. A file transfer has no checkpoint of its own; its progress is derived from the destination.
 //!
 //! A listing may be in any order, and hides nothing: whatever is not a regular file is an entry of another
 //! [`EntryKind`]. The engine sorts listings, and decides what to copy and what to report. A store for a single
@@ -18,34 +18,20 @@ use crate::error::{Error, Kind};
 pub use crate::spec::filter::Prune;
 use checksum::Checksum;
 pub use entry::{Entry, EntryKind, Owner};
+pub(crate) use files::walk::is_partial_file;
 pub use loss::{Loss, Property};
 pub use properties::{BlobType, Properties};
 pub(crate) use sequential::reader;
-pub(crate) use walk::is_partial_file;
 
 pub(crate) mod azqueue;
-pub(crate) mod aztable;
-pub mod azure;
 pub mod checksum;
-pub(crate) mod connector;
 mod entry;
 pub mod files;
-pub(crate) mod gcs;
-pub(crate) mod hdfs;
-pub(crate) mod index;
 mod loss;
-pub(crate) mod mysql;
-mod objects;
-pub(crate) mod postgres;
 mod properties;
-pub mod s3;
-pub(crate) mod search;
+pub(crate) mod rows;
 mod sequential;
-pub mod sftp;
-pub(crate) mod solr;
 pub(crate) mod sort;
-mod walk;
-pub mod web;
 
 /// Part size for large files. Files up to this size are copied whole.
 pub(crate) const PART_SIZE: u64 = 8 << 20;
@@ -64,11 +50,11 @@ pub(crate) fn empty_if_missing(entries: Entries<'_>) -> Entries<'_> {
 
 /// Omits an object store's marker for the listed directory itself.
 pub(crate) fn without_root(entries: Entries<'_>) -> Entries<'_> {
-    Box::new(
-        entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.is_dir() && entry.path.is_empty())),
-    )
+    let is_root = |entry: &Entry| entry.is_dir() && entry.path.is_empty();
+    Box::new(entries.filter(move |entry| !entry.as_ref().is_ok_and(is_root)))
 }
 
+/// A directory or a single file from which a transfer reads.
 pub trait Source: fmt::Debug + Send + Sync {
     /// Lists all entries. A store that has directories does not read those that `prune` skips.
     fn list(&self, prune: Prune) -> Entries<'_>;

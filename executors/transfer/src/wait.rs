@@ -112,28 +112,16 @@ impl Wait {
     /// Returns an error if the wait timed out, or a condition can never be checked.
     pub fn run(&mut self, dir: &Path, mut report: impl FnMut(&str)) -> Result<Option<String>, Error> {
         let started = Instant::now();
-        let longest =
+        let longest_stable_for =
             self.conditions.iter().filter_map(|condition| condition.stable_for).max().unwrap_or_default();
         let mut seen: Vec<(Observation, Instant)> =
             vec![(Observation::default(), started); self.conditions.len()];
         let mut is_first = true;
+
         loop {
-            let mut missing = None;
-            let checks =
-                self.conditions.iter().zip(&mut seen).map(|(condition, seen)| condition.check(dir, seen));
-            let files = self.listing.as_mut().map(|listing| listing.poll(dir));
-            let messages = self.messages.as_mut().map(|messages| messages.poll(dir));
-            for check in checks.chain(files).chain(messages) {
-                missing = missing.or(match check {
-                    // The error may be transient, so poll again.
-                    Err(error @ Error { kind: Kind::Unavailable | Kind::Disk, .. }) => {
-                        Some(format!("{error}{}", task::sandbox_hint(dir, &error).unwrap_or_default()))
-                    }
-                    found => found?,
-                });
-            }
-            let Some(missing) = missing else { return Ok(None) };
+            let Some(missing) = self.poll(dir, &mut seen)? else { return Ok(None) };
             report(&missing);
+
             let left = self.until_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms())));
             if left.is_some_and(|left| left.is_zero()) {
                 if self.runs_anyway {
@@ -142,24 +130,47 @@ impl Wait {
                 let waited = if is_first { "" } else { "timed out: " };
                 return Err(Error::new(Kind::TimedOut, format!("{waited}{missing}")));
             }
-            if started.elapsed() >= MAX_ATTEMPT_DURATION + longest {
+
+            if started.elapsed() >= MAX_ATTEMPT_DURATION + longest_stable_for {
                 return Err(Error::new(
                     Kind::Stopped,
                     format!("still waiting; polling will continue in the next attempt: {missing}"),
                 ));
             }
+
             shutdown::sleep(left.map_or(self.poll_interval, |left| self.poll_interval.min(left)))?;
             is_first = false;
         }
     }
 
+    /// Checks everything once, and returns the first reason to keep waiting. `seen` has an entry per condition.
+    fn poll(&mut self, dir: &Path, seen: &mut [(Observation, Instant)]) -> Result<Option<String>, Error> {
+        let checks = self.conditions.iter().zip(seen).map(|(condition, seen)| condition.check(dir, seen));
+        let files = self.listing.as_mut().map(|listing| listing.poll(dir));
+        let messages = self.messages.as_mut().map(|messages| messages.poll(dir));
+
+        // Later conditions are checked even if one is unmet, so that their `stable_for` periods overlap.
+        let mut first_unmet = None;
+        for check in checks.chain(files).chain(messages) {
+            let unmet = match check {
+                // The error may be transient, so poll again.
+                Err(error @ Error { kind: Kind::Unavailable | Kind::Disk, .. }) => {
+                    Some(format!("{error}{}", task::sandbox_hint(dir, &error).unwrap_or_default()))
+                }
+                found => found?,
+            };
+            first_unmet = first_unmet.or(unmet);
+        }
+        Ok(first_unmet)
+    }
+
     /// Returns the task's outputs: the results of the last poll, as `key=value` lines.
     pub fn outputs(&self) -> &str {
-        self.listing
-            .as_ref()
-            .map(Listing::report)
-            .or(self.messages.as_ref().map(Messages::report))
-            .unwrap_or("")
+        match (&self.listing, &self.messages) {
+            (Some(listing), _) => listing.report(),
+            (None, Some(messages)) => messages.report(),
+            (None, None) => "",
+        }
     }
 }
 
@@ -223,23 +234,25 @@ impl Condition {
     }
 
     fn unmet_constraint(&self, location: &str, now: Observation, unchanged: Duration) -> Option<String> {
-        let age = Duration::from_millis(now_ms().saturating_sub(now.newest_ms));
-        let is_old = self.newer_than.is_some_and(|duration| age > duration);
-        match now.count {
-            0 => Some(format!("{location} does not exist yet")),
-            count if count < self.min_count => {
-                let what = if location::is_table(location) { "rows" } else { "files" };
-                Some(format!("{location} has {count} of {} {what}", self.min_count))
-            }
-            _ if now.bytes < self.min_size => {
-                Some(format!("{location} has {} of {} bytes", now.bytes, self.min_size))
-            }
-            _ if is_old => Some(format!("{location} has no file that is recent enough")),
-            _ if self.stable_for.is_some_and(|duration| unchanged < duration) => {
-                Some(format!("{location} changed recently"))
-            }
-            _ => None,
+        if now.count == 0 {
+            return Some(format!("{location} does not exist yet"));
         }
+        if now.count < self.min_count {
+            let what = if location::is_table(location) { "rows" } else { "files" };
+            return Some(format!("{location} has {} of {} {what}", now.count, self.min_count));
+        }
+        if now.bytes < self.min_size {
+            return Some(format!("{location} has {} of {} bytes", now.bytes, self.min_size));
+        }
+
+        let age = Duration::from_millis(now_ms().saturating_sub(now.newest_ms));
+        if self.newer_than.is_some_and(|duration| age > duration) {
+            return Some(format!("{location} has no file that is recent enough"));
+        }
+        if self.stable_for.is_some_and(|duration| unchanged < duration) {
+            return Some(format!("{location} changed recently"));
+        }
+        None
     }
 }
 
@@ -264,8 +277,10 @@ fn run(command: &str, timeout: Duration) -> Result<Option<String>, Error> {
 
 /// Returns the current state of a location. A missing location is treated as empty.
 fn observe(dir: &Path, location: &str) -> Result<Observation, Error> {
-    scan(dir, location)
-        .or_else(|error| if error.kind == Kind::NotFound { Ok(Observation::default()) } else { Err(error) })
+    match scan(dir, location) {
+        Err(error) if error.kind == Kind::NotFound => Ok(Observation::default()),
+        result => result,
+    }
 }
 
 fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
@@ -274,6 +289,7 @@ fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
         let count = if table.columns()?.is_some() { table.count()? } else { 0 };
         return Ok(Observation { count, ..Observation::default() });
     }
+
     let mut seen = Observation::default();
     each_file(dir, location, |_, entry| {
         seen.count += 1;
@@ -293,12 +309,13 @@ fn each_file(
 ) -> Result<(), Error> {
     // The pattern starts at the last slash before the first `*`. Its leading slash anchors it to that
     // directory.
-    let star = location.find('*').filter(|_| !location.starts_with("http"));
+    let star = if location.starts_with("http") { None } else { location.find('*') };
     let (from, include) = match star.map(|star| location[..star].rfind('/')) {
         Some(Some(slash)) => (&location[..=slash], vec![location[slash..].to_owned()]),
         Some(None) => ("./", vec![format!("/{location}")]),
         None => (location, Vec::new()),
     };
+
     let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, include, ..Options::default() };
     let spec = TransferSpec {
         from: from.to_owned(),
@@ -307,6 +324,7 @@ fn each_file(
         dir: dir.to_owned(),
         ..TransferSpec::default()
     };
+
     let source = location::source(&spec)?;
     Filter::new(&spec.options)?
         .list_finished(&*source, &spec.report)
@@ -348,12 +366,15 @@ mod tests {
                 }
             })
         };
+
         let subject = json!({ "exists": format!("{}/", location.display()) });
         let options = json!({ "min_count": 3, "min_size": 12, "newer_than": 60_000, "stable_for": 150 });
         let fields = json!({ "every": 20, "for": [{ "subject": subject, "options": options }] });
+
         let (result, reports) = run_wait(&fields, home.path());
         result.unwrap();
         writer.join().unwrap();
+
         assert_eq!(fs::read_dir(&location).unwrap().count(), 4, "the wait did not finish early");
         assert!(
             reports[0].ends_with("does not exist yet")
@@ -407,9 +428,11 @@ mod tests {
             "attempt": { "deadline_ms": 1 },
         });
         run_wait(&fields, home.path()).0.unwrap();
+
         fs::write(home.path().join("x"), "").unwrap();
         let error = run_wait(&fields, home.path()).0.unwrap_err();
         assert!(error.kind == Kind::TimedOut && error.message.contains("still exists"), "{error}");
+
         fields["runs_anyway"] = json!(true);
         let missing = run_wait(&fields, home.path()).0.unwrap();
         assert!(missing.is_some_and(|missing| missing.contains("still exists")));

@@ -65,7 +65,9 @@ impl CivilPattern for DaysAndTimes {
         while date.year() <= last_year {
             let next_date = if !self.days.has_month(date.first_of_month()) {
                 date.last_of_month().tomorrow()
-            } else if let Some(time) = time.filter(|_| self.days.has_day(date)) {
+            } else if let Some(time) = time
+                && self.days.has_day(date)
+            {
                 return Some(date.to_datetime(time));
             } else {
                 date.tomorrow()

@@ -69,21 +69,29 @@ impl WallClock {
         let instant = JiffTimestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
         let period = OffsetPeriod::containing(instant, &self.zone);
         let local = period.offset.to_datetime(instant);
-        let begin = period.begin.filter(|_| self.fixed);
+        let begin = if self.fixed { period.begin } else { None };
         let is_repeated = begin.is_some_and(|begin| local < begin.old);
+
         if is_repeated || !self.pattern.has(local) {
             let mut search = CachedSearch { pattern: &*self.pattern, cached: None };
             let skipped_fire =
                 begin.filter(|begin| begin.at == instant).and_then(|begin| fire_skipped(begin, &mut search));
             return skipped_fire.map(|_| at);
         }
-        let tomorrow = local.date().tomorrow().ok().filter(|_| !self.fixed);
-        let end =
-            tomorrow.filter(|_| self.pattern.has_all_of(local.date(), precision)).and_then(|tomorrow| {
-                let midnight = self.zone.to_timestamp(tomorrow.to_datetime(Time::midnight())).ok()?;
-                u64::try_from(midnight.as_millisecond()).ok()
-            });
-        Some(end.map_or(at, |end| at.max(Timestamp(end) - Millis(1))))
+
+        if !self.fixed
+            && self.pattern.has_all_of(local.date(), precision)
+            && let Some(midnight) = self.next_midnight(local)
+        {
+            return Some(at.max(midnight - Millis(1)));
+        }
+        Some(at)
+    }
+
+    fn next_midnight(&self, local: DateTime) -> Option<Timestamp> {
+        let tomorrow = local.date().tomorrow().ok()?;
+        let midnight = self.zone.to_timestamp(tomorrow.to_datetime(Time::midnight())).ok()?;
+        u64::try_from(midnight.as_millisecond()).ok().map(Timestamp)
     }
 
     /// Returns the first fire time after `after`, if any.
@@ -91,10 +99,13 @@ impl WallClock {
         let mut from = JiffTimestamp::from_second(i64::try_from(after.0 / 1000 + 1).ok()?).ok()?;
         let mut search = CachedSearch { pattern: &*self.pattern, cached: None };
         let mut is_exhausted = false;
+
         loop {
             let period = OffsetPeriod::containing(from, &self.zone);
             let mut local = period.offset.to_datetime(from);
-            if let Some(begin) = period.begin.filter(|_| self.fixed) {
+            if self.fixed
+                && let Some(begin) = period.begin
+            {
                 if begin.at == from
                     && let Some(instant) = fire_skipped(begin, &mut search)
                 {
@@ -104,6 +115,7 @@ impl WallClock {
                 // their first occurrence.
                 local = local.max(begin.old);
             }
+
             let found = search.next(local);
             match found {
                 Some(found) if period.end.is_none_or(|end| found < end.old) => {
@@ -112,6 +124,7 @@ impl WallClock {
                 None if is_exhausted => return None,
                 _ => {}
             }
+
             // Even if the pattern has no later match, the next transition may set the clock back and repeat a
             // matching time, so check one more period.
             is_exhausted = found.is_none();
@@ -126,6 +139,7 @@ fn fire_skipped(change: Transition, search: &mut CachedSearch<'_>) -> Option<Fir
     if change.new.duration_since(change.old) > GAP_MAX {
         return None;
     }
+
     let skipped = search.next(change.old).filter(|skipped| *skipped < change.new)?;
     let skipped = ClockChange::Skipped { time: skipped.time(), instead: change.new.time() };
     fire_time(change.at, Some(skipped))
@@ -159,6 +173,7 @@ impl OffsetPeriod {
             old: before.to_datetime(at),
             new: after.to_datetime(at),
         };
+
         let second = SignedDuration::from_secs(1);
         let begin = instant.checked_add(second).ok().and_then(|later| zone.preceding(later).next());
         let begin = begin.and_then(|begin| {
@@ -173,8 +188,10 @@ impl OffsetPeriod {
     fn fire_time(&self, civil: DateTime) -> Option<FireTime> {
         let change = if self.begin.is_some_and(|begin| civil < begin.old) {
             Some(ClockChange::Second(civil.time()))
+        } else if self.end.is_some_and(|end| civil >= end.new) {
+            Some(ClockChange::First(civil.time()))
         } else {
-            self.end.filter(|end| civil >= end.new).map(|_| ClockChange::First(civil.time()))
+            None
         };
         fire_time(self.offset.to_timestamp(civil).ok()?, change)
     }
@@ -196,6 +213,7 @@ impl CachedSearch<'_> {
         {
             return found;
         }
+
         let found = self.pattern.next(from);
         self.cached = Some((from, found));
         found

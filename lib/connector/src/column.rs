@@ -28,7 +28,11 @@ impl Column {
 
     /// Returns the column with this type. It keeps its native type only if the type is unchanged.
     pub fn with_type(self, kind: Type) -> Column {
-        Column { kind, native_type: self.native_type.filter(|_| kind == self.kind), ..self }
+        if kind == self.kind {
+            return self;
+        }
+
+        Column { kind, native_type: None, ..self }
     }
 }
 
@@ -84,24 +88,33 @@ impl FromStr for Type {
 
     fn from_str(text: &str) -> Result<Type, String> {
         use Type::*;
+
         let compact = text.replace(' ', "").to_ascii_lowercase();
         let (name, arguments) = compact.strip_suffix(')').and_then(|call| call.split_once('(')).unzip();
         let digits = arguments.unwrap_or("6").parse().ok().filter(|digits| *digits <= 9);
+
         let plain = [Bool, Int16, Int32, Int64, Float32, Float64, Numeric, Text, Bytes, Date, Uuid, Json];
         let parsed = match name.unwrap_or(&compact) {
             "time" => digits.map(|digits| Time { digits }),
             "timestamp" => digits.map(|digits| Timestamp { digits }),
             "timestamptz" => digits.map(|digits| TimestampTz { digits }),
-            "decimal" => arguments.and_then(|both| both.split_once(',')).and_then(|(precision, scale)| {
-                let precision = precision.parse().ok()?;
-                let scale = scale.parse().ok()?;
-                (precision > 0 && scale <= precision).then_some(Decimal { precision, scale })
-            }),
+            "decimal" => arguments.and_then(parse_decimal),
             _ => plain.into_iter().find(|kind| kind.to_string() == compact),
         };
+
         parsed.ok_or_else(|| {
             let plain = plain.map(|kind| kind.to_string()).join(", ");
             format!("unknown type `{text}`; use {plain}, decimal(P,S), time, timestamp or timestamptz")
         })
     }
+}
+
+/// Parses the arguments of `decimal(P,S)`.
+fn parse_decimal(arguments: &str) -> Option<Type> {
+    let (precision, scale) = arguments.split_once(',')?;
+    let precision: u16 = precision.parse().ok()?;
+    let scale: u16 = scale.parse().ok()?;
+
+    let is_valid = precision > 0 && scale <= precision;
+    is_valid.then_some(Type::Decimal { precision, scale })
 }

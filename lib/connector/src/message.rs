@@ -15,6 +15,7 @@ pub enum Request {
     Hello(Hello),
     /// Checks that the store is reachable and accepts the credentials.
     Check,
+    /// Asks for the table's columns.
     Describe {
         /// A store without a schema describes only the rows that a read with this limit returns.
         #[serde(default)]
@@ -29,9 +30,7 @@ pub enum Request {
         any: bool,
     },
     /// Divides the rows into about this many splits, which other processes can read at the same time.
-    Plan {
-        count: u32,
-    },
+    Plan { count: u32 },
     /// Asks where a stream ends now, without reading it.
     Position,
     /// Collects a part of a stream. Until the next one, `read` returns its rows.
@@ -45,33 +44,21 @@ pub enum Request {
         types: BTreeMap<String, String>,
     },
     /// Asks how a read that verifies a load would spell the JSON values in these rows of mapped columns.
-    Normalize {
-        columns: Vec<Column>,
-        rows: Vec<Row>,
-    },
+    Normalize { columns: Vec<Column>, rows: Vec<Row> },
     /// Asks for the checkpoints that were last committed.
     Checkpoints,
     /// Starts a load of mapped columns. Each frame of rows that follows gets its own reply.
-    Write {
-        columns: Vec<Column>,
-        mode: Mode,
-    },
+    Write { columns: Vec<Column>, mode: Mode },
     /// Adds deletions to a merge. A key has the values of the key columns, in the order of the columns.
-    Delete {
-        keys: Vec<Row>,
-    },
+    Delete { keys: Vec<Row> },
     /// Publishes the load.
     Commit(Commit),
     /// Starts a transaction for statements by inserting a receipt, unless another transaction has committed it.
-    Begin {
-        receipt: String,
-    },
+    Begin { receipt: String },
+    /// Runs one statement of an `sql` task.
     Execute(Statement),
     /// Stores the outputs in the receipt, and commits the transaction.
-    End {
-        receipt: String,
-        outputs: String,
-    },
+    End { receipt: String, outputs: String },
 }
 
 /// A statement of an `sql` task.
@@ -79,7 +66,7 @@ pub enum Request {
 pub struct Statement {
     /// The text before, between and after the values.
     pub text: Vec<String>,
-    /// They must be bound as parameters.
+    /// The values of variables. They must be bound as parameters, and never be spliced into the text.
     pub values: Vec<String>,
 }
 
@@ -96,6 +83,7 @@ pub struct Executed {
 /// Watermarks, positions and receipts that a destination keeps for its table. Only `berth-transfer` interprets them.
 pub type Checkpoints = BTreeMap<String, String>;
 
+/// The conditions under which a load is published.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit {
     /// The number of rows that the load must have accepted.
@@ -111,6 +99,7 @@ pub struct CheckpointUpdate {
     pub next: Checkpoints,
 }
 
+/// Tells a connector which table of which store the following requests concern.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub version: u32,
@@ -224,6 +213,7 @@ pub enum Capability {
     Unknown,
 }
 
+/// A connector's answer to a [`Request`] that has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub enum Reply {
@@ -290,15 +280,18 @@ pub struct Omission {
 }
 
 impl Omission {
+    /// Creates an omission of data, which is reported for every destination.
     pub fn data(subject: impl Into<String>, reason: impl Into<String>) -> Omission {
         Omission { subject: subject.into(), reason: reason.into(), is_definition: false, column: None }
     }
 
+    /// Creates an omission of data that concerns only one column.
     pub fn of_column(column: &str, subject: &str, reason: &str) -> Omission {
         let subject = format!("{subject} of column `{column}`");
         Omission { column: Some(column.to_owned()), ..Omission::data(subject, reason) }
     }
 
+    /// Creates an omission of a part of the table's definition, such as an index.
     pub fn definition(subject: impl Into<String>) -> Omission {
         let reason = "only the data is copied; define it at the destination first".to_owned();
         Omission { subject: subject.into(), reason, is_definition: true, column: None }

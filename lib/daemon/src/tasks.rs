@@ -4,8 +4,8 @@
 //! Each task has a name and a failure policy. One token cancels them all. Shutdown waits for them up to a
 //! deadline and reports any that are still running.
 //!
-//! Panics are bugs and are not recovered from. Release builds abort on every panic. In builds that unwind,
-//! this module aborts unless the task was spawned with [`OnFailure::Log`].
+//! Panics are bugs and are not recovered from. A daemon aborts on every panic ([`crate::panics`]). Only a test that
+//! embeds a server unwinds, and there this module aborts unless the task has [`OnFailure::Log`].
 
 mod outcome;
 mod process;

@@ -7,7 +7,7 @@ use std::fs;
 
 /// Parses a unit file into a map keyed by `Section.Key`, ignoring comments.
 fn unit(name: &str) -> BTreeMap<String, Vec<String>> {
-    let path = format!("{}/../../xtask/dist/systemd/{name}.service", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../packaging/systemd/{name}.service", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(path).unwrap().replace("\\\n", " ");
     let mut keys = BTreeMap::<String, Vec<String>>::new();
     let mut section = String::new();

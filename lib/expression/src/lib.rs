@@ -109,12 +109,14 @@ impl Expression {
         if text.matches('?').count() > 2 * usize::from(DEPTH_MAX) {
             return Err(Error::TooDeep);
         }
+
         let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX).enable_ident_escape_syntax(true);
         let mut root = parser.parse(text).map_err(|errors| {
             let message =
                 foreign_operator(text).or_else(|| errors.errors.into_iter().next().map(|error| error.msg));
             Error::Syntax(message.unwrap_or_default())
         })?;
+
         let mut paths = Vec::new();
         extract_paths(&mut root, &[], 0, &mut paths)?;
         Ok(Expression { root, paths })
@@ -136,6 +138,7 @@ impl Expression {
         if *cost > COST_MAX {
             return Err(Error::TooExpensive);
         }
+
         let mut context = Context::with_env(Arc::clone(&STANDARD_LIBRARY));
         for (number, value) in values.into_iter().enumerate() {
             context.add_variable_from_value(format!("?{number}"), cel::Value::Bool(value.is_some()));
@@ -143,6 +146,7 @@ impl Expression {
                 context.add_variable_from_value(format!("#{number}"), value.into_cel());
             }
         }
+
         match context.resolve(&self.root) {
             Ok(cel::Value::Bool(holds)) => Ok(holds),
             Ok(_) => Err(Error::Type("the result is not a bool".to_owned())),
@@ -221,24 +225,28 @@ fn extract_paths(
     if depth > DEPTH_MAX {
         return Err(Error::TooDeep);
     }
+
     if let Some(path) = path_of(node, locals) {
         let number = paths.iter().position(|known| *known == path).unwrap_or(paths.len());
-        paths.extend((number == paths.len()).then_some(path));
+        if number == paths.len() {
+            paths.push(path);
+        }
+
         let is_test = matches!(&node.expr, Expr::Select(select) if select.test);
         node.expr = Expr::Ident(format!("{}{number}", if is_test { '?' } else { '#' }));
         return Ok(());
     }
+
     let mut visit = |child: &mut IdedExpr, locals: &[&str]| extract_paths(child, locals, depth + 1, paths);
     let unsupported = |what: &str| Err(Error::Unsupported(what.to_owned()));
     match &mut node.expr {
         Expr::Ident(_) | Expr::Literal(_) => Ok(()),
         Expr::Call(call) => {
             check::Function::named(&call.func_name)?;
-            call.target
-                .as_deref_mut()
-                .into_iter()
-                .chain(&mut call.args)
-                .try_for_each(|child| visit(child, locals))
+            if let Some(target) = call.target.as_deref_mut() {
+                visit(target, locals)?;
+            }
+            call.args.iter_mut().try_for_each(|child| visit(child, locals))
         }
         Expr::List(list) => list.elements.iter_mut().try_for_each(|child| visit(child, locals)),
         Expr::Comprehension(_) if !locals.is_empty() => unsupported("a macro inside another macro"),
@@ -274,6 +282,7 @@ fn estimate(node: &IdedExpr, sizes: &[u64], cost: &mut u64) -> u64 {
         }
         _ => VALUE_COST + string_literal(node).map_or(0, |text| text.len() as u64),
     };
+
     *cost = cost.saturating_add(size);
     size
 }

@@ -65,6 +65,7 @@ fn upstream_tasks(spec: &JobSpec, task: &TaskSpec) -> Vec<usize> {
     let mut pending = VecDeque::from(after(task));
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
+
     while let Some(at) = pending.pop_front() {
         let upstream = &spec.tasks[at];
         if !seen.insert(at) {
@@ -74,19 +75,22 @@ fn upstream_tasks(spec: &JobSpec, task: &TaskSpec) -> Vec<usize> {
             found.push(at);
             continue;
         }
-        let is_exit = matches!(upstream.program, Some(task_spec::Program::GroupExit(_)));
-        let members = after(upstream).into_iter().filter(|_| is_exit);
-        let implied = BTreeSet::from_iter(members.flat_map(|member| after(&spec.tasks[member])));
+
+        // An exit stands for those members that no other member follows.
+        if matches!(upstream.program, Some(task_spec::Program::GroupExit(_))) {
+            let members = after(upstream);
+            let implied = BTreeSet::from_iter(members.iter().flat_map(|member| after(&spec.tasks[*member])));
+            pending.extend(members.into_iter().filter(|member| !implied.contains(member)));
+            continue;
+        }
+
         // A member that follows another one needs no second path to the start of its group.
         let is_sibling = |other: &usize| {
-            *other != at
-                && spec.tasks[*other]
-                    .name
-                    .strip_prefix(&upstream.name)
-                    .is_some_and(|rest| rest.starts_with('.'))
+            let rest = spec.tasks[*other].name.strip_prefix(&upstream.name);
+            *other != at && rest.is_some_and(|rest| rest.starts_with('.'))
         };
-        if is_exit || !after(task).iter().any(is_sibling) {
-            pending.extend(after(upstream).into_iter().filter(|other| !implied.contains(other)));
+        if !after(task).iter().any(is_sibling) {
+            pending.extend(after(upstream));
         }
     }
     found
@@ -136,6 +140,7 @@ fn summarize_spec(spec: JobSpec) -> SpecSummary {
         spec.tasks.iter().filter(|task| matches!(task.program, Some(task_spec::Program::GroupEntry(_))));
     let groups = entries.map(|entry| summarize_task(&spec, entry)).collect();
     let upload = spec.upload.clone();
+
     let params = spec.params.iter().map(|param| spec_summary::Param {
         name: param.name.clone(),
         kind: param.kind,
@@ -145,6 +150,7 @@ fn summarize_spec(spec: JobSpec) -> SpecSummary {
     });
     let tasks = tasks.collect();
     let params = params.collect();
+
     let yaml = job_spec::from_proto(spec).ok().map(|spec| berth_spec::to_yaml(&spec));
     SpecSummary { yaml, tasks, params, groups, upload }
 }

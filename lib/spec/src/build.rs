@@ -31,11 +31,13 @@ use implicit_tasks::{Conditional, expand};
 /// Builds the job. Returns `None` if a field is missing or invalid, which the reader has already reported.
 pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
     let TaskList { tasks, roles, .. } = fields.tasks.value()?;
+
     // Maps each task's position in the source to its position in the job.
     let mut positions = vec![0u16; tasks.len()];
     for (position, &task) in (0u16..).zip(graph.order()) {
         positions[task] = position;
     }
+
     let ordered: Vec<&TaskFields> = graph.order().iter().map(|&at| &tasks[at].value).collect();
     let conditional = |(&at, fields): (&usize, &&TaskFields)| {
         Some(Conditional {
@@ -46,6 +48,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
     };
     let mut conditionals: Vec<Conditional> =
         graph.order().iter().zip(&ordered).map(conditional).collect::<Option<_>>()?;
+
     let data = data::declared(fields);
     if let Some(data) = &data {
         data::wait_for_inputs(data, fields, &ordered, &mut conditionals);
@@ -53,13 +56,22 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
             conditional.task.flow.outputs = data::written_by(fields, data);
         }
     }
+
     let events = fields.events.value().and_then(data::events);
     let params = fields.params.value().into_iter().flat_map(|params| &params.0);
     let mut params: Vec<Param> = params.map(|(name, at)| param(name, &at.value)).collect::<Option<_>>()?;
     if events.is_some() && params.iter().all(|param| param.name != EVENTS_PARAM) {
         params.push(Events::param());
     }
+
     let concurrency = fields.concurrency.value().copied();
+    let depends_on_past = fields.depends_on_past.value()?.0;
+    let needs_every_date = data.is_some() || depends_on_past;
+    let schedule = match fields.schedule.valid() {
+        Some(at) => Some(schedule(&at.value.0, concurrency, needs_every_date)?),
+        None => None,
+    };
+
     Some(JobSpec {
         service: None,
         tenant: fields.tenant.value()?.0.clone(),
@@ -71,12 +83,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
             labels: fields.labels.value().map(|labels| labels.0.clone()).unwrap_or_default(),
         },
         priority: u8::try_from(fields.priority.value()?.0).ok()?,
-        schedule: match fields.schedule.valid() {
-            Some(at) => {
-                Some(schedule(&at.value.0, concurrency, data.is_some() || fields.depends_on_past.value()?.0)?)
-            }
-            None => None,
-        },
+        schedule,
         tasks: expand(conditionals),
         timeout: fields.timeout.value().map(|timeout| timeout.0),
         queue_timeout: fields.queue_timeout.value().map(|timeout| timeout.0),
@@ -88,7 +95,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
             join: after.join_policy(fields.schedule.valid().is_some()),
             ..UpstreamJobs::from_entries(after.jobs.iter().map(|job| &job.value.0))
         }),
-        depends_on_past: fields.depends_on_past.value()?.0,
+        depends_on_past,
         params,
         data,
         events,
@@ -126,6 +133,7 @@ fn schedule(
     } else {
         catch_up.value.0
     };
+
     let when = fields.to_partial().when;
     let default = Overlap::default_for(catch_up.missed, &when);
     Some(Schedule {
@@ -156,10 +164,12 @@ fn task(
             Count::LengthOf { task: positions[graph.position(task)?], key: key.clone() }
         }
     };
+
     let name = fields.name.value()?.0.clone();
     let after = graph.after(at).map(|before| positions[before]).collect();
     let trigger = fields.trigger_rule.value().and_then(|rule| rule.0).unwrap_or_default();
     let flow = flow(fields)?;
+
     if let Some(boundary) = fields.boundary() {
         let placement = placing(fields);
         return Some(TaskSpec {
@@ -172,9 +182,18 @@ fn task(
             ..TaskSpec::for_boundary(name, boundary)
         });
     }
+
     let program = program(fields)?;
     let has_resources = fields.resources.valid().is_some_and(|at| !at.is_default());
     let only_polls = matches!(program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
+    let resources = if only_polls && !has_resources {
+        Wait::default_resources()
+    } else if matches!(program, ProgramSpec::Control(_)) && !has_resources {
+        NamedResources::new()
+    } else {
+        resources(fields.resources.value()?)?
+    };
+
     Some(TaskSpec {
         name,
         after,
@@ -183,13 +202,7 @@ fn task(
         role,
         count,
         program: program.clone(),
-        resources: if only_polls && !has_resources {
-            Wait::default_resources()
-        } else if matches!(program, ProgramSpec::Control(_)) && !has_resources {
-            NamedResources::new()
-        } else {
-            resources(fields.resources.value()?)?
-        },
+        resources,
         memory_max: fields.resources.value()?.memory_max.value().map(|memory| memory.0),
         env: environment(fields),
         retry: match fields.retry.value() {

@@ -67,8 +67,13 @@ fn is_unchecked(job: &JobSpec, task: &TaskSpec, variable: &Variable) -> bool {
                 && param.options.is_empty()
         })
     };
+
+    if !variable.is_task_value() {
+        return variable.param().map_or(variable.is_data(), is_free);
+    }
+
+    // `task.value` is as safe as the list that it comes from.
     match &task.count {
-        _ if !variable.is_task_value() => variable.param().map_or(variable.is_data(), is_free),
         Count::Param(name) => is_free(name),
         count => matches!(count, Count::LengthOf { .. }),
     }
@@ -79,6 +84,7 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
     let mut add = |template, language, field: &str| {
         scripts.push(Script { template, language, field: field.to_owned() })
     };
+
     let mut words = task.container.entrypoint.clone().unwrap_or_default();
     match &task.program {
         ProgramSpec::Exec { command } | ProgramSpec::Container { command, .. } => {
@@ -115,6 +121,7 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
         | ProgramSpec::Fake(_)
         | ProgramSpec::Control(_) => {}
     }
+
     for file in &task.files {
         if let FileContent::Text(text) = &file.content
             && let Some(language) = file_language(file, &words)
@@ -146,6 +153,7 @@ fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
             current = interpreter(word);
             continue;
         };
+
         let before = words[position - 1].as_str();
         let is_option_value = before.starts_with(['-', '+']) && before.ends_with(['o', 'O', 'W', 'X']);
         if let Some(options) = word.strip_prefix(['-', '+']) {
@@ -158,6 +166,7 @@ fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
             current = interpreter(word);
         }
     }
+
     // In `rsync -e ssh`, the remaining arguments are not those of `ssh`.
     let programs = (0..words.len())
         .filter(|&position| position == 0 || !matches!(words[position - 1].as_str(), "-e" | "--rsh"))
@@ -165,6 +174,8 @@ fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
     for (position, (indexes, language)) in programs.take(PROGRAMS_MAX) {
         scripts.extend(indexes.into_iter().map(|index| (position + 1 + index, language)));
     }
+
+    // If an argument was found twice, keep the remote shell, which needs different advice.
     scripts.sort_by_key(|(position, language)| (*position, *language != Language::RemoteShell));
     scripts.dedup_by_key(|(position, _)| *position);
     scripts
@@ -229,10 +240,10 @@ fn skip_options(arguments: &[String], mut index: usize, short: &str, long: &[&st
 fn file_language(file: &TaskFile, words: &[String]) -> Option<Language> {
     let text = file.template().to_string();
     if let Some(shebang) = text.lines().next().and_then(|line| line.strip_prefix("#!")) {
-        return Some(
-            shebang.split_whitespace().find_map(interpreter).map_or(Language::Other, |found| found.0),
-        );
+        let known = shebang.split_whitespace().find_map(interpreter);
+        return Some(known.map_or(Language::Other, |(language, _)| language));
     }
+
     let words = words.iter().flat_map(|word| word.split([' ', '\n', ';', '&', '|', '<', '"', '\'']));
     let words: Vec<&str> = words.filter(|word| !word.is_empty() && !word.starts_with('-')).collect();
     let mut uses = words.windows(2).filter(|pair| pair[1].trim_start_matches("./") == file.path);
@@ -240,6 +251,7 @@ fn file_language(file: &TaskFile, words: &[String]) -> Option<Language> {
         "." | "source" => Some(Language::Shell),
         program => Some(interpreter(program)?.0),
     });
+
     by_use.or_else(|| match file.path.rsplit_once('.').map(|(_, extension)| extension) {
         Some("sh" | "bash") => Some(Language::Shell),
         Some("sql") => Some(Language::Sql),
@@ -257,9 +269,10 @@ fn warning(parsed: &Parsed, task: &TaskSpec, script: &Script<'_>, variable: &Var
     // The tasks for preconditions and postconditions are not in the source, so use the task that has them.
     let path = own_path.or_else(|| {
         let (parent, purpose) = task.name.rsplit_once('-')?;
-        parsed
-            .task_path(parent, if purpose.starts_with("ready") { "preconditions" } else { "postconditions" })
+        let field = if purpose.starts_with("ready") { "preconditions" } else { "postconditions" };
+        parsed.task_path(parent, field)
     });
+
     let (what, effect) = match script.language {
         Language::Shell | Language::RemoteShell => {
             ("a shell script", "a value such as `$(command)` would run as a command")
@@ -267,6 +280,7 @@ fn warning(parsed: &Parsed, task: &TaskSpec, script: &Script<'_>, variable: &Var
         Language::Other => ("a script", "a value that contains a quote could run as code"),
         Language::Sql => ("a SQL query", "a value that contains a quote could change the query"),
     };
+
     let message = format!("`{text}` is substituted into {what}");
     let mut diagnostic = parsed.diagnostic_at(Code::Injection, &path.unwrap_or_default(), message);
     diagnostic.span = parsed.source.find_from(diagnostic.span, &text).unwrap_or(diagnostic.span);
@@ -280,6 +294,7 @@ fn safe_form(job: &JobSpec, language: Language, variable: &Variable, is_generate
         Language::RemoteShell => format!("send `\"${name}\"` to the remote command's standard input"),
         Language::Other | Language::Sql => format!("read the environment variable `{name}` in the script"),
     };
+
     let param =
         job.params.iter().find(|param| matches!(variable, Variable::Param(name) if *name == param.name));
     match (language, param) {
@@ -382,6 +397,8 @@ mod tests {
 
     #[test]
     fn work_is_linear_in_the_length_of_a_command() {
-        assert_eq!(super::inline_scripts(&vec!["ssh".to_owned(); 20_000]).len(), 19_998);
+        let words = vec!["ssh".to_owned(); 20_000];
+        let program_and_host = 2;
+        assert_eq!(super::inline_scripts(&words).len(), words.len() - program_and_host);
     }
 }

@@ -58,29 +58,19 @@ pub fn parse_generated(text: &[u8], name: &str, origins: BTreeMap<u32, Origin>) 
     let failed = reader.has_errors();
     let diagnostics = reader.into_diagnostics();
     let report = Report::new(source, diagnostics);
-    match job {
-        Some((job, root)) if !failed => {
-            let mut parsed = Parsed { job, source: report.source, warnings: report.diagnostics, root };
-            parsed.warnings.extend(injection::warnings(&parsed));
-            parsed.warnings.extend(jinja::warnings(&parsed.root, &parsed.source));
-            let Report { source, diagnostics: warnings, .. } = Report::new(parsed.source, parsed.warnings);
-            let parsed = Parsed { source, warnings, ..parsed };
-            let checks = parsed
-                .job
-                .tasks
-                .iter()
-                .flat_map(|task| [parsed.check_secret_exposure(task), parsed.check_sharding(task)]);
-            let mut errors: Vec<_> = checks.flatten().collect();
-            if errors.is_empty() {
-                errors.extend(parsed.check_rules());
-            }
-            if errors.is_empty() { Ok(parsed) } else { Err(parsed.report(errors)) }
-        }
-        _ => {
-            assert!(failed, "failing to build a spec must report an error");
-            Err(report)
-        }
+
+    if failed {
+        return Err(report);
     }
+
+    let (job, root) = job.expect("failing to build a spec must report an error");
+    let parsed = Parsed { job, source: report.source, warnings: report.diagnostics, root }.with_lints();
+
+    let errors = parsed.check_job();
+    if !errors.is_empty() {
+        return Err(parsed.report(errors));
+    }
+    Ok(parsed)
 }
 
 /// Returns true if a document is meant to be a job spec, valid or not, and false if it has another purpose.
@@ -90,6 +80,7 @@ pub fn is_spec(text: &[u8]) -> bool {
         let version = root.get("apiVersion").and_then(|node| node.scalar());
         version.is_some_and(|version| version.text.starts_with(API_GROUP))
     };
+
     match source::decode(text, "").map(|source| yaml::read(&source)) {
         Ok(documents) if documents.problems.is_empty() => documents.roots.iter().any(declares_job),
         _ => String::from_utf8_lossy(text).contains(job::API_VERSION),
@@ -108,6 +99,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
     for problem in &documents.problems {
         reader.report(problem.clone());
     }
+
     if let [_, second, ..] = documents.roots.as_slice() {
         let message = format!(
             "found {}, but a spec must contain exactly one job",
@@ -116,6 +108,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         let diagnostic = Diagnostic::new(Code::WrongDocument, second.span, message);
         reader.report(diagnostic.help("put each job in its own file"));
     }
+
     let Some(root) = documents.roots.first() else {
         if documents.problems.is_empty() {
             reader.report(wrong_document(Span::START, "the document is empty"));
@@ -128,6 +121,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         }
         return None;
     }
+
     if job::is_foreign(root) {
         job::report_foreign(root, reader);
         return None;
@@ -136,6 +130,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         reader.inside(job::TODO, |reader| job::report_todo(todo, reader));
         return None;
     }
+
     let (root, mut fields, services) = if job::is_service(root) {
         let (fields, services) = Services::read_document(root, reader)?;
         (Arc::clone(root), fields, services)
@@ -145,6 +140,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         let services = Services::extract(&mut fields, reader);
         (root, fields, services)
     };
+
     build::groups::flatten(&mut fields, reader)?;
     check_expansion(&fields, reader)?;
     merge_handlers(&mut fields);
@@ -152,6 +148,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
     if reader.has_errors() {
         return None;
     }
+
     let job = services.attach(build::job(&fields, &graph)?)?;
     data::check(&fields, &job, reader);
     Some((job, root))
@@ -160,10 +157,15 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
 /// Returns the path from `parent` to the task with this full name in one of its lists.
 fn find_task(parent: &Node, list: &str, task: &str) -> Option<String> {
     let Value::List(items) = &parent.get(list)?.value else { return None };
-    let (name, member) = task.split_once('.').map_or((task, None), |(group, member)| (group, Some(member)));
+    let (name, member) = match task.split_once('.') {
+        Some((group, member)) => (group, Some(member)),
+        None => (task, None),
+    };
+
     let index = items.iter().position(|item| {
         item.get("name").and_then(|name| name.scalar()).is_some_and(|own| own.text == name)
     })?;
+
     match member {
         None => Some(format!("{list}[{index}]")),
         Some(member) => Some(format!("{list}[{index}].{}", find_task(&items[index], "tasks", member)?)),
@@ -176,6 +178,30 @@ fn wrong_document(span: Span, what: &str) -> Diagnostic {
 }
 
 impl Parsed {
+    /// Adds the warnings that need the built job.
+    fn with_lints(mut self) -> Parsed {
+        self.warnings.extend(injection::warnings(&self));
+        self.warnings.extend(jinja::warnings(&self.root, &self.source));
+
+        // A report puts its diagnostics in source order.
+        let Report { source, diagnostics: warnings, .. } = Report::new(self.source, self.warnings);
+        Parsed { source, warnings, ..self }
+    }
+
+    /// Returns the errors that show only in the built job.
+    fn check_job(&self) -> Vec<Diagnostic> {
+        let mut errors = Vec::new();
+        for task in &self.job.tasks {
+            errors.extend(self.check_secret_exposure(task));
+            errors.extend(self.check_sharding(task));
+        }
+
+        if errors.is_empty() {
+            errors.extend(self.check_rules());
+        }
+        errors
+    }
+
     /// Returns an error if the task uses a secret in a field that would expose it.
     fn check_secret_exposure(&self, task: &TaskSpec) -> Option<Diagnostic> {
         let why = task.secret_error()?;
@@ -208,6 +234,7 @@ impl Parsed {
             }
             None => (field.clone(), field),
         };
+
         let message = escape(&format!("{}: {message}", subject.trim_end()));
         Some(self.diagnostic_at(Code::IllegalValue, &path, message))
     }
@@ -229,11 +256,13 @@ impl Parsed {
     pub fn locate(&self, path: &str) -> Span {
         let mut node = &self.root;
         let mut span = Span::START;
+
         for segment in path.split(['.', '[', ']']).filter(|segment| !segment.is_empty()) {
             if matches!(node.value, Value::List(_)) && segment.parse::<usize>().is_err() {
                 // A bare list can be shorthand for a map with a single list field, so skip the field name.
                 continue;
             }
+
             let next = match &node.value {
                 Value::Map(entries) => entries
                     .iter()
@@ -246,6 +275,7 @@ impl Parsed {
                     .map(|item| (item, item.span)),
                 Value::Scalar(_) => None,
             };
+
             let Some((value, key_span)) = next else { return span };
             span = if value.scalar().is_some() { value.span } else { key_span };
             node = value;
@@ -259,6 +289,7 @@ impl Parsed {
         if self.job.service.is_some() {
             return (task == self.job.name).then(|| field.to_owned());
         }
+
         let path = ["services", "tasks", "on_failure", "finally"]
             .into_iter()
             .find_map(|list| find_task(&self.root, list, task))?;

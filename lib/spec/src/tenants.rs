@@ -106,9 +106,14 @@ pub fn parse_tenants(text: &[u8], name: &str) -> Result<Vec<TenantInTree>, Repor
     };
     let tenants =
         file.and_then(|file| file.tenants.value()?.iter().map(|fields| tenant(&fields.value)).collect());
-    let tenants = tenants.filter(|_| !reader.has_errors());
-    let diagnostics = reader.into_diagnostics();
-    tenants.ok_or_else(|| Report::new(source, diagnostics))
+
+    match tenants {
+        Some(tenants) if !reader.has_errors() => Ok(tenants),
+        _ => {
+            let diagnostics = reader.into_diagnostics();
+            Err(Report::new(source, diagnostics))
+        }
+    }
 }
 
 fn tenant(fields: &TenantFields) -> Option<TenantInTree> {

@@ -70,16 +70,19 @@ fn job_fields(job: &JobSpec) -> Map {
         // An upload accompanies the document.
         upload: _,
     } = job;
+
     let kind = match job.kind() {
         JobKind::Job => "Job",
         JobKind::Service => "Service",
     };
+
     // These jobs have a different default for `catch_up`, so the value is written explicitly.
     let needs_catch_up = data.is_some() || *depends_on_past;
     let params = params.iter().filter(|param| events.is_none() || **param != Events::param());
     let deadline = deadline.map(|Deadline { after, cancel }| {
         Map::new().field("after", plain(after)).field("cancel", plain(cancel))
     });
+
     Map::new()
         .field("apiVersion", plain(API_VERSION))
         .field("kind", plain(kind))

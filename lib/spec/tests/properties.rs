@@ -195,11 +195,17 @@ fn random_tasks(rng: &mut Rng, count: u16) -> Vec<TaskSpec> {
 }
 
 fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
-    let mut after: Vec<u16> = (0..index).filter(|_| rng.below(3) == 0).collect();
-    let length_of = after.first().copied().filter(|_| rng.below(3) == 0);
+    let mut after = Vec::new();
+    for earlier in 0..index {
+        if rng.below(3) == 0 {
+            after.push(earlier);
+        }
+    }
+    let length_of = if !after.is_empty() && rng.below(3) == 0 { Some(after[0]) } else { None };
     if rng.below(2) == 0 {
         after.reverse();
     }
+
     let mut resources = BTreeMap::from([
         ("cpu".to_owned(), 1 + rng.below(5000)),
         ("memory".to_owned(), 1 + rng.below(1 << 40)),
@@ -209,18 +215,21 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         resources.insert("a.b-c_0".to_owned(), 1 + rng.below(9000));
     }
     let memory = resources["memory"];
+
     let program = random_program(rng);
     let is_exec = !matches!(program, ProgramSpec::Container { .. } | ProgramSpec::Fake(_));
     let container = match program {
         ProgramSpec::Container { .. } => rng.maybe(random_container).unwrap_or_default(),
         _ => Container::default(),
     };
+
     let trigger = if after.is_empty() { Trigger::default() } else { Trigger::ALL[rng.index(12)] };
     let stop = StopOptions {
         signal: rng.maybe(|rng| StopSignal::ALL[rng.index(7)]),
         scope: StopScope::ALL[rng.index(2)],
     };
     let has_command = matches!(program, ProgramSpec::Exec { .. } | ProgramSpec::Container { .. });
+
     TaskSpec {
         trigger,
         role: TaskRole::Main,
@@ -303,10 +312,11 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         security: rng
             .maybe(|rng| SecurityOptions {
                 user: rng.maybe(|rng| u32::try_from(rng.below(5)).unwrap()),
-                capabilities: rng
-                    .maybe(|_| vec!["SYS_NICE".to_owned()])
-                    .filter(|_| is_exec)
-                    .unwrap_or_default(),
+                capabilities: if rng.below(2) == 0 && is_exec {
+                    vec!["SYS_NICE".to_owned()]
+                } else {
+                    Vec::new()
+                },
                 devices: rng.maybe(|_| vec!["/dev/fuse".to_owned()]).unwrap_or_default(),
                 disable_seccomp: rng.index(2) == 0,
                 privileged: false,
@@ -452,6 +462,7 @@ fn mutated_input_never_panics() {
         "${tasks.a.outputs.b}",
         "\u{2028}",
     ];
+
     for iteration in 0..20_000 {
         let mut text = good[rng.index(good.len())].clone();
         for _ in 0..=rng.below(4) {
@@ -470,6 +481,7 @@ fn mutated_input_never_panics() {
                 text.push(b' ');
             }
         }
+
         match parse(&text, "job.yaml") {
             Ok(parsed) => {
                 let canonical = to_yaml(&parsed.job);
@@ -506,8 +518,10 @@ fn task_chain(tasks: usize) -> String {
 
 #[test]
 fn enforces_task_limit() {
-    assert_eq!(parse(task_chain(5000).as_bytes(), "x").unwrap().job.tasks.len(), 5000);
-    let report = parse(task_chain(5001).as_bytes(), "x").map(|parsed| parsed.job).unwrap_err();
+    let limit = 5000;
+    assert_eq!(parse(task_chain(limit).as_bytes(), "x").unwrap().job.tasks.len(), limit);
+
+    let report = parse(task_chain(limit + 1).as_bytes(), "x").map(|parsed| parsed.job).unwrap_err();
     assert_eq!(
         report.diagnostics.iter().map(|diagnostic| diagnostic.code).collect::<Vec<_>>(),
         [Code::TooLarge]
@@ -560,6 +574,7 @@ fn rejects_malicious_input_quickly() {
             ),
         ),
     ];
+
     for (name, text) in texts {
         let start = Instant::now();
         let report = parse(text.as_bytes(), name).map(|parsed| parsed.job).unwrap_err();
@@ -592,7 +607,8 @@ fn schema_describes_fields_and_defaults() {
     assert_eq!(schema["properties"]["priority"]["default"], 50);
     assert_eq!(task["properties"]["stop_grace"]["default"], "10s");
     assert_eq!(task["properties"]["resources"]["properties"]["cpu"]["default"], "100m");
-    assert_eq!(task["oneOf"].as_array().unwrap().len(), 13);
+    let kinds_of_task = 13;
+    assert_eq!(task["oneOf"].as_array().unwrap().len(), kinds_of_task);
     assert_eq!(schema["additionalProperties"], false);
     insta::assert_snapshot!("schema", serde_json::to_string_pretty(&whole).unwrap());
 }
@@ -680,6 +696,7 @@ fn transfer(rng: &mut Rng) -> Transfer {
         ("pg://crm/orders", "pg://dwh/orders", TABLES),
         ("/data/orders.csv", "pg://dwh/orders", LOAD),
     ][rng.index(5)];
+
     let template = |text: &str| Template::parse(text).unwrap();
     let mut options = OptionTree::default();
     for group in groups {

@@ -22,6 +22,7 @@ use crate::options::Options;
 pub use crate::options::{Mode, Shard};
 pub use crate::tree::{Tree, Value};
 
+/// The work of one built-in task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Document {
@@ -44,6 +45,7 @@ impl Document {
     }
 }
 
+/// A copy from one location to another.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transfer {
@@ -88,6 +90,7 @@ impl Transfer {
     }
 }
 
+/// A task that polls until its conditions hold, or a poller that looks for new files or messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Wait {
@@ -135,6 +138,7 @@ pub struct Condition {
     pub options: Tree,
 }
 
+/// What a condition checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
@@ -155,6 +159,7 @@ pub struct Queue {
     pub base64: bool,
 }
 
+/// Statements to run on a database connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sql {
@@ -182,6 +187,7 @@ pub enum Piece {
     Value(String),
 }
 
+/// A job that another system runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Remote {

@@ -16,6 +16,7 @@ const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of splits of a table.
 pub const MAX_SPLITS: u32 = 256;
 
+/// The checked options of a transfer: those that the user has set, and the facts of the attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
     /// Only files that match one of these patterns are copied. Empty means all files.
@@ -293,11 +294,13 @@ impl Options {
 
     /// Returns this task's share of the rate limit in bytes per second, or 0 for no limit.
     pub fn shard_rate(&self) -> u64 {
-        match (self.rate, self.shard) {
-            (0, _) | (_, None) => self.rate,
-            // Never round down to 0, which would mean no limit.
-            (rate, Some(shard)) => (rate / u64::from(shard.count)).max(1),
+        let Some(shard) = self.shard else { return self.rate };
+        if self.rate == 0 {
+            return 0;
         }
+
+        // Never round down to 0, which would mean no limit.
+        (self.rate / u64::from(shard.count)).max(1)
     }
 }
 
@@ -348,10 +351,12 @@ impl Setting<'_> {
 
     fn choice<T: Copy>(self, words: &[(&str, T)]) -> Result<T, Error> {
         let text = self.text()?;
-        let found = words.iter().find(|(word, _)| *word == text).map(|(_, meaning)| *meaning);
-        found.ok_or_else(|| {
-            self.invalid(&words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(" or "))
-        })
+        if let Some((_, meaning)) = words.iter().find(|(word, _)| *word == text) {
+            return Ok(*meaning);
+        }
+
+        let expected: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+        Err(self.invalid(&expected.join(" or ")))
     }
 
     fn pattern(self) -> Result<String, Error> {
@@ -372,6 +377,7 @@ impl Setting<'_> {
         if items.is_empty() {
             return Err(self.invalid("a list with at least one item"));
         }
+
         items.iter().map(|value| convert(Setting { value, ..self })).collect()
     }
 
@@ -415,12 +421,14 @@ pub struct Shard {
 }
 
 impl Shard {
+    /// Returns `true` if this shard copies a file. Files are assigned by the hash of their path.
     pub fn has_file(self, path: &str) -> bool {
         let hash = blake3::hash(path.as_bytes());
         let number = u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("the slice has eight bytes"));
         number % u64::from(self.count) == u64::from(self.index)
     }
 
+    /// Returns `true` if this shard copies a part of a file that all shards upload together.
     pub fn has_part(self, number: u32) -> bool {
         number % self.count == self.index
     }
@@ -460,8 +468,14 @@ impl Transforms {
 
     /// Returns the name that a source column has afterwards, or `None` if it is dropped.
     pub fn name_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
-        let renamed = self.rename.iter().find(|(old, _)| old == name).map_or(name, |(_, new)| new);
-        self.drop.iter().all(|dropped| dropped != name).then_some(renamed)
+        if self.drop.iter().any(|dropped| dropped == name) {
+            return None;
+        }
+
+        match self.rename.iter().find(|(old, _)| old == name) {
+            Some((_, new)) => Some(new.as_str()),
+            None => Some(name),
+        }
     }
 }
 

@@ -231,8 +231,8 @@ pub fn is_schema(location: &str) -> bool {
 
 /// Returns whether a transfer can load its table in splits.
 pub(crate) fn can_split(from: &str, to: &str, options: &Options) -> bool {
-    Store::of(from)
-        .is_some_and(|store| (store.is_sql() || store.has_connector()) && !is_stream(store, options))
+    let has_ranges = |store: Store| (store.is_sql() || store.has_connector()) && !is_stream(store, options);
+    Store::of(from).is_some_and(has_ranges)
         && Store::of(to).is_some_and(Store::is_sql)
         && !is_schema(from)
         && options.query.is_none()
@@ -247,26 +247,13 @@ pub fn is_stream(from: Store, options: &Options) -> bool {
 
 /// Checks a transfer as [`check`] does, and returns what it has to do.
 pub fn resolve(from: &str, to: &str, options: &Options) -> Result<Plan, Error> {
-    check(from, to, options).map(|()| Plan::new(from, to, options))
+    check(from, to, options)?;
+    Ok(Plan::new(from, to, options))
 }
 
 /// Checks that a transfer between two locations is possible, and that each of its options has an effect.
 /// The locations may contain unrendered templates.
 pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
-    let store = |side: &str, location: &str| {
-        // A SAS URL that comes from a parameter or an output is downloaded like any other URL.
-        if Store::of(location) != Some(Store::Http)
-            && let Some(error) = azure::location_error(location)
-        {
-            return Err(Error::new(
-                side,
-                format!("`{side}` {error}; `berth cp` needs a connection with `--local`"),
-            ));
-        }
-
-        let scheme = location.split("://").next().unwrap_or_default();
-        Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
-    };
     let reads_parquet = parquet::is_source(from, &options.include);
     let writes_parquet = parquet::is_named(to);
     let converts = parquet::converts(from, to, options);
@@ -279,9 +266,10 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
             format!("both sides must be schemas of PostgreSQL or MySQL, or neither, {remedy}"),
         ));
     }
+
     let formats = parquet::text_format(from).zip(parquet::text_format(to));
-    let from = store("from", from)?;
-    let to = store("to", to)?;
+    let from = store_of("from", from)?;
+    let to = store_of("to", to)?;
     let transfer = Transfer {
         from,
         to,
@@ -292,19 +280,8 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         copies_schema,
         can_split,
     };
-    if transfer.to == Store::Http {
-        return Err(Error::new("to", "an HTTP URL can only be a source"));
-    }
-    if transfer.is_stream() && matches!(to, Store::AzureTable | Store::Solr | Store::Pipe) {
-        let remedy = "copy the stream to a database, Elasticsearch or files first";
-        return Err(Error::new(
-            "to",
-            format!("{} cannot store a stream's position; {remedy}", to.description()),
-        ));
-    }
-    if let Some((side, _)) = [("from", from), ("to", to)].iter().find(|side| side.1 == Store::AzureQueue) {
-        return Err(Error::new(side, "an Azure queue can only trigger a job; use it in `events.queue`"));
-    }
+
+    check_stores(&transfer)?;
     if let Some((actual, named)) = formats
         && actual != named
         && transfer.copies_files()
@@ -313,23 +290,63 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         let remedy = "keep the extension, or convert it by way of a .parquet file or a table";
         return Err(Error::new("to", format!("a copy does not convert {actual} to {named}; {remedy}")));
     }
+
     check_limits(&options.limits)?;
     options.csv.check()?;
-    let Some(rule) = RULES.iter().find(|rule| (rule.is_set)(options) && !(rule.works)(&transfer)) else {
-        return Ok(());
-    };
+
+    match RULES.iter().find(|rule| (rule.is_set)(options) && !(rule.works)(&transfer)) {
+        Some(rule) => Err(violation(rule, &transfer)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the store of a location. `side` is `from` or `to`.
+fn store_of(side: &str, location: &str) -> Result<Store, Error> {
+    // A SAS URL that comes from a parameter or an output is downloaded like any other URL.
+    if Store::of(location) != Some(Store::Http)
+        && let Some(error) = azure::location_error(location)
+    {
+        let message = format!("`{side}` {error}; `berth cp` needs a connection with `--local`");
+        return Err(Error::new(side, message));
+    }
+
+    let scheme = location.split("://").next().unwrap_or_default();
+    Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
+}
+
+/// Rejects a store that cannot be on its side of the transfer.
+fn check_stores(transfer: &Transfer<'_>) -> Result<(), Error> {
+    let Transfer { from, to, .. } = *transfer;
+    if to == Store::Http {
+        return Err(Error::new("to", "an HTTP URL can only be a source"));
+    }
+
+    if transfer.is_stream() && matches!(to, Store::AzureTable | Store::Solr | Store::Pipe) {
+        let remedy = "copy the stream to a database, Elasticsearch or files first";
+        let message = format!("{} cannot store a stream's position; {remedy}", to.description());
+        return Err(Error::new("to", message));
+    }
+
+    for (side, store) in [("from", from), ("to", to)] {
+        if store == Store::AzureQueue {
+            return Err(Error::new(side, "an Azure queue can only trigger a job; use it in `events.queue`"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the error for a transfer that breaks a rule.
+fn violation(rule: &Rule, transfer: &Transfer<'_>) -> Error {
     let field = rule.option.split([':', ' ']).next().unwrap_or_default();
     let subject = match rule.option {
         "only plan" => "a dry run".to_owned(),
         "only verify" => "verification".to_owned(),
         option => format!("`{option}`"),
     };
+
     let from = transfer.from.description();
     let to = transfer.to.description();
-    Err(Error::new(
-        field,
-        format!("{subject} requires {}; this transfer is from {from} to {to}", rule.requires),
-    ))
+    Error::new(field, format!("{subject} requires {}; this transfer is from {from} to {to}", rule.requires))
 }
 
 /// Rejects limits that no file can meet.

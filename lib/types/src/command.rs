@@ -568,8 +568,13 @@ canonical!(RetryRun { 1: run, 2: from, 3: current, 4: downstream, 40: repair });
 
 /// Splits `load[3]` into a task's name and an index. Any other text is returned as a name.
 pub fn split_item(task: &str) -> (&str, Option<u32>) {
-    let item = task.strip_suffix(']').and_then(|rest| rest.split_once('['));
-    item.and_then(|(name, index)| Some((name, Some(index.parse().ok()?)))).unwrap_or((task, None))
+    if let Some(rest) = task.strip_suffix(']')
+        && let Some((name, index)) = rest.split_once('[')
+        && let Ok(index) = index.parse()
+    {
+        return (name, Some(index));
+    }
+    (task, None)
 }
 
 /// A manual override of a finished task's result. Downstream tasks resume accordingly.

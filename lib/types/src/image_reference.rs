@@ -66,9 +66,13 @@ impl FromStr for Registry {
         if text == "index.docker.io" {
             return Ok(Registry::docker_hub());
         }
-        let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-            Some((host, port)) => (host, Some(port.parse().map_err(|_| Error::Registry)?)),
-            None => (text.as_str(), None),
+
+        // The last colon of a bracketed IPv6 address does not start a port.
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if !text.ends_with(']') => {
+                (host, Some(port.parse().map_err(|_| Error::Registry)?))
+            }
+            _ => (text.as_str(), None),
         };
         Ok(Registry { host: parse_host(host).ok_or(Error::Registry)?, port })
     }

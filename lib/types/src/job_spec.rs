@@ -419,12 +419,19 @@ impl JobSpec {
 
     /// Returns the name of the business calendar that the schedule uses. A template uses none, but its instances do.
     pub fn calendar(&self) -> Option<&str> {
-        self.schedule.as_ref().filter(|_| !self.is_template())?.when.calendar()
+        if self.is_template() {
+            return None;
+        }
+        self.schedule.as_ref()?.when.calendar()
     }
 
     /// Returns this version of a job with the semaphores of `latest`, or `None` if it already has them.
     pub fn with_semaphores_of(&self, latest: &JobSpec) -> Option<JobSpec> {
-        self.all_semaphores().chain(latest.all_semaphores()).next()?;
+        let has_semaphores = self.all_semaphores().chain(latest.all_semaphores()).next().is_some();
+        if !has_semaphores {
+            return None;
+        }
+
         let by_name =
             BTreeMap::from_iter(latest.tasks.iter().map(|task| (&task.name, &task.placement.semaphores)));
         let differs = |task: &TaskSpec| {
@@ -433,12 +440,16 @@ impl JobSpec {
         if self.semaphores == latest.semaphores && !self.tasks.iter().any(differs) {
             return None;
         }
+
         let mut spec = JobSpec { semaphores: latest.semaphores.clone(), ..self.clone() };
         for task in &mut spec.tasks {
             // A control task holds no permits, and the name may have belonged to another kind of task.
-            if let Some(permits) = by_name.get(&task.name).filter(|_| task.control().is_none()) {
+            if task.control().is_none()
+                && let Some(permits) = by_name.get(&task.name)
+            {
                 task.placement.semaphores.clone_from(permits);
             }
+
             // The task would wait forever for a permit that its own run holds.
             task.placement.semaphores.retain(|name, _| !latest.semaphores.contains_key(name));
         }
@@ -531,6 +542,7 @@ impl TaskSpec {
             ProgramSpec::Sql(sql) => sql.statements.iter().collect(),
             ProgramSpec::Control(control) => control.templates(),
         };
+
         in_program
             .into_iter()
             .chain(self.env.iter().map(|(_, value)| value))
@@ -555,6 +567,7 @@ impl TaskSpec {
             ProgramSpec::Transfer(transfer) => transfer.mask_key(),
             _ => None,
         };
+
         let connections = connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"));
         let index_secret = self.python().and_then(Python::index_secret).cloned();
         named.chain(connections).chain(mask_key).chain(index_secret).chain(self.container.pull_secret.clone())
@@ -563,7 +576,7 @@ impl TaskSpec {
     /// Returns an error message if the task uses a secret where it could leak.
     pub fn secret_error(&self) -> Option<&'static str> {
         let has_secret = Template::has_secret;
-        let program = match &self.program {
+        let is_in_program = match &self.program {
             ProgramSpec::Exec { command } => command.iter().any(has_secret),
             ProgramSpec::Python { args, .. } => args.iter().any(has_secret),
             ProgramSpec::Container { image, command } => has_secret(image) || command.iter().any(has_secret),
@@ -575,8 +588,9 @@ impl TaskSpec {
             ProgramSpec::Sql(sql) => sql.statements.iter().any(has_secret),
             ProgramSpec::Control(control) => control.templates().into_iter().any(has_secret),
         };
+
         let is_fetched = |file: &TaskFile| matches!(file.content, FileContent::Download { .. });
-        if program {
+        if is_in_program {
             Some(
                 "a task's command line is visible to other processes on the node; put the secret in \
              `env` or `files`",

@@ -65,6 +65,7 @@ pub fn to_proto(reason: &EndReason) -> v1::EndReason {
             Kind::Skipped
         }
     };
+
     message.kind = kind.into();
     message
 }
@@ -72,9 +73,8 @@ pub fn to_proto(reason: &EndReason) -> v1::EndReason {
 /// Converts a failure source. Older agents omit the field, in which case the task is held responsible.
 /// `field` is the error path.
 pub(super) fn failure_source_from_proto(source: i32, field: &str) -> Result<reason::FailureSource, Error> {
-    match agent::FailureSource::try_from(source)
-        .map_err(|_| Error::at(field, ErrorKind::UnknownValue(source)))?
-    {
+    let unknown = |_| Error::at(field, ErrorKind::UnknownValue(source));
+    match agent::FailureSource::try_from(source).map_err(unknown)? {
         agent::FailureSource::Unspecified | agent::FailureSource::Task => Ok(reason::FailureSource::Task),
         agent::FailureSource::Node => Ok(reason::FailureSource::Node),
         agent::FailureSource::MissingProgram => Ok(reason::FailureSource::MissingProgram),
@@ -96,6 +96,7 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
     use v1::wait_reason::Kind;
     let message =
         |kind: Kind, text: String| v1::WaitReason { kind: kind.into(), text, ..v1::WaitReason::default() };
+
     match wait {
         WaitReason::Dependency { steps } => {
             let (listed, others) = steps.split_at(steps.len().min(DEPENDENCIES_LISTED_MAX));

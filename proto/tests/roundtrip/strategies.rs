@@ -177,12 +177,14 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 _ => Count::Single,
             };
             let memory_max = limited.then(|| resources.get("memory").copied().unwrap_or(1 << 20));
+
             let container = match &program {
                 ProgramSpec::Container { .. } => sample_container(),
                 _ => Container::default(),
             };
             let max_parallel = (index != 2 && count != Count::Single).then_some(2);
             let in_container = container != Container::default();
+
             TaskSpec {
                 name: format!("task-{index}"),
                 after,
@@ -210,7 +212,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                     fail_fast: false,
                     group: None,
                     is_postcondition: false,
-                    condition: Predicate::parse("run.day == 1").ok().filter(|_| index == 1),
+                    condition: if index == 1 { Predicate::parse("run.day == 1").ok() } else { None },
                     after_each: Vec::new(),
                     allow_failure: (index == 2).then_some(AllowFailure::Always),
                     skip_exit_codes: vec![99],

@@ -25,26 +25,31 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
     let IndexResponse { mut results, covered } = response;
     let query = &request.query;
     let deadline = Instant::now() + request.timeout;
+
     let from = |segment: &LogSegment| covered.get(&segment.name.id).copied().unwrap_or(0);
     let mut segments: Vec<&LogSegment> = catalog
         .segments()
         .filter(|segment| from(segment) < segment.last.end && may_match(query, segment))
         .collect();
     segments.sort_by_key(|segment| segment.last.newest_ms);
+
     for segment in segments.into_iter().rev() {
         if Instant::now() >= deadline {
             results.skip(segment.last.newest_ms);
             break;
         }
+
         let Ok(reader) = Reader::open(catalog.dir(), &segment.name) else { continue };
         let newest_first = catalog.chunks_of(segment, from(segment)).into_iter().rev();
-        for entry in newest_first
-            .filter(|chunk| chunk.newest_ms >= query.time_ms.start && chunk.oldest_ms < query.time_ms.end)
-        {
+        for entry in newest_first {
+            if entry.newest_ms < query.time_ms.start || entry.oldest_ms >= query.time_ms.end {
+                continue;
+            }
             if Instant::now() >= deadline {
                 results.skip(entry.newest_ms);
                 break;
             }
+
             let chunk = reader.chunk(entry.start, entry.end).unwrap_or_default();
             for (id, line) in
                 LogLine::all(&segment.name, entry, &chunk).filter(|(_, line)| query.matches(line))
@@ -83,6 +88,7 @@ impl<'a> Hits<'a> {
         if self.cached.as_ref().is_none_or(|(position, _)| *position != (id.segment, id.start)) {
             self.cached = Some(((id.segment, id.start), self.catalog.chunk(id.segment, id.start, id.end)?));
         }
+
         let tenant_key = self.catalog.segment(id.segment)?.name.group.tenant_key();
         LogLine::nth(tenant_key, &self.cached.as_ref()?.1, id.number).filter(|line| self.query.matches(line))
     }
@@ -106,18 +112,22 @@ impl<'a> Context<'a> {
 
     /// Returns the lines before and after a hit, or `None` once the timeout has expired.
     pub fn of(&mut self, segment: SegmentId, line: &LogLine<'_>) -> Option<[Vec<String>; 2]> {
-        let source = &line.fragment.source;
-        let Some(key) = source.stream_key().filter(|_| self.lines > 0) else {
+        if self.lines == 0 {
             return Some(Default::default());
-        };
+        }
+
+        let source = &line.fragment.source;
+        let Some(key) = source.stream_key() else { return Some(Default::default()) };
         if Instant::now() >= self.deadline {
             return None;
         }
+
         let tenant_key = self.catalog.segment(segment)?.name.group.tenant_key();
         let stream = self.streams.entry((segment, key));
         let stream = stream.or_insert_with(|| {
             Stream::find(&self.catalog.around(segment, CONTEXT_SEGMENTS), tenant_key, source, 0)
         });
+
         let lines = |fragment: Fragment| -> Vec<String> {
             line::split(&fragment).map(|(_, bytes)| text::plain(bytes).into()).collect()
         };
@@ -127,6 +137,7 @@ impl<'a> Context<'a> {
             .flat_map(|fragment| lines(fragment).into_iter().rev());
         let mut before: Vec<String> = before.take(self.lines).collect();
         before.reverse();
+
         let after = stream.after(line.offset).take(CONTEXT_FRAGMENTS_MAX).flat_map(lines).skip(1);
         Some([before, after.take(self.lines).collect()])
     }

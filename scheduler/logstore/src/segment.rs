@@ -30,12 +30,20 @@ impl Reader {
     /// # Errors
     /// Fails if the segment was deleted or cannot be opened.
     pub fn open(dir: &Path, name: &SegmentName) -> io::Result<Reader> {
-        File::open(name.path(dir)).map(|file| Reader { file, name: name.clone() })
+        open_file(&name.path(dir)).map(|file| Reader { file, name: name.clone() })
     }
 
-    /// Reads the chunk at `start..end`. Returns `None` if it is corrupt.
+    /// Reads the chunk at `start..end`. Returns `None` and logs a warning if it is unreadable or corrupt.
     pub fn chunk(&self, start: u32, end: u32) -> Option<Chunk> {
-        let chunk = self.raw(start, end).ok().and_then(|raw| Chunk::decompress(&raw));
+        let raw = match self.raw(start, end) {
+            Ok(raw) => raw,
+            Err(error) => {
+                tracing::warn!(segment = %self.name, offset = start, %error, "cannot read a log chunk");
+                return None;
+            }
+        };
+
+        let chunk = Chunk::decompress(&raw);
         if chunk.is_none() {
             tracing::warn!(segment = %self.name, offset = start, "corrupt log chunk");
         }
@@ -47,4 +55,14 @@ impl Reader {
         self.file.read_exact_at(&mut raw, start.into())?;
         Ok(raw)
     }
+}
+
+/// Opens a segment or its chunk list. Readers skip what they cannot open, so a failure is logged here. A missing file is
+/// routine, because retention deletes segments at any time.
+fn open_file(path: &Path) -> io::Result<File> {
+    File::open(path).inspect_err(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(path = %path.display(), %error, "cannot open a log file");
+        }
+    })
 }

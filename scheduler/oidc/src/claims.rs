@@ -43,8 +43,10 @@ pub(crate) fn user(
 fn name(claims: &Value, claim: &str) -> Result<String, Error> {
     // Some providers let users enter any address, and only mark it as unverified.
     let is_unverified = claim == "email" && claims["email_verified"] == false;
-    let name = claims[claim].as_str().filter(|_| !is_unverified);
-    name.map(str::to_owned).ok_or_else(|| Error::Claim(claim.to_owned()))
+    match claims[claim].as_str() {
+        Some(name) if !is_unverified => Ok(name.to_owned()),
+        _ => Err(Error::Claim(claim.to_owned())),
+    }
 }
 
 fn groups(claims: &Value, claim: &str) -> Result<Vec<String>, Error> {

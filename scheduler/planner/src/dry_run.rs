@@ -58,21 +58,29 @@ pub fn simulate_run(
         _ => None,
     };
     let run = run.ok_or(Rejection::KeyReused)?;
+
     let mut planner = Planner::new(&state);
     for _ in 0..PASSES_MAX {
-        if state.is_frozen() || state.run(run).step_handles().all(|step| state.queue_key(step).is_none()) {
+        let is_queued = state.run(run).step_handles().any(|step| state.queue_key(step).is_some());
+        if state.is_frozen() || !is_queued {
             break;
         }
-        let command = match planner.pass(&state, TRANSITIONS_MAX) {
-            placements if placements.is_empty() => Command::Reserve(planner.preemption_pass(&state, now)),
-            placements => Command::Place(placements),
+
+        let placements = planner.pass(&state, TRANSITIONS_MAX);
+        let command = if placements.is_empty() {
+            Command::Reserve(planner.preemption_pass(&state, now))
+        } else {
+            Command::Place(placements)
         };
         let is_last = command == Command::Reserve(Vec::new());
         let mut events = simulate(&mut state, command, now).events;
+
+        // Pretend that the agents stop the victims at once.
         for attempt in state.index().stopping().clone() {
             let report = stopped_report(&state, attempt, now);
             events.extend(simulate(&mut state, report, now).events);
         }
+
         if is_last && events.is_empty() {
             break;
         }
@@ -95,9 +103,9 @@ pub fn simulate_apply(
     let now = state.time();
     let mut state = state.clone();
     let spec = Some(Arc::new(JobSpec { upload: None, ..spec.clone() }));
-    match simulate(&mut state, Command::Submit(Submit { tenant, job, spec, facts, ..Submit::default() }), now)
-        .reply
-    {
+    let apply = Submit { tenant, job, spec, facts, ..Submit::default() };
+
+    match simulate(&mut state, Command::Submit(apply), now).reply {
         Reply::Rejected(rejection) => Err(rejection),
         _ => Ok(state),
     }

@@ -52,13 +52,22 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         RunState::Waiting(_) => return Some(dependency(state, run, step)),
         RunState::Cancelling { .. } | RunState::Ended { .. } => return None,
     }
-    if let Some(setup) = run.current_setup().filter(|setup| *setup != step.position && !step.is_ended()) {
+
+    if let Some(setup) = run.current_setup()
+        && setup != step.position
+        && !step.is_ended()
+    {
         let steps = [state.spec(run.spec).tasks[usize::from(setup)].name.clone()].into();
         return Some(WaitReason::Dependency { steps });
     }
-    if let Some(entry) = state.entry_of(step).filter(|entry| entry.state == StepState::Waiting) {
+
+    // A member of a group that has not started waits for the same thing as the group.
+    if let Some(entry) = state.entry_of(step)
+        && entry.state == StepState::Waiting
+    {
         return step_wait_reason(state, run.step(entry.position));
     }
+
     match step.state {
         StepState::Waiting if step.awaits_condition => Some(WaitReason::Condition),
         StepState::Waiting => Some(dependency(state, run, step)),
@@ -80,6 +89,7 @@ pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason>
     if !state.may_run(step) || step.state != StepState::Open {
         return None;
     }
+
     match state.tables().tasks().get(handle).map(|task| &task.state) {
         Some(TaskState::Blocked(BlockedOn::Condition)) => Some(WaitReason::Condition),
         Some(TaskState::Blocked(BlockedOn::Upstream)) => {
@@ -103,14 +113,21 @@ pub fn find_forbidden(state: &State, spec: &JobSpec) -> Option<(u16, Permission)
             .iter()
             .filter(|(_, node)| matches!(node.state, NodeState::Ready | NodeState::Lost { .. }))
     };
+
     // A template runs only as its instances, which belong to other tenants.
-    nodes().next().filter(|_| !spec.is_template())?;
-    (0u16..).zip(&spec.tasks).find_map(|(position, task)| {
-        let mut needed = task.permissions().into_iter();
-        let forbidden =
-            needed.find(|permission| nodes().all(|(_, node)| !node.facts.grants(permission, &spec.tenant)));
-        Some((position, forbidden?))
-    })
+    if nodes().next().is_none() || spec.is_template() {
+        return None;
+    }
+
+    for (position, task) in (0u16..).zip(&spec.tasks) {
+        for permission in task.permissions() {
+            let is_granted = nodes().any(|(_, node)| node.facts.grants(&permission, &spec.tenant));
+            if !is_granted {
+                return Some((position, permission));
+            }
+        }
+    }
+    None
 }
 
 /// Counts the tenant's tasks that are queued ahead of a new task with this priority.
@@ -123,44 +140,52 @@ pub fn tasks_ahead(state: &State, tenant: TenantHandle, priority: u8) -> u64 {
 
 fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
     let tasks = &state.spec(run.spec).tasks;
-    let after = &state.task_spec(step).after;
-    let steps = state
-        .task_spec(step)
-        .dependencies()
-        .filter(|&before| !state.step(run.step(before)).is_settled_for(state.task_spec(step)))
-        .chain(state.unfinished_sources(step).filter(|source| !after.contains(source)))
-        .map(|before| tasks[usize::from(before)].name.clone())
-        .collect();
+    let spec = state.task_spec(step);
+
+    let unsettled = spec.dependencies().filter(|&before| !state.step(run.step(before)).is_settled_for(spec));
+    let other_sources = state.unfinished_sources(step).filter(|source| !spec.after.contains(source));
+
+    let steps =
+        unsettled.chain(other_sources).map(|before| tasks[usize::from(before)].name.clone()).collect();
     WaitReason::Dependency { steps }
 }
 
 /// Explains why the task at `index`, or any blocked task of the step, is not ready.
 fn blocked(state: &State, run: &Run, step: &Step, index: Option<u32>) -> WaitReason {
-    let upstream = state.task_spec(step).flow.after_each.iter().map(|at| state.step(run.step(*at)));
-    let unfinished =
-        upstream.filter(|upstream| !state.task_spec(upstream).is_entry()).filter_map(|upstream| {
-            let name = &state.task_spec(upstream).name;
-            match index {
-                Some(index) => {
-                    state.item_result(upstream, index).is_none().then(|| format!("{name}[{index}]"))
-                }
-                None => (!upstream.is_ended()).then(|| name.clone()),
+    let mut steps = Vec::new();
+    for position in state.task_spec(step).flow.after_each.iter() {
+        let upstream = state.step(run.step(*position));
+        let spec = state.task_spec(upstream);
+        if spec.is_entry() {
+            continue;
+        }
+
+        match index {
+            Some(index) if state.item_result(upstream, index).is_none() => {
+                steps.push(format!("{}[{index}]", spec.name));
             }
-        });
-    let steps: Vec<String> = unfinished.collect();
+            None if !upstream.is_ended() => steps.push(spec.name.clone()),
+            _ => {}
+        }
+    }
+    if !steps.is_empty() {
+        return WaitReason::Dependency { steps };
+    }
+
     let is_held_back =
         state.last_admitted_item(step).is_some_and(|last| index.unwrap_or(step.size - 1) > last);
     match state.group_limit(step) {
-        _ if !steps.is_empty() => WaitReason::Dependency { steps },
         Some(limit) if is_held_back => WaitReason::MaxParallel { limit },
         _ => WaitReason::Condition,
     }
 }
 
+/// Explains why a task whose dependencies are met has not started.
 fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {
     if state.is_frozen() {
         return Some(WaitReason::Placement { what: AWAITING_RESUME.to_owned() });
     }
+
     if step.restarting {
         let mut what = "the gang restarts together, once its other tasks have stopped".to_owned();
         let finished = step.succeeded + step.skipped;
@@ -169,13 +194,21 @@ fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {
         }
         return first_retry(state, step).or(Some(WaitReason::Placement { what }));
     }
-    if let Some(limit) = state.task_spec(step).placement.max_parallel.filter(|_| state.placeable(step) == 0) {
+
+    if let Some(limit) = state.task_spec(step).placement.max_parallel
+        && state.placeable(step) == 0
+    {
         return Some(WaitReason::MaxParallel { limit });
     }
+
     if state.task_spec(step).control().is_some() {
         return state.control_start_wait_reason(step);
     }
-    state.permit_wait_reason(step).or_else(|| Some(blame_services(state, run, unplaced(state, run, step))))
+    if let Some(reason) = state.permit_wait_reason(step) {
+        return Some(reason);
+    }
+
+    Some(blame_services(state, run, unplaced(state, run, step)))
 }
 
 /// Adds the run's own services to the reason why one of its tasks is not placed.
@@ -192,13 +225,15 @@ fn blame_services(state: &State, run: &Run, mut reason: WaitReason) -> WaitReaso
     reason
 }
 
+/// Explains why placement has passed over a step: its own reservation, a quota, or the nodes.
 fn unplaced(state: &State, run: &Run, step: &Step) -> WaitReason {
     let handle = run.step(step.position);
-    if let Some(what) =
-        state.tables().reservations().get(&handle).and_then(|own| reserved::describe(state, own))
+    if let Some(reservation) = state.tables().reservations().get(&handle)
+        && let Some(what) = reserved::describe(state, reservation)
     {
         return WaitReason::Placement { what };
     }
+
     let reserved = reserved::ReservedCapacity::for_step(state, handle);
     match reserved.excess(state, step) {
         Some(excess) if advice::is_paused(&excess) => {
@@ -224,6 +259,7 @@ fn retry(state: &State, task: TaskHandle, at: Timestamp) -> WaitReason {
     if let Some((after, _)) = state.control_attempt(task).and_then(|attempt| attempt.ended.clone()) {
         return WaitReason::Retry { at, after, message: String::new() };
     }
+
     let latest = state.task(task).latest;
     let message =
         state.tables().progress().get(&latest).map(|message| message.note.clone()).unwrap_or_default();

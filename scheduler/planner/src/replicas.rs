@@ -105,11 +105,13 @@ impl ReplicaScaler {
     pub fn record(&mut self, state: &State, node: NodeHandle, mut report: LoadReport, now: Millis) {
         let tables = state.tables();
         let Some(host) = state.tables().nodes().get(node) else { return };
+
         report.instances.retain(|load| {
             state.is_service_attempt(load.attempt) && state.attempt(load.attempt).node == node
         });
         report.instances.sort_by_key(|load| load.attempt);
         report.instances.dedup_by_key(|load| load.attempt);
+
         report.traffic.retain(|traffic| {
             (traffic.active > 0 || traffic.waiting > 0 || traffic.new > 0)
                 && autoscaling(state, traffic.job).is_some()
@@ -117,6 +119,7 @@ impl ReplicaScaler {
         });
         report.traffic.sort_by_key(|traffic| traffic.job);
         report.traffic.dedup_by_key(|traffic| traffic.job);
+
         for &Traffic { job, waiting, .. } in &report.traffic {
             if let Some(history) = self.histories.get_mut(&job) {
                 history.busy = now;
@@ -125,6 +128,7 @@ impl ReplicaScaler {
                 self.wake_ups.insert(job, ServiceDecision::Scale { job, from: 0, to: 1 });
             }
         }
+
         self.reports.insert(node, (now, report));
     }
 
@@ -157,24 +161,30 @@ impl ReplicaScaler {
         self.reports.retain(|_, (received, _)| now < *received + REPORT_AGE_MAX);
         self.histories.retain(|job, _| autoscaling(state, *job).is_some());
         let samples = Samples::of(self.reports.values().map(|(_, report)| report));
+
         for (&job, service) in state.tables().services().iter() {
             let Some(spec) = running_spec(state, job) else { continue };
             let owner = schedule_owner(state, job);
             let mut schedules = Schedules { calendar: &mut *calendar, owner, time };
-            if let Some(at) =
-                spec.recycle.cron.as_ref().and_then(|cron| schedules.due(cron, service.recycled))
+            if let Some(cron) = &spec.recycle.cron
+                && let Some(at) = schedules.due(cron, service.recycled)
             {
                 decisions.push(ServiceDecision::Recycle { job, at });
             }
+
             let from = service.replicas;
             let Some(scaling) = spec.replicas.autoscaling() else { continue };
             let history = self.histories.entry(job).or_insert_with(|| History::new(from, now));
             if history.replicas != from {
                 *history = History::new(from, now);
             }
-            let needed =
-                history.recommend(scaling, &samples.measure(state, job, scaling.target.as_ref()), now);
-            let to = needed.max(schedules.minimum(scaling).unwrap_or(from)).min(scaling.max);
+
+            let measurement = samples.measure(state, job, scaling.target.as_ref());
+            let needed = history.recommend(scaling, &measurement, now);
+            // A service does not shrink while its schedule cannot be evaluated.
+            let minimum = schedules.minimum(scaling).unwrap_or(from);
+
+            let to = needed.max(minimum).min(scaling.max);
             if to != from {
                 history.replicas = to;
                 decisions.push(ServiceDecision::Scale { job, from, to });
@@ -222,6 +232,7 @@ impl History {
         if self.replicas == 0 {
             return 0;
         }
+
         let load = self.loads.iter().copied().fold(0, u64::saturating_add) / AVERAGED as u64;
         let for_load = u32::try_from(load.div_ceil(AT_TARGET)).unwrap_or(u32::MAX).min(scaling.max);
         if measurement.is_busy || measurement.uncertain > 0 || for_load > 1 {
@@ -230,6 +241,7 @@ impl History {
             self.needed.clear();
             return 0;
         }
+
         // For scaling down, an instance with an uncertain load counts as at its target.
         let needed = if scaling.target.is_none() {
             1
@@ -240,6 +252,7 @@ impl History {
         } else {
             (for_load + measurement.uncertain).clamp(1, self.replicas)
         };
+
         self.needed.insert(needed, now);
         self.needed.retain(|_, at| now < *at + STABILIZATION);
         self.needed.last_key_value().map_or(needed, |(largest, _)| *largest)
@@ -253,7 +266,7 @@ impl Samples {
             samples.instances.extend(report.instances.iter().map(|load| (load.attempt, *load)));
             for traffic in &report.traffic {
                 let active = samples.connections.entry(traffic.job).or_default();
-                // The backlog of a start is no measure of the load.
+                // Requests pile up while an instance starts, so the waiting ones would overstate the load.
                 *active = active.saturating_add(traffic.active.saturating_sub(traffic.waiting));
             }
         }
@@ -267,22 +280,25 @@ impl Samples {
             state.service(job).is_some_and(|service| service.rollout.state == RolloutState::Rolling);
         let mut measurement =
             Measurement { is_busy: connections.is_some() || is_updating, ..Measurement::default() };
+
         let steps = state.index().active_runs_of(job).map(|run| state.step(state.run(run).step(0)));
         for attempt in steps.filter(|step| step.live > 0).filter_map(|step| state.latest_attempt(step, 0)) {
             if state.index().stopping().contains(&attempt) {
                 continue;
             }
-            // The load of a start says nothing. An overloaded instance may fail its check, however, and must still count.
+
+            // An instance's load means nothing until it has started. It counts from then on, even if overload fails its check.
             let was_ready = state.tables().health().get(&attempt).is_some_and(|health| health.was_ready);
-            let load = self
-                .instances
-                .get(&attempt)
-                .filter(|_| was_ready)
-                .and_then(|sample| load_of(state, sample, target));
+            let load = match self.instances.get(&attempt) {
+                Some(sample) if was_ready => load_of(state, sample, target),
+                _ => None,
+            };
+
             measurement.load = measurement.load.saturating_add(load.unwrap_or(0));
             measurement.measured += u32::from(load.is_some());
             measurement.uncertain += u32::from(load.is_none() || !state.is_ready(attempt));
         }
+
         match target {
             Some(ScaleTarget::Connections(target)) => {
                 measurement.load = ratio(connections.unwrap_or(0), (*target).into())
@@ -330,20 +346,34 @@ struct Schedules<'a> {
 impl Schedules<'_> {
     /// Returns the current minimum replica count, or `None` if the schedule cannot be evaluated now.
     fn minimum(&mut self, scaling: &Autoscaling) -> Option<u32> {
-        scaling.schedule.iter().try_fold(scaling.min, |minimum, window| {
+        let mut minimum = scaling.min;
+        for window in scaling.schedule.iter() {
             let when = window.cron.recurrence();
-            let time = self.time.filter(|_| self.calendar.supports(&when, self.owner))?;
+            let time = self.time?;
+            if !self.calendar.supports(&when, self.owner) {
+                return None;
+            }
+
             let start = self.calendar.next_after(&when, self.owner, time - window.duration);
-            Some(if start.is_some_and(|start| start <= time) { minimum.max(window.min) } else { minimum })
-        })
+            let is_open = start.is_some_and(|start| start <= time);
+            if is_open {
+                minimum = minimum.max(window.min);
+            }
+        }
+        Some(minimum)
     }
 
     /// Returns the scheduled time after `after`, if it has come. Several missed times count as one, which is now.
     fn due(&mut self, cron: &Cron, after: Timestamp) -> Option<Timestamp> {
         let when = cron.recurrence();
-        let time = self.time.filter(|_| self.calendar.supports(&when, self.owner))?;
+        let time = self.time?;
+        if !self.calendar.supports(&when, self.owner) {
+            return None;
+        }
+
         let mut next = |after| self.calendar.next_after(&when, self.owner, after).filter(|at| *at <= time);
         let first = next(after)?;
-        Some(next(first).map_or(first, |_| time))
+        let missed_several = next(first).is_some();
+        Some(if missed_several { time } else { first })
     }
 }

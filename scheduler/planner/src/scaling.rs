@@ -37,12 +37,14 @@ pub fn decide(state: &State, known: &[String], idleness: &IdleTracker, now: Time
     if state.is_frozen() {
         return changes;
     }
+
     let mut simulation = Simulation::new(state, now);
     let pools =
         || state.tables().pools().iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)));
     let available =
         pools().filter(|(pool, scaling)| known.contains(&scaling.provider) && !is_failing(state, pool, now));
     let candidates: Vec<_> = available.map(|(pool, scaling)| Candidate::new(state, pool, scaling)).collect();
+
     let is_falling_back = pools().any(|(pool, _)| is_failing(state, pool, now));
     changes.extend(grow(&mut simulation, candidates, is_falling_back));
 
@@ -78,6 +80,7 @@ impl<'a> Candidate<'a> {
         let headroom = scaling.max.saturating_sub(size);
         let below_min =
             scaling.min.saturating_sub(state.count_instances(pool, InstanceState::is_active)).min(headroom);
+
         Candidate {
             pool,
             scaling,
@@ -88,6 +91,7 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    /// Returns the request for the instances that the simulation has used, or for those that the minimum size calls for.
     fn request(&self, simulation: &Simulation) -> Option<Scale> {
         let (count, reason) = match simulation.demand_for(self.pool) {
             (instances, _) if instances <= self.below_min => {
@@ -117,11 +121,14 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
         let mut by_size = BTreeMap::new();
         let mut ranked = Vec::new();
         for candidate in remaining {
-            match simulation.try_growth(candidate.pool, candidate.headroom - candidate.below_min) {
-                Some(waste) => ranked
-                    .push((candidate, *by_size.entry(&candidate.scaling.shape.resources).or_insert(waste))),
-                None => unused.push(candidate),
-            }
+            let count = candidate.headroom - candidate.below_min;
+            let Some(waste) = simulation.try_growth(candidate.pool, count) else {
+                unused.push(candidate);
+                continue;
+            };
+
+            let waste = *by_size.entry(&candidate.scaling.shape.resources).or_insert(waste);
+            ranked.push((candidate, waste));
         }
 
         // Two broken pools must not take turns ahead of one that works.
@@ -142,6 +149,7 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
     candidates.iter().filter_map(|candidate| candidate.request(simulation)).collect()
 }
 
+/// Chooses the instances that a pool releases, starting with the emptiest and then the newest.
 fn releases(
     state: &State,
     pool: &str,
@@ -152,9 +160,11 @@ fn releases(
     let mut instances: Vec<_> =
         state.pool_instances(pool).filter(|(_, instance)| instance.state.is_active()).collect();
     instances.sort_by_cached_key(|(name, instance)| (attempts_on(state, name), Reverse(instance.requested)));
+
     let mut active = state.count_instances(pool, InstanceState::is_active);
     let in_maintenance = state.tables().header.maintenance.is_some_and(|maintenance| maintenance.until > now);
     let is_late = |since| !in_maintenance && now.since(since) >= scaling.start_timeout;
+
     let mut releases = Vec::new();
     for (name, instance) in instances {
         let handle = state.node_named(name);
@@ -176,7 +186,10 @@ fn releases(
             }
             Some(_) | None => continue,
         };
-        if !handle.is_some_and(|node| state.has_files(node)) {
+
+        // The files on a node would be lost with it.
+        let has_files = handle.is_some_and(|node| state.has_files(node));
+        if !has_files {
             active -= 1;
             releases.push(Scale::Release { instance: name.clone(), reason });
         }
@@ -187,9 +200,12 @@ fn releases(
 /// Returns the provider call that is due for an instance. It remains due until the expected response is
 /// recorded.
 pub fn due_call(state: &State, name: &str, instance: &Instance) -> Option<ProviderCall> {
+    if state.is_frozen() {
+        return None;
+    }
+
     let is_lost = || state.node_named(name).is_some_and(|node| state.node(node).state != NodeState::Ready);
     match instance.state {
-        _ if state.is_frozen() => None,
         InstanceState::Requested => Some(ProviderCall::Add),
         InstanceState::Terminating if attempts_on(state, name) == 0 => Some(ProviderCall::Remove),
         InstanceState::Up | InstanceState::Terminating => is_lost().then_some(ProviderCall::Status),

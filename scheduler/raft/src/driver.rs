@@ -130,12 +130,15 @@ impl<O> Driver<O> {
             snapshot,
             awaiting_handshake,
         } = start;
+
         if let Some(manifest) = &snapshot {
             let conf_state = manifest.header.membership.conf_state();
             tail.advertise_snapshot(manifest.header.entry, conf_state, manifest.encode().into());
         }
+
         let config = settings.raft(member, applied.index);
         let raw = RawNode::new(&config, tail, &logger::logger())?;
+
         let membership = Arc::new(membership);
         let mut driver = Self {
             member,
@@ -160,6 +163,7 @@ impl<O> Driver<O> {
             out: Output::default(),
             settings,
         };
+
         driver.update_election();
         driver.update_status();
         Ok(driver)
@@ -199,10 +203,12 @@ impl<O> Driver<O> {
         self.detect_step_down();
         self.flush_proposals();
         self.start_read_round();
+
         while self.raw.has_ready() && !self.pipeline.is_full(self.settings.writes_max) {
             self.take_ready();
             self.detect_step_down();
         }
+
         self.release_work();
         self.out.snapshot_requested |= self.raw.store().take_snapshot_request();
         self.update_status();
@@ -243,6 +249,7 @@ impl<O> Driver<O> {
         if !self.is_installing() {
             self.tick_election();
         }
+
         self.expire_reads();
         self.expire_snapshots();
         if self.is_leader() {
@@ -261,8 +268,10 @@ impl<O> Driver<O> {
             tracing::warn!(peer = message.from, "dropping an append message with non-contiguous entries");
             return;
         }
+
         self.members.record_contact(&message, self.tick);
         self.record_response(&message);
+
         match message.get_msg_type() {
             site_lease::REQUEST => self.grant_site_lease(&message),
             site_lease::GRANT => self.on_site_lease(&message),
@@ -303,18 +312,21 @@ impl<O> Driver<O> {
     /// Detects a loss of leadership and fails all pending leader requests.
     fn detect_step_down(&mut self) {
         let current_leader_term = self.is_leader().then(|| self.term());
-        if self.leader_term != current_leader_term {
-            if self.leader_term.is_some() {
-                self.fail_proposals();
-                self.fail_reads();
-                self.fail_change();
-                self.snapshots.clear_receivers();
-            }
-            self.members.reset_progress();
-            self.peers = Arc::default();
-            self.leader_ready = None;
-            self.leader_term = current_leader_term;
+        if self.leader_term == current_leader_term {
+            return;
         }
+
+        if self.leader_term.is_some() {
+            self.fail_proposals();
+            self.fail_reads();
+            self.fail_change();
+            self.snapshots.clear_receivers();
+        }
+
+        self.members.reset_progress();
+        self.peers = Arc::default();
+        self.leader_ready = None;
+        self.leader_term = current_leader_term;
     }
 
     fn update_status(&mut self) {
@@ -328,7 +340,7 @@ impl<O> Driver<O> {
                 && !fenced
                 && self.leader().is_none()
                 && self.term() > self.raw.raft.raft_log.last_term(),
-            leader_ready_term: self.leader_ready.filter(|_| !fenced),
+            leader_ready_term: if fenced { None } else { self.leader_ready },
             fenced,
             transferring: self.raw.raft.lead_transferee.is_some(),
             applied: self.applied,
@@ -341,6 +353,7 @@ impl<O> Driver<O> {
             peers: Arc::clone(&self.peers),
             removed: self.membership.was_removed(self.member),
         };
+
         if status != self.status {
             self.status = status.clone();
             self.out.status = Some(status);

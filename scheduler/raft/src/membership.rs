@@ -168,6 +168,7 @@ impl Membership {
                 if *id != self.next_id {
                     return false;
                 }
+
                 let member = Member {
                     id: *id,
                     address: address.clone(),
@@ -184,14 +185,19 @@ impl Membership {
                 !self.is_last_voter(*id) && self.set_suffrage(*id, Suffrage::Nonvoter, *incarnation)
             }
             Change::SwitchOver { to } => {
-                let is_valid = !to.is_empty() && to.iter().all(|id| self.members.contains_key(id));
-                if is_valid {
-                    self.members.values_mut().for_each(|member| member.standby = !to.contains(&member.id));
+                if to.is_empty() || !to.iter().all(|id| self.members.contains_key(id)) {
+                    return false;
                 }
-                is_valid
+
+                for member in self.members.values_mut() {
+                    member.standby = !to.contains(&member.id);
+                }
+                true
             }
             Change::Remove { id } => {
                 let is_removed = !self.is_last_voter(*id) && self.members.remove(id).is_some();
+
+                // Without a standby that could respond, the leader would be fenced forever.
                 if !self.members().any(|member| member.standby && member.suffrage != Suffrage::Learner) {
                     self.fence_after_ms = None;
                 }
@@ -202,7 +208,9 @@ impl Membership {
                 true
             }
             Change::Move { id, address } => {
-                self.members.get_mut(id).map(|member| member.address.clone_from(address)).is_some()
+                let Some(member) = self.members.get_mut(id) else { return false };
+                member.address.clone_from(address);
+                true
             }
         }
     }
@@ -212,10 +220,13 @@ impl Membership {
     }
 
     fn set_suffrage(&mut self, id: MemberId, suffrage: Suffrage, incarnation: u64) -> bool {
-        let Some(member) = self.members.get_mut(&id).filter(|member| member.suffrage != suffrage) else {
+        let Some(member) = self.members.get_mut(&id) else { return false };
+        if member.suffrage == suffrage {
             return false;
-        };
-        (member.suffrage, member.incarnation) = (suffrage, incarnation);
+        }
+
+        member.suffrage = suffrage;
+        member.incarnation = incarnation;
         true
     }
 
@@ -239,12 +250,14 @@ impl Membership {
             if member.id == 0 || member.id >= proto.next_id {
                 return Err(InvalidMembershipError);
             }
+
             let suffrage = match (member.learner, member.nonvoter) {
                 (false, false) => Suffrage::Voter,
                 (true, false) => Suffrage::Learner,
                 (false, true) => Suffrage::Nonvoter,
                 (true, true) => return Err(InvalidMembershipError),
             };
+
             let id = member.id;
             let address = member.address.clone();
             let incarnation = member.incarnation;

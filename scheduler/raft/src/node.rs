@@ -117,6 +117,7 @@ impl Node {
     ) -> Result<(Self, NodeHandle<M::Outcome>), StartError> {
         let Deps { initial, mut observer, listener, peering, forward, metrics } = deps;
         create_directory(&config.directory)?;
+
         // If the marker file exists but the log is empty, the member has lost its persisted votes. If there
         // is no marker file, the first start was merely interrupted and can be repeated.
         let marker = config.directory.join(INITIALIZED_MARKER);
@@ -129,16 +130,20 @@ impl Node {
             &config.settings,
             config.seed,
         )?;
+
         recovery::check(&opened.identity, &config.mode)?;
         create_marker(&marker)?;
         guard_against_poison(&mut opened, &config.directory)?;
+
         let identity = opened.identity.clone();
         if !opened.start.awaiting_handshake.is_empty() {
             tracing::info!(members = ?opened.start.awaiting_handshake, "waiting for a handshake with these initial servers");
         }
+
         let log = Arc::new(opened.log);
         let snapshots = Arc::new(opened.snapshots);
         observer.on_restored(opened.applier.machine(), opened.applier.applied());
+
         let listen = listener.local_addr().map_err(StartError::Listener)?;
         let mut driver = Driver::new(opened.start)?;
         // An unspecified IP address cannot be used to reach this member.
@@ -151,10 +156,12 @@ impl Node {
         let (apply_queue, work) = sync_channel(APPLY_QUEUE);
         let (status_tx, status) = watch::channel(driver.status().clone());
         let (applied_tx, applied) = watch::channel(opened.applier.applied());
+
         let dialer = peering.dialer().map_err(StartError::Tls)?;
         let (peers, tasks, listener) = threads::start_peers(&config, listener)?;
         let budget = budget::Budget::new(&config.settings);
         let input_queue = input_queue::InputQueue::new(input_queue, budget, Arc::clone(&metrics));
+
         let admission =
             Admission::new(identity.clone(), peering.keys.clone(), Arc::clone(&log), status.clone());
         let local = Arc::new(input_queue.clone());
@@ -191,6 +198,7 @@ impl Node {
             pending: event_loop::PendingRequests::default(),
             batcher: ProposalBatcher::new(&config.settings),
         };
+
         let writer = writer::Writer {
             log,
             writes,
@@ -199,6 +207,7 @@ impl Node {
             metrics: Arc::clone(&metrics),
             stop: stop.clone(),
         };
+
         let apply = apply::ApplyThread {
             applier: opened.applier,
             replay_cost: replay_cost::ReplayCost::default(),
@@ -213,6 +222,7 @@ impl Node {
             metrics,
             stop,
         };
+
         let threads = vec![
             threads::start("raft-writer", move || writer.run())?,
             threads::start("raft-apply", move || apply.run())?,
@@ -228,13 +238,16 @@ impl Node {
     pub async fn join(self) -> Result<(), FatalError> {
         let Self { threads, tasks, fatal } = self;
         tasks.shutdown.cancelled().await;
+
         let joined = tasks.server.spawn_blocking(move || {
             for thread in threads {
                 // A panic on the thread would already have aborted the process.
                 let _ = thread.join();
             }
         });
+        // This fails only if the runtime is shutting down.
         let _ = joined.await;
+
         match Arc::try_unwrap(fatal).ok().and_then(OnceLock::into_inner) {
             Some(fatal) => Err(fatal),
             None => Ok(()),
@@ -266,8 +279,11 @@ fn create_directory(path: &Path) -> Result<(), StartError> {
 }
 
 fn create_marker(path: &Path) -> Result<(), StartError> {
-    let created = if path.exists() { Ok(()) } else { berth_durable::write_private_file(path, &[]) };
-    created.map_err(|source| StartError::File { path: path.to_owned(), source })
+    if path.exists() {
+        return Ok(());
+    }
+    berth_durable::write_private_file(path, &[])
+        .map_err(|source| StartError::File { path: path.to_owned(), source })
 }
 
 fn open_backend<B>(path: &Path, backend: fn(File) -> Result<B, DatabaseError>) -> Result<B, StartError> {

@@ -95,11 +95,13 @@ impl Indexer {
                 self.writer.delete_term(Term::from_field_u64(self.fields.segment, segment.0));
                 has_deleted = true;
             }
+
             let mut segments: Vec<&LogSegment> = catalog.segments().collect();
             segments.sort_by_key(|segment| segment.last.newest_ms);
-            let has_space = !Disk::of(&self.segments_dir).is_full();
-            for segment in segments.into_iter().rev().filter(|_| has_space) {
-                self.add(&catalog, segment)?;
+            if !Disk::of(&self.segments_dir).is_full() {
+                for segment in segments.into_iter().rev() {
+                    self.add(&catalog, segment)?;
+                }
             }
 
             let is_due = self.added >= COMMIT_WEIGHT_MIN || (self.added > 0 && Instant::now() >= due);

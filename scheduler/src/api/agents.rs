@@ -67,6 +67,7 @@ pub(super) fn own_attempt<'a>(
         attempt.ok_or_else(|| Status::not_found("the attempt does not exist or has already finished"))?;
     let node = state.node(attempt.node);
     let step = state.step_of_attempt(handle);
+
     // A replaced node has passed its name, and thus the certificate, on to another host.
     if !node.owns_name() || !may_act_for(admitted.certificate(), &node.name) {
         return Err(Status::permission_denied("the attempt is assigned to a different node"));
@@ -74,6 +75,7 @@ pub(super) fn own_attempt<'a>(
     if !state.may_run_on(state.tenant_of_step(step), node) {
         return Err(Status::permission_denied("the node is bound to other tenants"));
     }
+
     Ok(step)
 }
 
@@ -94,24 +96,32 @@ impl Agents for Api {
         let subject = admitted.certificate().cloned();
         let known = (!admitted.is_anonymous()).then(|| admitted.server.known_agents.clone());
         let Subsystems { log, connections, tasks, .. } = admitted.server;
+
         if !log.is_leader() {
             let address = log.leader_address().await;
             let node = log.node();
             let redirect = redirect_to_leader(node.identity().member, &node.status().borrow(), address);
             return Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(redirect)]))));
         }
-        if let Some(node) = presented.filter(|_| subject.is_some()) {
+
+        if subject.is_some()
+            && let Some(node) = presented
+        {
             record_certificate(&admitted, &node).await?;
         }
+
         let connection = connections.open().await;
         let sender = connection.sender();
         let stop = tasks.child_token();
         let mut revoked = admitted.revoked();
         let mut masker = ReportMasker::new(log.clone(), admitted.server.vault.clone(), subject.clone());
+
         // Use a root span, because a session outlives the request that opens it.
         let span = tracing::info_span!(parent: None, "agent.session", node = tracing::field::Empty);
         let mut pending_span = Some(span.clone());
+
         let receive = async move {
+            // While this guard lives, the node counts as having an authenticated agent.
             let mut _known = None;
             let mut stopped = pin!(stop.cancelled());
             let mut hello_timeout = pin!(tokio::time::sleep(HELLO_TIMEOUT));
@@ -134,6 +144,7 @@ impl Agents for Api {
                                     tracing::warn!(node, ?subject, "agent presented the certificate of a different node");
                                     break;
                                 }
+
                                 // Record the node name only for the first `Hello`, because recording it again
                                 // would append a duplicate to the span.
                                 if let Some(span) = pending_span.take() {
@@ -142,19 +153,26 @@ impl Agents for Api {
                                 }
                                 _known = known.as_ref().map(|known| known.register(&hello.node));
                             }
+
                             if let Some(message) = masker.filter(message) && !sender.send(message).await {
                                 break;
                             }
                         }
                         // Agents disconnect routinely, so this is not an error.
-                        Some(Err(_)) | None => break,
+                        Some(Err(status)) => {
+                            tracing::debug!(code = ?status.code(), "the agent's stream failed");
+                            break;
+                        }
+                        None => break,
                     },
                 }
             }
+
             tracing::debug!("agent disconnected");
             sender.close().await;
         };
         tasks.spawn("agent-session", OnFailure::Log, receive.instrument(span.clone()));
+
         let log = log.clone();
         let sent = ReceiverStream::new(connection.messages)
             .flat_map(|batch| futures_util::stream::iter(batch.messages))
@@ -168,17 +186,20 @@ impl Agents for Api {
     ) -> Result<Response<Self::LogsStream>, Status> {
         let (admitted, mut frames) = self.auth.admit(request, |_| Resource::Cluster)?;
         let Subsystems { hub, tasks, .. } = admitted.server;
+
         let hello = match frames.next().await {
             Some(Ok(agent::LogFrame { message: Some(log_frame::Message::Hello(hello)), .. })) => hello,
             _ => return Err(Status::invalid_argument("the first frame must be a hello")),
         };
         require_node(admitted.certificate(), &hello.node)?;
+
         let (link, requests) = hub.connect(&hello.node);
         tasks.spawn_until_stop("agent-logs", OnFailure::Log, async move {
             while let Some(Ok(frame)) = frames.next().await {
                 link.deliver(frame);
             }
         });
+
         Ok(Response::new(Box::pin(ReceiverStream::new(requests).map(Ok))))
     }
 
@@ -188,11 +209,13 @@ impl Agents for Api {
     ) -> Result<Response<agent::LogBatchReceipt>, Status> {
         let (admitted, log_batch) = self.auth.admit(request, |_| Resource::Cluster)?;
         require_node(admitted.certificate(), &log_batch.node)?;
+
         let state = admitted.read(false).await?.state.clone();
         let node = state.node_named(&log_batch.node).map(|node| state.node(node));
         if state.is_frozen() || node.is_some_and(|node| node.recovery != RecoveryState::Adopted) {
             return Err(Status::unavailable("the restored cluster has not recovered all its runs yet"));
         }
+
         let Subsystems { log, task_logs, .. } = admitted.server;
         Box::pin(task_logs.intake.ingest(state, log_batch, log.time().time)).await.map(Response::new)
     }
@@ -203,10 +226,12 @@ impl Agents for Api {
     ) -> Result<Response<agent::SecretsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         admitted.require_encryption()?;
+
         // A server that is cut off from the leader must not hand out secrets by an outdated binding.
         let vault = &admitted.server.vault;
         let state = &admitted.read(false).await?.state;
         let step = own_attempt(&admitted, state, AttemptHandle(request.attempt))?;
+
         // Require a certificate, because a token does not identify a node. On the local socket, root and the
         // server's user are exempt.
         let is_authenticated =
@@ -217,12 +242,14 @@ impl Agents for Api {
                  `berth operator join-token agent`",
             ));
         }
+
         let tenant = &state.tenant(state.tenant_of_step(step)).name;
         let vault = vault
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("the cluster has no encryption key for secrets"))?;
         let values = vault.task_values(state, tenant, state.task_spec(step));
         let values = values.map_err(Status::failed_precondition)?;
+
         let secrets = values.into_iter().map(|(name, value)| agent::SecretValue { name, value }).collect();
         Ok(Response::new(agent::SecretsReply { secrets }))
     }
@@ -235,10 +262,12 @@ impl Agents for Api {
         let view = admitted.read(false).await?;
         let attempt = AttemptHandle(request.attempt);
         let tenant = view.state.tenant_of_step(own_attempt(&admitted, &view.state, attempt)?);
+
         let (parts, queue) = mpsc::channel(inputs::QUEUE_MAX);
         let sender = inputs::InputSender { blobs: admitted.server.blobs.clone(), tenant, parts };
         let send = async move { sender.run(&view.state, attempt).await };
         admitted.server.tasks.spawn_until_stop("agent-inputs", OnFailure::Log, send);
+
         Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
     }
 
@@ -256,8 +285,10 @@ impl Agents for Api {
     ) -> Result<Response<Self::RoutesStream>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         require_node(admitted.certificate(), &request.node)?;
+
         // A server that is still replaying its log must not replace the node's routes with older ones.
         admitted.read(false).await?;
+
         let Subsystems { log, tasks, .. } = admitted.server;
         let updates = self.route_feed.subscribe(log, tasks, request.node).take_until(admitted.revoked());
         Ok(Response::new(Box::pin(updates.map(Ok))))
@@ -269,11 +300,13 @@ impl Agents for Api {
     ) -> Result<Response<agent::RunDirs>, Status> {
         let (admitted, mut dirs) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(false).await?;
+
         // Until a restored cluster has resumed, do not report any directory as unused, because the cluster
         // may still recover the run that owns it.
         if view.state.is_frozen() {
             dirs.names.clear();
         }
+
         dirs.names.retain(|name| Run::id_of_dir(name).is_some_and(|id| view.state.run_with_id(id).is_none()));
         Ok(Response::new(dirs))
     }
@@ -284,16 +317,19 @@ impl Agents for Api {
     ) -> Result<Response<agent::RecoverAttemptsReply>, Status> {
         let (admitted, part) = self.auth.admit(request, |_| Resource::Cluster)?;
         require_node(admitted.certificate(), &part.node)?;
+
         let state = &admitted.read(false).await?.state;
         let node =
             state.node_named(&part.node).filter(|node| state.node(*node).recovery == RecoveryState::Missing);
         let Some((node, restore)) = node.zip(state.restore()) else {
             return Ok(Response::new(agent::RecoverAttemptsReply::default()));
         };
+
         if part.last || !part.attempts.is_empty() {
             let traces: Result<Vec<RecoveredAttempt>, _> =
                 part.attempts.iter().map(|bytes| stored::read(bytes)).collect();
             let traces = traces.map_err(|error| Status::invalid_argument(error.to_string()))?;
+
             let mut masks = admitted.server.vault.as_deref().map(|vault| Masks::new(state, vault));
             let bounded = move |trace: RecoveredAttempt| {
                 let mut update = trace.update.map(report::bounded);
@@ -303,10 +339,12 @@ impl Agents for Api {
                 RecoveredAttempt { update, ..trace }
             };
             let traces = traces.into_iter().map(bounded).collect();
+
             let volumes = part.last.then_some(part.volumes);
             let traces = RecoveredAttempts { node, epoch: NodeEpoch(part.epoch), attempts: traces, volumes };
             admitted.write(None, Command::RecordRecoveredAttempts(traces)).await?;
         }
+
         let earlier = state.index().attempts_on(node).map(|attempt| attempt.0).collect();
         let from = Some(restore.lost_from.0);
         let epoch = state.node(node).epoch.0;
@@ -349,18 +387,15 @@ impl Agents for Api {
             })) => inspection,
             _ => return Err(Status::invalid_argument("the first message must identify the inspection")),
         };
+
         let (input, queue) = mpsc::channel(INPUT_QUEUE_MAX);
         let subject = admitted.certificate().cloned();
-        if admitted.server.exec_broker.accept(
-            inspection,
-            |node| may_act_for(subject.as_ref(), node),
-            responses,
-            input,
-        ) {
-            Ok(Response::new(Box::pin(ReceiverStream::new(queue).map(Ok))))
-        } else {
-            Err(Status::cancelled("the client has disconnected"))
+        let is_own_node = |node: &str| may_act_for(subject.as_ref(), node);
+        if !admitted.server.exec_broker.accept(inspection, is_own_node, responses, input) {
+            return Err(Status::cancelled("the client has disconnected"));
         }
+
+        Ok(Response::new(Box::pin(ReceiverStream::new(queue).map(Ok))))
     }
 }
 
@@ -377,14 +412,18 @@ fn log_assignments(session: &Span, log: &Log, message: &agent::ToAgent) {
     }
 }
 
+/// Returns the tenant that owns a volume's or a run's directory, or `None` if that volume or run is gone.
 fn owner(state: &State, dir: &str) -> Option<agent::RunDirOwner> {
     if let Some(VolumeDir { tenant, name, tenant_id, number }) = Volume::parse_dir_name(dir) {
         let volume = state.tables().volumes().get(&(state.tenant_with_id(tenant_id)?, name.to_owned()))?;
         return (volume.number == number)
             .then(|| agent::RunDirOwner { tenant: tenant.to_owned(), in_use: true });
     }
-    let run = state.run(state.run_with_id(Run::id_of_dir(dir)?)?);
-    let in_use = !matches!(run.state, RunState::Ended { .. })
-        && run.dir_name(state.tenant(state.job(run.job).tenant)) == dir;
-    Some(agent::RunDirOwner { tenant: state.tenant(state.job(run.job).tenant).name.clone(), in_use })
+
+    let id = Run::id_of_dir(dir)?;
+    let run = state.run(state.run_with_id(id)?);
+    let tenant = state.tenant(state.job(run.job).tenant);
+
+    let in_use = !matches!(run.state, RunState::Ended { .. }) && run.dir_name(tenant) == dir;
+    Some(agent::RunDirOwner { tenant: tenant.name.clone(), in_use })
 }

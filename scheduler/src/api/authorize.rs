@@ -122,9 +122,11 @@ impl Authorizer {
         is_signed: impl FnOnce(&Subsystems) -> bool,
     ) -> Option<Authorized<'_>> {
         let caller = Caller::new(subject, Scope::Tenant(tenant.to_owned()), Role::Submitter);
-        let grant = authorize(&caller, Action::Submit, Resource::Tenant(tenant))
-            .ok()
-            .filter(|_| is_signed(&self.0))?;
+        let grant = authorize(&caller, Action::Submit, Resource::Tenant(tenant)).ok()?;
+        if !is_signed(&self.0) {
+            return None;
+        }
+
         Some(Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() })
     }
 }

@@ -34,11 +34,14 @@ impl Batches for Api {
         let mode: BackfillMode = parse_enum(request.mode, "mode")?;
         let view = admitted.read(false).await?;
         let job = find_job(&view.state, admitted.scope(), &request.job)?;
-        if let Some(id) =
-            backfill::find_existing(&view.state, job, admitted.scoped_key(key)).filter(|_| !request.dry_run)
+
+        // A retried request gets the batch that it has already started.
+        if !request.dry_run
+            && let Some(id) = backfill::find_existing(&view.state, job, admitted.scoped_key(key))
         {
             return batch_reply(&admitted, &view, id);
         }
+
         let selection = backfill::select(&view.state, job, &request, admitted.server.log.time().time)?;
         let note = selection.note();
         let command = BackfillRequest {
@@ -49,6 +52,7 @@ impl Batches for Api {
             max_parallel: request.max_parallel.max(1),
             no_downstream: request.no_downstream,
         };
+
         let mut response = if request.dry_run || command.logical_dates.is_empty() {
             reply(&view, render::planned_backfill(&command))
         } else {
@@ -57,6 +61,7 @@ impl Batches for Api {
         if let (Some(batch), Some(note)) = (&mut response.get_mut().batch, note) {
             batch.note = format!("{note}\n{}", batch.note).trim_end().to_owned();
         }
+
         Ok(response)
     }
 
@@ -64,6 +69,7 @@ impl Batches for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = key_or_random(&request.idempotency_key)?;
         let scope = allowed_tenants(admitted.caller_scope(), &admitted.read(false).await?.state)?;
+
         let v1::RepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
         let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, scope);
         start_batch(&admitted, key, Command::Repair(request)).await
@@ -73,9 +79,11 @@ impl Batches for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.caller_scope().clone();
+
         let v1::PlanRepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
         let allowed = allowed_tenants(&scope, &view.state)?;
         let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, allowed);
+
         let now = admitted.server.log.time().time;
         let plan = RepairPlan::new(&view.state, &request, now).map_err(rejection_status)?;
         Ok(reply(&view, render::planned_repair(&view.state, &scope, &request, &plan)))
@@ -97,6 +105,7 @@ impl Batches for Api {
         let v1::ListBatchesRequest { tenant, job, kind, stale_ok, page_size, page_token } = request;
         let kind: BatchKind = parse_enum(kind, "kind")?;
         let newest = pagination::parse_token(&page_token)?.unwrap_or(u64::MAX);
+
         let view = admitted.read(stale_ok).await?;
         let scope = admitted.scope().clone();
         let state = &view.state;
@@ -105,16 +114,19 @@ impl Batches for Api {
                 && (job.is_empty() || (batch.job == job && state.tenant(batch.tenant).name == tenant))
                 && (kind == BatchKind::Unspecified || render::batch_kind(batch) == kind)
         });
+
         let (batches, next_page_token) = pagination::paginate(
             batches,
             pagination::size(page_size),
             |(id, batch)| render::batch_summary(state, **id, batch),
             |(id, _)| id.to_string(),
         );
+
         // Batches outlive their job, so an unknown job is an error only if it has none.
         if batches.is_empty() && page_token.is_empty() && !job.is_empty() {
             find_job(state, &scope, &job)?;
         }
+
         Ok(Response::new(v1::ListBatchesReply { batches, next_page_token, as_of_index: view.applied.index }))
     }
 
@@ -124,6 +136,7 @@ impl Batches for Api {
         let view = admitted.read(false).await?;
         let id = request.id;
         let batch = find_batch(&view.state, admitted.scope(), id)?;
+
         // Pausing, resuming or cancelling a repair affects runs in every tenant that it covers.
         let exceeds_scope = view.state.rebuilds(id).any(|(window, rebuild)| {
             !rebuild.is_finished() && !can_see_dataset(admitted.scope(), &view.state, window.dataset)
@@ -133,6 +146,7 @@ impl Batches for Api {
                 format!("repair {id} includes jobs of tenants that you cannot access; contact {}", batch.by);
             return Err(error_status(ErrorCode::Denied, message));
         }
+
         let key = parse_idempotency_key(&request.idempotency_key)?;
         admitted.write(key, Command::ControlBatch { id, action }).await?;
         batch_reply(&admitted, admitted.read(true).await?.as_ref(), id)

@@ -69,10 +69,12 @@ impl Jobs for Api {
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::RollbackJobRequest { tenant, job, version, idempotency_key } = request;
+
         let spec = {
             let view = admitted.read(false).await?;
             let handle = find_job(&view.state, admitted.scope(), &job)?;
             let earlier = versions::find_spec(&view.state, handle, version)?;
+
             if view.state.job(handle).draft && earlier.has_triggers() {
                 let message = format!(
                     "cannot roll back job `{job}`: it has never been applied, and a rollback would activate its \
@@ -80,6 +82,7 @@ impl Jobs for Api {
                 );
                 return Err(error_status(ErrorCode::Invalid, message));
             }
+
             if let Some(deleted) = view.state.tenant_deleted_since(handle, version) {
                 let message = format!(
                     "cannot roll back job `{job}`: version {version} names tenant `{}`, which has been deleted since; \
@@ -88,6 +91,7 @@ impl Jobs for Api {
                 );
                 return Err(error_status(ErrorCode::Invalid, message));
             }
+
             if let Some(loss) = admission::data::lost_events(&view.state, handle, &earlier) {
                 let message = format!(
                     "cannot roll back job `{job}`: {}; let them run first, or apply the output of \
@@ -96,17 +100,14 @@ impl Jobs for Api {
                 );
                 return Err(error_status(ErrorCode::Invalid, message));
             }
-            Some(job_spec::to_proto(&with_current_scale(
-                &earlier,
-                view.state.spec(view.state.job(handle).spec),
-            )))
+
+            let current = view.state.spec(view.state.job(handle).spec);
+            Some(job_spec::to_proto(&with_current_scale(&earlier, current)))
         };
+
         let note = format!("rollback to version {version}");
-        submit(
-            &admitted,
-            v1::SubmitRequest { tenant, job, spec, idempotency_key, note, ..Default::default() },
-        )
-        .await
+        let request = v1::SubmitRequest { tenant, job, spec, idempotency_key, note, ..Default::default() };
+        submit(&admitted, request).await
     }
 
     async fn list_versions(
@@ -115,6 +116,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::ListJobVersionsReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
+
         let versions = versions::list(&view.state, find_job(&view.state, admitted.scope(), &request.job)?);
         Ok(Response::new(v1::ListJobVersionsReply { versions, as_of_index: view.applied.index }))
     }
@@ -125,6 +127,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::GetJobVersionReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
+
         let handle = find_job(&view.state, admitted.scope(), &request.job)?;
         let spec = Some(job_spec::to_proto(&versions::find_spec(&view.state, handle, request.version)?));
         Ok(Response::new(v1::GetJobVersionReply { spec, as_of_index: view.applied.index }))
@@ -137,12 +140,14 @@ impl Jobs for Api {
         if request.get_ref().spec.is_some() {
             fill_tenant(&mut request, |request| &mut request.spec.get_or_insert_default().tenant);
         }
+
         let (admitted, request) = self.auth.admit(request, |request| {
             Resource::Tenant(request.spec.as_ref().map_or("", |spec| spec.tenant.as_str()))
         })?;
         let spec = request.spec.ok_or_else(|| invalid("spec", "missing"))?;
         let view = admitted.read(request.stale_ok).await?;
         let as_of_index = view.applied.index;
+
         let spec = match accept_spec(spec) {
             Ok(spec) => spec,
             Err(error) => {
@@ -150,18 +155,21 @@ impl Jobs for Api {
                 return Ok(Response::new(v1::ValidateReply { violations, changes: false, as_of_index }));
             }
         };
+
         let batch = job_spec::batch_from_client(request.batch).map_err(malformed)?;
         let (mut violations, changes) = admission::violations(&view.state, &spec, &batch);
         let resolved_data = facts::resolve(&view.state, admitted.server.vault.as_deref(), &spec)?;
         if violations.iter().all(|found| found.severity() != v1::Severity::Error) {
             violations.extend(admission::data::violations(&view.state, &spec, resolved_data));
         }
+
         if spec.notify.iter().any(|rules| !rules.is_empty()) {
             let warnings = notifier::spec_warnings(&view.state, &spec, admitted.server.channels.as_deref());
             violations.extend(
                 warnings.into_iter().map(|(index, reason)| admission::unknown_channel(index, reason)),
             );
         }
+
         Ok(Response::new(v1::ValidateReply { violations, changes, as_of_index }))
     }
 
@@ -177,6 +185,7 @@ impl Jobs for Api {
     async fn stop(&self, request: Request<v1::StopJobRequest>) -> Result<Response<v1::StopJobReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
+
         let command = Command::StopJob { tenant: request.tenant, job: request.job };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::StopJobReply { index }))
@@ -189,6 +198,7 @@ impl Jobs for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let pause = parse_pause(request.pause, request.resume)?;
+
         let command = Command::PauseJob { tenant: request.tenant, job: request.job, pause };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::PauseJobReply { index }))
@@ -200,6 +210,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::DeleteJobReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
+
         let command = Command::DeleteJob { tenant: request.tenant, job: request.job };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::DeleteJobReply { index }))
@@ -209,6 +220,7 @@ impl Jobs for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let handle = find_job(&view.state, admitted.scope(), &request.job)?;
+
         let clamp = |requested: u32, max: usize| usize::try_from(requested).unwrap_or(max).min(max);
         let runs = clamp(request.runs, RUNS_MAX);
         let mut job = render::job(&view.state, handle, runs, request.with_spec, &mut SearchBudget::default());
@@ -220,6 +232,7 @@ impl Jobs for Api {
             job.active_runs = instances::active_runs(&view.state, handle);
         }
         job.template_error = instances::error_of(&view.state, handle);
+
         let job = Some(job);
         Ok(Response::new(v1::GetJobReply { job, as_of_index: view.applied.index }))
     }
@@ -234,6 +247,7 @@ impl Jobs for Api {
         if !view.state.is_template(template) {
             return Err(invalid("job", "has no `for_each_tenant`, so it has no instances"));
         }
+
         let (instances, next_page_token) =
             instances::list(&view.state, admitted.caller_scope(), template, &request)?;
         Ok(Response::new(v1::ListJobInstancesReply {
@@ -249,6 +263,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::ListJobsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
+
         let selector = list::parse_selector(&request.selector)?;
         let (jobs, next_page_token) = list::list(&view.state, admitted.scope(), &request, selector.as_ref())?;
         Ok(Response::new(v1::ListJobsReply { jobs, next_page_token, as_of_index: view.applied.index }))
@@ -262,6 +277,7 @@ async fn submit(
     let key = key_or_random(&request.idempotency_key)?;
     let spec = request.spec.map(accept_spec).transpose();
     let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
+
     if spec.is_none() && request.job.is_empty() {
         return Err(invalid("spec", "must be set, unless `job` names a registered job"));
     }
@@ -290,12 +306,15 @@ async fn submit(
     if let Some(error) = spec.as_ref().and_then(admission::check_schedule) {
         return Err(failed(&error));
     }
+
     let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
         Some(spec) => {
             facts::resolve(&admitted.read(false).await?.state, admitted.server.vault.as_deref(), spec)?
         }
         None => None,
     };
+
+    // Running a spec does not activate its triggers, so tell the caller if the job has never been applied.
     let tries_triggers = request.start && spec.as_ref().is_some_and(JobSpec::has_triggers);
     let triggers_inactive = tries_triggers && {
         let view = admitted.read(false).await?;
@@ -303,6 +322,7 @@ async fn submit(
         let job = tenant.and_then(|tenant| view.state.job_named(tenant, &request.job));
         job.is_none_or(|job| view.state.job(job).draft)
     };
+
     let mut submit = Submit {
         facts: resolved_data,
         tenant: request.tenant,
@@ -332,6 +352,7 @@ async fn submit(
             } else if changed && !request.start {
                 date_notes.extend(dates::note_for_edit(&admitted.server.log.latest().state, job));
             }
+
             let run = run.map(|run| run.to_string()).unwrap_or_default();
             Ok(Response::new(v1::SubmitReply { version, changed, run, index, date_notes, triggers_inactive }))
         }
@@ -379,6 +400,7 @@ fn parse_pause(pause: Option<v1::Pause>, resume: bool) -> Result<Option<PauseReq
 pub(super) fn find_job(state: &State, scope: &Scope, job: &str) -> Result<JobHandle, Status> {
     let tenant = scope.top().ok_or_else(|| invalid("tenant", "must be set with a job name"))?;
     let owner = find_tenant(state, tenant)?;
+
     state.job_named(owner, job).ok_or_else(|| {
         error_status(ErrorCode::UnknownJob, format!("job `{job}` not found in tenant `{tenant}`"))
     })
@@ -387,6 +409,8 @@ pub(super) fn find_job(state: &State, scope: &Scope, job: &str) -> Result<JobHan
 /// Finds the most recent deleted job of this name that still has runs.
 pub(super) fn find_deleted_job(state: &State, scope: &Scope, job: &str) -> Option<JobHandle> {
     let owner = state.tenant_named(scope.top()?)?;
-    let jobs = state.tables().jobs().iter().filter(|(_, known)| known.deleted && known.tenant == owner);
-    jobs.filter(|(_, known)| known.name == job).map(|(handle, _)| handle).max()
+    let jobs = state.tables().jobs().iter();
+    let deleted = jobs.filter(|(_, known)| known.deleted && known.tenant == owner && known.name == job);
+
+    deleted.map(|(handle, _)| handle).max()
 }

@@ -43,6 +43,7 @@ impl Lineage for Api {
             |dataset| render::dataset(state, *dataset),
             |dataset| dataset.0.to_string(),
         );
+
         Ok(Response::new(v1::ListDatasetsReply {
             datasets,
             next_page_token,
@@ -59,9 +60,11 @@ impl Lineage for Api {
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.caller_scope().clone();
         let now = admitted.server.log.time().time;
+
         let state = &view.state;
         let datasets = visible_datasets(&view.state, &scope);
         let (vertices, run) = resolve_subject(state, &scope, &datasets, request, now)?;
+
         Ok(Response::new(v1::TraceReply {
             suggestions: run.map(|run| subject::suggestions(state, &datasets, run)).unwrap_or_default(),
             as_of_index: view.applied.index,
@@ -72,9 +75,9 @@ impl Lineage for Api {
     async fn accept(&self, request: Request<v1::AcceptRequest>) -> Result<Response<v1::AcceptReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let windows = WindowSelector { tenant: request.tenant, job: request.job, text: request.window };
-        let (index, _) = admitted
-            .write(parse_idempotency_key(&request.idempotency_key)?, Command::Accept(windows))
-            .await?;
+
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let (index, _) = admitted.write(key, Command::Accept(windows)).await?;
         Ok(Response::new(v1::AcceptReply { index }))
     }
 }
@@ -93,35 +96,38 @@ fn resolve_subject<'a>(
     v1::TraceRequest { tenant, subject: name, window: text, .. }: v1::TraceRequest,
     now: Timestamp,
 ) -> Result<(Vec<Vertex>, Option<&'a Run>), Status> {
+    // Only a URI contains a slash.
     if name.contains('/') {
         let found = subject::of_uri(state, datasets, &name);
-        let message = || {
-            format!(
+        if found.is_empty() {
+            let message = format!(
                 "no visible job declares `{name}` as an input or output; run `berth lineage` to list the \
-            declared data"
-            )
-        };
-        return if found.is_empty() {
-            Err(error_status(ErrorCode::UnknownJob, message()))
-        } else {
-            Ok((found, None))
-        };
+                 declared data"
+            );
+            return Err(error_status(ErrorCode::UnknownJob, message));
+        }
+        return Ok((found, None));
     }
+
+    // A job's name can look like a run ID. The job then takes precedence, as it does if a window is given.
     let is_job = state.tenant_named(&tenant).and_then(|tenant| state.job_named(tenant, &name)).is_some();
-    let Some(ids) = name.parse::<IdPrefix>().ok().filter(|_| !is_job && text.is_empty()) else {
+    let run_ids = if is_job || !text.is_empty() { None } else { name.parse::<IdPrefix>().ok() };
+    let Some(ids) = run_ids else {
         let found = subject::of_job(state, &WindowSelector { tenant, job: name, text }, now);
         return Ok((found.map_err(rejection_status)?, None));
     };
+
     let run = match find_run_by_prefix(state, &name, scope) {
         Ok(FoundRun::Detailed(run)) => Some(state.run(run)),
         Ok(FoundRun::Summary(_)) | Err(_) => None,
     };
     let mut found = subject::of_runs(state, datasets, &ids.range());
-    if found.is_empty() {
-        found.extend(
-            run.and_then(|run| run.target.as_deref()).map(|target| Vertex::latest(state, target.window)),
-        );
+    if found.is_empty()
+        && let Some(target) = run.and_then(|run| run.target.as_deref())
+    {
+        found.push(Vertex::latest(state, target.window));
     }
+
     match (found.len(), run) {
         (0, None) => Err(super::missing_from(
             state,

@@ -49,11 +49,13 @@ impl Logs for Api {
         let (admitted, mut request) =
             self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let Subsystems { log, hub, task_logs, vault, .. } = admitted.server;
+
         // Nodes connect only to the leader.
         require_leader(log).await?;
         if parse_enum::<LogStream>(request.stream, "stream")? == LogStream::Unspecified {
             request.set_stream(LogStream::Both);
         }
+
         let view = admitted.read(false).await?;
         let found = find_run_by_prefix(&view.state, &request.run, admitted.scope())?;
         if let FoundRun::Summary(id) = found {
@@ -79,6 +81,7 @@ impl Logs for Api {
             Mask::for_stream(&view.state, location.run, vault.as_deref()).ok_or_else(too_many_secrets)?;
         let stored = StoredLog::new(&view.state, location.run, location.attempt, location.locator.clone());
         drop(view);
+
         let node = location.node.clone().unwrap_or_default();
         let chunks = match read_from_node(hub, location, &request, mask).await {
             Ok(chunks) => stored.fill_gaps(task_logs.segment_source.clone(), chunks, request.times),
@@ -114,6 +117,7 @@ async fn read_from_node(
             StartPosition::At(0)
         }
     };
+
     let open = agent::LogOpen {
         attempt: location.attempt.0,
         incarnation: 0,
@@ -132,24 +136,23 @@ async fn read_from_node(
             read_logs_request::From::Since(since) => log_open::From::SinceMs(time::timestamp_ms(since)),
         }),
     };
-    let mut reader = hub
-        .open(&location.node.ok_or(UnavailableReason::Removed)?, open)
-        .await
-        .ok_or(UnavailableReason::Disconnected)?;
+
+    let node = location.node.ok_or(UnavailableReason::Removed)?;
+    let mut reader = hub.open(&node, open).await.ok_or(UnavailableReason::Disconnected)?;
+
     // A node responds immediately, unless the client is following a log with no new output.
-    let first =
-        match timeout(if request.follow { FOLLOW_ERROR_TIMEOUT } else { RESPONSE_TIMEOUT }, reader.next())
-            .await
-        {
-            Ok(Some(frame)) => Some(frame),
-            Err(_) if request.follow => None,
-            Ok(None) | Err(_) => return Err(UnavailableReason::Disconnected),
-        };
+    let wait = if request.follow { FOLLOW_ERROR_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let first = match timeout(wait, reader.next()).await {
+        Ok(Some(frame)) => Some(frame),
+        Err(_) if request.follow => None,
+        Ok(None) | Err(_) => return Err(UnavailableReason::Disconnected),
+    };
     if let Some(agent::LogFrame { message: Some(log_frame::Message::Error(error)), .. }) = &first
         && error.code() == log_error::Code::UnknownAttempt
     {
         return Err(UnavailableReason::Deleted);
     }
+
     let chunks = relay(reader, first, location.locator);
     Ok(if mask.is_empty() { chunks } else { mask_secrets(chunks, mask, begin).boxed() })
 }
@@ -176,21 +179,23 @@ pub(super) fn find_attempt(
             "the run was compacted and only its summary is retained",
         ));
     };
+
     let steps = find_steps(state, run, &request.task)?;
-    let [step] = steps[..] else {
+    let [handle] = steps[..] else {
         let names: Vec<&str> =
             steps.iter().map(|step| state.task_spec(state.step(*step)).name.as_str()).take(20).collect();
         let message = format!("the run has several tasks; specify one of {}", names.join(", "));
         return Err(error_status(ErrorCode::UnknownTask, message));
     };
-    let handle = step;
-    let step = state.step(step);
+
+    let step = state.step(handle);
     if let Some(size @ 1..) = render::known_size(step, &state.task_spec(step).count)
         && request.index >= size
     {
         let message = format!("task `{}` has {size} indexes, starting at 0", state.task_spec(step).name);
         return Err(super::missing_from(state, ErrorCode::UnknownTask, message));
     }
+
     if state.task_spec(step).control().is_some() {
         let name = &state.task_spec(step).name;
         let id = state.run(run).id;
@@ -203,15 +208,12 @@ pub(super) fn find_attempt(
     }
 
     let requested = (request.attempt > 0).then_some(request.attempt);
-    let (attempt, number, node) =
-        state.attempt_numbered(step, request.index, requested).ok_or_else(|| match requested {
-            Some(number) => super::missing_from(
-                state,
-                ErrorCode::UnknownTask,
-                format!("the task has no attempt {number}"),
-            ),
-            None => not_started(state, step, request.index),
-        })?;
+    let Some((attempt, number, node)) = state.attempt_numbered(step, request.index, requested) else {
+        let Some(number) = requested else { return Err(not_started(state, step, request.index)) };
+        let message = format!("the task has no attempt {number}");
+        return Err(super::missing_from(state, ErrorCode::UnknownTask, message));
+    };
+
     let node = state.tables().nodes().get(node).map(|node| node.name.clone());
     let locator = v1::LogLocator {
         run: state.run(run).id.to_string(),
@@ -251,11 +253,10 @@ fn relay(
         let (mut reader, first, locator) = at?;
         let next = if first.is_some() { first } else { reader.next().await };
         let Some(frame) = next else {
-            return Some((
-                Err(error_status(ErrorCode::LogsUnavailable, "the connection to the node was closed")),
-                None,
-            ));
+            let closed = error_status(ErrorCode::LogsUnavailable, "the connection to the node was closed");
+            return Some((Err(closed), None));
         };
+
         match frame_to_chunk(frame, &locator) {
             Ok(chunk) => {
                 let last = matches!(chunk.piece, Some(log_chunk::Piece::End(_)));
@@ -275,6 +276,7 @@ fn frame_to_chunk(frame: agent::LogFrame, locator: &v1::LogLocator) -> Result<v1
         let locator = Some(v1::LogLocator { stream, ..locator.clone() });
         Ok(v1::LogChunk { locator, offset, piece: Some(piece), written_at })
     };
+
     match frame.message {
         Some(log_frame::Message::Data(data)) => {
             chunk(data.stream, data.offset, log_chunk::Piece::Data(data.data), data.written_ms)

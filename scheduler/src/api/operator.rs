@@ -53,12 +53,14 @@ impl Subsystems {
         };
         let active = futures_util::future::join_all(members.into_iter().map(lookup)).await;
         let mut addresses: Vec<String> = active.into_iter().flatten().collect();
+
         // Standbys are not queried, because they are far away and must not be forgotten while they are unreachable.
         for server in self.servers.borrow().iter() {
             if server.standby && !addresses.contains(&server.address) {
                 addresses.push(server.address.clone());
             }
         }
+
         addresses
     }
 
@@ -69,6 +71,7 @@ impl Subsystems {
         if !self.log.manages_membership() {
             return Err(failed(&self.log.not_leader().await));
         }
+
         let started = Instant::now();
         loop {
             match self.log.node().change_membership(change_membership.clone()).await {
@@ -92,25 +95,28 @@ impl Operator for Api {
     ) -> Result<Response<v1::MembersReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let server @ Subsystems { log, .. } = admitted.server;
+
         // Only the leader knows the replication progress of the other members.
         if !request.stale_ok {
             require_leader(log).await?;
         }
+
         let view = admitted.read(request.stale_ok).await?;
         let status = log.node().status().borrow().clone();
         let own = log.node().identity().member;
         let members = status.membership.members().map(async |member| {
             let peer = status.peers.get(&member.id);
-            let is_self = (member.id == own && log.is_leader()).then_some(());
+            let is_this_leader = member.id == own && log.is_leader();
             // A new leader does not know a member's match index until the member responds.
             let known = peer.map(|peer| peer.matched).filter(|matched| *matched > 0);
+
             v1::MemberView {
                 id: member.id,
                 address: member.address.clone(),
                 role: role(&status, member.id).into(),
-                match_index: is_self.map(|()| view.applied.index).or(known),
-                reachable: is_self.map(|()| true).or(peer.map(|peer| peer.live)),
-                healthy: is_self.map(|()| true).or(peer.map(|peer| peer.healthy)),
+                match_index: if is_this_leader { Some(view.applied.index) } else { known },
+                reachable: if is_this_leader { Some(true) } else { peer.map(|peer| peer.live) },
+                healthy: if is_this_leader { Some(true) } else { peer.map(|peer| peer.healthy) },
                 client_address: if member.id == own {
                     server.address.clone()
                 } else {
@@ -118,6 +124,7 @@ impl Operator for Api {
                 },
             }
         });
+
         let members = futures_util::future::join_all(members).await;
         Ok(Response::new(v1::MembersReply { members, as_of_index: view.applied.index }))
     }
@@ -130,17 +137,20 @@ impl Operator for Api {
         if !is_address(&request.address) {
             return Err(invalid("address", "must be a host:port that the other servers can reach"));
         }
+
         let Subsystems { log, .. } = admitted.server;
         if log.latest().state.restore().is_some() {
             let message = "a server needs TLS certificates to join a restored cluster; use a token from `berth \
              operator join-token server`";
             return Err(error_status(ErrorCode::Membership, message));
         }
+
         let done = admitted
             .server
             .change_membership(ChangeRequest::Add { address: request.address.clone() })
             .await?;
         admitted.audit_completed(audit_event("", "add server", &request.address, [])).await;
+
         let cluster_id = log.node().identity().cluster.to_string();
         let index = log.node().status().borrow().applied.index;
         Ok(Response::new(v1::AddMemberReply { id: done.id, index, cluster_id }))
@@ -152,6 +162,7 @@ impl Operator for Api {
     ) -> Result<Response<v1::RemoveMemberReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let Subsystems { log, .. } = admitted.server;
+
         if log.is_leader() && request.id == log.node().identity().member {
             // Transfer leadership and redirect the client, so that the next leader removes this member.
             return Err(match log.node().transfer_leadership(None).await {
@@ -163,6 +174,7 @@ impl Operator for Api {
                 }
             });
         }
+
         if log.manages_membership() && admitted.server.blobs.depends_on(request.id).await {
             let message = format!(
                 "cannot remove server {}: the others are still copying its blobs, or do not respond; retry later",
@@ -170,8 +182,10 @@ impl Operator for Api {
             );
             return Err(error_status(ErrorCode::Membership, message));
         }
+
         admitted.server.change_membership(ChangeRequest::Remove { id: request.id }).await?;
         admitted.audit_completed(audit_event("", "remove server", &request.id.to_string(), [])).await;
+
         let index = log.node().status().borrow().applied.index;
         Ok(Response::new(v1::RemoveMemberReply { index }))
     }
@@ -181,6 +195,7 @@ impl Operator for Api {
         request: Request<v1::StandbysRequest>,
     ) -> Result<Response<v1::StandbysReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+
         // A fenced leader serves no reads, but the operator needs this list to remove the standbys.
         let status = admitted.server.log.node().status().borrow().clone();
         admitted.read(request.stale_ok || (status.fenced && status.leader.is_some())).await?;
@@ -202,12 +217,14 @@ impl Operator for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let duration = duration_or_clear(request.duration, "duration", request.clear)?;
+
         let (index, _) = admitted.write(key, Command::SetMaintenance { duration }).await?;
         if duration.is_some() {
             // Wait for the agents to be notified, because the operator may stop the servers as soon as this
             // call returns.
             tokio::time::sleep(AGENT_PROPAGATION_DELAY).await;
         }
+
         Ok(Response::new(v1::SetMaintenanceReply { index }))
     }
 
@@ -231,9 +248,9 @@ impl Operator for Api {
             failed: optional_duration(request.failed, "failed").map_err(malformed)?,
             bytes: request.bytes,
         };
-        let (index, _) = admitted
-            .write(parse_idempotency_key(&request.idempotency_key)?, Command::SetRetention(change))
-            .await?;
+
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let (index, _) = admitted.write(key, Command::SetRetention(change)).await?;
         Ok(Response::new(v1::SetRetentionReply { index }))
     }
 
@@ -282,8 +299,10 @@ impl Operator for Api {
     ) -> Result<Response<v1::RequireAuthReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let server @ Subsystems { log, .. } = admitted.server;
+
         // Agents connect only to the leader.
         require_leader(log).await?;
+
         let view = admitted.read(false).await?;
         let nodes = view.state.tables().nodes().iter().map(|(_, node)| node);
         let ready = nodes.filter(|node| node.state == NodeState::Ready);
@@ -297,9 +316,11 @@ impl Operator for Api {
             );
             return Err(error_status(ErrorCode::Membership, message));
         }
+
         if !request.force {
             check_all_have_certificates(log, server.keys.is_some()).await?;
         }
+
         let (index, _) =
             admitted.write(parse_idempotency_key(&request.idempotency_key)?, Command::RequireAuth).await?;
         Ok(Response::new(v1::RequireAuthReply { index }))
@@ -324,16 +345,20 @@ impl Operator for Api {
             (false, Some(_)) => log.leader_address().await,
             (false, None) => String::new(),
         };
+
         let index = view.state.index();
         let ready =
             view.state.tables().nodes().iter().filter(|(_, node)| node.state == NodeState::Ready).count();
         let waiting =
             index.queue().iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
         let header = view.state.tables().header;
+
         let clock = log.time().skew.filter(ClockSkew::is_alarm).map(|doubt| doubt.to_string());
         let disk = log.disk_space().alarm().map(str::to_owned);
         let restored = view.state.is_frozen().then(|| AWAITING_RESUME.to_owned());
         let auth_disabled = auth_disabled(server, &view.state);
+
+        // Checking the channels reads their file, so it runs on the blocking thread pool.
         let state = view.state.clone();
         let known = server.channels_in_specs.clone();
         let file = server.channels.clone();
@@ -341,6 +366,7 @@ impl Operator for Api {
             tokio::task::spawn_blocking(move || notifier::alarms(&state, &known, file.as_deref())).await;
         let channels =
             channels.unwrap_or_default().into_iter().map(|text| (AlarmKind::ChannelUnusable, Some(text)));
+
         let others = [
             (AlarmKind::AwaitingResume, restored),
             (AlarmKind::Fenced, log.fenced_alarm()),
@@ -355,6 +381,7 @@ impl Operator for Api {
             .chain(channels)
             .filter_map(|(kind, text)| Some((i32::from(kind), text?)))
             .unzip();
+
         Ok(Response::new(v1::StatusReply {
             cluster_id: identity.cluster.to_string(),
             member_id: identity.member,
@@ -440,19 +467,20 @@ async fn check_all_have_certificates(log: &Log, own: bool) -> Result<(), Status>
     Ok(())
 }
 
+/// Returns the warning for operators if this server accepts anyone without authentication.
 fn auth_disabled(server: &Subsystems, state: &State) -> Option<String> {
-    let problem = match state.tables().header.auth_required {
-        true if server.keys.is_none() => {
-            let message = "this server has no TLS certificates, so its peer port is unauthenticated; start it \
+    if state.tables().header.auth_required {
+        let message = "this server has no TLS certificates, so its peer port is unauthenticated; start it \
              once with a token from `berth operator join-token server`";
-            return Some(message.to_owned());
-        }
-        true => return None,
-        false if server.insecure => "anyone who can reach this server has full access (--insecure)",
-        false if server.mixed.load(Ordering::Relaxed) => {
-            "servers without TLS certificates are still accepted"
-        }
-        false => return None,
+        return server.keys.is_none().then(|| message.to_owned());
+    }
+
+    let problem = if server.insecure {
+        "anyone who can reach this server has full access (--insecure)"
+    } else if server.mixed.load(Ordering::Relaxed) {
+        "servers without TLS certificates are still accepted"
+    } else {
+        return None;
     };
     Some(format!("{problem}; run `berth operator require-auth` to require authentication"))
 }
@@ -474,9 +502,13 @@ fn retention(state: &State) -> v1::RetentionView {
 
 /// Returns `true` if `text` is a valid `host:port` with a nonzero port.
 pub(super) fn is_address(text: &str) -> bool {
-    let address = text.parse::<http::uri::Authority>().ok().filter(|_| !text.contains('@'));
-    address
-        .is_some_and(|address| !address.host().is_empty() && address.port_u16().is_some_and(|port| port > 0))
+    // A URI's authority may start with a user name, but an address may not.
+    if text.contains('@') {
+        return false;
+    }
+
+    let Ok(address) = text.parse::<http::uri::Authority>() else { return false };
+    !address.host().is_empty() && address.port_u16().is_some_and(|port| port > 0)
 }
 
 fn change_error_detail(error: &ChangeError) -> v1::ErrorDetail {

@@ -43,6 +43,7 @@ impl Runs for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
+
         let run = match find_run_by_prefix(state, &request.run, admitted.scope())? {
             FoundRun::Detailed(handle) => {
                 let spec = request.with_spec.then(|| job_spec::to_proto(&state.spec_of_run(handle)));
@@ -50,6 +51,7 @@ impl Runs for Api {
             }
             found @ FoundRun::Summary(_) => render::found_run(state, found),
         };
+
         Ok(Response::new(v1::GetRunReply { run: Some(run), as_of_index: view.applied.index }))
     }
 
@@ -63,6 +65,7 @@ impl Runs for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
+
         let cursor = Cursor::from_token(&request.page_token).ok_or_else(pagination::invalid_token)?;
         let filter = run_filter(state, &request, admitted.scope(), admitted.caller_scope())?;
         let (runs, next_page_token) = pagination::paginate(
@@ -71,6 +74,7 @@ impl Runs for Api {
             |(found, _)| render::found_run(state, *found),
             |(_, cursor)| cursor.to_string(),
         );
+
         Ok(Response::new(v1::ListRunsReply { runs, next_page_token, as_of_index: view.applied.index }))
     }
 
@@ -92,6 +96,7 @@ impl Runs for Api {
                 CompactedRun::new(state, id).task_page(&catalog, &request)?
             }
         };
+
         Ok(Response::new(v1::ListTasksReply { tasks, next_page_token, as_of_index: view.applied.index }))
     }
 
@@ -103,6 +108,7 @@ impl Runs for Api {
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let view = admitted.read(false).await?;
         let run = resolve_run(&view.state, &request.run, &admitted, key)?;
+
         let command = if request.force {
             Command::KillRun { run }
         } else {
@@ -118,6 +124,7 @@ impl Runs for Api {
     ) -> Result<Response<v1::RetryRunReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
+
         let view = admitted.read(false).await?;
         let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         if let Some(handle) = view.state.run_with_id(run) {
@@ -125,10 +132,15 @@ impl Runs for Api {
                 find_steps(&view.state, handle, split_item(name).0)?;
             }
         }
+
+        // If the run materializes a window, its downstream jobs are rebuilt by a repair.
         let has_window = view.state.run_with_id(run).is_some_and(|run| view.state.run(run).target.is_some());
-        let repair = (request.downstream && has_window)
-            .then(|| allowed_tenants(admitted.caller_scope(), &view.state))
-            .transpose()?;
+        let repair = if request.downstream && has_window {
+            Some(allowed_tenants(admitted.caller_scope(), &view.state)?)
+        } else {
+            None
+        };
+
         let retry = RetryRun {
             run,
             from: request.from,
@@ -154,11 +166,13 @@ impl Runs for Api {
         if request.note.len() > NOTE_BYTES_MAX {
             return Err(invalid("note", "must be at most 1,000 bytes"));
         }
+
         let view = admitted.read(false).await?;
         let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         if let Some(handle) = view.state.run_with_id(run) {
             approval::check_may_decide(&view.state, &admitted, handle, split_item(&request.task).0)?;
         }
+
         let v1::MarkTaskRequest { task, note, .. } = request;
         let (index, _) =
             admitted.write(key, Command::MarkTask(MarkTask { run, task, succeeded, note })).await?;
@@ -198,6 +212,7 @@ impl Runs for Api {
         let after = request
             .after
             .map(|id| berth_types::command::event::EventId { index: id.index, ordinal: id.ordinal });
+
         // After the linearizable read above, this member has applied the last event that the client saw,
         // unless that event came from a different cluster history.
         let stream = watch::stream(admitted.server.log.views(), selection, after);
@@ -236,6 +251,7 @@ pub(super) fn find_steps(state: &State, run: RunHandle, name: &str) -> Result<Ve
     if name.is_empty() {
         return Ok(state.task_steps(record).map(handle).collect());
     }
+
     let (position, task) = state.spec(record.spec).task(name).ok_or_else(|| {
         let names = || state.task_steps(record).map(|step| state.task_spec(step).name.as_str());
         let remedy = match names().find(|full| local_name(full) == name) {
@@ -244,6 +260,7 @@ pub(super) fn find_steps(state: &State, run: RunHandle, name: &str) -> Result<Ve
         };
         error_status(ErrorCode::UnknownTask, format!("task `{name}` not found in this run; {remedy}"))
     })?;
+
     let step = record.step(position);
     Ok(if task.is_exit() { state.members_of(state.step(step)).map(handle).collect() } else { vec![step] })
 }
@@ -260,6 +277,7 @@ fn task_page(
         Some(token) => (Some(parse_task_token(token)?), FIRST_TASK),
         None => (request.page_token.is_empty().then_some(FIRST_TASK), parse_task_token(&request.page_token)?),
     };
+
     let pass = |failures: bool, start| {
         let sizes = steps.iter().filter_map(move |handle| {
             let step = state.tables().steps().get(*handle)?;
@@ -268,11 +286,10 @@ fn task_page(
         });
         indexes_from(sizes, request.index, start).map(move |(step, index)| (failures, step, index))
     };
-    let passes = [
-        failures_from.filter(|_| is_split).map(|start| pass(true, start)),
-        (!request.failed_only).then(|| pass(false, rest_from)),
-    ];
-    let mut positions = passes.into_iter().flatten().flatten();
+    let failures_pass = if is_split { failures_from.map(|start| pass(true, start)) } else { None };
+    let rest_pass = if request.failed_only { None } else { Some(pass(false, rest_from)) };
+    let mut positions = failures_pass.into_iter().chain(rest_pass).flatten();
+
     let to_token = |(failures, step, index): (bool, StepHandle, u32)| {
         format!("{}{step}/{index}", if failures { FAILURES_PREFIX } else { "" })
     };
@@ -285,13 +302,19 @@ fn task_page(
             let view = render::task(state, step, task, request.with_outputs)?;
             (request.states.is_empty() || request.states.contains(&view.state)).then_some((position, view))
         });
+
     let (tasks, token) = pagination::paginate(
         tasks,
         pagination::size(request.page_size),
         |((_, step, _), view)| render::with_value(state, *step, view.clone()),
         |(position, _)| to_token(*position),
     );
-    Ok((tasks, if token.is_empty() { positions.next().map(to_token).unwrap_or_default() } else { token }))
+    if !token.is_empty() {
+        return Ok((tasks, token));
+    }
+
+    // The page is not full, but the scan may have reached its limit before the last task.
+    Ok((tasks, positions.next().map(to_token).unwrap_or_default()))
 }
 
 /// Returns `true` if a task ran and failed. Skipped, cancelled and upstream-failed tasks do not count.
@@ -348,13 +371,16 @@ fn run_filter<'a>(
             super::jobs::find_deleted_job(state, scope, &request.job).ok_or(not_found)
         })?)
     };
+
     let mut statuses = request.statuses.iter().copied().map(parse_status).collect::<Result<Vec<_>, _>>()?;
     if request.active_only {
         statuses = vec![RunStatus::Waiting, RunStatus::Running];
     }
+
     let since = Timestamp(time::timestamp_ms(request.since));
     let until = optional_timestamp(request.until, "until").map_err(malformed)?.unwrap_or(Timestamp::MAX);
     let selector = super::jobs::list::parse_selector(&request.selector)?;
+
     // The runs of a template are in the children of the tenant that the request names.
     let template = job.filter(|job| state.is_template(*job));
     let (scope, job) = if template.is_some() { (visible, None) } else { (scope, job) };
@@ -385,6 +411,7 @@ mod tests {
                 .map(|(step, index)| (step.0, index))
                 .collect()
         };
+
         assert_eq!(list(None, "").len(), 6);
         assert_eq!(list(None, "5/2"), [(5, 2), (6, 0), (6, 1)]);
         assert_eq!(list(Some(1), ""), [(5, 1), (6, 1)]);

@@ -105,9 +105,11 @@ where
         let Some(exchange) = Exchange::of(&self.server, &request) else {
             return Either::Left(self.inner.call(request));
         };
+
         // Take the service that `poll_ready` was called on.
         let clone = self.inner.clone();
         let inner = std::mem::replace(&mut self.inner, clone);
+
         Either::Right(Box::pin(async move {
             let response = if exchange.is_inline {
                 exchange.serve_inline(inner, request).await
@@ -142,12 +144,14 @@ impl Exchange {
                 is_inline: true,
             });
         }
+
         let access = request.extensions().get::<Access>()?;
         let path = request.uri().path();
         let is_inline = matches!(access.action(), Action::Serve | Action::JoinNode | Action::JoinServer);
         if access.caller().role == Role::Operator && (is_inline || path == SUBMIT) {
             return None;
         }
+
         let is_write = match access.action() {
             Action::Read | Action::Serve | Action::JoinNode | Action::JoinServer => false,
             Action::Submit | Action::Manage | Action::Operate => true,
@@ -162,7 +166,8 @@ impl Exchange {
     }
 
     fn take_slot(&self) -> Result<Arc<Permit>, Status> {
-        self.account.take(if self.is_node_stream { Slot::NodeStream } else { Slot::Request }, 1).map(Arc::new)
+        let slot = if self.is_node_stream { Slot::NodeStream } else { Slot::Request };
+        self.account.take(slot, 1).map(Arc::new)
     }
 
     async fn serve<S>(self, mut inner: S, request: Request<Body>) -> Result<Response<Body>, Status>
@@ -176,14 +181,18 @@ impl Exchange {
         if self.tasks.token().is_cancelled() {
             return Err(stopping());
         }
+
         let (head_sender, head) = oneshot::channel();
         let (sender, frames) = mpsc::channel(FRAMES_BUFFERED);
         let account = self.account.clone();
         let tasks = self.tasks.clone();
         let client = sender.clone();
+
         let respond = async move {
             let Ok(response) = codec::charged(self.account.decoding_charge(), inner.call(request)).await;
+            // The handler has returned, so release the permits for its message and its write.
             drop((message, write));
+
             let (parts, body) = response.into_parts();
             let has_body = !body.is_end_stream();
             if head_sender.send((parts, has_body)).is_ok() && has_body {
@@ -191,6 +200,7 @@ impl Exchange {
             }
         };
         let respond = respond.in_current_span();
+
         // The request has its own task, so that a client that stops reading cannot make it hold on to a thread.
         tasks.clone().spawn("api.request", OnFailure::Log, async move {
             tokio::select! {
@@ -198,6 +208,7 @@ impl Exchange {
                 () = account.run(&tasks, respond) => {}
             }
         });
+
         let (parts, has_body) = head.await.map_err(|_| stopping())?;
         Ok(Response::from_parts(parts, if has_body { body_of(frames) } else { Body::empty() }))
     }
@@ -213,11 +224,13 @@ impl Exchange {
                 if frames.send(frame).await.is_err() || is_last {
                     return;
                 }
+
                 if number % FRAMES_PER_TURN == 0 {
                     tokio::task::yield_now().await;
                 }
             }
         };
+
         tokio::select! {
             biased;
             () = forward => {}
@@ -231,11 +244,13 @@ impl Exchange {
         let size = frame.data_ref().map_or(0, Bytes::len);
         let is_covered = size <= SMALL_FRAME_BYTES || self.is_node_stream;
         let permit = if is_covered { None } else { Some(self.account.take(Slot::ResponseKib, size >> 10)?) };
+
         Ok(frame
             .map_data(|data| Bytes::from_owner(Charged { data, _slot: Arc::clone(slot), _permit: permit })))
     }
 }
 
+/// The data of a response frame, with the permits that are released when the connection drops it.
 struct Charged {
     data: Bytes,
     _slot: Arc<Permit>,
@@ -256,11 +271,13 @@ async fn receive(
 ) -> Result<(Request<Body>, Option<Permit>), Status> {
     let is_unary = request.uri().path() != EXEC;
     let (parts, mut body) = request.into_parts();
+
     let mut received = Vec::new();
     let mut permit = None;
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { break };
         received.extend_from_slice(&data);
+
         let Some([_, length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else { continue };
         let length = u32::from_be_bytes(*length) as usize;
         if length > MESSAGE_BYTES_MAX {
@@ -271,15 +288,18 @@ async fn receive(
         if permit.is_none() {
             permit = Some(account.take(Slot::RequestKib, length >> 10)?);
         }
+
         if is_unary && received.len() > PREFIX_BYTES + length {
             return Err(Status::invalid_argument("the method takes only one message"));
         }
+        // The handler of a streaming request reads the later messages itself.
         if !is_unary && received.len() >= PREFIX_BYTES + length {
             let first = stream::iter([Ok(Frame::data(Bytes::from(received)))]);
             let body = Body::new(StreamBody::new(first.chain(BodyStream::new(body))));
             return Ok((Request::from_parts(parts, body), permit));
         }
     }
+
     Ok((Request::from_parts(parts, Body::new(Full::new(Bytes::from(received)))), permit))
 }
 

@@ -48,22 +48,26 @@ impl Tasks for Api {
         if open.command.first().is_none_or(String::is_empty) {
             return Err(invalid("open.command", "must not be empty"));
         }
+
         let (source, run) = admitted.locate(open.task.clone().unwrap_or_default()).await?;
         admitted.check_upload_access(&run)?;
+
         let attempt = source.attempt.0;
         let details = [format!("in task {}", source.locator.task), open.command.join(" ")];
         let latest = admitted.server.log.latest();
-        admitted
-            .audit(audit::as_work_event(audit::run_event(&latest.state, "exec", run.id, details)))
-            .await?;
+        let event = audit::run_event(&latest.state, "exec", run.id, details);
+        admitted.audit(audit::as_work_event(event)).await?;
+
         let exec = Exec { attempt, open: Some(open) };
         let inspection = admitted.inspection(&source, Purpose::Exec(exec)).await?;
+
         let to_node = inspection.input.clone();
         let stop = admitted.server.tasks.token();
         // Stops the input task when the client disconnects, even if the command is not reading its input.
         let (connected, disconnected) = oneshot::channel::<()>();
         let window = Arc::new(Semaphore::new(INPUT_WINDOW));
         let credits = Arc::clone(&window);
+
         // Forward input in a separate task, because the command may not read input until its output has been
         // consumed.
         admitted.server.tasks.spawn("exec-input", OnFailure::Log, async move {
@@ -80,6 +84,7 @@ impl Tasks for Api {
                 _ = disconnected => {}
             }
         });
+
         // Start the response immediately, because the client must not retry once the command may be running.
         let output = unfold(Some((inspection, window, connected)), |state| async {
             let (mut inspection, window, connected) = state?;
@@ -92,6 +97,7 @@ impl Tasks for Api {
             let (item, is_last) = to_exec_output(message);
             Some((item, (!is_last).then_some((inspection, window, connected))))
         });
+
         Ok(Response::new(Box::pin(output.take_until(admitted.revoked()))))
     }
 
@@ -104,9 +110,11 @@ impl Tasks for Api {
         })?;
         let (source, run) = admitted.locate(request.task.take().unwrap_or_default()).await?;
         admitted.check_upload_access(&run)?;
+
         let files =
             Files { attempt: source.attempt.0, run_dir: admitted.run_dir(&run)?, request: Some(request) };
         let inspection = admitted.inspection(&source, Purpose::Files(files)).await?;
+
         let parts = unfold(Some((inspection, admitted.revoked())), |open| async {
             let (mut inspection, mut revoked) = open?;
             let message = tokio::select! {
@@ -121,6 +129,7 @@ impl Tasks for Api {
                 Some(_) | None => None,
             }
         });
+
         Ok(Response::new(Box::pin(parts)))
     }
 
@@ -130,6 +139,7 @@ impl Tasks for Api {
     ) -> Result<Response<v1::GetCommandReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let v1::GetCommandRequest { run, tenant, task, index, attempt } = request;
+
         let state = &admitted.read(false).await?.state;
         let found =
             find_attempt(state, &v1::TaskRef { run, tenant, task, index, attempt }, admitted.scope())?;
@@ -138,6 +148,7 @@ impl Tasks for Api {
                 .map_err(|error| {
                     error_status(ErrorCode::RunState, format!("cannot render the command: {error}"))
                 })?;
+
         let entry = |(name, value)| v1::get_command_reply::Entry { name, value };
         Ok(Response::new(v1::GetCommandReply {
             command: description.command,
@@ -165,15 +176,10 @@ impl Tasks for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         require_leader(&admitted.server.log).await?;
         let view = admitted.read(false).await?;
-        usage::collect(
-            &view.state,
-            &request,
-            admitted.scope(),
-            &admitted.server.exec_broker,
-            admitted.server.vault.clone(),
-        )
-        .await
-        .map(Response::new)
+
+        let broker = &admitted.server.exec_broker;
+        let vault = admitted.server.vault.clone();
+        usage::collect(&view.state, &request, admitted.scope(), broker, vault).await.map(Response::new)
     }
 }
 
@@ -183,12 +189,14 @@ impl Authorized<'_> {
         // Nodes connect only to the leader.
         require_leader(&self.server.log).await?;
         let view = self.read(false).await?;
+
         let scope = match self.scope() {
             scope if !task.tenant.is_empty() && scope.includes(&task.tenant) => {
                 &Scope::Tenant(task.tenant.clone())
             }
             scope => scope,
         };
+
         let source = find_attempt(&view.state, &task, scope)?;
         let run = view.state.run(source.run).clone();
         Ok((source, run))
@@ -200,11 +208,17 @@ impl Authorized<'_> {
         let view = self.server.log.latest();
         let expired = || error_status(ErrorCode::UnknownRun, format!("run `{}` not found", run.id));
         let spec = &view.state.tables().specs().get(run.spec).ok_or_else(expired)?.spec;
-        let Some(parent) = spec.template_tenant().filter(|_| spec.upload.is_some()) else { return Ok(()) };
+
+        if spec.upload.is_none() {
+            return Ok(());
+        }
+        let Some(parent) = spec.template_tenant() else { return Ok(()) };
+
         let parent = &view.state.tenant(parent).name;
         if self.caller_scope().includes(parent) {
             return Ok(());
         }
+
         let message = format!(
             "cannot access this task: it contains files that tenant `{parent}` uploaded; use a token of \
              that tenant"
@@ -222,6 +236,7 @@ impl Authorized<'_> {
     async fn inspection(&self, source: &AttemptLocation, purpose: Purpose) -> Result<Inspection, Status> {
         let removed = || error_status(ErrorCode::LogsUnavailable, "the task's node was removed");
         let node = source.node.as_deref().ok_or_else(removed)?;
+
         let disconnected = || {
             error_status(ErrorCode::LogsUnavailable, format!("the task's node `{node}` is not responding"))
         };

@@ -190,12 +190,14 @@ pub(crate) enum AccessRule {
 /// Returns the access rule for a path of the form `/package.Service/Method`, or `None` for an unknown method.
 pub(crate) fn access_rule(path: &str) -> Option<AccessRule> {
     let name = path.strip_prefix('/')?;
+
     // Most names differ in length, so a linear search is cheaper than hashing.
-    let action =
-        METHODS.iter().find(|(known, _)| *known == name).map(|(_, action)| AccessRule::Action(*action));
-    action.or_else(|| {
-        (SELF_AUTHENTICATING.contains(&name) || PUBLIC.contains(&name)).then_some(AccessRule::Public)
-    })
+    if let Some((_, action)) = METHODS.iter().find(|(known, _)| *known == name) {
+        return Some(AccessRule::Action(*action));
+    }
+
+    let is_public = SELF_AUTHENTICATING.contains(&name) || PUBLIC.contains(&name);
+    is_public.then_some(AccessRule::Public)
 }
 
 #[cfg(test)]
@@ -215,6 +217,7 @@ mod tests {
             })
         });
         let served: BTreeSet<String> = methods.collect();
+
         let known: BTreeSet<String> = METHODS
             .iter()
             .map(|(name, _)| *name)

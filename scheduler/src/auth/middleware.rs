@@ -114,6 +114,7 @@ where
         // Keep the instance that `poll_ready` was called on.
         let clone = self.clone();
         let AccessService { guard, mut inner } = std::mem::replace(self, clone);
+
         Box::pin(async move {
             let (mut parts, body) = request.into_parts();
             let uri = parts.uri.clone();
@@ -122,6 +123,7 @@ where
                 Ok(()) => inner.call(http::Request::from_parts(parts, body)).await?,
                 Err(status) => status.into_http(),
             };
+
             // Handlers deny requests too. Looking at the response covers all of them.
             if let Some(status) = Status::from_header_map(response.headers())
                 && matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)
@@ -130,6 +132,7 @@ where
                 let reason = status.message();
                 guard.rejections.record(&Rejection { from: &from, caller: caller.as_ref(), method, reason });
             }
+
             Ok(response)
         })
     }
@@ -151,6 +154,7 @@ impl Guard {
         };
         let Source { from, security } = relayed::source(&parts.headers, &peer);
         let rule = access_rule(parts.uri.path());
+
         let mut caller = self.identify.identify(&parts.headers, peer.clone());
         let may_be_behind = matches!(caller, Err(AuthError::StaleState | AuthError::CutOff));
         if may_be_behind && matches!(rule, Some(AccessRule::Action(_))) {
@@ -162,14 +166,18 @@ impl Guard {
                 self.rejections.record(&Rejection { from: &from, caller: None, method, reason });
             }
         }
+
         let caller = caller.map(|caller| Caller { from: from.clone(), security, ..caller });
         if let Ok(Caller { token: Some(token), .. }) = &caller {
             self.token_use.record(*token);
         }
-        let verdict = connection
-            .as_ref()
-            .map_or(Ok(()), |connection| account(connection, caller.as_ref().ok(), rule))
-            .and_then(|()| check(parts, rule, &caller));
+
+        let accounted = match &connection {
+            Some(connection) => account(connection, caller.as_ref().ok(), rule),
+            None => Ok(()),
+        };
+        let verdict = accounted.and_then(|()| check(parts, rule, &caller));
+
         if rule == Some(AccessRule::Public) {
             // The web gateway's own listener limits the requests that it relays.
             let is_unlimited =
@@ -178,6 +186,7 @@ impl Guard {
                 parts.extensions.insert(PublicCaller(caller.as_ref().ok().cloned()));
             }
         }
+
         parts.extensions.insert(peer);
         parts.extensions.insert(Source { from: from.clone(), security });
         Admission { from, caller: caller.ok(), verdict }
@@ -187,6 +196,7 @@ impl Guard {
     async fn identify_after_catch_up(&self, headers: &HeaderMap, peer: &Peer) -> Result<Caller, AuthError> {
         let permit = self.catch_ups.try_acquire();
         let caught_up = permit.is_ok() && self.identify.catch_up().await;
+
         match self.identify.identify(headers, peer.clone()) {
             Err(AuthError::StaleState) if caught_up => Err(AuthError::InvalidToken),
             result => result,
@@ -204,6 +214,7 @@ fn account(connection: &Connection, caller: Option<&Caller>, rule: Option<Access
         }
         return Ok(());
     }
+
     let bytes = if rule == Some(AccessRule::Public) { PUBLIC_REQUEST_BYTES } else { REJECTED_REQUEST_BYTES };
     if connection.reserve(bytes) {
         Ok(())
@@ -224,8 +235,10 @@ fn check(
         // Use the standard gRPC status, so that clients of other releases understand it.
         None => return Err(Status::unimplemented(format!("unknown method {}", parts.uri.path()))),
     };
+
     let caller = caller.as_ref().map_err(|error| to_status(&error.detail()))?;
     check_role(caller, action).map_err(|denied| to_status(&detail(ErrorCode::Denied, denied.to_string())))?;
+
     parts.extensions.insert(Access { caller: caller.clone(), action });
     Ok(())
 }
@@ -275,6 +288,7 @@ mod tests {
         let mut service = layer.layer(Echo);
         let request = http::Request::builder().uri(path).body(()).unwrap();
         let response = service.call(request).await.unwrap();
+
         match Status::from_header_map(response.headers()) {
             Some(status) => Err(status.code()),
             None => {

@@ -16,11 +16,15 @@ pub(crate) struct Source {
 }
 
 pub(super) fn source(headers: &HeaderMap, peer: &Peer) -> Source {
-    let claim = headers.get(RELAYED_HEADER).filter(|_| may_relay(peer));
-    match claim.and_then(|address| address.to_str().ok()?.parse::<IpAddr>().ok()) {
-        Some(address) => Source { from: address.to_string(), security: ConnectionSecurity::Private },
-        None => Source { from: peer.address(), security: peer.security() },
+    if let Some(claim) = headers.get(RELAYED_HEADER)
+        && may_relay(peer)
+        && let Ok(text) = claim.to_str()
+        && let Ok(address) = text.parse::<IpAddr>()
+    {
+        return Source { from: address.to_string(), security: ConnectionSecurity::Private };
     }
+
+    Source { from: peer.address(), security: peer.security() }
 }
 
 /// Removes the relay header if the peer is not allowed to set it. Otherwise, the leader would trust the

@@ -1,7 +1,7 @@
 //! A provider that runs a command on the server's host.
 
 use std::collections::BTreeMap;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::{env, io};
 
 use berth_types::resources;
@@ -16,6 +16,16 @@ use crate::notifier::check_keys;
 
 /// Number of trailing bytes retained from stdout and stderr.
 const TAIL_BYTES: usize = 300;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("cannot run {path}")]
+    Run { path: String, source: io::Error },
+    #[error("{message} ({status})")]
+    Failed { message: String, status: ExitStatus },
+    #[error("{0}")]
+    FailedSilently(ExitStatus),
+}
 
 #[derive(Debug)]
 pub(crate) struct CommandProvider {
@@ -38,17 +48,22 @@ impl CommandProvider {
     }
 
     /// Runs the command and returns the tail of its stdout. Dropping the future kills its process group.
-    pub(super) async fn run(&self, call: &Call) -> Result<String, String> {
-        let run_error = |error| format!("cannot run {}: {error}", self.path);
+    pub(super) async fn run(&self, call: &Call) -> Result<String, Error> {
+        let run_error = |source| Error::Run { path: self.path.clone(), source };
+
         let mut group = ProcessGroup(self.command(call).spawn().map_err(run_error)?);
         let (stdout, stderr) = group.0.stdout.take().zip(group.0.stderr.take()).expect("both are pipes");
         let (stdout, stderr) = tokio::try_join!(tail(stdout), tail(stderr)).map_err(run_error)?;
         let status = group.0.wait().await.map_err(run_error)?;
-        match stderr.split_whitespace().collect::<Vec<_>>().join(" ") {
-            _ if status.success() => Ok(stdout),
-            message if message.is_empty() => Err(status.to_string()),
-            message => Err(format!("{message} ({status})")),
+        if status.success() {
+            return Ok(stdout);
         }
+
+        let message = stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        if message.is_empty() {
+            return Err(Error::FailedSilently(status));
+        }
+        Err(Error::Failed { message, status })
     }
 
     fn command(&self, call: &Call) -> Command {

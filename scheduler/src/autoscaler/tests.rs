@@ -15,6 +15,7 @@ async fn invoke(section: String) -> Result<ProviderResponse, String> {
     Provider::from_section(&section.parse().unwrap())?
         .invoke(&test_call(Remove, 1), &HttpClient::default(), Timestamp(0))
         .await
+        .map_err(|error| with_causes(&error))
 }
 
 #[tokio::test]

@@ -60,7 +60,9 @@ impl ClockSkewMonitor {
             }
             self.calibrate(StateTime::of(&log.latest().state));
             let alarm = log.time_ahead_alarm();
-            if let Some(alarm) = alarm.as_ref().filter(|_| !self.is_ahead) {
+            if !self.is_ahead
+                && let Some(alarm) = &alarm
+            {
                 tracing::error!("{alarm}");
             }
             self.is_ahead = alarm.is_some();

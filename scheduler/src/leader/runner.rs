@@ -81,6 +81,7 @@ impl Runner {
     ) -> (Runner, Connections, Renewals) {
         let (connections, events) = Connections::new();
         let (renewal_sender, renewals) = Renewals::new(log.clone());
+
         let runner = Runner {
             config,
             cluster: ClusterId(log.node().identity().cluster.0),
@@ -123,6 +124,7 @@ impl Runner {
     async fn lead(&mut self, term: u64) {
         tracing::info!(term, "became the leader");
         let Err(LeadershipEnded) = self.drive_leader(term).await;
+
         // Disconnect the agents, so that they find the new leader.
         self.early.clear();
         self.agents.clear();
@@ -133,18 +135,23 @@ impl Runner {
         self.log.init_feature_level(term).await;
         // A stall since the election would go unnoticed, because no earlier input marks its start.
         let now = self.confirm_leadership(term).await?;
+
         let mut views = self.log.views();
         self.failures.skip_to(&views.latest());
         let mut leader = Leader::new(self.config, self.cluster, term, views.latest(), now);
+
         let mut proposals = Proposals::new();
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut ended = pin!(self.wait_for_end(term));
+
+        // Tell the new leader what happened before it existed: the servers' addresses, and the agents that connected.
         self.servers.mark_changed();
         for event in std::mem::take(&mut self.early) {
             let input = self.admit(event);
             self.dispatch(&mut leader, input, &mut proposals).await?;
         }
+
         loop {
             // Not `biased`, so that a flood of views cannot starve agent messages and ticks.
             let input = tokio::select! {
@@ -170,8 +177,9 @@ impl Runner {
                 },
                 Some(Renewal { term: confirmed, job, session, renewed }) = self.renewals.recv() => {
                     if confirmed == term {
+                        let is_alive = leader.renew_session(&views.latest().state, job, session, self.now());
                         // The sender may have timed out.
-                        let _ = renewed.send(leader.renew_session(&views.latest().state, job, session, self.now()));
+                        let _ = renewed.send(is_alive);
                     }
                     continue;
                 }
@@ -186,6 +194,7 @@ impl Runner {
             };
             self.dispatch(&mut leader, input, &mut proposals).await?;
         }
+
         Err(LeadershipEnded)
     }
 
@@ -212,6 +221,7 @@ impl Runner {
                     sleep(TICK).await;
                     continue;
                 }
+
                 // If the process stalled during the round, the responses may predate that stall.
                 let now = self.now();
                 if !self.config.is_stall(started.monotonic, now.monotonic) {
@@ -220,6 +230,7 @@ impl Runner {
                 tracing::warn!(term, "discarding a leadership confirmation that took too long; retrying");
             }
         };
+
         tokio::select! {
             biased;
             () = self.wait_for_end(term) => Err(LeadershipEnded),
@@ -254,11 +265,13 @@ impl Runner {
         if leader.was_stalled(now) {
             now = self.confirm_leadership(leader.term()).await?;
         }
+
         let outputs = leader.handle(input, now);
         self.perform(leader.term(), outputs, proposals);
         Ok(())
     }
 
+    /// Converts a connection's event to an input, and keeps track of the open connections.
     fn admit(&mut self, event: ConnectionEvent) -> Input {
         match event {
             ConnectionEvent::Opened(id, sender) => {
@@ -273,6 +286,7 @@ impl Runner {
         }
     }
 
+    /// Executes the leader's outputs. The messages to each agent are sent as one batch.
     fn perform(&mut self, term: u64, outputs: Vec<Output>, proposals: &mut Proposals) {
         let mut batches: BTreeMap<ConnectionId, Vec<agent::ToAgent>> = BTreeMap::new();
         for output in outputs {
@@ -289,7 +303,10 @@ impl Runner {
                 }
             }
         }
-        batches.into_iter().for_each(|(id, batch)| self.send(id, batch));
+
+        for (id, batch) in batches {
+            self.send(id, batch);
+        }
     }
 
     fn send(&mut self, id: ConnectionId, batch: Vec<agent::ToAgent>) {
@@ -297,6 +314,7 @@ impl Runner {
         if agent.push(batch) {
             return;
         }
+
         // A closed connection is routine and is not logged.
         if !agent.is_closed() {
             tracing::warn!(connection = id.0, "closing the connection to an agent that is not reading");
@@ -317,6 +335,7 @@ impl Runner {
         let reading = self.log.time();
         let schedules_suspended = reading.skew == Some(ClockSkew::Unmeasured);
         let lead = self.log.clocks().lead(&self.log.latest().state);
+
         Now { time: reading.time, lead, monotonic: Millis(monotonic), schedules_suspended }
     }
 }

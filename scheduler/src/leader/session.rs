@@ -20,6 +20,8 @@ const PROTOCOL: u32 = 1;
 /// How long the agent of a removed node waits before reconnecting. It keeps trying because an operator may
 /// readmit the node.
 const REMOVED_RETRY_MS: u64 = 5_000;
+/// How long an agent waits before reconnecting if another agent serves its node.
+pub(super) const NAME_TAKEN_RETRY_MS: u64 = 1_000;
 /// Maximum number of erased tenants in one message.
 const ERASURES_MAX: usize = 1_000;
 
@@ -236,6 +238,7 @@ impl Session {
     /// latest registration.
     pub(super) fn begin(&mut self, view: &View) {
         self.assignments_withheld = !self.accepts_assignments(view);
+
         if let Phase::Serving { epoch, renewal, .. } = &mut self.phase
             && let Renewal::Applied(newer) = *renewal
         {
@@ -255,13 +258,14 @@ impl Session {
     /// the restored state. The new welcome message acknowledges all of its reports, which makes the agent
     /// resend any results that the servers missed.
     fn assignment_override(&self, view: &View) -> Option<Action> {
-        match (self.accepts_assignments(view), self.assignments_withheld) {
-            (true, false) => None,
-            (true, true) => {
-                Some(Action::reject(Code::Closed, "the node accepts assignments again; reconnect"))
-            }
-            (false, _) => Some(Action::Nothing),
+        if !self.accepts_assignments(view) {
+            return Some(Action::Nothing);
         }
+        if self.assignments_withheld {
+            return Some(Action::reject(Code::Closed, "the node accepts assignments again; reconnect"));
+        }
+
+        None
     }
 
     /// Handles a message from the agent. `presence` looks up the leader's in-memory information about a node.
@@ -315,6 +319,7 @@ impl Session {
                 "the agent has seen a later cluster epoch than this server",
             );
         }
+
         let epoch = NodeEpoch(hello.epoch);
         self.process = hello.incarnation.clone();
         let registration = match parse_registration(hello) {
@@ -324,33 +329,39 @@ impl Session {
         if view.state.tables().removed().get(&registration.journal).is_some() {
             return Action::removed(&Rejection::NodeRemoved(registration.name).to_string());
         }
+
         let known = view.state.node_named(&registration.name).map(|node| (node, view.state.node(node)));
-        if let Some((node, record)) = known.filter(|(_, record)| record.state == NodeState::Ready) {
+        if let Some((node, record)) = known
+            && record.state == NodeState::Ready
+        {
             let Presence { is_connected, has_lease, is_being_lost, process } = presence(node);
             if record.journal != registration.journal && (is_connected || has_lease) {
                 let message = format!(
                     "another agent is already registered as `{}`; stop it or choose a different name",
                     registration.name
                 );
-                return Action::reject_with_retry(Code::NameTaken, &message, 1000);
+                return Action::reject_with_retry(Code::NameTaken, &message, NAME_TAKEN_RETRY_MS);
             }
+
             let is_new_process = process.is_some_and(|process| process != self.process);
             // A restarted agent's old session has closed, or ends when its lease expires. If the old process
             // keeps its session alive, the two run on copies of one data directory.
             if is_new_process && is_connected && has_lease {
                 return Action::RejectClone(node);
             }
+
             let facts = view.state.bound_facts(&registration.name, registration.facts.clone());
-            let same = record.journal == registration.journal && *record.facts == facts;
+            let is_unchanged = record.journal == registration.journal && *record.facts == facts;
             // A new agent process restarts its report numbering, so it needs a new node epoch to distinguish
             // its reports from late reports of the old process. This does not apply across Raft terms,
             // because reports from earlier terms are already in the state.
             let resumes = !is_being_lost && !is_new_process;
-            if same && resumes && record.epoch == epoch {
+            if is_unchanged && resumes && record.epoch == epoch {
                 self.phase = Phase::Serving { registration, node, epoch, renewal: Renewal::None };
                 return Action::Welcome;
             }
         }
+
         warn_of_overridden_attributes(view, &registration);
         self.phase = Phase::Registering(registration.clone());
         Action::Register(registration)
@@ -358,6 +369,7 @@ impl Session {
 
     fn on_reports(&self, reports: agent::Reports, node: NodeHandle) -> Action {
         let Phase::Serving { registration, .. } = &self.phase else { return Action::Nothing };
+
         let parsed: Result<Vec<_>, _> = reports.reports.into_iter().map(report::from_proto).collect();
         match parsed {
             Ok(parsed) => Action::Report(Box::new(NodeReport {
@@ -374,6 +386,7 @@ impl Session {
     /// this requires a new registration.
     fn on_facts(&mut self, changed: agent::FactsChanged) -> Action {
         let Phase::Serving { registration, renewal, .. } = &mut self.phase else { return Action::Nothing };
+
         match facts::from_proto(changed.facts.unwrap_or_default()) {
             Ok(facts) if facts == registration.facts => Action::Nothing,
             Ok(facts) => {
@@ -388,12 +401,17 @@ impl Session {
     /// Returns the update to send to the agent for these events, all of which concern its node.
     pub(super) fn on_events(&self, view: &View, term: u64, events: &[RecordedEvent]) -> Action {
         let Phase::Serving { node, epoch, renewal, .. } = self.phase else { return Action::Nothing };
+
         let mut parts = DesiredStateBuilder::new(desired(view, term, false));
         let mut assigned = BTreeSet::new();
         for recorded in events {
             match recorded.event {
                 StateEvent::AttemptPlaced { attempt, .. } | StateEvent::AttemptStopping { attempt, .. } => {
-                    parts.extend(assignment_for(&view.state, attempt).filter(|_| assigned.insert(attempt)));
+                    // An attempt that was both placed and stopped is sent only once.
+                    let is_new = assigned.insert(attempt);
+                    if is_new {
+                        parts.extend(assignment_for(&view.state, attempt));
+                    }
                 }
                 StateEvent::AttemptEnded { attempt, .. } => parts.forget(attempt),
                 // If this session is re-registering the node, the newer epoch may come from that
@@ -412,9 +430,15 @@ impl Session {
                 _ => {}
             }
         }
-        self.assignment_override(view).unwrap_or_else(|| {
-            if parts.is_empty() { Action::Nothing } else { Action::SendDesiredState(parts.finish()) }
-        })
+
+        if let Some(action) = self.assignment_override(view) {
+            return action;
+        }
+        if parts.is_empty() {
+            return Action::Nothing;
+        }
+
+        Action::SendDesiredState(parts.finish())
     }
 
     /// Returns the oldest erasures that the node has not confirmed, unless its assignments are withheld.
@@ -440,6 +464,7 @@ impl Session {
         if let Some(action) = self.assignment_override(view) {
             return action;
         }
+
         let tables = view.state.tables();
         // Also match nodes by the ID of their agent's journal, so that a renamed agent keeps the volumes
         // created under its previous name.
@@ -450,9 +475,11 @@ impl Session {
             FileLocation::Shared(_) => false,
         });
         let volumes = here.map(|((tenant, name), volume)| volume.dir_name(view.state.tenant(*tenant), name));
+
         let mut parts = DesiredStateBuilder::new(desired(view, term, true));
         let unknown = tables.unknown_volumes().get(&node).into_iter().flat_map(|dirs| dirs.iter().cloned());
         parts.retain_volumes(volumes.chain(unknown).collect());
+
         let attempts = view.state.index().attempts_on(node);
         parts.extend(attempts.filter_map(|attempt| assignment_for(&view.state, attempt)));
         Action::SendDesiredState(parts.finish())
@@ -461,6 +488,7 @@ impl Session {
 
 fn warn_of_overridden_attributes(view: &View, Registration { name, facts, .. }: &Registration) {
     let bound = view.state.bound_facts(name, facts.clone());
+
     // Every agent that has no `--pool` reports the default one.
     let claimed = facts
         .attributes
@@ -470,6 +498,7 @@ fn warn_of_overridden_attributes(view: &View, Registration { name, facts, .. }: 
         .filter(|(key, value)| bound.attributes.get(*key) != Some(value))
         .map(|(key, _)| key)
         .collect();
+
     if !ignored.is_empty() {
         tracing::warn!(
             node = name,
@@ -486,6 +515,7 @@ fn parse_registration(hello: agent::Hello) -> Result<Registration, String> {
     if !NameKind::Node.is_valid(&hello.node) {
         return Err(format!("a node name must have {}", NameKind::Node.rule()));
     }
+
     Ok(Registration { name: hello.node, journal: JournalId(u128::from_be_bytes(journal)), facts })
 }
 

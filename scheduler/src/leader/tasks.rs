@@ -111,6 +111,7 @@ impl LeaderTasks {
         if view.state.is_frozen() {
             tracing::warn!("{AWAITING_RESUME}");
         }
+
         LeaderTasks {
             health: HealthReports::default(),
             leases: Leases::new(config, &view.state, now.monotonic),
@@ -153,9 +154,11 @@ impl LeaderTasks {
         if events.is_empty() {
             return;
         }
+
         self.nothing_fits = false;
         let events: Vec<StateEvent> = events.iter().map(|recorded| recorded.event).collect();
         self.planner.observe(&view.state, &events);
+
         for event in &events {
             match *event {
                 StateEvent::NodeLost(node) | StateEvent::NodeRemoved(node) => {
@@ -193,20 +196,22 @@ impl LeaderTasks {
                 commands.push((task, command));
             }
         }
+
         commands
     }
 
     /// Records the outcome of a leader task's proposal.
-    pub(super) fn on_outcome(&mut self, task: LeaderTask, on_outcome: Result<EntryId, NotApplied>, now: Now) {
+    pub(super) fn on_outcome(&mut self, task: LeaderTask, outcome: Result<EntryId, NotApplied>, now: Now) {
         let pause = |delay: Millis| ProposalState::Paused(Millis(now.monotonic.0 + delay.0));
-        self.states[task as usize] = match (task, on_outcome) {
+        self.states[task as usize] = match (task, outcome) {
             (_, Ok(entry)) => ProposalState::Applied(entry),
             (LeaderTask::Place, Err(_)) | (_, Err(NotApplied::Busy { .. } | NotApplied::Deposed)) => {
                 pause(RETRY_DELAY)
             }
             (_, Err(NotApplied::TooLarge)) => pause(LONG_RETRY_DELAY),
         };
-        let Err(error) = on_outcome else { return };
+
+        let Err(error) = outcome else { return };
         if task == LeaderTask::Place {
             self.nothing_fits = false;
             if error == NotApplied::TooLarge {
@@ -218,6 +223,7 @@ impl LeaderTasks {
         }
     }
 
+    /// Returns `true` if the task at this position may propose again, and then marks it as idle.
     fn is_idle(&mut self, at: usize, view: &View, now: Now) -> bool {
         let free = match self.states[at] {
             ProposalState::Idle => true,
@@ -228,6 +234,7 @@ impl LeaderTasks {
         if free {
             self.states[at] = ProposalState::Idle;
         }
+
         free
     }
 
@@ -277,8 +284,11 @@ impl LeaderTasks {
             LeaderTask::LoseNode => self.lose(view),
             LeaderTask::GiveUp => self.give_up(view, now),
             LeaderTask::CheckHash => {
-                let (index, hash) =
-                    view.checkpoint.filter(|(index, _)| *index >= self.hash_checked + HASH_INTERVAL)?;
+                let (index, hash) = view.checkpoint?;
+                if index < self.hash_checked + HASH_INTERVAL {
+                    return None;
+                }
+
                 self.hash_checked = index;
                 Some(Command::CheckHash { index, hash })
             }
@@ -290,6 +300,7 @@ impl LeaderTasks {
     fn lose(&mut self, view: &View) -> Option<Command> {
         // This runs only when no earlier proposal to declare a node lost is in flight.
         self.losing = None;
+
         loop {
             let (node, epoch) = self.leases.expired()?;
             let record = view.state.tables().nodes().get(node);
@@ -297,6 +308,7 @@ impl LeaderTasks {
                 self.losing = Some(node);
                 return Some(Command::MarkNodeLost { node, epoch });
             }
+
             self.leases.remove(node);
         }
     }
@@ -307,10 +319,12 @@ impl LeaderTasks {
         if let Some(node) = self.giving_up.take() {
             self.disconnections.refresh(&view.state, node, now.monotonic);
         }
+
         let command = self.disconnections.due(&view.state, now)?;
         if let Command::AbandonAttempts { node, .. } = command {
             self.giving_up = Some(node);
         }
+
         Some(command)
     }
 
@@ -321,21 +335,29 @@ impl LeaderTasks {
             return None;
         }
         self.next_preemption = Millis(now.monotonic.0 + PREEMPTION_INTERVAL.0);
+
         let changes = self.planner.preemption_pass(&view.state, now.cluster_time(&view.state));
-        self.nothing_fits &= changes.is_empty();
-        (!changes.is_empty()).then_some(Command::Reserve(changes))
+        if changes.is_empty() {
+            return None;
+        }
+
+        // The new reservations may make room for a task that did not fit.
+        self.nothing_fits = false;
+        Some(Command::Reserve(changes))
     }
 
     fn place(&mut self, view: &View, now: Now) -> Option<Command> {
         if self.nothing_fits {
             return None;
         }
+
         let size = self.pass_size.next(self.planner.min_pass_size(), now.monotonic);
         let _span = tracing::debug_span!("placement.pass", index = view.applied.index).entered();
         let placements = self.planner.pass(&view.state, size);
         if run_logging::is_enabled() {
             run_logging::log_placements(&view.state, &placements);
         }
+
         self.nothing_fits = placements.is_empty();
         (!placements.is_empty()).then_some(Command::Place(placements))
     }
@@ -345,9 +367,11 @@ impl LeaderTasks {
         let control::Starts { starts, examined } = self.calendar.evaluate(state, now, |calendar| {
             control::starts(state, berth_calendar::format_date, calendar, is_served)
         });
+
         for (tenant, queues) in examined {
             self.control_queues.charge(state, tenant, queues, now);
         }
+
         (!starts.is_empty()).then_some(Command::StartControlTasks(starts))
     }
 
@@ -355,6 +379,7 @@ impl LeaderTasks {
         if now.schedules_suspended {
             return None;
         }
+
         let fires: Vec<Fire> = self.calendar.evaluate(&view.state, now.monotonic, |calendar| {
             due::fires(&view.state, calendar, now.time, TRANSITIONS_MAX)
         });
@@ -366,7 +391,9 @@ impl LeaderTasks {
 fn is_advance_due(state: &State, now: Now) -> bool {
     let interval = if now.lead > JUMP_THRESHOLD { IDLE_INTERVAL_AHEAD } else { IDLE_INTERVAL };
     let time = now.cluster_time(state);
-    due::advance_needed(state, time) || (state.time() > Timestamp(0) && time.since(state.time()) > interval)
+
+    let has_recorded_time = state.time() > Timestamp(0);
+    due::advance_needed(state, time) || (has_recorded_time && time.since(state.time()) > interval)
 }
 
 /// Logs that a node has become unhealthy or has recovered.

@@ -47,6 +47,7 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, vaul
             written = None;
             continue;
         }
+
         let view = log.latest();
         let catalog = own.catalog();
         let vault = vault.clone();
@@ -54,6 +55,7 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, vaul
         if known == written {
             continue;
         }
+
         let render = move || {
             let mut retention_groups = render_since(&view, known.unwrap_or(0), vault.as_deref());
             if known.is_none() {
@@ -66,6 +68,7 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, vaul
                 written = None;
             }
         }
+
         if written.is_none() {
             tokio::time::sleep(RETRY_AFTER).await;
         }
@@ -79,6 +82,7 @@ fn drop_stored(retention_groups: &mut BTreeMap<RetentionGroup, Vec<Fragment>>, c
         let overlaps =
             |pieces: &&mut Vec<Fragment>| pieces.first().is_some_and(|first| first.time_ms <= last.newest_ms);
         let Some(pieces) = retention_groups.get_mut(&name.group).filter(overlaps) else { continue };
+
         let index = catalog
             .chunk(name.id, last.start, last.end)
             .and_then(|chunk| Some(chunk.fragments.last()?.offset));
@@ -96,13 +100,18 @@ fn render_since(view: &View, index: u64, vault: Option<&Vault>) -> BTreeMap<Rete
         tables.rejection_audit_log(),
     ];
     let audit_events = audit_events.into_iter().flat_map(|table| table.range(index + 1..));
+
+    // Lines are ordered by log index and ordinal. An audit event has no ordinal, so it precedes its effects.
     let mut all: Vec<_> =
         audit_events.map(|(index, record)| ((*index, None), record.at, from_audit_event(record))).collect();
     for recorded in view.events.iter().rev().take_while(|recorded| recorded.id.index > index) {
-        let entry = from_event(&view.state, recorded.event, vault);
-        all.extend(entry.map(|entry| ((recorded.id.index, Some(recorded.id.ordinal)), recorded.time, entry)));
+        if let Some(line) = from_event(&view.state, recorded.event, vault) {
+            let position = (recorded.id.index, Some(recorded.id.ordinal));
+            all.push((position, recorded.time, line));
+        }
     }
     all.sort_by_key(|(position, ..)| *position);
+
     let mut retention_groups: BTreeMap<RetentionGroup, Vec<Fragment>> = BTreeMap::new();
     for ((offset, _), Timestamp(time_ms), HistoryLine { tenant_key, source, text }) in all {
         let text = text[..text.floor_char_boundary(FRAGMENT_BYTES_MAX)].replace(['\n', '\r'], " ").into();
@@ -114,6 +123,7 @@ fn render_since(view: &View, index: u64, vault: Option<&Vault>) -> BTreeMap<Rete
             ..Fragment::default()
         });
     }
+
     retention_groups
 }
 
@@ -121,6 +131,7 @@ fn from_audit_event(AuditRecord { by, from, audit_event, tenant_id, .. }: &Audit
     let from = if from.is_empty() { String::new() } else { format!(" ({from})") };
     let head = format!("{by}{from}: {} {}", audit_event.action, audit_event.object).trim_end().to_owned();
     let text = audit_event.diff.iter().fold(head, |text, line| text + "; " + line.trim());
+
     let mut source = Source::default();
     match audit::object_of(audit_event) {
         Some(Object::Job) => source.job.clone_from(&audit_event.object),
@@ -213,7 +224,11 @@ fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vaul
     let tables = state.tables();
     let attempt = tables.attempts().get(handle)?;
     let AttemptState::Ended { reason, .. } = &attempt.state else { return None };
-    let task = tables.tasks().get(attempt.task).filter(|_| !reason.is_success())?;
+    if reason.is_success() {
+        return None;
+    }
+
+    let task = tables.tasks().get(attempt.task)?;
     let step = tables.steps().get(task.step)?;
     let mut entry = HistoryLine::of_run(state, step.run)?;
     let spec = state.task_spec(step);
@@ -224,14 +239,18 @@ fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vaul
         node: state.node_name(attempt.node).to_owned(),
         ..entry.source
     };
+
     let note = tables.progress().get(&handle).map(|progress| &progress.note).filter(|note| !note.is_empty());
-    let mut text =
-        format!("task finished: {reason}{}", note.map(|note| format!(": {note}")).unwrap_or_default())
-            .into_bytes();
+    let mut text = match note {
+        Some(note) => format!("task finished: {reason}: {note}").into_bytes(),
+        None => format!("task finished: {reason}").into_bytes(),
+    };
     Mask::of(state, step.run, vault).apply(&mut text);
+
     let is_intended =
         matches!(reason, EndReason::Cancelled(_) | EndReason::Preempted | EndReason::Skipped(_));
-    Some(entry.with_text(if is_intended { Kind::Event } else { Kind::Error }, String::from_utf8_lossy(&text)))
+    let kind = if is_intended { Kind::Event } else { Kind::Error };
+    Some(entry.with_text(kind, String::from_utf8_lossy(&text)))
 }
 
 impl HistoryLine {

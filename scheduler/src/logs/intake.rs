@@ -92,12 +92,14 @@ impl Intake {
         now: Timestamp,
     ) -> Result<LogBatchReceipt, Status> {
         let _permit = self.permits.acquire().await;
+
         let intake = Arc::clone(self);
         let mut buckets = Arc::clone(&self.buckets).lock_owned().await;
         let decode = move || intake.decode(&state, &log_batch, &mut buckets, now);
         let decoded = tokio::task::spawn_blocking(decode).await.map_err(std::io::Error::from)?;
         let (shares, mut parts) =
             decoded.ok_or_else(|| Status::invalid_argument("cannot decode the log batch"))?;
+
         let stored = shares.into_iter().map(|(tenant, share)| async move {
             self.writer.add(RetentionGroup::Output(tenant), share.pieces).await.then_some(share.parts)
         });
@@ -105,6 +107,7 @@ impl Intake {
             self.ingested.inc_by(taken);
             parts[position].accepted_bytes = Some(taken);
         }
+
         Ok(LogBatchReceipt { parts })
     }
 
@@ -119,10 +122,12 @@ impl Intake {
     ) -> Option<(BTreeMap<String, TenantParts>, Vec<PartReceipt>)> {
         let encoded = zstd::bulk::decompress(&log_batch.parts, MESSAGE_BYTES_MAX).ok()?;
         let LogParts { parts } = codec::decode(encoded.into()).ok()?;
+
         let mut receipts = vec![PartReceipt::default(); parts.len()];
         let mut shares = BTreeMap::<String, TenantParts>::new();
         let mut masks = BTreeMap::<RunHandle, Mask>::new();
         let mut throttled_tenants = BTreeSet::new();
+
         for (position, part) in parts.iter().enumerate() {
             let instant = Instant::now();
             let can_mask =
@@ -130,17 +135,19 @@ impl Intake {
             let Some(Owner { tenant_key, run, source, has_failed, .. }) =
                 Owner::of(state, &log_batch.node, part).filter(can_mask)
             else {
+                // Acknowledge the dropped bytes, or the node would resend them forever.
                 self.dropped.inc_by(part.data.len() as u64);
                 receipts[position].accepted_bytes = Some(part.data.len() as u64);
                 continue;
             };
-            let full_at = buckets
-                .entry(state.index().quotas.top(state.job(state.run(run).job).tenant))
-                .or_insert(instant);
+
+            let tenant = state.job(state.run(run).job).tenant;
+            let full_at = buckets.entry(state.index().quotas.top(tenant)).or_insert(instant);
             if *full_at > instant + BURST {
                 throttled_tenants.insert(tenant_key);
                 continue;
             }
+
             // A mask can be large, so only the latest is kept.
             masks.retain(|other, _| *other == run);
             let mask = masks.entry(run).or_insert_with(|| Mask::of(state, run, self.vault.as_deref()));
@@ -149,6 +156,7 @@ impl Intake {
             // Limit how many bytes are left for the node to resend. Otherwise, output that consists entirely
             // of secrets would be resent forever.
             let length = if part.last || text.len() - cut > DEFERRED_BYTES_MAX { text.len() } else { cut };
+
             // Clamp the timestamps, because a node's clock may be far off.
             let mut pieces = split_into_pieces(part, &text[..length], &source, |ms| {
                 ms.min(now.0).max(state.run(run).created.0)
@@ -156,16 +164,19 @@ impl Intake {
             if let Some(last) = pieces.last_mut() {
                 last.has_cause = last.is_last && has_failed && source.kind() == Kind::Stderr;
             }
+
             let weight: Weight = pieces.iter().map(Fragment::weight).sum();
             // Also count CPU time against the rate limit, because masking many secrets can make even a few
             // bytes expensive.
-            let cost =
-                Duration::from_micros(weight * 1_000_000 / self.rate.max(1)).max(4 * instant.elapsed());
+            let cost_of_bytes = Duration::from_micros(weight * 1_000_000 / self.rate.max(1));
+            let cost = cost_of_bytes.max(4 * instant.elapsed());
             *full_at = instant.max(*full_at) + cost;
+
             let share = shares.entry(tenant_key).or_default();
             share.pieces.extend(pieces);
             share.parts.push((position, length as u64));
         }
+
         self.throttled.inc_by(throttled_tenants.len() as u64);
         Some((shares, receipts))
     }
@@ -187,6 +198,7 @@ fn split_into_pieces(
         let written_ms = part.written_ms.range(..=offset).next_back().map_or(u64::MAX, |(_, ms)| *ms);
         let later = part.written_ms.range(offset + 1..).find(|(_, ms)| **ms != written_ms);
         let length = piece_length(rest, later.and_then(|(at, _)| usize::try_from(at - offset).ok()));
+
         start += length;
         pieces.push(Fragment {
             source: source.clone(),
@@ -203,17 +215,27 @@ fn split_into_pieces(
 /// Returns the length of the next piece of `text`. The bytes from `later` onward have a different timestamp.
 fn piece_length(text: &[u8], later: Option<usize>) -> usize {
     let window = &text[..text.len().min(FRAGMENT_BYTES_MAX)];
-    let by_time =
-        later.and_then(|later| Some(later + memchr::memchr2(b'\n', b'\r', window.get(later - 1..)?)?));
-    let by_size =
-        || memchr::memrchr2(b'\n', b'\r', window).filter(|_| window.len() < text.len()).map(|end| end + 1);
-    by_time.or_else(by_size).unwrap_or(window.len())
+
+    // End with the line in which the timestamp changes.
+    if let Some(later) = later
+        && let Some(rest) = window.get(later - 1..)
+        && let Some(line_end) = memchr::memchr2(b'\n', b'\r', rest)
+    {
+        return later + line_end;
+    }
+    if window.len() == text.len() {
+        return text.len();
+    }
+
+    // End with the last whole line that fits, if there is one.
+    memchr::memrchr2(b'\n', b'\r', window).map_or(window.len(), |line_end| line_end + 1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Returns the offset, length, time and `is_last` of each piece of a part that starts at offset 100.
     fn split(text: &str, written_ms: &[(u64, u64)]) -> Vec<(u64, usize, u64, bool)> {
         let part = LogPart {
             offset: 100,
@@ -239,6 +261,6 @@ mod tests {
     fn splits_only_lines_longer_than_a_piece() {
         let text = format!("short\n{}\n", "x".repeat(FRAGMENT_BYTES_MAX + 1));
         let lengths: Vec<usize> = split(&text, &[]).into_iter().map(|piece| piece.1).collect();
-        assert_eq!(lengths, [6, FRAGMENT_BYTES_MAX, 2]);
+        assert_eq!(lengths, ["short\n".len(), FRAGMENT_BYTES_MAX, "x\n".len()]);
     }
 }

@@ -121,8 +121,10 @@ impl Searcher {
         // the index.
         let index_dir = catalog.dir().join(berth_logstore::index::DIR);
         let is_needed = catalog.weight() >= INDEXED_MIN || index_dir.exists();
-        if let Some(binary) =
-            self.binary.as_ref().filter(|_| index.is_none() && is_needed && self.has_binary())
+        if let Some(binary) = &self.binary
+            && index.is_none()
+            && is_needed
+            && self.has_binary()
         {
             match Process::start(binary, catalog.dir()) {
                 Ok(process) => *index = Some(process),

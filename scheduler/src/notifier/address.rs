@@ -10,7 +10,7 @@ use tokio::net::lookup_host;
 
 /// A receiver's address could not be resolved or is not allowed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("cannot resolve the receiver's host name")]
     Resolve(#[source] io::Error),
     #[error(

@@ -78,7 +78,7 @@ impl fmt::Debug for Secret {
 
 /// The reason why a channel cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("no channels file is configured; set `server.channels` or pass `--channels`")]
     NoFile,
     #[error("cannot read {}", .0.display())]

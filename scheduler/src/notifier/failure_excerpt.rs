@@ -28,6 +28,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of tasks to scan for the first failure.
 const SCANNED_MAX: usize = 100_000;
 
+/// The reason why a task's output cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("node {0} is not connected")]
+    NotConnected(String),
+    #[error("the node closed the connection")]
+    Closed,
+    #[error("timed out reading from the node")]
+    TimedOut,
+    /// The node has responded with this message.
+    #[error("{0}")]
+    Node(String),
+}
+
 /// A finished task, with the tail of its output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FailureExcerpt {
@@ -121,11 +135,11 @@ impl FailureExcerpt {
     /// Reads the tail of the task's output from its node, with secrets masked.
     pub(super) async fn read_output(&mut self, hub: &LogHub, mask: &Mask) {
         let deadline = Instant::now() + OUTPUT_TIMEOUT;
-        let timed_out = |_| "timed out reading from the node".to_owned();
+
         // Read further back, so that a secret that straddles the start of the excerpt is masked.
         let bytes = BYTES_MAX + mask.lookbehind();
         let read = timeout_at(deadline, tail(hub, &self.node, self.handle, bytes, deadline)).await;
-        match read.map_err(timed_out).flatten() {
+        match read.unwrap_or(Err(Error::TimedOut)) {
             Ok(mut output) => {
                 for stream in &mut output {
                     mask.apply(stream);
@@ -134,7 +148,7 @@ impl FailureExcerpt {
                 let [stdout, stderr] = output;
                 (self.stdout, self.stderr) = (last_lines(&stdout), last_lines(&stderr));
             }
-            Err(error) => self.output_error = Some(error),
+            Err(error) => self.output_error = Some(error.to_string()),
         }
     }
 }
@@ -156,7 +170,7 @@ async fn tail(
     attempt: AttemptHandle,
     bytes: usize,
     deadline: Instant,
-) -> Result<[Vec<u8>; 2], String> {
+) -> Result<[Vec<u8>; 2], Error> {
     let mut reader = open(hub, node, attempt, bytes, deadline).await?;
     let mut output = [Vec::new(), Vec::new()];
     loop {
@@ -168,10 +182,8 @@ async fn tail(
             Some(log_frame::Message::Data(data)) => output[0].extend_from_slice(&data.data),
             Some(log_frame::Message::Gap(_)) => {}
             Some(log_frame::Message::End(_)) => return Ok(output),
-            Some(log_frame::Message::Error(error)) => return Err(error.message),
-            Some(log_frame::Message::Hello(_)) | None => {
-                return Err("the node closed the connection".to_owned());
-            }
+            Some(log_frame::Message::Error(error)) => return Err(Error::Node(error.message)),
+            Some(log_frame::Message::Hello(_)) | None => return Err(Error::Closed),
         }
     }
 }
@@ -183,7 +195,7 @@ async fn open(
     attempt: AttemptHandle,
     bytes: usize,
     deadline: Instant,
-) -> Result<LogReader, String> {
+) -> Result<LogReader, Error> {
     loop {
         let open = LogOpen {
             attempt: attempt.0,
@@ -194,7 +206,7 @@ async fn open(
         match hub.open(node, open).await {
             Some(reader) => return Ok(reader),
             None if Instant::now() + POLL_INTERVAL < deadline => sleep(POLL_INTERVAL).await,
-            None => return Err(format!("node {node} is not connected")),
+            None => return Err(Error::NotConnected(node.to_owned())),
         }
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct HttpRequest<'a> {
 
 /// A request failed. Messages never include the URL's path, because it may be a secret.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error(transparent)]
     Address(#[from] address::Error),
     #[error("cannot connect to the receiver")]

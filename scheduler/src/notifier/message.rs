@@ -48,8 +48,10 @@ impl Message<'_> {
         let subject = self.subject();
         match &self.notification.event {
             NotificationEvent::Failed { reason, .. } => {
-                let same = self.excerpt.as_ref().filter(|excerpt| excerpt.reason == *reason);
-                let cause = same.map_or_else(|| reason.to_string(), FailureExcerpt::cause);
+                let cause = match &self.excerpt {
+                    Some(excerpt) if excerpt.reason == *reason => excerpt.cause(),
+                    Some(_) | None => reason.to_string(),
+                };
                 format!("{subject} has failed: {cause}")
             }
             NotificationEvent::Recovered { .. } => format!("{subject} has recovered"),
@@ -99,31 +101,10 @@ impl Message<'_> {
     /// Returns suggested commands to investigate and, for a failed run, to retry it.
     pub(super) fn commands(&self) -> Vec<String> {
         if is_about_service(&self.notification.event) {
-            let subject = self.subject();
-            let event = &self.notification.event;
-            let mut commands = vec![format!("berth service show {subject}")];
-            commands.extend(event.run().map(|run| format!("berth logs {run}")));
-            if let NotificationEvent::UpdateFailed { reverted: false, version: 2.., .. } = event {
-                commands.push(format!("berth service rollback {subject}"));
-            }
-            return commands;
+            return self.service_commands();
         }
-        let Some(run) = self.notification.event.run() else {
-            return match &self.notification.event {
-                NotificationEvent::NeverStarted { logical_date, .. } => {
-                    let subject = self.subject();
-                    let logical_date = logical_date.rfc3339();
-                    vec![
-                        format!("berth job history {subject}"),
-                        format!("berth job run {subject} --as-of {logical_date}"),
-                    ]
-                }
-                NotificationEvent::Stalled { .. } => vec![format!("berth why {}", self.subject())],
-                NotificationEvent::StallEnded => vec![format!("berth job history {}", self.subject())],
-                NotificationEvent::Data(event) => vec![event.command.clone()],
-                _ => vec![format!("berth notify deliveries --channel {}", self.notification.channel)],
-            };
-        };
+        let Some(run) = self.notification.event.run() else { return self.commands_without_run() };
+
         let mut commands = vec![format!("berth run show {run}")];
         if let Some(excerpt) = &self.excerpt {
             let index = excerpt.index.map(|index| format!(" --index {index}")).unwrap_or_default();
@@ -137,19 +118,51 @@ impl Message<'_> {
         if let NotificationEvent::Failed { .. } = self.notification.event {
             commands.push(format!("berth run retry {run}"));
         }
+
         commands
+    }
+
+    fn service_commands(&self) -> Vec<String> {
+        let subject = self.subject();
+        let event = &self.notification.event;
+
+        let mut commands = vec![format!("berth service show {subject}")];
+        commands.extend(event.run().map(|run| format!("berth logs {run}")));
+        // The first version has no predecessor to roll back to.
+        if let NotificationEvent::UpdateFailed { reverted: false, version: 2.., .. } = event {
+            commands.push(format!("berth service rollback {subject}"));
+        }
+
+        commands
+    }
+
+    fn commands_without_run(&self) -> Vec<String> {
+        let subject = self.subject();
+
+        match &self.notification.event {
+            NotificationEvent::NeverStarted { logical_date, .. } => vec![
+                format!("berth job history {subject}"),
+                format!("berth job run {subject} --as-of {}", logical_date.rfc3339()),
+            ],
+            NotificationEvent::Stalled { .. } => vec![format!("berth why {subject}")],
+            NotificationEvent::StallEnded => vec![format!("berth job history {subject}")],
+            NotificationEvent::Data(event) => vec![event.command.clone()],
+            _ => vec![format!("berth notify deliveries --channel {}", self.notification.channel)],
+        }
     }
 
     /// Renders the message as plain text.
     pub(super) fn text(&self) -> String {
         let mut text = format!("{}\n\n", self.title());
         let mut field = |name: &str, value: String| text.push_str(&format!("{name:<14} {value}\n"));
+
         if let Some(link) = self.link() {
             field("link", link);
         }
         if let Some(run) = self.notification.event.run() {
             field("run", run.to_string());
         }
+
         match &self.notification.event {
             NotificationEvent::Failed { failing, .. } => field("failing since", format_time(failing.since)),
             NotificationEvent::Recovered { failing, .. } => {
@@ -180,6 +193,7 @@ impl Message<'_> {
             }
             NotificationEvent::Test { .. } => field("cluster", self.cluster.to_string()),
         }
+
         if let Some(excerpt) = &self.excerpt {
             field("task", excerpt.to_string());
             for (name, lines) in [("stdout", &excerpt.stdout), ("stderr", &excerpt.stderr)] {
@@ -191,6 +205,7 @@ impl Message<'_> {
                 text.push_str(&format!("\nThe output is unavailable: {error}.\n"));
             }
         }
+
         text.push('\n');
         for command in self.commands() {
             text.push_str(&format!("{command}\n"));

@@ -2,7 +2,6 @@
 
 pub(super) mod template;
 
-use berth_daemon::tasks::with_causes;
 use berth_types::model::{FailureStreak, NotificationEvent};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 use toml::Table;
 
 use super::channels::{self, Secret, Webhook, check_keys};
-use super::http_client::{HttpClient, HttpRequest};
+use super::http_client::{self, HttpClient, HttpRequest};
 use super::message::Message;
 use super::signature::SignedContent;
 
@@ -37,6 +36,7 @@ impl Webhook {
         let mut headers = headers(id, now, &body, &self.secrets);
         headers.insert(CONTENT_TYPE, kind);
         headers.extend(self.headers.clone());
+
         HttpRequest { url: &self.url, private: self.private, headers, body }
     }
 }
@@ -48,6 +48,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         Some(trigger) => format!("berth.job.{}", trigger.as_str()),
         None => "berth.test".to_owned(),
     };
+
     let skipped = |reason: &SkipReason| EndReason::Skipped(*reason).to_string();
     let (reason, failing, due): (Option<String>, Option<&FailureStreak>, Option<Timestamp>) =
         match &notification.event {
@@ -70,6 +71,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::Test { .. } => (None, None, None),
         };
+
     let excerpt = message.excerpt.as_ref().map(|excerpt| {
         json!({
             "task": excerpt.task,
@@ -81,7 +83,9 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "stderr": excerpt.stderr,
         })
     });
-    let succeeded = notification.event.is_success();
+    let (result, failure) = if notification.event.is_success() { (excerpt, None) } else { (None, excerpt) };
+
+    // Each of these objects is null unless the event is of its kind.
     let approval = match &notification.event {
         NotificationEvent::ApprovalRequested { task, index, message, .. } => {
             Some(json!({ "task": task, "index": index, "message": message }))
@@ -102,6 +106,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         ),
         _ => None,
     };
+
     let event = json!({
         "specversion": "1.0",
         "id": message.id,
@@ -121,8 +126,8 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "failing_since": failing.map(|failing| failing.since.rfc3339()),
             "failed_runs": failing.map(|failing| failing.runs),
             "first_failed_run": failing.map(|failing| failing.first.to_string()),
-            "failure": excerpt.as_ref().filter(|_| !succeeded),
-            "result": excerpt.as_ref().filter(|_| succeeded),
+            "failure": failure,
+            "result": result,
             "windows": windows,
             "approval": approval,
             "service": service,
@@ -137,17 +142,21 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
 fn headers(id: &str, now: Timestamp, body: &[u8], secrets: &[Secret]) -> HeaderMap {
     let text = |text: String| HeaderValue::try_from(text).expect("the value is printable ASCII");
     let seconds = now.0 / 1000;
+
     let mut headers = HeaderMap::new();
     headers.insert(ID, text(id.to_owned()));
     headers.insert(TIMESTAMP, text(seconds.to_string()));
+
     if !secrets.is_empty() {
         let signed = SignedContent { id, seconds, body };
         let signatures: Vec<String> = secrets.iter().map(|secret| signed.signature(&secret.0)).collect();
         headers.insert(SIGNATURE, text(signatures.join(" ")));
     }
+
     headers
 }
 
+/// A webhook that is called for its response, such as the provider of a pool.
 #[derive(Debug)]
 pub(crate) struct WebhookClient(Webhook);
 
@@ -164,9 +173,9 @@ impl WebhookClient {
         id: &str,
         now: Timestamp,
         body: &Value,
-    ) -> Result<String, String> {
+    ) -> Result<String, http_client::Error> {
         let request = self.0.request(id, now, JSON, body.to_string().into_bytes());
-        http.send_for_body(request).await.map_err(|error| with_causes(&error))
+        http.send_for_body(request).await
     }
 }
 
@@ -184,6 +193,7 @@ mod tests {
         let id = "msg_p5jXN8AQM9LWM0D4loKWxJek";
         let now = Timestamp(1_614_265_330_999);
         let headers = headers(id, now, br#"{"test": 2432232314}"#, &[secret.clone(), secret]);
+
         let one = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
         assert_eq!(headers[SIGNATURE], format!("{one} {one}"));
         assert_eq!(

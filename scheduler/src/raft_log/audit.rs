@@ -19,11 +19,13 @@ const LINE_MAX: usize = 200;
 /// Describes what a client's command does to this state. Returns `None` for commands that are not audited.
 pub(crate) fn event_for(state: &State, command: &Command) -> Option<AuditEvent> {
     let audit_event = describe(state, command)?;
+
     let more = audit_event.diff.len().saturating_sub(LINES_MAX);
     let mut lines: Vec<String> = audit_event.diff.iter().take(LINES_MAX).map(|line| truncate(line)).collect();
     if more > 0 {
         lines.push(format!("and {more} more"));
     }
+
     Some(AuditEvent { diff: lines, ..audit_event })
 }
 
@@ -36,6 +38,7 @@ fn truncate(line: &str) -> String {
 
 fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
     let cluster_event = |action, object: &str| audit_event("", action, object, []);
+
     Some(match command {
         Command::ApplyTenants { tenants, admin, .. } => apply_tenants(state, tenants, admin.as_deref()),
         Command::DeleteTenant { name, scope, .. } => match scope {
@@ -130,19 +133,13 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::SetMaintenance { duration: None } => cluster_event("end maintenance", ""),
         Command::SetStopAfter { seconds } => {
             let before = state.tables().header.stop_after_s;
-            audit_event(
-                "",
-                "set stop-after",
-                "",
-                changed("stop-after", format!("{before}s"), format!("{seconds}s")),
-            )
+            let diff = changed("stop-after", format!("{before}s"), format!("{seconds}s"));
+            audit_event("", "set stop-after", "", diff)
         }
-        Command::RaiseLevel(level) => audit_event(
-            "",
-            "finalize upgrade",
-            "",
-            changed("level", state.tables().header.feature_level, *level),
-        ),
+        Command::RaiseLevel(level) => {
+            let diff = changed("level", state.tables().header.feature_level, *level);
+            audit_event("", "finalize upgrade", "", diff)
+        }
         Command::SetRetention(change) => {
             let Retention { succeeded, failed, bytes } = state.retention();
             let lines = changed("succeeded", succeeded, change.succeeded.unwrap_or(succeeded))
@@ -190,18 +187,21 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             audit_event(tenant, "revoke token", name, created.map(|(_, name)| format!("{verb} {name}")))
         }
         Command::ConfirmSkip { index } => {
-            state.tables().skipped_entries().get(index).filter(|skipped| skipped.confirmed.is_none())?;
+            // Only the first confirmation of a skipped entry is audited.
+            let skipped = state.tables().skipped_entries().get(index)?;
+            if skipped.confirmed.is_some() {
+                return None;
+            }
+
             cluster_event("skip log entry", &index.to_string())
         }
         Command::RequireAuth => cluster_event("require auth", ""),
         Command::SetSecret { tenant, name, .. } => as_work_event(audit_event(tenant, SET_SECRET, name, [])),
         Command::DeleteSecret { tenant, name } => as_work_event(audit_event(tenant, DELETE_SECRET, name, [])),
-        Command::RetryNotifications(notifications) => as_work_event(audit_event(
-            "",
-            "retry notifications",
-            "",
-            [format!("{} notifications", notifications.len())],
-        )),
+        Command::RetryNotifications(notifications) => {
+            let count = format!("{} notifications", notifications.len());
+            as_work_event(audit_event("", "retry notifications", "", [count]))
+        }
         Command::TestChannel { channel, tenant } => {
             as_work_event(audit_event(tenant, "test channel", channel, []))
         }
@@ -210,12 +210,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let unreported = state.unreported_nodes().map(|node| format!("without node {}", node.name));
             let is_promotion = state.restore().is_some_and(|restore| restore.promotion.is_some());
             let action = if is_promotion { "resume promoted standby" } else { "resume cluster" };
-            audit_event(
-                "",
-                action,
-                "",
-                catch_up.then(|| "with catch-up".to_owned()).into_iter().chain(unreported),
-            )
+            let option = catch_up.then(|| "with catch-up".to_owned());
+            audit_event("", action, "", option.into_iter().chain(unreported))
         }
         Command::RegisterNode(_)
         | Command::RecordRecoveredAttempts(_)
@@ -254,12 +250,8 @@ fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<
     Some(match change {
         IdentityChange::Join(join) => {
             let replaces = state.node_named(node).map(|_| "replaces the node's certificate".to_owned());
-            audit_event(
-                "",
-                "join node",
-                node,
-                replaces.into_iter().chain(join.binding.iter().flat_map(binding_lines)),
-            )
+            let binding = join.binding.iter().flat_map(binding_lines);
+            audit_event("", "join node", node, replaces.into_iter().chain(binding))
         }
         // Rotating the CA renews every node, which must not evict the record of operators' actions.
         IdentityChange::Renew => {
@@ -317,6 +309,7 @@ pub(crate) fn run_event(
         None => state.tables().summaries().get(&run).map(|summary| summary.job),
     };
     let job = job.and_then(|job| state.tables().jobs().get(job));
+
     let tenant = job.map_or("", |job| state.tenant(job.tenant).name.as_str());
     let of_job = job.map(|job| format!("job {}", job.name));
     let lines = of_job.into_iter().chain(lines);
@@ -335,6 +328,7 @@ fn windows_event(
 /// Returns the hashes and qualified names of a token's descendants.
 pub(crate) fn tokens_created_by(state: &State, tenant: &str, name: &str) -> Vec<(TokenHash, String)> {
     let Some(root) = state.find_token(tenant, name) else { return Vec::new() };
+
     let named = state.token_descendants(root).into_iter().filter_map(|hash| {
         let token = state.tables().tokens().get(&hash)?;
         Some((hash, state.token_name(token.tenant, &token.name)))
@@ -378,12 +372,14 @@ pub(crate) fn object_of(audit_event: &AuditEvent) -> Option<Object<'_>> {
     }
 }
 
+/// Describes a submission. Returns `None` if it neither changes the job nor starts a run.
 fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
     let Submit { tenant, job, spec, start, force, .. } = submit;
     let known = state.tenant_named(tenant).and_then(|tenant| state.job_named(tenant, job));
     let forced = force.then(|| "forced".to_owned());
-    let started =
-        start.is_some().then(|| if *force { "starts a forced run" } else { "starts a run" }.to_owned());
+    let start_line = if *force { "starts a forced run" } else { "starts a run" };
+    let started = start.is_some().then(|| start_line.to_owned());
+
     let Some(spec) = spec else {
         return Some(AuditEvent {
             kind: AuditEventKind::Run,
@@ -394,6 +390,7 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
         let kind = if start.is_some() { AuditEventKind::Run } else { AuditEventKind::Work };
         return Some(AuditEvent { kind, ..audit_event(tenant, "add job", job, started) });
     };
+
     let before = state.spec_of(known);
     let changes = berth_spec::changes(&before, spec);
     match (changes.is_empty(), start) {
@@ -421,14 +418,12 @@ fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)], admin: O
             .into_iter()
             .flat_map(move |[name, before, after]| changed(&format!("{owner}{name}"), before, after))
     });
+
     let [(TenantInTree { spec, .. }, _)] = tenants else {
-        return audit_event(
-            admin.unwrap_or_default(),
-            "apply tenants",
-            &format!("{} tenants", tenants.len()),
-            lines,
-        );
+        let object = format!("{} tenants", tenants.len());
+        return audit_event(admin.unwrap_or_default(), "apply tenants", &object, lines);
     };
+
     let action = if state.tenant_named(&spec.name).is_some() { "change tenant" } else { "add tenant" };
     audit_event(&spec.name, action, &spec.name, lines)
 }
@@ -447,8 +442,8 @@ fn quoted_note(note: &str) -> impl Iterator<Item = String> {
 fn pool_diff(state: &State, spec: &PoolSpec, mask: &UpdateMask) -> Vec<String> {
     let current = state.pool(&spec.name).map(|pool| &pool.spec);
     let before = current.map(settings).unwrap_or_default();
-    let after =
-        settings(&current.cloned().unwrap_or_else(|| PoolSpec::new(&spec.name)).with_update(spec, mask));
+    let base = current.cloned().unwrap_or_else(|| PoolSpec::new(&spec.name));
+    let after = settings(&base.with_update(spec, mask));
 
     let removed = before.iter().filter(|line| !after.contains(line)).map(|line| format!("- {line}"));
     let new = after.iter().filter(|line| !before.contains(line)).map(|line| format!("+ {line}"));
@@ -458,12 +453,14 @@ fn pool_diff(state: &State, spec: &PoolSpec, mask: &UpdateMask) -> Vec<String> {
 fn settings(spec: &PoolSpec) -> Vec<String> {
     let mut lines = vec![format!("policy: {}", spec.packing.as_str())];
     let Some(scaling) = &spec.scaling else { return lines };
+
     lines.extend([
         format!("provider: {}", scaling.provider),
         format!("instances: {} to {}", scaling.min, scaling.max),
         format!("cool-down: {}", scaling.cool_down),
         format!("start timeout: {}", scaling.start_timeout),
     ]);
+
     let shape = &scaling.shape;
     lines.extend(
         shape.resources.iter().map(|(name, amount)| format!("{name}: {}", resources::display(name, *amount))),
@@ -479,11 +476,12 @@ mod tests {
 
     #[test]
     fn truncates_long_diff() {
-        let lines = (0..50).map(|_| "ä".repeat(1_000));
+        let lines = (0..LINES_MAX + 10).map(|_| "ä".repeat(1_000));
         let long =
             event_for(&State::new(), &Command::RecordAudit(audit_event("t", "a", "o", lines))).unwrap();
+
         assert_eq!(long.diff.len(), LINES_MAX + 1);
-        assert_eq!(long.diff[0].chars().count(), LINE_MAX + 3);
+        assert_eq!(long.diff[0].chars().count(), LINE_MAX + "...".len());
         assert_eq!(long.diff[LINES_MAX], "and 10 more");
     }
 
@@ -496,6 +494,7 @@ mod tests {
             limit: [("cpu".to_owned(), 4_000)].into(),
             notify: Vec::new(),
         };
+
         let audit_event = event_for(&state, &Command::apply_tenant(spec)).unwrap();
         assert_eq!(audit_event.action, "change tenant");
         assert_eq!(audit_event.diff, ["~ limit of cpu: none -> 4", "~ weight: 1 -> 3"]);

@@ -26,12 +26,16 @@ pub enum DiskSpace {
 impl DiskSpace {
     /// Classifies a disk with `free` of `total` bytes available.
     pub fn of(free: u64, total: u64) -> DiskSpace {
-        let less_than = |part: u64| free < AMPLE_BYTES && free.saturating_mul(part) < total;
-        if less_than(50) {
+        if free >= AMPLE_BYTES {
+            return DiskSpace::Enough;
+        }
+
+        let is_below_percent = |percent: u64| free * 100 < total.saturating_mul(percent);
+        if is_below_percent(2) {
             DiskSpace::Exhausted
-        } else if less_than(20) {
+        } else if is_below_percent(5) {
             DiskSpace::Scarce
-        } else if less_than(10) {
+        } else if is_below_percent(10) {
             DiskSpace::Low
         } else {
             DiskSpace::Enough
@@ -153,6 +157,7 @@ mod tests {
         ] {
             assert_eq!(DiskSpace::of(free, 1000), space, "{free}");
         }
+
         assert_eq!(
             DiskSpace::of(AMPLE_BYTES, u64::MAX),
             DiskSpace::Enough,
@@ -175,6 +180,7 @@ mod tests {
             [DiskSpace::Enough, DiskSpace::Low, DiskSpace::Scarce, DiskSpace::Exhausted]
                 .map(|space| space.admits(command))
         };
+
         assert_eq!(admitted(&submit), [true, true, false, false]);
         assert_eq!(admitted(&cancel), [true, true, true, false]);
         assert_eq!(admitted(&Command::Advance), [true, true, true, false]);

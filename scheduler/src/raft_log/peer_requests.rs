@@ -162,7 +162,14 @@ impl Log {
 
     async fn call_peer(&self, member: MemberId, peer_request: PeerRequest) -> Option<peer::PeerReply> {
         let request = peer::PeerRequest { peer_request: Some(peer_request) }.encode_to_vec();
-        peer::PeerReply::decode(self.node.query(member, request.into()).await.ok()?).ok()
+
+        // Peers are routinely unreachable, for example during a restart, so this is not a warning.
+        let response = self.node.query(member, request.into()).await;
+        let bytes =
+            response.inspect_err(|error| tracing::debug!(member, %error, "cannot query a peer")).ok()?;
+
+        let reply = peer::PeerReply::decode(bytes);
+        reply.inspect_err(|error| tracing::warn!(member, %error, "cannot decode a peer's reply")).ok()
     }
 }
 

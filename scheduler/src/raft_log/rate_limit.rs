@@ -103,17 +103,20 @@ impl RateLimiter {
         if matches!(command, Command::RecordAudit(event) if event.kind == AuditEventKind::Rejection) {
             return Ok(());
         }
+
         let kib = (size_of_command(command) >> 10) + tenants_visited(state, command);
         let kib = u32::try_from(kib).unwrap_or(u32::MAX).min(KIB_LIMIT.burst);
+
         let quotas = &state.index().quotas;
         let top = payer.map(|tenant| quotas.top(tenant));
         let user = |owner: Option<TenantHandle>| {
             owner.zip(payer).map(|(owner, payer)| user_under(state, owner, payer)).unwrap_or_default()
         };
+
         if matches!(command, Command::RevokeToken { .. }) {
             let meter = Meter::Revocations(top);
-            return self
-                .count([Charge { meter, limit: self.default, user: user(top), units: kib.max(1) }], now);
+            let revocation = Charge { meter, limit: self.default, user: user(top), units: kib.max(1) };
+            return self.count([revocation], now);
         }
 
         let ancestors = payer.into_iter().flat_map(|tenant| quotas.path(tenant).skip(1));
@@ -125,19 +128,16 @@ impl RateLimiter {
         };
         let writes = owners.filter_map(|owner| {
             let own = owner.and_then(|owner| state.tenant(owner).policy.submissions_per_second);
-            let own = own.map(|per_second| RateLimit { per_second, burst: per_second });
-            let limit = own.or((owner == top || is_group(owner)).then_some(self.default))?;
+            let limit = match own {
+                Some(per_second) => RateLimit { per_second, burst: per_second },
+                None if owner == top || is_group(owner) => self.default,
+                None => return None,
+            };
             Some(Charge { meter: Meter::Writes(owner), limit, user: user(owner), units: 1 })
         });
-        self.count(
-            writes.chain([Charge {
-                meter: Meter::Kibibytes(top),
-                limit: KIB_LIMIT,
-                user: user(top),
-                units: kib,
-            }]),
-            now,
-        )
+
+        let size = Charge { meter: Meter::Kibibytes(top), limit: KIB_LIMIT, user: user(top), units: kib };
+        self.count(writes.chain([size]), now)
     }
 
     /// Like [`RateLimiter::admit`], for a call to the sessions or keys of a service of `user`, whose top-level
@@ -160,25 +160,32 @@ impl RateLimiter {
             user,
             units,
         };
+
         self.count([service, tenant], now)
     }
 
+    /// Applies all of the charges, or none of them if one exceeds its limit.
     fn count(&self, charges: impl IntoIterator<Item = Charge>, now: Instant) -> Result<(), Duration> {
         let now = now.saturating_duration_since(self.created);
         let charges = Vec::from_iter(charges);
         let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
         let before = meters.len();
+
         let mut delay = Duration::ZERO;
         for &Charge { meter, limit, ref user, units } in &charges {
             delay = delay.max(meters.entry(meter).or_default().delay(limit, user, units.into(), now));
         }
-        for Charge { meter, limit, user, units } in charges.into_iter().filter(|_| delay.is_zero()) {
-            meters.entry(meter).or_default().charge(limit, &user, units.into(), now);
+        if delay.is_zero() {
+            for Charge { meter, limit, user, units } in charges {
+                meters.entry(meter).or_default().charge(limit, &user, units.into(), now);
+            }
         }
+
         // Services come and go, so forget the idle meters as the map grows.
         if meters.len() / PRUNE_INTERVAL > before / PRUNE_INTERVAL {
             meters.retain(|_, rate| !rate.is_idle(now));
         }
+
         if delay.is_zero() { Ok(()) } else { Err(delay) }
     }
 }
@@ -229,6 +236,7 @@ mod tests {
         let tenants = vec![TenantInTree::new("top"), child("a"), child("b"), TenantInTree::new("good")];
         let mut state = State::new();
         simulate(&mut state, Command::replace_tenants(tenants, false), Timestamp(1));
+
         let limiter = RateLimiter::new(RateLimit { per_second: 10, burst: 3 });
         let now = Instant::now();
         let admits = |name| limiter.admit(&state, state.tenant_named(name), &Command::Advance, now).is_ok();
@@ -242,6 +250,7 @@ mod tests {
         let write = |tenant, job| {
             limiter.admit_kv(TenantHandle(9), vec![tenant], JobHandle(job), KvCall::Write, 0, now).is_ok()
         };
+
         let flood: usize = (0..100).map(|job| (0..).take_while(|_| write(ONE, job)).count()).sum();
         assert!(flood > 1_800, "{flood}");
         assert!((0..100).all(|_| write(OTHER, 100)));
@@ -254,7 +263,9 @@ mod tests {
         let now = Instant::now();
         let large = Command::ReleaseTenantName { name: "x".repeat(1 << 20) };
         let admits = |_: &u32| limiter.admit(&state, Some(TenantHandle(0)), &large, now).is_ok();
-        assert_eq!((0..1_000).take_while(admits).count(), 128);
+
+        let burst_mib = 128;
+        assert_eq!((0..1_000).take_while(admits).count(), burst_mib);
     }
 
     #[test]
@@ -268,10 +279,18 @@ mod tests {
                 })
                 .count()
         };
-        assert_eq!(burst(ONE, 0, KvCall::Write, 0), 100);
-        assert_eq!((1..50).map(|job| burst(ONE, job, KvCall::Write, 0)).sum::<usize>(), 2_400);
-        assert_eq!(burst(ONE, 0, KvCall::Renewal, 0), 1_000);
-        assert_eq!(burst(OTHER, 50, KvCall::Write, 256 << 10), 5);
+
+        let service_writes: usize = 100;
+        let tenant_writes: usize = 2_500;
+        assert_eq!(burst(ONE, 0, KvCall::Write, 0), service_writes);
+        let of_other_services: usize = (1..50).map(|job| burst(ONE, job, KvCall::Write, 0)).sum();
+        assert_eq!(of_other_services, tenant_writes - service_writes);
+
+        let service_renewals = 1_000;
+        assert_eq!(burst(ONE, 0, KvCall::Renewal, 0), service_renewals);
+
+        let units_per_large_write: usize = 17;
+        assert_eq!(burst(OTHER, 50, KvCall::Write, 256 << 10), service_writes / units_per_large_write);
     }
 
     #[test]
@@ -281,12 +300,14 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(limiter.count([write(ONE, &limiter)], now), Ok(()));
         }
+
         assert_eq!(limiter.count([write(ONE, &limiter)], now), Err(Duration::from_millis(100)));
         assert_eq!(
             limiter.count([write(ONE, &limiter)], now + Duration::from_millis(40)),
             Err(Duration::from_millis(60))
         );
         assert_eq!(limiter.count([write(OTHER, &limiter)], now), Ok(()));
+
         let later = now + Duration::from_millis(100);
         assert_eq!(limiter.count([write(ONE, &limiter)], later), Ok(()));
         assert!(limiter.count([write(ONE, &limiter)], later).is_err());
@@ -297,9 +318,10 @@ mod tests {
         let limiter = RateLimiter::new(RateLimit { per_second: 10, burst: 3 });
         let now = Instant::now();
         assert_eq!(limiter.count([write(ONE, &limiter)], now), Ok(()));
+
         let later = now + Duration::from_secs(3600);
-        let accepted = (0..100).filter(|_| limiter.count([write(ONE, &limiter)], later).is_ok()).count();
-        assert_eq!(accepted, 3);
+        let accepted = [later; 4].map(|time| limiter.count([write(ONE, &limiter)], time).is_ok());
+        assert_eq!(accepted, [true, true, true, false]);
     }
 
     #[test]
@@ -312,6 +334,7 @@ mod tests {
         let work = record(AuditEventKind::Work);
         let rejection = record(AuditEventKind::Rejection);
         let revoke = Command::RevokeToken { tenant: "a".into(), name: "a".into(), keep_created: false };
+
         assert_eq!(
             [&work, &work, &rejection, &revoke, &revoke].map(admits),
             [true, false, true, true, false]

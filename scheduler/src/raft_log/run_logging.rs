@@ -1,16 +1,22 @@
 //! Debug-level log events that carry the ID of a run, so that one run can be followed through the server's log.
 //!
 //! State events and commands refer to runs, tasks and attempts by handle. The functions here resolve those handles.
-//! Callers check [`is_enabled`] first, so the lookups cost nothing at the default log level. Only names and IDs
-//! are logged: never specs, parameters, outputs or error texts, which may contain secrets.
+//! Callers check [`is_enabled`] first, so the lookups cost nothing at the default log level. Only names, IDs
+//! and the scheduler's own reasons are logged: never specs, parameters, outputs or error texts, which may contain secrets.
+
+mod waits;
 
 use berth_state::State;
 use berth_types::command::event::StateEvent;
-use berth_types::command::reply::Reply;
+use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{Command, Placement};
-use berth_types::id::{AttemptHandle, NodeHandle, RunId};
-use berth_types::model::AttemptState;
+use berth_types::encoding::canonical::VariantName as _;
+use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, RunId, StepHandle, TaskHandle};
+use berth_types::model::{AttemptState, RunState, Step, TaskState};
+use berth_types::time::Timestamp;
 use tracing::{Level, debug};
+
+pub(crate) use waits::WaitLogger;
 
 /// Whether the log filter accepts the events of this module.
 pub(crate) fn is_enabled() -> bool {
@@ -33,32 +39,117 @@ pub(crate) fn run_of_reply(reply: &Reply) -> Option<RunId> {
     if let Reply::Submitted { run, .. } = reply { *run } else { None }
 }
 
-/// Logs the changes that one log entry made to runs and attempts. `before` and `after` are the states around it.
-pub(crate) fn log_events(before: &State, after: &State, events: &[StateEvent]) {
-    for event in events {
+/// Logs what one log entry has decided about runs. `before` and `after` are the states around it.
+pub(crate) fn log_entry(before: &State, after: &State, command: &Command, applied: &Applied) {
+    log_command(before, command, &applied.reply);
+
+    // An admission has no event of its own. It belongs after the creation of its run, and before everything else.
+    for event in &applied.events {
         match *event {
-            StateEvent::RunCreated { run, id } => {
-                let job = after.tables().runs().get(run).map(|run| after.job(run.job));
-                let tenant = job.map(|job| after.tenant(job.tenant).name.as_str());
-                debug!(run = %id, tenant, job = job.map(|job| job.name.as_str()), "run created");
-            }
+            StateEvent::RunCreated { run, id } => log_creation(after, run, id),
             StateEvent::RunRetried { id, .. } => debug!(run = %id, "run retried"),
-            StateEvent::RunEnded { id, .. } => {
-                debug!(run = %id, result = after.run_result(id).map(|reason| reason.as_str()), "run finished");
-            }
-            StateEvent::AttemptPlaced { attempt, .. } => log_attempt(after, attempt, "attempt placed"),
-            StateEvent::AttemptStarted { attempt, .. } => {
-                log_change(before, after, attempt, "attempt started")
-            }
-            StateEvent::AttemptStopping { attempt, .. } => {
-                log_change(before, after, attempt, "attempt stopping")
-            }
-            StateEvent::AttemptEnded { attempt, .. } => {
-                log_change(before, after, attempt, "attempt finished")
-            }
             _ => {}
         }
     }
+    log_admissions(before, after);
+
+    for event in &applied.events {
+        log_progress(before, after, *event);
+    }
+}
+
+/// Logs reports and rejected placements, which need not cause any event.
+fn log_command(state: &State, command: &Command, reply: &Reply) {
+    match (command, reply) {
+        (Command::Report(batch), _) => {
+            let is_rejected = matches!(reply, Reply::Rejected(_));
+            let message = if is_rejected { "report rejected" } else { "report received" };
+            for report in &batch.reports {
+                log_attempt(state, report.attempt, message);
+            }
+        }
+        (Command::Place(placements), Reply::Placed { rejected }) => {
+            for (position, rejection) in rejected {
+                let Some(placement) = placements.get(*position as usize) else { continue };
+                log_placement(state, placement, Some(rejection.variant_name()), "placement rejected");
+            }
+        }
+        _ => {}
+    }
+}
+
+fn log_creation(state: &State, handle: RunHandle, id: RunId) {
+    let record = state.tables().runs().get(handle);
+    let cause = record.map(|run| run.cause.variant_name());
+    let job = record.map(|run| state.job(run.job));
+    let tenant = job.map(|job| state.tenant(job.tenant).name.as_str());
+
+    debug!(run = %id, tenant, job = job.map(|job| job.name.as_str()), cause, "run created");
+}
+
+/// Logs the runs that have become active. The two states share most of their records, which are not visited.
+fn log_admissions(before: &State, after: &State) {
+    let earlier_runs = before.tables().runs();
+
+    for (handle, run) in after.tables().runs().unshared(earlier_runs) {
+        let was_active = earlier_runs.get(handle).is_some_and(|earlier| earlier.state == RunState::Active);
+        if run.state == RunState::Active && !was_active {
+            debug!(run = %run.id, "run admitted");
+        }
+    }
+}
+
+/// Logs an event of a run that already exists.
+fn log_progress(before: &State, after: &State, event: StateEvent) {
+    match event {
+        StateEvent::RunCancelling(run) => log_run(after, run, "run cancelling"),
+        StateEvent::RunUpdated(run) => log_run(after, run, "run updated"),
+        StateEvent::RunEnded { id, .. } => {
+            debug!(run = %id, result = after.run_result(id).map(|reason| reason.as_str()), "run finished");
+        }
+
+        StateEvent::StepOpened(step) => log_step(after, step, "step opened"),
+        StateEvent::StepUpdated(step) => log_step(after, step, "step updated"),
+        StateEvent::StepEnded(step) => log_step(after, step, "step finished"),
+
+        StateEvent::TaskReady(task) => log_task(after, task, None, "task queued"),
+        StateEvent::TaskBackoff { task, until } => log_task(after, task, Some(until), "retry scheduled"),
+        StateEvent::TaskEnded(task) => {
+            let is_compacted = after.tables().tasks().get(task).is_none();
+            let state = if is_compacted { before } else { after };
+            log_task(state, task, None, "task finished");
+        }
+
+        StateEvent::AttemptPlaced { attempt, .. } => log_attempt(after, attempt, "attempt placed"),
+        StateEvent::AttemptStarted { attempt, .. } => log_change(before, after, attempt, "attempt started"),
+        StateEvent::AttemptStopping { attempt, .. } => log_change(before, after, attempt, "attempt stopping"),
+        StateEvent::AttemptEnded { attempt, .. } => log_change(before, after, attempt, "attempt finished"),
+        StateEvent::HealthChanged { attempt, .. } => log_change(before, after, attempt, "health changed"),
+        _ => {}
+    }
+}
+
+fn log_run(state: &State, handle: RunHandle, message: &str) {
+    if let Some(run) = state.tables().runs().get(handle) {
+        debug!(run = %run.id, version = run.version, "{message}");
+    }
+}
+
+fn log_step(state: &State, handle: StepHandle, message: &str) {
+    let Some(StepInRun { run, name, step }) = StepInRun::find(state, handle) else { return };
+
+    let failure = step.first_failure.as_ref().map(|reason| reason.as_str());
+    let skipped = step.skip_reason.map(|reason| reason.as_str());
+    debug!(%run, task = name, size = step.size, state = ?step.state, failure, skipped, "{message}");
+}
+
+fn log_task(state: &State, handle: TaskHandle, retry_at: Option<Timestamp>, message: &str) {
+    let Some(task) = state.tables().tasks().get(handle) else { return };
+    let Some(StepInRun { run, name, .. }) = StepInRun::find(state, task.step) else { return };
+
+    let retry_at = retry_at.map(Timestamp::rfc3339);
+    let result = if let TaskState::Ended(reason) = &task.state { Some(reason.as_str()) } else { None };
+    debug!(%run, task = name, task.index = task.index, retry_at, result, "{message}");
 }
 
 /// Logs a change to an attempt. Falls back to the earlier state, because the entry that finishes an attempt
@@ -72,12 +163,15 @@ fn log_change(before: &State, after: &State, attempt: AttemptHandle, message: &s
 pub(crate) fn log_attempt(state: &State, handle: AttemptHandle, message: &str) {
     let Some(attempt) = state.tables().attempts().get(handle) else { return };
     let Some(task) = state.tables().tasks().get(attempt.task) else { return };
-    let step = state.step(task.step);
-    let result =
-        if let AttemptState::Ended { reason, .. } = &attempt.state { Some(reason.as_str()) } else { None };
+    let Some(StepInRun { run, name, .. }) = StepInRun::find(state, task.step) else { return };
+
+    let result = match &attempt.state {
+        AttemptState::Stopping(reason) | AttemptState::Ended { reason, .. } => Some(reason.as_str()),
+        AttemptState::Starting | AttemptState::Running => None,
+    };
     debug!(
-        run = %state.run(step.run).id,
-        task = state.task_spec(step).name,
+        %run,
+        task = name,
         task.index = task.index,
         attempt.number = attempt.number,
         attempt.id = handle.0,
@@ -90,14 +184,34 @@ pub(crate) fn log_attempt(state: &State, handle: AttemptHandle, message: &str) {
 /// Logs the node that a placement pass selected for each task.
 pub(crate) fn log_placements(state: &State, placements: &[Placement]) {
     for placement in placements {
-        let Some(step) = state.step_of(placement.task).map(|step| state.step(step)) else { continue };
-        debug!(
-            run = %state.run(step.run).id,
-            task = state.task_spec(step).name,
-            task.index = placement.task.0 - step.first_task.0,
-            node = node_name(state, placement.node),
-            "node selected"
-        );
+        log_placement(state, placement, None, "node selected");
+    }
+}
+
+fn log_placement(state: &State, placement: &Placement, reason: Option<&str>, message: &str) {
+    let Some(handle) = state.step_of(placement.task) else { return };
+    let Some(StepInRun { run, name, step }) = StepInRun::find(state, handle) else { return };
+
+    let index = placement.task.0.checked_sub(step.first_task.0);
+    let node = node_name(state, placement.node);
+    debug!(%run, task = name, task.index = index, node, reason, "{message}");
+}
+
+/// A step, with the run ID and the task name by which users know it.
+struct StepInRun<'a> {
+    run: RunId,
+    name: &'a str,
+    step: &'a Step,
+}
+
+impl<'a> StepInRun<'a> {
+    /// Returns `None` if the step or its run has been compacted or deleted.
+    fn find(state: &'a State, handle: StepHandle) -> Option<StepInRun<'a>> {
+        let step = state.tables().steps().get(handle)?;
+        let run = state.tables().runs().get(step.run)?;
+        let task = state.spec(run.spec).tasks.get(usize::from(step.position))?;
+
+        Some(StepInRun { run: run.id, name: &task.name, step })
     }
 }
 

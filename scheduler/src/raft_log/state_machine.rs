@@ -105,11 +105,13 @@ impl StateMachine for ClusterStateMachine {
         // The Raft crate and the state crate are independent, so each has its own `EntryId`.
         let entry_id = id::EntryId { term: entry.term, index: entry.index };
         let confirms_skip = matches!(envelope.command, Command::ConfirmSkip { .. });
-        let before = run_logging::is_enabled().then(|| self.state.clone());
+
+        let traced = run_logging::is_enabled().then(|| (self.state.clone(), envelope.command.clone()));
         let applied = apply(&mut self.state, entry_id, envelope);
-        if let Some(before) = before {
-            run_logging::log_events(&before, &self.state, &applied.events);
+        if let Some((before, command)) = traced {
+            run_logging::log_entry(&before, &self.state, &command, &applied);
         }
+
         // If only some members have skipped an entry, the minority must find out now.
         if confirms_skip {
             self.record_hash(entry.index)

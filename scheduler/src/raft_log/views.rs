@@ -72,8 +72,12 @@ impl View {
         if last < self.horizon || last.index > self.applied.index {
             return Err(Gap);
         }
-        let first =
-            self.events.binary_search_by(|recorded| recorded.id.cmp(&last)).map_or_else(|at| at, |at| at + 1);
+
+        let first = match self.events.binary_search_by(|recorded| recorded.id.cmp(&last)) {
+            Ok(position) => position + 1,
+            Err(next) => next,
+        };
+
         // Index directly, because `skip` would traverse all older events for every view and watcher.
         Ok((first..self.events.len()).map(|at| &self.events[at]))
     }
@@ -93,12 +97,14 @@ impl View {
         self.applied = applied;
         self.checkpoint = machine.checkpoint();
         self.hashes = machine.hashes();
+
         for (entry, outcome) in outcomes {
             for (ordinal, event) in (0u32..).zip(&outcome.events) {
                 let id = EventId { index: entry.index, ordinal };
                 self.events.push_back(RecordedEvent { id, time: outcome.at, event: *event });
             }
         }
+
         if self.events.len() > EVENTS_RETAINED {
             let excess = self.events.len() - EVENTS_RETAINED;
             self.horizon = self.events[excess - 1].id;
@@ -168,6 +174,7 @@ impl Publisher {
             // A later entry of the batch may have removed the attempt.
             let Some(attempt) = state.tables().attempts().get(*attempt) else { continue };
             let Some(task) = state.tables().tasks().get(attempt.task) else { continue };
+
             let step = state.step(task.step);
             if attempt.number == 1 && state.task_spec(step).after.is_empty() {
                 let waited = attempt.placed.since(state.run(step.run).created);
@@ -220,12 +227,14 @@ mod tests {
         let mut view = View::of(&machine, EntryId::default());
         let start = view.last_event();
         view.extend(&machine, EntryId { term: 1, index: 2 }, &[outcome(1, 2), outcome(2, 1)]);
+
         let ids: Vec<_> = view
             .events_after(start)
             .unwrap()
             .map(|recorded| (recorded.id.index, recorded.id.ordinal))
             .collect();
         assert_eq!(ids, [(1, 0), (1, 1), (2, 0)]);
+
         let last = EventId { index: 1, ordinal: 1 };
         assert_eq!(view.events_after(last).unwrap().count(), 1);
         assert_eq!(view.events_after(view.last_event()).unwrap().count(), 0);
@@ -236,6 +245,7 @@ mod tests {
         let machine = ClusterStateMachine::new();
         let mut view = View::of(&machine, EntryId::default());
         view.extend(&machine, EntryId { term: 1, index: 2 }, &[outcome(1, 1), outcome(2, 1)]);
+
         let times: Vec<Timestamp> = view.events.iter().map(|recorded| recorded.time).collect();
         assert_eq!(times, [Timestamp(1), Timestamp(2)]);
     }
@@ -244,11 +254,17 @@ mod tests {
     fn reports_gap_when_too_far_behind() {
         let machine = ClusterStateMachine::new();
         let mut view = View::of(&machine, EntryId::default());
-        for index in 1..=20 {
-            view.extend(&machine, EntryId { term: 1, index }, &[outcome(index, 4096)]);
+        let events_per_entry: usize = 4096;
+        let last_dropped_entry: u64 = 4;
+        let retained_entries = (EVENTS_RETAINED / events_per_entry) as u64;
+        for index in 1..=last_dropped_entry + retained_entries {
+            view.extend(&machine, EntryId { term: 1, index }, &[outcome(index, events_per_entry)]);
         }
+
+        let last_dropped = EventId { index: last_dropped_entry, ordinal: 4095 };
+        let one_earlier = EventId { ordinal: last_dropped.ordinal - 1, ..last_dropped };
         assert_eq!(view.events.len(), EVENTS_RETAINED);
-        assert!(view.events_after(EventId { index: 4, ordinal: 4094 }).is_err());
-        assert_eq!(view.events_after(EventId { index: 4, ordinal: 4095 }).unwrap().count(), EVENTS_RETAINED);
+        assert!(view.events_after(one_earlier).is_err());
+        assert_eq!(view.events_after(last_dropped).unwrap().count(), EVENTS_RETAINED);
     }
 }

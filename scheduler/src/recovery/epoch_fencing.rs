@@ -1,6 +1,7 @@
 //! Epoch fencing: prevents the servers from before a restore from continuing as a second cluster.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,9 +43,11 @@ pub(crate) fn watch(
     data_dir: &Path,
     last_seen: watch::Sender<Instant>,
 ) {
-    let former = fs::read_to_string(data_dir.join(FORMER_SERVERS_FILE)).unwrap_or_default();
+    let former = read_former_servers(data_dir);
     let stop = tasks.token();
-    if let Some(signed_epoch) = keys.signed_epoch().filter(|_| !former.is_empty()).map(ToString::to_string) {
+    if !former.is_empty()
+        && let Some(signed_epoch) = keys.signed_epoch().map(ToString::to_string)
+    {
         let stop = stop.clone();
         tasks.spawn("announce", OnFailure::Log, async move {
             let notify =
@@ -61,4 +64,19 @@ pub(crate) fn watch(
         stop.run_until_cancelled(keys.wait_until_fenced()).await;
         check(Some(&keys))
     });
+}
+
+/// Reads [`FORMER_SERVERS_FILE`], which exists only after a restore.
+fn read_former_servers(data_dir: &Path) -> String {
+    let path = data_dir.join(FORMER_SERVERS_FILE);
+
+    match fs::read_to_string(&path) {
+        Ok(addresses) => addresses,
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        Err(error) => {
+            let path = path.display();
+            tracing::warn!(%path, %error, "cannot read the list of former servers; stop them by hand");
+            String::new()
+        }
+    }
 }

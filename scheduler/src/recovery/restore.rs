@@ -93,12 +93,15 @@ impl Plan {
         let dir = DataDir::open(data_dir)?;
         let own_keys = dir.join(KEYS);
         let is_retry = dir.join(UNFINISHED).exists();
+
         // Never overwrite existing keys with different ones, because they may be the only remaining copy.
-        let own = Credentials::open(&own_keys)?.filter(|_| !is_retry);
+        let own = Credentials::open(&own_keys)?;
         let matches_backup = |keys: &Credentials| backup.metadata.is_covered_by(keys);
-        if (has_log(data_dir) && !is_retry) || own.is_some_and(|own| trial || !matches_backup(&own)) {
+        let has_other_keys = own.is_some_and(|own| trial || !matches_backup(&own));
+        if !is_retry && (has_log(data_dir) || has_other_keys) {
             return Err(Error::Occupied(data_dir.to_owned()));
         }
+
         let keys_required = keys.is_some() || (backup.metadata.authority.is_some() && !trial);
         let from = keys.map_or(own_keys, Path::to_owned);
         let keys = match Credentials::open(&from)?.filter(|keys| keys.keyring().signer().is_some()) {
@@ -106,6 +109,7 @@ impl Plan {
             Some(keys) if keys_required && !matches_backup(&keys) => return Err(Error::OtherKeys(from)),
             keys => keys,
         };
+
         Ok(Plan { dir, backup, keys, member, address, trial, promotes: false })
     }
 
@@ -120,12 +124,14 @@ impl Plan {
         if !has_log(data_dir) && !unfinished.exists() {
             return Err(no_state());
         }
+
         let dir = DataDir::open(data_dir)?;
         StateHashCheck::check(data_dir)?;
         let keys = Credentials::open(&dir.join(KEYS))?;
-        if let Some(epoch) = keys.as_ref().and_then(Credentials::fenced_by).filter(|_| !even_if_fenced) {
+        if !even_if_fenced && let Some(epoch) = keys.as_ref().and_then(Credentials::fenced_by) {
             return Err(Error::Fenced(epoch));
         }
+
         let backup = if unfinished.exists() {
             read_backup(&unfinished)?
         } else {
@@ -137,6 +143,7 @@ impl Plan {
         if keys.is_none() && backup.metadata.authority.is_some() {
             return Err(Error::Unfinished);
         }
+
         let member = backup.metadata.member;
         let address = backup.metadata.members.get(&member).ok_or_else(no_state)?.clone();
         let promotes = backup.metadata.standby;
@@ -148,6 +155,7 @@ impl Plan {
         let keys = self.keys.as_ref().filter(|keys| !keys.is_mixed());
         let dialer =
             keys.and_then(|keys| berth_tls::dialer(keys.fingerprint(), None).ok()).unwrap_or(Dialer::Plain);
+
         let probes = self.backup.metadata.members.values().map(async |address| {
             tokio::time::timeout(PROBE_TIMEOUT, dialer.connect(address)).await.ok()?.ok()?;
             Some(address.clone())
@@ -163,14 +171,22 @@ impl Plan {
     /// Fails if the epoch is out of range or a file cannot be written.
     pub fn execute(self, epoch: Option<u64>, random: u128) -> Result<Restored, Error> {
         let epoch = self.choose_epoch(epoch)?;
-        if let Some(path) = self.backup.path.as_deref().filter(|_| !self.backup.blobs.is_empty()) {
+        if let Some(path) = &self.backup.path
+            && !self.backup.blobs.is_empty()
+        {
             read_and_extract(path, Some(&Disk::new(self.dir.path())))?;
         }
+
         let before = self.archive_old_state(epoch)?;
         let Plan { dir, backup: Backup { metadata, state, .. }, keys, member, address, trial, promotes } =
             self;
-        let keys = keys.map_or_else(|| Credentials::bootstrap(&dir.join(KEYS), member), Ok)?;
+        let keys = match keys {
+            Some(keys) => keys,
+            None => Credentials::bootstrap(&dir.join(KEYS), member)?,
+        };
         keys.begin_epoch(&dir.join(KEYS), member, epoch, trial)?.set_mixed(false)?;
+
+        // The new server will tell these servers to stop. A drill must leave them running.
         let former: Vec<String> =
             metadata.members.into_values().filter(|former| !trial && *former != address).collect();
         write_private_file(&dir.join(FORMER_SERVERS_FILE), former.join("\n").as_bytes())
@@ -186,6 +202,8 @@ impl Plan {
             state.restored(epoch)
         };
         offline::initialize(dir.path(), identity, membership, entry, ClusterStateMachine::from(state))?;
+
+        // The new log must be durable before the marker of an unfinished restore goes away.
         sync(dir.path())?;
         fs::rename(dir.join(UNFINISHED), before.join("state.backup")).map_err(file_error(&before))?;
         sync(dir.path())?;
@@ -195,6 +213,7 @@ impl Plan {
     fn choose_epoch(&self, requested: Option<u64>) -> Result<u64, Error> {
         let keys_epoch = self.keys.as_ref().map_or(0, |keys| keys.fenced_by().unwrap_or(keys.epoch()));
         let min = self.backup.state.tables().header.cluster_epoch.max(keys_epoch) + 1;
+
         let epoch = requested.unwrap_or((clock::now().wall.0 / 1000).max(min));
         if (min..=EPOCH_MAX).contains(&epoch) { Ok(epoch) } else { Err(Error::Epoch { min, max: EPOCH_MAX }) }
     }
@@ -204,29 +223,45 @@ impl Plan {
     fn archive_old_state(&self, epoch: u64) -> Result<PathBuf, Error> {
         let unfinished = self.dir.join(UNFINISHED);
         let before = self.dir.join(format!("before-{epoch}"));
+
         // The blobs are already in the directory.
         let mut bytes = Vec::new();
         self.backup
             .write(|_| Ok(None::<File>), |piece| bytes.write_all(&piece))
             .and_then(|()| write_private_file(&unfinished, &bytes))
             .map_err(file_error(&unfinished))?;
+
         fs::create_dir_all(before.join(KEYS)).map_err(file_error(&before))?;
         // Archive the existing keys too. After an interrupted restore, they may differ from the new ones and
         // be the only remaining copy.
-        for key in fs::read_dir(self.dir.join(KEYS)).into_iter().flatten().flatten() {
-            let from = key.path();
-            let to = before.join(KEYS).join(key.file_name());
-            if from.is_file() && !to.exists() {
-                fs::read(&from)
-                    .and_then(|bytes| write_private_file(&to, &bytes))
-                    .map_err(file_error(&from))?;
-            }
-        }
+        copy_missing_keys(&self.dir.join(KEYS), &before.join(KEYS))?;
+
         for name in offline::FILES.into_iter().filter(|name| self.dir.join(name).exists()) {
             fs::rename(self.dir.join(name), before.join(name)).map_err(file_error(&before))?;
         }
+
         Ok(before)
     }
+}
+
+/// Copies the files that `archive` does not have yet. `keys_dir` need not exist.
+fn copy_missing_keys(keys_dir: &Path, archive: &Path) -> Result<(), Error> {
+    let entries = match fs::read_dir(keys_dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        listed => listed.map_err(file_error(keys_dir))?,
+    };
+
+    for entry in entries {
+        let entry = entry.map_err(file_error(keys_dir))?;
+        let from = entry.path();
+        let to = archive.join(entry.file_name());
+        if from.is_file() && !to.exists() {
+            let bytes = fs::read(&from).map_err(file_error(&from))?;
+            write_private_file(&to, &bytes).map_err(file_error(&to))?;
+        }
+    }
+
+    Ok(())
 }
 
 fn has_log(data_dir: &Path) -> bool {

@@ -101,8 +101,11 @@ impl ForwardHandler for PeerHandler {
             }
             Some(PeerRequest::GetAddress(_)) => Response::Address(self.address.clone()),
             Some(PeerRequest::GetTime(peer::GetTime { raw })) => {
-                let steady = self.log.get().filter(|_| !raw).map(|log| log.clocks().steady_wall());
-                Response::TimeMs(steady.unwrap_or_else(|| clock::now().wall).0)
+                let time = match self.log.get() {
+                    Some(log) if !raw => log.clocks().steady_wall(),
+                    Some(_) | None => clock::now().wall,
+                };
+                Response::TimeMs(time.0)
             }
             Some(PeerRequest::GetReplication(_)) => {
                 Response::Replication(self.lag.get().map(LagMonitor::report).unwrap_or_default())

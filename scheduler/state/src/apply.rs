@@ -35,6 +35,7 @@ pub use crate::triggers::backfill;
 pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     let at = state.tables.header.time;
     let rejected = |rejection| Applied { reply: Reply::Rejected(rejection), events: Vec::new(), at };
+
     if envelope.term != entry.term {
         return rejected(Rejection::StaleTerm);
     }
@@ -47,6 +48,8 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     if let Err(rejection) = poison::check(state, &envelope) {
         return rejected(rejection);
     }
+
+    // These need the command, which `dispatch` consumes.
     let fingerprint = envelope.request.map(|_| hash::fingerprint(&envelope.command));
     let payer = state.payer(envelope.origin, &envelope.command);
     let to_retry = runs::tenant_to_retry(state, &envelope.command);
@@ -55,32 +58,37 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     cx.is_adopting = matches!(envelope.command, Command::Adopt);
     recovery::advance_clock(&mut cx, envelope.time);
     cluster::record_term(&mut cx, at);
-    let compaction = cx.state.next_to_compact().map(|(at, _)| at);
-    match dispatch(&mut cx, envelope.command) {
-        Ok(reply) => {
-            if let Some(tenant) = to_retry {
-                runs::retry_instances(&mut cx, tenant);
-            }
-            process_work_items(&mut cx);
-            runs::rearm_compaction(&mut cx, compaction);
-            if let Some(audit_event) = envelope.audit_event {
-                cluster::record_audit_event(&mut cx, audit_event, envelope.from, payer);
-            }
-            if let Some((key, fingerprint)) = envelope.request.zip(fingerprint) {
-                let record = RequestRecord { fingerprint, reply: reply.clone(), at: cx.now, payer };
-                store::cache_reply(&mut cx, key, record);
-            }
-            Applied { reply, events: cx.events, at: cx.now }
-        }
+    let compaction_before = cx.state.next_to_compact().map(|(at, _)| at);
+
+    let reply = match dispatch(&mut cx, envelope.command) {
+        Ok(reply) => reply,
         // Rejections are not cached, so a retry of the same request may succeed.
-        Err(rejection) => rejected(rejection),
+        Err(rejection) => return rejected(rejection),
+    };
+
+    // Carry out what follows from the command, as far as the entry's budget allows.
+    if let Some(tenant) = to_retry {
+        runs::retry_instances(&mut cx, tenant);
     }
+    process_work_items(&mut cx);
+    runs::rearm_compaction(&mut cx, compaction_before);
+
+    if let Some(audit_event) = envelope.audit_event {
+        cluster::record_audit_event(&mut cx, audit_event, envelope.from, payer);
+    }
+    if let Some((key, fingerprint)) = envelope.request.zip(fingerprint) {
+        let record = RequestRecord { fingerprint, reply: reply.clone(), at: cx.now, payer };
+        store::cache_reply(&mut cx, key, record);
+    }
+
+    Applied { reply, events: cx.events, at: cx.now }
 }
 
 /// Returns the cached reply for an idempotency key, or `None` if the key is new. The reply is a rejection if
 /// the key was used for a different command.
 pub fn cached_reply(state: &State, key: RequestId, command: &Command) -> Option<Reply> {
     let record = state.tables.requests().get(&key)?;
+
     // The actor is not compared: anonymous clients are identified by address, and a retry through another
     // server may come from a different address.
     if record.fingerprint == hash::fingerprint(command) {

@@ -1,14 +1,15 @@
 //! Every call from a subsystem to one above it, except for the read-only methods of `State` (ADR 151).
 //!
 //! Hooks run synchronously, and their order is part of the state machine's behavior, because IDs come from counters and
-//! work is charged to a budget. An event that concerns several subsystems is a function here. A request or a question that
-//! has one addressee is a re-export.
+//! work is charged to a budget. An event to which several things react in a row is a function here, named for what has
+//! happened. A request or a question that has one addressee is a re-export.
 
 use berth_types::command::reply::Rejection;
-use berth_types::id::{JobHandle, RunHandle, TenantHandle};
+use berth_types::id::{JobHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::JobSpec;
-use berth_types::model::WorkItem;
+use berth_types::model::{OutcomeKind, WorkItem};
 use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 
 use crate::store::Change;
 use crate::{State, lineage, notifications, runs, services, triggers};
@@ -33,8 +34,8 @@ pub(crate) use crate::lineage::{
     is_wait_satisfied, repair_after, superseding_repair, target_window_for, uris_to_check, window_blocker,
 };
 pub(crate) use crate::notifications::{
-    arm_deadline, arm_missed_run_deadline, disarm_deadline, notify, observe_cancellation,
-    observe_dependencies, observe_due_run, observe_new_triggers, observe_skip,
+    arm_deadline, disarm_deadline, notify, observe_cancellation, observe_dependencies, observe_due_run,
+    observe_new_triggers,
 };
 pub(crate) use crate::recovery::update_recovered;
 pub(crate) use crate::services::{
@@ -45,10 +46,9 @@ pub(crate) use crate::services::{
     service_pin, service_rival, sync_services_later, update_leader, use_kept_capacity, watch_service,
 };
 pub(crate) use crate::triggers::{
-    LimitedCalendar, Timetable, begin_schedule, check_not_poller, end_schedule, forget_join, has_fired,
-    known_files, owner_of_poller, poller_checkpoint, poller_of, remap_join, revoke_unused_successes,
-    skip_downstream_jobs_later, stop_backfills, sync_event_queue, track_backfill_run,
-    trigger_task_dependents, wake_downstream,
+    LimitedCalendar, Timetable, begin_schedule, check_not_poller, end_schedule, has_fired, known_files,
+    owner_of_poller, poller_checkpoint, poller_of, remap_join, revoke_unused_successes, stop_backfills,
+    sync_event_queue, track_backfill_run, trigger_task_dependents, wake_downstream,
 };
 
 // Used by `triggers`.
@@ -56,11 +56,18 @@ pub(crate) use crate::lineage::{
     abandon_rebuilds, advance_repair, delete_rebuilds, notify_repair_ended, requeue_failed_windows,
     runs_of_repair, windows_at,
 };
+pub(crate) use crate::notifications::observe_skip;
 pub(crate) use crate::recovery::downstream_run_recovered;
 
 // Used by `recovery`.
 pub(crate) use crate::apply::apply;
 pub(crate) use crate::apply::work::propagate_results;
+
+/// A step has finished, and its downstream steps have yet to be updated.
+pub(crate) fn step_ended(cx: &mut Change<'_>, step: StepHandle) {
+    trigger_task_dependents(cx, step);
+    sync_services_later(cx, cx.state.step(step).run);
+}
 
 /// A run has finished, and its outcome is about to be recorded.
 pub(crate) fn run_ended(cx: &mut Change<'_>, run: RunHandle, reason: &EndReason) {
@@ -68,6 +75,7 @@ pub(crate) fn run_ended(cx: &mut Change<'_>, run: RunHandle, reason: &EndReason)
     if cx.state.run(run).cause.instance_index().is_some() {
         return services::end_instance(cx, run);
     }
+
     notifications::observe_run_end(cx, run, reason);
     notifications::notify_run_ended(cx, run);
     lineage::end_window(cx, run, reason.is_success());
@@ -82,6 +90,16 @@ pub(crate) fn outcome_recorded(cx: &mut Change<'_>, run: RunHandle, reason: &End
     track_backfill_run(cx, run);
 }
 
+/// A logical date of a job has been recorded as skipped.
+pub(crate) fn date_skipped(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, kind: OutcomeKind) {
+    notifications::arm_missed_run_deadline(cx, job, logical_date, kind);
+    if let OutcomeKind::Skipped(reason) = kind {
+        observe_skip(cx, job, reason);
+    }
+
+    triggers::skip_downstream_jobs_later(cx, job, logical_date);
+}
+
 /// A job may have room for another run.
 pub(crate) fn slots_freed(cx: &mut Change<'_>, job: JobHandle) {
     triggers::recheck_event_queue(cx, job);
@@ -90,6 +108,16 @@ pub(crate) fn slots_freed(cx: &mut Change<'_>, job: JobHandle) {
     {
         lineage::recheck_queued(cx, dataset);
     }
+}
+
+/// A job's pause has ended at the time `at`, from which its schedule continues.
+pub(crate) fn pause_ended(cx: &mut Change<'_>, job: JobHandle, at: Timestamp) {
+    if cx.state.job(job).enabled {
+        let schedule = cx.state.spec(cx.state.job(job).spec).schedule.clone();
+        begin_schedule(cx, job, schedule.as_ref(), at);
+    }
+
+    job_resumed(cx, job);
 }
 
 /// A job is no longer paused or stopped.
@@ -109,7 +137,7 @@ pub(crate) fn deleting_job(cx: &mut Change<'_>, job: JobHandle) {
 
 /// A job has been marked as deleted, and still has its spec.
 pub(crate) fn job_deleted(cx: &mut Change<'_>, job: JobHandle) {
-    forget_join(cx, job);
+    triggers::forget_join(cx, job);
     stop_backfills(cx, job);
     lineage::unlink_job(cx, job);
     services::remove_service(cx, job);

@@ -50,17 +50,20 @@ pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
     if let EndReason::Cancelled(_) | EndReason::Skipped(_) = reason {
         return;
     }
+
     let job = run.job;
     let id = run.id;
     let reason = reason.clone();
     let at = *at;
     let root = run.root_cause();
+
     // Runs for the same time window count as the same date, and a future date counts as the present.
     let date = match &run.target {
         Some(target) => cx.state.grid(target.window.dataset).range(target.window.number).end,
         None => run.logical_date,
     };
     let date = date.min(run.created);
+
     let is_retry = run.retries.is_some();
     let record = cx.state.job(job);
     let is_old = date < record.health_date;
@@ -69,9 +72,10 @@ pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
     let before = record.failing.clone();
     // The user who started a batch, or reran an older date, is watching the result.
     let is_watched = root.is_batch() || (root == RootCause::Manual && is_old);
+
     let failing = match &before {
-        _ if reason.is_success() => before.clone().filter(|_| !is_newest),
-        _ if is_watched => before.clone(),
+        _ if reason.is_success() && is_newest => None,
+        _ if reason.is_success() || is_watched => before.clone(),
         // A retried run was already counted when it first failed.
         Some(failing) => {
             let runs = failing.runs.saturating_add((!is_retry).into());
@@ -80,15 +84,15 @@ pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
         // A run that does not stand for the newest date is reported, but the job stays healthy.
         None => is_newest.then(new_streak),
     };
-    runs::record_job_health(
-        cx,
-        job,
-        failing.clone(),
-        (is_newest && (reason.is_success() || !is_watched)).then_some(date),
-    );
+
+    let decides_health = is_newest && (reason.is_success() || !is_watched);
+    runs::record_job_health(cx, job, failing.clone(), decides_health.then_some(date));
+
     if reason.is_success() {
-        return notify_success(cx, handle, before.filter(|_| is_newest));
+        let ended_streak = if is_newest { before } else { None };
+        return notify_success(cx, handle, ended_streak);
     }
+
     let is_first = before.is_none() && !is_watched;
     let trigger = if is_first { NotificationTrigger::Failed } else { NotificationTrigger::EveryFailure };
     let failing = failing.unwrap_or_else(new_streak);
@@ -103,11 +107,13 @@ fn notify_success(cx: &mut Change<'_>, handle: RunHandle, ended_streak: Option<A
     let alerts = run.alerts.clone();
     let streak = ended_streak.as_ref().or(cx.state.job(job).failing.as_ref());
     let began_streak = streak.is_some_and(|streak| streak.first == id);
+
     match ended_streak {
         Some(failing) => notify(cx, job, &NotificationEvent::Recovered { run: id, failing }),
         None if run.root_cause().is_batch() => {}
         None => notify(cx, job, &NotificationEvent::Succeeded { run: id }),
     }
+
     let Some(alerts) = alerts else { return };
     runs::clear_alerts(cx, handle);
     notify_channels(cx, job, &NotificationEvent::Resolved { run: id }, |rule| {
@@ -141,6 +147,7 @@ fn notify_channels(
     if cx.suppress_notifications {
         return false;
     }
+
     let record = cx.state.job(job);
     if matches!(event, NotificationEvent::Succeeded { .. }) && cx.state.spec(record.spec).is_poller() {
         return false;
@@ -149,6 +156,7 @@ fn notify_channels(
     if tenant.is_deleted() {
         return false;
     }
+
     let notifications: Vec<Notification> = rules_of(cx.state, job)
         .iter()
         .filter(|notify| matches(notify))
@@ -163,6 +171,7 @@ fn notify_channels(
             state: NotificationState::Waiting { at: cx.now },
         })
         .collect();
+
     cx.spend_saturating(notifications.len());
     let is_sent = !notifications.is_empty();
     for notification in notifications {
@@ -202,12 +211,14 @@ pub(crate) fn on_deadline(cx: &mut Change<'_>, handle: RunHandle) {
     let (Some(deadline), Some(due)) = (cx.state.spec(run.spec).deadline, deadline_of(cx.state, run)) else {
         return;
     };
+
     let started = match run.state {
         RunState::Waiting(_) => false,
         RunState::Active => run.step_handles().any(|step| cx.state.step(step).attempts > 0),
         // The run was cancelled deliberately or has already finished.
         RunState::Cancelling { .. } | RunState::Ended { .. } => return,
     };
+
     let id = run.id;
     let logical_date = run.logical_date;
     if started {
@@ -216,6 +227,7 @@ pub(crate) fn on_deadline(cx: &mut Change<'_>, handle: RunHandle) {
         let event = NotificationEvent::NeverStarted { run: Some(id), logical_date, due, skipped: None };
         alert(cx, handle, NotificationTrigger::NeverStarted, &event);
     }
+
     if deadline.cancel {
         let run = cx.state.run(handle);
         if !run.cause.is_explicit() {
@@ -243,14 +255,13 @@ pub(crate) fn arm_missed_run_deadline(
 
 /// Notifies that a scheduled run never started, unless a later run has succeeded since.
 pub(crate) fn on_missed_run(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp) {
-    cx.spend_on_reads(cx.state.tables.outcomes().range((job, logical_date)..=(job, Timestamp::MAX)).count());
-    if let Some((due, reason)) = missed_deadline(cx.state, job, logical_date) {
-        notify(
-            cx,
-            job,
-            &NotificationEvent::NeverStarted { run: None, logical_date, due, skipped: Some(reason) },
-        );
-    }
+    let later_outcomes =
+        cx.state.tables.outcomes().range((job, logical_date)..=(job, Timestamp::MAX)).count();
+    cx.spend_on_reads(later_outcomes);
+
+    let Some((due, reason)) = missed_deadline(cx.state, job, logical_date) else { return };
+    let event = NotificationEvent::NeverStarted { run: None, logical_date, due, skipped: Some(reason) };
+    notify(cx, job, &event);
 }
 
 /// Returns the time by which a run should succeed, or `None` if the job has no deadline or a backfill
@@ -275,10 +286,12 @@ fn missed_deadline(
 ) -> Option<(Timestamp, SkipReason)> {
     let record = state.tables.jobs().get(job).filter(|job| job.enabled)?;
     let deadline = state.spec(record.spec).deadline?;
+
     // A backfill may have covered this scheduled time in the meantime.
     let OutcomeKind::Skipped(reason) = state.tables.outcomes().get(&(job, logical_date))?.kind else {
         return None;
     };
+
     let mut since = state.tables.outcomes().range((job, logical_date)..=(job, Timestamp::MAX));
     let succeeded_later = since.any(|(_, outcome)| outcome.succeeded);
     (!succeeded_later).then_some((logical_date + deadline.after, reason))
@@ -355,11 +368,13 @@ fn record_delivery(cx: &mut Change<'_>, handle: NotificationHandle, result: Deli
     // The notification may have been evicted, or an earlier command may have recorded the same result.
     let Some(notification) = cx.state.tables.notifications().get(&handle) else { return };
     let NotificationState::Waiting { .. } = notification.state else { return };
+
     let attempts = notification.attempts.saturating_add(1);
     let too_old = attempts >= ATTEMPTS_MIN && cx.now.since(notification.created) >= GIVE_UP_AFTER;
     // Test notifications are not retried: the user is waiting for the result, and a delivery an hour
     // later would be confusing.
     let gives_up = too_old || matches!(notification.event, NotificationEvent::Test { .. });
+
     let (state, error) = match result {
         DeliveryResult::Delivered => (NotificationState::Delivered { at: cx.now }, String::new()),
         DeliveryResult::Failed { error: cause, .. } if gives_up => {
@@ -370,8 +385,11 @@ fn record_delivery(cx: &mut Change<'_>, handle: NotificationHandle, result: Deli
             (NotificationState::Waiting { at: cx.now + wait }, cause)
         }
     };
+
     update_notification(cx, handle, |notification| {
-        (notification.attempts, notification.error, notification.state) = (attempts, error, state);
+        notification.attempts = attempts;
+        notification.error = error;
+        notification.state = state;
     });
 }
 
@@ -384,7 +402,8 @@ pub(crate) fn retry_notifications(cx: &mut Change<'_>, notifications: &[Notifica
             Some(NotificationState::Abandoned { .. } | NotificationState::Waiting { .. }) => {
                 cx.try_spend();
                 update_notification(cx, handle, |notification| {
-                    (notification.attempts, notification.state) = (0, NotificationState::Waiting { at: now });
+                    notification.attempts = 0;
+                    notification.state = NotificationState::Waiting { at: now };
                 });
             }
         }

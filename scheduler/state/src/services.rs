@@ -211,23 +211,25 @@ fn is_run_scoped(state: &State, task: TaskHandle) -> bool {
 /// Returns true if only the disconnect timeout keeps an instance from running twice. A volume or `per_node` ties it
 /// to its node instead, and replicas with `network: host` give up overlap only because of their ports.
 pub(crate) fn is_singleton(spec: &JobSpec) -> bool {
-    spec.service.as_ref().zip(spec.instance_task()).is_some_and(|(service, task)| {
-        !service.update.overlap
-            && task.volumes.is_empty()
-            && service.replicas != Replicas::PerNode
-            && (task.overlap_conflict().is_none()
-                || task.on_disconnect.is_some()
-                || service.replicas.max() <= 1)
-    })
+    let (Some(service), Some(task)) = (&spec.service, spec.instance_task()) else { return false };
+
+    let is_tied_to_node = !task.volumes.is_empty() || service.replicas == Replicas::PerNode;
+    if service.update.overlap || is_tied_to_node {
+        return false;
+    }
+
+    task.overlap_conflict().is_none() || task.on_disconnect.is_some() || service.replicas.max() <= 1
 }
 
 /// Returns true if two specs have the same release, so that an instance of one can stand in for an instance of the other.
 /// Everything else is a setting of the service, which takes effect without restarts.
 pub fn has_same_task(a: &JobSpec, b: &JobSpec) -> bool {
-    a.upload == b.upload
-        && is_singleton(a) == is_singleton(b)
-        && (a.tasks == b.tasks
-            || (a.published_ports().ne(b.published_ports()) && unpublished(a) == unpublished(b)))
+    if a.upload != b.upload || is_singleton(a) != is_singleton(b) {
+        return false;
+    }
+
+    // Publishing a port needs no restart. The ports are compared first, because `unpublished` copies the tasks.
+    a.tasks == b.tasks || (a.published_ports().ne(b.published_ports()) && unpublished(a) == unpublished(b))
 }
 
 /// Returns a fingerprint that two specs share exactly if [`has_same_task`] holds for them.
@@ -238,8 +240,11 @@ fn release_fingerprint(spec: &JobSpec) -> u128 {
 /// Returns a spec's tasks without their published ports.
 fn unpublished(spec: &JobSpec) -> Vec<TaskSpec> {
     let mut tasks = spec.tasks.clone();
-    let processes = tasks.iter_mut().filter_map(|task| task.service.as_mut());
-    processes.flat_map(|process| &mut Arc::make_mut(process).ports).for_each(|port| port.publish = None);
+    for process in tasks.iter_mut().filter_map(|task| task.service.as_mut()) {
+        for port in &mut Arc::make_mut(process).ports {
+            port.publish = None;
+        }
+    }
     tasks
 }
 
@@ -300,12 +305,10 @@ impl State {
     pub fn service_status(&self, job: JobHandle) -> Option<ServiceStatus> {
         let mut survey = Survey::of(self, job, self.time())?;
         let plan = replacement::plan(&survey);
-        survey
-            .instances
-            .iter_mut()
-            .for_each(|instance| instance.hold = plan.holds.get(&instance.run).copied());
-        let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let count = |test: fn(&&InstanceStatus) -> bool| narrow(survey.instances.iter().filter(test).count());
+        for instance in &mut survey.instances {
+            instance.hold = plan.holds.get(&instance.run).copied();
+        }
+
         let is_rolling = self.job(job).enabled
             && matches!(self.service(job)?.rollout.state, RolloutState::Rolling | RolloutState::Reverting);
         let is_settled = |instance: &InstanceStatus| {
@@ -314,6 +317,7 @@ impl State {
                 && (instance.proven || instance.replaces_ready_on.is_none())
         };
         let settled = !is_rolling && survey.is_complete() && survey.instances.iter().all(is_settled);
+
         let (stranded, others): (Vec<_>, Vec<_>) =
             survey.by_index().partition(|slot| slot.iter().any(|instance| instance.stranded));
         let at_rest = settled
@@ -324,17 +328,20 @@ impl State {
         let absent = stranded.iter().filter(|slot| {
             survey.slots.contains_key(&slot[0].index) && !slot.iter().any(InstanceStatus::is_ready)
         });
+
         let blocked = if survey.nodes_left_out > 0 {
             Some(format!(
                 "{} nodes have no instance, because the service has the maximum number",
                 survey.nodes_left_out
             ))
+        } else if !settled && let Err(error) = runs::check_room_for_run_of(self, job) {
+            Some(error.to_string())
         } else {
-            let lacks_room = runs::check_room_for_run_of(self, job).err().filter(|_| !settled);
-            lacks_room
-                .map(|error| error.to_string())
-                .or_else(|| describe_stranded(&self.job(job).name, &stranded))
+            describe_stranded(&self.job(job).name, &stranded)
         };
+
+        let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let count = |test: fn(&&InstanceStatus) -> bool| narrow(survey.instances.iter().filter(test).count());
         Some(ServiceStatus {
             desired: narrow(survey.slots.len() + survey.nodes_left_out),
             ready: count(|instance| instance.is_ready()),
@@ -400,10 +407,8 @@ fn health_deadline(state: &State, attempt: AttemptHandle) -> Option<Timestamp> {
     }
 
     let policy = &state.task_spec(state.step_of_attempt(attempt)).service.as_ref()?.health;
-    Some(
-        observed_since(state, health.since)
-            + if health.was_ready { policy.replace_after } else { policy.start_timeout },
-    )
+    let timeout = if health.was_ready { policy.replace_after } else { policy.start_timeout };
+    Some(observed_since(state, health.since) + timeout)
 }
 
 /// Returns the start of a timeout, which does not count the time before a restored cluster resumed.
@@ -426,27 +431,20 @@ fn current_release(state: &State, job: JobHandle) -> Release {
 /// leave their volumes than the disruption budget allows.
 pub(crate) fn check_drain_can_finish(state: &State, node: NodeHandle) -> Result<(), Rejection> {
     let mut tied: BTreeMap<JobHandle, BTreeSet<u32>> = BTreeMap::new();
-    for step in state
-        .index
-        .attempts_on(node)
-        .filter(|attempt| state.is_ready(*attempt))
-        .map(|attempt| state.step_of_attempt(attempt))
-    {
+    for attempt in state.index.attempts_on(node).filter(|attempt| state.is_ready(*attempt)) {
+        let step = state.step_of_attempt(attempt);
         if let Some((job, index)) = slot_of(state.run(step.run))
             && !state.task_spec(step).volumes.is_empty()
         {
             tied.entry(job).or_default().insert(index);
         }
     }
+
     for (job, indexes) in tied {
         let job = state.job(job);
         let count = indexes.len();
-        if state
-            .spec(job.spec)
-            .service
-            .as_ref()
-            .is_some_and(|service| count > service.update.max_parallel as usize)
-        {
+        let Some(service) = &state.spec(job.spec).service else { continue };
+        if count > service.update.max_parallel as usize {
             return Err(Rejection::InUse(format!(
                 "cannot drain node `{}`: {count} instances of service `{}/{}` have their volumes on it, and its disruption \
                  budget does not allow stopping them all; pass `--deadline` to stop them anyway, or raise its \
@@ -470,6 +468,7 @@ pub(crate) fn check_same_kind(state: &State, job: JobHandle, spec: &JobSpec) -> 
     } else {
         return Ok(());
     };
+
     Err(Rejection::Invalid(format!(
         "cannot {change} the existing `{}`; delete it first, or choose another name",
         spec.name
@@ -489,6 +488,7 @@ pub(crate) fn rewind_services(cx: &mut Change<'_>, shift: Shift) {
         service.recycled = service.recycled.min(shift.to);
         service.due = Some(shift.to);
     });
+
     for (job, _) in cx.state.tables.services().clone().iter() {
         cx.arm(shift.to, Timer::Service(*job));
     }

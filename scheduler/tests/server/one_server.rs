@@ -269,8 +269,8 @@ async fn job_runs_from_submission_to_completion() {
                     return snapshot.run.unwrap();
                 }
                 Some(watch_runs_reply::Message::Event(event)) => {
-                    if let Some(v1::run_event::Now::RunView(view)) =
-                        event.now.filter(|_| event.run == submitted.run)
+                    if event.run == submitted.run
+                        && let Some(v1::run_event::Now::RunView(view)) = event.now
                         && ended(&view)
                     {
                         return view;

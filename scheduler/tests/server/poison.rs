@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use berth_daemon::telemetry;
+use berth_daemon::{panics, telemetry};
 use berth_proto::v1::ListJobsRequest;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_raft::machine::poison::Suspect;
@@ -64,6 +64,7 @@ struct Member {
 async fn server_process() {
     let Ok(member) = std::env::var(MEMBER) else { return };
     let Member { id, data_dir, listen, peers, crash } = serde_json::from_str(&member).unwrap();
+    panics::abort_on_panic();
     telemetry::init(&telemetry::Config::default()).unwrap();
     crash.into_iter().for_each(|crash| inject_crash(crash.function()));
     let members = (1..).zip(peers.iter().map(ToString::to_string)).collect();

@@ -200,8 +200,10 @@ impl Authenticator {
 
     /// Returns the client that forwards a browser's single sign-on requests.
     fn sso_client(&self, request: &RequestInfo) -> Result<Client, ApiError> {
-        let client = self.login_methods.by_token.as_ref().filter(|_| self.login_methods.by_sso);
-        Ok(client.ok_or_else(|| self.unauthenticated())?.relaying(None, request.address)?)
+        match &self.login_methods.by_token {
+            Some(client) if self.login_methods.by_sso => Ok(client.relaying(None, request.address)?),
+            Some(_) | None => Err(self.unauthenticated()),
+        }
     }
 
     async fn create_session(&self, token: &str, request: &RequestInfo) -> Result<Secrets, ApiError> {

@@ -30,6 +30,7 @@ pub fn document() -> Value {
     for route in ROUTES {
         paths[route.path][route.verb.as_str().to_lowercase()] = operation(route, &mut schemas);
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -52,6 +53,8 @@ pub fn document() -> Value {
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let method = route.descriptor();
+
+    // A field is a path parameter if the route names it. The others go into the body, if the verb has one.
     let mut parameters = Vec::new();
     let mut in_body = Vec::new();
     for field in fields::settable(&method.input()) {
@@ -65,6 +68,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
             in_body.push(field);
         }
     }
+
     if method.input().get_field_by_name(fields::KEY).is_some() && !matches!(route.reply, Reply::Token) {
         parameters.push(json!({
             "name": "Idempotency-Key",
@@ -74,6 +78,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
             "schema": { "type": "string" },
         }));
     }
+
     let content = match route.reply {
         Reply::Message => json!({ JSON: { "schema": schemas.describe(&method.output()) } }),
         Reply::Token => json!({ JSON: { "schema": plain_object(&[("token", "string")]) } }),
@@ -82,6 +87,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         Reply::Metrics => json!({ prometheus::TEXT_FORMAT: {} }),
         Reply::Log => json!({ JSON_LINES: { "schema": log_line() } }),
     };
+
     let mut operation = json!({
         "operationId": route.method.replace('/', "_"),
         "tags": [method.parent_service().name()],
@@ -102,6 +108,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
 fn error_body() -> Value {
     let mut violation = plain_object(&[("path", "string"), ("code", "string"), ("message", "string")]);
     violation["properties"]["help"] = json!({ "type": ["string", "null"] });
+
     let properties = json!({
         "code": { "type": "string" },
         "message": { "type": "string" },
@@ -125,6 +132,7 @@ fn error_body() -> Value {
         "warnings": { "type": "integer", "description": "The number of warnings in `diagnostics`." },
         "unlisted": { "type": "integer", "description": "A lower bound on the number of omitted diagnostics." },
     });
+
     let required = ["code", "message", "status"];
     let error = json!({ "type": "object", "required": required, "properties": properties });
     json!({ "type": "object", "required": ["error"], "properties": { "error": error } })
@@ -137,6 +145,7 @@ fn diagnostic() -> Value {
         fields.extend(strings.iter().map(|name| (*name, "string")));
         plain_object(&fields)
     };
+
     let mut schema = with_span(&["code", "severity", "message", "path"]);
     schema["properties"]["why"] = json!({ "type": "array", "items": { "type": "string" } });
     schema["properties"]["help"] = json!({ "type": ["string", "null"] });
@@ -186,10 +195,12 @@ fn schema(field: &FieldDescriptor) -> Value {
             json!({ "type": "object", "additionalProperties": schema(&entry.map_entry_value_field()) })
         }
         Kind::Message(spec) if spec.name() == fields::SPEC => {
-            json!({ "type": ["string", "object"], "title": "A job spec, as a YAML string or as an object that matches `berth schema`" })
+            let title = "A job spec, as a YAML string or as an object that matches `berth schema`";
+            json!({ "type": ["string", "object"], "title": title })
         }
         Kind::Message(mask) if mask.name() == fields::MASK => {
-            json!({ "type": ["array", "string"], "items": { "type": "string" }, "title": "Paths, as a list or separated by commas" })
+            let title = "Paths, as a list or separated by commas";
+            json!({ "type": ["array", "string"], "items": { "type": "string" }, "title": title })
         }
         Kind::Message(inner) if TimeType::of(field).is_none() => object(fields::settable(&inner).collect()),
         Kind::Enum(enumeration) => {
@@ -204,6 +215,7 @@ fn schema(field: &FieldDescriptor) -> Value {
         }
         _ => json!({ "type": "string" }),
     };
+
     let mut schema = if field.is_list() { json!({ "type": "array", "items": single }) } else { single };
     schema["description"] = description(&field.parent_file(), field.path(), &field.options()).into();
     schema
@@ -219,12 +231,10 @@ mod tests {
     fn path_parameters_match_request_fields() {
         for route in ROUTES {
             let operation = operation(route, &mut Schemas::default());
-            let in_path = operation["parameters"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter(|parameter| parameter["in"] == "path");
+            let parameters = operation["parameters"].as_array().unwrap();
+            let in_path = parameters.iter().filter(|parameter| parameter["in"] == "path");
             assert_eq!(in_path.count(), route.path.matches('{').count(), "{}", route.path);
+
             let is_write = route.descriptor().input().get_field_by_name(fields::KEY).is_some();
             assert!(!(is_write && route.verb == Method::GET), "{}", route.path);
         }
@@ -242,7 +252,8 @@ mod tests {
                 assert!(!flatten, "{}", field.full_name());
                 match field.kind() {
                     Kind::Message(_) if TimeType::of(&field).is_some() => {}
-                    Kind::Message(inner) => messages.extend((inner.name() != fields::SPEC).then_some(inner)),
+                    Kind::Message(inner) if inner.name() == fields::SPEC => {}
+                    Kind::Message(inner) => messages.push(inner),
                     Kind::String
                     | Kind::Bool
                     | Kind::Uint32
@@ -271,6 +282,7 @@ mod tests {
         let resolve = |schema: &Value| document.pointer(&schema["$ref"].as_str().unwrap()[1..]).unwrap();
         let list = &document["paths"]["/v1/runs"]["get"];
         assert_eq!(list["description"], "Lists runs, newest first.");
+
         let page = resolve(&list["responses"]["200"]["content"][JSON]["schema"]);
         let run = &resolve(&page["properties"]["items"]["items"])["properties"];
         assert_eq!(run["id"]["type"], "string");

@@ -82,6 +82,7 @@ impl Client {
             node: terms.node,
             binding: terms.binding,
         };
+
         let reply = self.write(key, call!(TokensClient::create, request)).await?;
         Ok(bearer::with_fingerprint(&token, &reply.ca_fingerprint))
     }

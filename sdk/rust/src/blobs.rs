@@ -33,11 +33,10 @@ impl Client {
     /// Returns [`Error::NotFound`] if the tenant has no such blob.
     pub async fn read_blob(&self, tenant: &str, digest: &str) -> Result<Vec<u8>, Error> {
         let content = self.download(tenant, digest, "").await?;
-        if hash(&content).digest == digest {
-            Ok(content)
-        } else {
-            Err(Error::Malformed { what: "an intact copy of the blob" })
+        if hash(&content).digest != digest {
+            return Err(Error::Malformed { what: "an intact copy of the blob" });
         }
+        Ok(content)
     }
 
     /// Downloads one file of an upload. `upload` is the name that a spec has in its field of that name.
@@ -61,6 +60,7 @@ impl Client {
             };
             let reply = self.read(call!(BlobsClient::read, request)).await?;
             content.extend_from_slice(&reply.data);
+
             if reply.data.is_empty() || content.len() as u64 >= reply.size.min(BLOB_BYTES_MAX) {
                 return Ok(content);
             }
@@ -83,10 +83,12 @@ impl Client {
             let inline = task.outputs.get(key).map(|output| output.values.clone());
             return Ok(inline.map(|values| if values == [""] { Vec::new() } else { values }));
         };
+
         let malformed = || Error::Malformed { what: "a page of values" };
         let mut values = Vec::new();
         for page in &large.pages {
-            let text = String::from_utf8(self.read_blob(tenant, page).await?).map_err(|_| malformed())?;
+            let content = self.read_blob(tenant, page).await?;
+            let text = String::from_utf8(content).map_err(|_| malformed())?;
             values.extend(text.split_terminator('\n').map(str::to_owned));
         }
         Ok(Some(values))
@@ -106,6 +108,7 @@ impl Client {
             sizes.iter().map(|(digest, &size)| Blob { digest: digest.clone(), size }).collect();
         let reserve = ReserveBlobsRequest { tenant: tenant.clone(), blobs: blobs.clone() };
         let commit = CommitBlobsRequest { tenant: tenant.clone(), blobs, manifest: manifest.to_owned() };
+
         // These calls are idempotent, so they are retried like reads.
         let mut missing: MissingBlobs = self.read(call!(BlobsClient::reserve, reserve)).await?;
         for _ in 0..ROUNDS_MAX {
@@ -118,11 +121,13 @@ impl Client {
                 }
                 self.read(call!(BlobsClient::write, write)).await?;
             }
+
             missing = self.read(call!(BlobsClient::commit, commit)).await?;
             if missing.blobs.is_empty() {
                 return Ok(());
             }
         }
+
         let reason = "too few servers stayed up during the upload; try again".to_owned();
         Err(Error::Unreachable { tried: vec![ServerFailure { endpoint: self.preferred(), reason }] })
     }

@@ -123,6 +123,7 @@ impl Client {
             let message = "tokens can only be forwarded over a server's Unix socket".to_owned();
             return Err(Error::Token(Rejection { code: String::new(), message }));
         }
+
         Ok(Client { relayed: Some(Arc::new(Bearer::relayed(token, from))), ..self.clone() })
     }
 
@@ -233,10 +234,11 @@ impl Client {
                     Verdict::no_response(format!("no response within {} ms", timeout.as_millis()), true)
                 }
             };
+
             let may_wait = self.reconnects && state.key.is_none() && !state.once;
-            if may_wait
-                && matches!(&verdict, Verdict::Rejected(error) if matches!(**error, Error::AwaitingResume(_)))
-            {
+            let awaits_resume =
+                matches!(&verdict, Verdict::Rejected(error) if matches!(**error, Error::AwaitingResume(_)));
+            if may_wait && awaits_resume {
                 self.pool.prefer(&endpoint);
                 tokio::time::sleep(Duration::from_millis(RETRY_AWAITING_RESUME_MS)).await;
                 // The deadline limits outages, and this server has responded.
@@ -334,6 +336,7 @@ impl PendingRequest<'_> {
             },
             Verdict::Failover(elsewhere) => self.fail_over(elsewhere),
         };
+
         match delay {
             Ok(delay) => {
                 tokio::time::sleep(delay).await;
@@ -348,16 +351,19 @@ impl PendingRequest<'_> {
         self.record_cause(cause);
         tracing::debug!(endpoint = self.retry.server().name(), reason, "trying another server");
         self.record_failure(reason);
+
         if self.once && maybe_applied {
             return Err(GiveUp::Unreachable);
         }
+
         let options = Candidates {
             leader: leader.and_then(|address| self.pool.resolve_hint(&address)),
             next: self.pool.after(self.retry.server()),
             servers: self.pool.configured().len(),
         };
-        let random = IdempotencyKey::random().bytes()[0];
-        self.retry.fail_over(Failure { no_leader, maybe_applied }, options, self.remaining(), random)
+        let failure = Failure { no_leader, maybe_applied };
+        let jitter = IdempotencyKey::random().bytes()[0];
+        self.retry.fail_over(failure, options, self.remaining(), jitter)
     }
 
     fn record_cause(&mut self, cause: Cause) {

@@ -174,6 +174,7 @@ impl Client {
             no_downstream: submit.no_downstream,
             force: submit.force,
         };
+
         let reply = self.write(key, call!(JobsClient::submit, request)).await?;
         let run = (!reply.run.is_empty()).then_some(reply.run);
         Ok(Submitted {
@@ -286,7 +287,8 @@ impl Client {
 
     /// Like [`Client::jobs`], for the jobs whose labels match a selector such as `team=data,tier in (1,2)`.
     pub fn jobs_matching(&self, tenant: Option<&str>, selector: Option<&str>) -> Pages<JobView> {
-        let [tenant, selector] = [tenant, selector].map(|text| text.unwrap_or_default().to_owned());
+        let tenant = tenant.unwrap_or_default().to_owned();
+        let selector = selector.unwrap_or_default().to_owned();
         self.list_jobs(ListJobsRequest { tenant, selector, ..Default::default() })
     }
 

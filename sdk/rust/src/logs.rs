@@ -101,6 +101,7 @@ impl LogReader {
             follow: query.follow,
             times: query.times,
         };
+
         let client = if request.follow { client.reconnecting() } else { client };
         LogReader { client, request, stream, open: None, ended: false, outage: Outage::default() }
     }
@@ -111,7 +112,9 @@ impl LogReader {
             if reader.ended {
                 return None;
             }
+
             let next = reader.next().await;
+            // An error ends the stream.
             let rest = next.is_ok().then_some(reader);
             Some((next, rest))
         })
@@ -178,6 +181,7 @@ impl LogReader {
             self.request.run = locator.run;
             self.request.task = locator.task;
         }
+
         let (piece, length) = match piece? {
             Piece::Data(bytes) => {
                 let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
@@ -191,6 +195,7 @@ impl LogReader {
                 (LogItem::End { stream, offset, complete: end.complete }, 0)
             }
         };
+
         self.request.from = Some(WireFrom::Offset(offset.saturating_add(length)));
         Some(piece)
     }

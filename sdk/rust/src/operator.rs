@@ -192,6 +192,7 @@ impl Client {
             let mut server = OperatorClient::new(self.connection(endpoint));
             let response =
                 tokio::time::timeout(self.config().attempt_timeout, server.status(StatusRequest {})).await;
+
             let unreachable = |reason: String| Error::Unreachable {
                 tried: vec![ServerFailure { endpoint: endpoint.name().to_owned(), reason }],
             };
@@ -233,9 +234,7 @@ impl Client {
     pub async fn finalize_upgrade(&self) -> Result<u32, Error> {
         // Safe to retry without an idempotency key, because the feature level only increases.
         let request = FinalizeRequest {};
-        Ok(self
-            .write(IdempotencyKey::random(), call!(UpgradesClient::finalize, request))
-            .await?
-            .feature_level)
+        let reply = self.write(IdempotencyKey::random(), call!(UpgradesClient::finalize, request)).await?;
+        Ok(reply.feature_level)
     }
 }

@@ -85,11 +85,13 @@ impl<S: Clone + PartialEq> RetryState<S> {
     /// # Errors
     /// Returns an error if the delay exceeds the remaining time.
     pub fn on_overloaded(&self, after: Duration, remaining: Duration) -> Result<Duration, GiveUp> {
-        match after < remaining {
-            true => Ok(after),
-            false if self.is_in_doubt() => Err(GiveUp::OutcomeUnknown),
-            false => Err(GiveUp::Overloaded),
+        if after < remaining {
+            return Ok(after);
         }
+        if self.is_in_doubt() {
+            return Err(GiveUp::OutcomeUnknown);
+        }
+        Err(GiveUp::Overloaded)
     }
 
     /// Selects the next server and returns the delay before trying it. `random` adds jitter to the delay.
@@ -106,20 +108,24 @@ impl<S: Clone + PartialEq> RetryState<S> {
         self.tried += 1;
         self.no_leader |= failure.no_leader;
         self.maybe_applied |= failure.maybe_applied;
+
         let Candidates { leader, next, servers } = candidates;
-        match leader.filter(|leader| self.hints < HINTS_MAX && *leader != self.server) {
-            Some(leader) => {
+        match leader {
+            Some(leader) if self.hints < HINTS_MAX && leader != self.server => {
                 self.hints += 1;
                 self.server = leader;
             }
-            None => self.server = next,
+            Some(_) | None => self.server = next,
         }
+
+        // Back off only after a whole round, so that one failed server adds no delay.
         let mut delay = Duration::ZERO;
         if self.tried >= servers {
             delay = self.backoff.next_delay(random);
             self.tried = 0;
             self.hints = 0;
         }
+
         if delay < remaining { Ok(delay) } else { Err(self.give_up()) }
     }
 
@@ -129,10 +135,12 @@ impl<S: Clone + PartialEq> RetryState<S> {
     }
 
     fn give_up(&self) -> GiveUp {
-        match (self.is_in_doubt(), self.no_leader) {
-            (true, _) => GiveUp::OutcomeUnknown,
-            (false, true) => GiveUp::NoLeader,
-            (false, false) => GiveUp::Unreachable,
+        if self.is_in_doubt() {
+            GiveUp::OutcomeUnknown
+        } else if self.no_leader {
+            GiveUp::NoLeader
+        } else {
+            GiveUp::Unreachable
         }
     }
 }

@@ -24,13 +24,14 @@ impl Client {
     pub async fn service(&self, tenant: &str, name: &str) -> Result<ServiceView, Error> {
         let tenant = tenant.to_owned();
         let name = name.to_owned();
-        self.get_service(GetServiceRequest { tenant, name, stale_ok: self.stale_ok(), awaited_version: None })
-            .await
+        let request = GetServiceRequest { tenant, name, stale_ok: self.stale_ok(), awaited_version: None };
+        self.get_service(request).await
     }
 
     /// Lists the services of a tenant or of all visible tenants, without their instances. `selector` matches labels.
     pub fn services(&self, tenant: Option<&str>, selector: Option<&str>) -> Pages<ServiceView> {
-        let [tenant, selector] = [tenant, selector].map(|text| text.unwrap_or_default().to_owned());
+        let tenant = tenant.unwrap_or_default().to_owned();
+        let selector = selector.unwrap_or_default().to_owned();
         let filter =
             ListServicesRequest { tenant, selector, stale_ok: self.stale_ok(), ..Default::default() };
         Pages::new(self, filter, |client, filter, page_token| async move {
@@ -65,12 +66,14 @@ impl Client {
         let name = name.to_owned();
         let request = GetServiceRequest { tenant, name, stale_ok: false, awaited_version: version };
         let client = self.reconnecting();
+
         loop {
             let service = client.get_service(request.clone()).await?;
             observe(&service);
             if service.outcome() != ServiceOutcome::Pending {
                 return Ok(service);
             }
+
             tokio::time::sleep(POLL_INTERVAL + Duration::from_millis(service.instances.len() as u64)).await;
         }
     }
@@ -135,9 +138,7 @@ impl Client {
     }
 
     async fn get_service(&self, request: GetServiceRequest) -> Result<ServiceView, Error> {
-        self.read(call!(ServicesClient::get, request))
-            .await?
-            .service
-            .ok_or(Error::Malformed { what: "the service" })
+        let reply = self.read(call!(ServicesClient::get, request)).await?;
+        reply.service.ok_or(Error::Malformed { what: "the service" })
     }
 }

@@ -54,6 +54,7 @@ impl Client {
                 format!("cannot verify {}: the fingerprint of the cluster's CA is unknown", endpoint.name());
             return Err(Error::Token(Rejection { code: String::new(), message }));
         }
+
         let request = BeginSsoRequest { redirect_uri: redirect_uri.to_owned() };
         self.read(call!(SsoClient::begin, request)).await
     }
@@ -68,6 +69,7 @@ impl Client {
         let (secret, hash) = generate_token();
         let request = FinishSsoRequest { redirect_uri, code, verifier, tenant, hash: hash.into() };
         let reply = self.send_once(call!(SsoClient::finish, request)).await?;
+
         Ok(SsoToken {
             token: bearer::with_fingerprint(&secret, &reply.ca_fingerprint),
             lifetime: time::to_std(reply.lifetime),

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
-use berth_api::v1::exec_input::Message as Typed;
-use berth_api::v1::exec_output::Message as Written;
+use berth_api::v1::exec_input::Message as InputMessage;
+use berth_api::v1::exec_output::Message as OutputMessage;
 use berth_api::v1::file_part::Part;
 use berth_api::v1::tasks_client::TasksClient;
 use berth_api::v1::{
@@ -118,15 +118,17 @@ impl Client {
             terminal: exec.terminal.map(|(rows, columns)| size(rows, columns)),
             environment: exec.environment.into_iter().collect(),
         };
+
         // Each connection attempt needs a new input stream, so keep the sender of the latest one.
         let latest = Mutex::new(None);
         let connect = |channel| {
             let (input, queue) = mpsc::channel(INPUT_QUEUE_MAX);
             // The new channel always has capacity for the first message.
-            let _ = input.try_send(ExecInput { message: Some(Typed::Open(open.clone())) });
+            let _ = input.try_send(ExecInput { message: Some(InputMessage::Open(open.clone())) });
             *latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(input);
             async move { TasksClient::new(channel).exec(ReceiverStream::new(queue)).await }
         };
+
         let output = self.send_once(connect).await?;
         let input = latest.into_inner().unwrap_or_else(PoisonError::into_inner);
         Ok(Process { output, input: input.expect("at least one attempt was made") })
@@ -169,13 +171,13 @@ impl Process {
     pub async fn next(&mut self) -> Result<Option<ProcessOutput>, Error> {
         loop {
             let output = self.output.message().await.map_err(|status| stream_error(&status))?;
-            return Ok(match output.and_then(|output| output.message) {
-                Some(Written::Started(_)) => continue,
-                Some(Written::Stdout(bytes)) => Some(ProcessOutput::Stdout(bytes.to_vec())),
-                Some(Written::Stderr(bytes)) => Some(ProcessOutput::Stderr(bytes.to_vec())),
-                Some(Written::ExitCode(code)) => Some(ProcessOutput::Exited(code)),
-                None => None,
-            });
+            match output.and_then(|output| output.message) {
+                Some(OutputMessage::Started(_)) => {}
+                Some(OutputMessage::Stdout(bytes)) => return Ok(Some(ProcessOutput::Stdout(bytes.to_vec()))),
+                Some(OutputMessage::Stderr(bytes)) => return Ok(Some(ProcessOutput::Stderr(bytes.to_vec()))),
+                Some(OutputMessage::ExitCode(code)) => return Ok(Some(ProcessOutput::Exited(code))),
+                None => return Ok(None),
+            }
         }
     }
 
@@ -187,20 +189,20 @@ impl Process {
 impl ProcessInput {
     /// Writes at most 64 KiB to standard input. Returns false if the process has exited.
     pub async fn write(&self, bytes: Vec<u8>) -> bool {
-        self.send(Typed::Stdin(bytes.into())).await
+        self.send(InputMessage::Stdin(bytes.into())).await
     }
 
     /// Closes standard input.
     pub async fn end(&self) -> bool {
-        self.send(Typed::End(EndOfInput {})).await
+        self.send(InputMessage::End(EndOfInput {})).await
     }
 
     /// Resizes the process's terminal.
     pub async fn resize(&self, rows: u16, columns: u16) -> bool {
-        self.send(Typed::Size(size(rows, columns))).await
+        self.send(InputMessage::Size(size(rows, columns))).await
     }
 
-    async fn send(&self, message: Typed) -> bool {
+    async fn send(&self, message: InputMessage) -> bool {
         self.0.send(ExecInput { message: Some(message) }).await.is_ok()
     }
 }

@@ -220,20 +220,17 @@ impl Client {
 
     /// Lists the volumes of one tenant, or of all tenants, sorted by name.
     pub async fn volumes(&self, tenant: Option<&str>) -> Result<Vec<VolumeView>, Error> {
-        let pages = Pages::new(
-            self,
-            tenant.unwrap_or_default().to_owned(),
-            |client, tenant, page_token| async move {
-                let request = ListVolumesRequest {
-                    tenant,
-                    page_size: PAGE_SIZE_MAX,
-                    page_token,
-                    stale_ok: client.stale_ok(),
-                };
-                let reply = client.read(call!(TenantsClient::list_volumes, request)).await?;
-                Ok((reply.volumes, reply.next_page_token))
-            },
-        );
+        let tenant = tenant.unwrap_or_default().to_owned();
+        let pages = Pages::new(self, tenant, |client, tenant, page_token| async move {
+            let request = ListVolumesRequest {
+                tenant,
+                page_size: PAGE_SIZE_MAX,
+                page_token,
+                stale_ok: client.stale_ok(),
+            };
+            let reply = client.read(call!(TenantsClient::list_volumes, request)).await?;
+            Ok((reply.volumes, reply.next_page_token))
+        });
         pages.collect().await
     }
 

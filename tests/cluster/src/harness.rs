@@ -5,6 +5,7 @@ pub(crate) mod cgroups;
 pub(crate) mod cluster;
 pub(crate) mod daemon;
 pub(crate) mod delay_proxy;
+pub(crate) mod exit;
 pub(crate) mod hosts;
 pub(crate) mod markers;
 pub(crate) mod network;

@@ -13,11 +13,8 @@ use jiff::Timestamp;
 
 use crate::cli::command_line::check_output;
 use crate::harness::sites::Sites;
-use crate::harness::specs;
 use crate::harness::waiting::eventually;
-
-/// The exit code of a conflict.
-const CONFLICT: i32 = 6;
+use crate::harness::{exit, specs};
 
 /// Starts a long task at each site, and a job that fires every second with `tasks` tasks, one of which fits each site.
 async fn start_work(sites: &Sites, tasks: u32) -> Result<()> {
@@ -63,7 +60,7 @@ fn check_tasks_kept_running(sites: &Sites, host: u32) -> Result<()> {
     fs::write(sites.hosts.dir.join("work/done"), "")?;
     let runs = sites.json(host, "run list --job long")?;
     let run = runs["runs"][0]["id"].as_str().context("no run")?;
-    check_output(&sites.berth(host, &format!("run wait {run}"))?, 0, &[])?;
+    check_output(&sites.berth(host, &format!("run wait {run}"))?, exit::OK, &[])?;
     ensure!(lines(sites, "starts")?.len() == 2, "a task was restarted");
     Ok(())
 }

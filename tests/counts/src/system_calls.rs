@@ -87,9 +87,13 @@ fn trace(tasks: &str) -> Result<BTreeMap<String, f64>> {
     ensure!(output.status.success(), "the job failed: {}", String::from_utf8_lossy(&output.stderr));
     let mut made = BTreeMap::new();
     for line in fs::read_to_string(log)?.lines() {
+        if line.contains(PERIODIC) {
+            continue;
+        }
+
         // A call starts with a line such as `1234  fsync(7) = 0`.
         let name = line.split_whitespace().nth(1).and_then(|call| call.split_once('('));
-        if let Some((name, _)) = name.filter(|_| !line.contains(PERIODIC)) {
+        if let Some((name, _)) = name {
             *made.entry(name.to_owned()).or_default() += 1.0;
         }
     }

@@ -163,7 +163,11 @@ fn time(descriptor: &MessageDescriptor, millis: u64) -> DynamicMessage {
 
 /// Returns the key and the value field of a map.
 fn map_fields(field: &FieldDescriptor) -> Option<[FieldDescriptor; 2]> {
+    if !field.is_map() {
+        return None;
+    }
+
     let kind = field.kind();
-    let entry = kind.as_message().filter(|_| field.is_map())?;
+    let entry = kind.as_message()?;
     Some([entry.map_entry_key_field(), entry.map_entry_value_field()])
 }

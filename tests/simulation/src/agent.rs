@@ -309,7 +309,10 @@ impl Simulation {
 
     fn process(&mut self, number: usize, generation: Generation) -> Option<&mut Process> {
         let agent = &mut self.agents[number];
-        agent.up.as_mut().filter(|_| agent.generation == generation)
+        if agent.generation != generation {
+            return None;
+        }
+        agent.up.as_mut()
     }
 
     pub(crate) fn on_agent_tick(&mut self, number: usize, generation: Generation) {
@@ -451,7 +454,11 @@ impl Simulation {
         let Some(process) = self.process(number, generation) else { return };
         let has_erased_files = std::mem::take(&mut process.is_erasing_files);
         let performed = process.effect_runner.run(effects);
-        let Some(responses) = performed.ok().filter(|_| !dies) else { return self.crash_agent(number) };
+        if dies {
+            return self.crash_agent(number);
+        }
+
+        let Ok(responses) = performed else { return self.crash_agent(number) };
         for response in responses {
             self.feed_agent(number, generation, Input::EffectResult(response));
         }

@@ -389,11 +389,15 @@ impl Simulation {
     /// After the faults are healed, declares replaced hosts dead. Such a host lost its data directory in a
     /// power failure, so it rejoined as a new node under the same name.
     pub(crate) fn remove_dead_hosts(&mut self) {
+        if !self.client.is_idle() {
+            return;
+        }
+
         let replaced: BTreeSet<String> = {
             let history = self.history.lock();
             history.latest().index().replaced().iter().map(|(name, _)| name.clone()).collect()
         };
-        for node in replaced.into_iter().filter(|_| self.client.is_idle()).collect::<Vec<_>>() {
+        for node in replaced {
             self.submit_request(Command::RemoveNode { node, dead: true }, 0);
         }
     }

@@ -1,8 +1,9 @@
-//! Coverage counters of a simulation.
+//! Coverage counters, with which tests check that the simulation has exercised each fault and feature.
 
 use std::fmt;
 use std::ops::AddAssign;
 
+/// Defines [`Counts`] from a list of counters, so that its sum and its display cannot omit one.
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Counts how often each notable event occurred.
@@ -37,7 +38,9 @@ counts! {
     snapshots_built,
     /// Snapshots fetched from another member and installed.
     snapshot_installs,
+    /// Network partitions.
     partitions,
+    /// Stalls of one server's disk.
     stalls,
     /// Periods in which the disks of all servers were slow.
     slow_disk_periods,
@@ -87,6 +90,7 @@ counts! {
     lost_nodes,
     /// Completed switchovers to the standby site.
     switchovers,
+    /// Promotions of a standby.
     promotions,
     /// Scheduled times that ran at the active site without reaching the promoted standby.
     unreplicated_fires,

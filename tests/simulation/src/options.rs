@@ -123,15 +123,16 @@ impl Options {
             slow_disks_every: random.between(60_000, 240_000),
             batching_threshold: random.pick(&[1, 2, 3, Settings::default().batching_threshold]),
         };
-        // Retain so few log entries that a server that is down for a few seconds needs a snapshot to catch
-        // up.
+
+        // A quarter of the seeds retain so few log entries that a server needs a snapshot to catch up after a
+        // few seconds of downtime.
         if seed.is_multiple_of(4) {
-            Options { snapshot_every: 25, log_retained: 3, ..options }
-        } else {
-            options
+            return Options { snapshot_every: 25, log_retained: 3, ..options };
         }
+        options
     }
 
+    /// Returns the number of servers at all sites.
     pub(crate) fn servers(&self) -> u64 {
         if self.standby_site { 2 * SERVERS } else { SERVERS }
     }
@@ -150,7 +151,8 @@ impl Options {
     pub fn with(self, scenario: Scenario) -> Options {
         match scenario {
             Scenario::Any | Scenario::Transient | Scenario::Erasure => Options { scenario, ..self },
-            // A clock reset vouches for the clocks, and a restored server has no peers that could correct its own.
+            // Clocks must be right here. The operator resets cluster time to them, and a restored server has no
+            // peers with which to compare its own.
             Scenario::Pipelines => Options { wrong_clock_every: NEVER, scenario, ..self },
             // Work may be repeated if both the servers and its node have lost their records of it.
             Scenario::Restore => Options {

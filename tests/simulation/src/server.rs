@@ -246,7 +246,10 @@ impl Simulation {
     /// Returns a server's process, unless it has been restarted since `generation`.
     pub(crate) fn running(&mut self, id: u64, generation: Generation) -> Option<&mut Running> {
         let server = self.server(id);
-        server.up.as_mut().filter(|_| server.generation == generation)
+        if server.generation != generation {
+            return None;
+        }
+        server.up.as_mut()
     }
 
     pub(crate) fn start_server(&mut self, id: u64) {
@@ -408,7 +411,7 @@ impl Simulation {
             || self.network.is_partitioned(there, here)
             || self.network.drops_message();
         let paused = self.server(from).paused_until > self.now;
-        let source = self.server(from).up.as_mut().filter(|_| !cut && !paused);
+        let source = if cut || paused { None } else { self.server(from).up.as_mut() };
         let chunk = source.and_then(|source| source.member.serve_chunk(member_id, entry.index, number));
         self.drive(from);
         let Some(running) = self.running(id, generation) else { return };
@@ -469,7 +472,9 @@ impl Simulation {
         let previous = std::mem::replace(&mut running.batching, current);
         self.counts.batched_proposals += held.saturating_sub(previous.held) as u64;
         self.counts.batching_step_downs += u64::from(previous.leads && !leads && held > 0);
-        if let Some(at) = deadline.filter(|_| deadline != previous.deadline) {
+        if deadline != previous.deadline
+            && let Some(at) = deadline
+        {
             let at = u64::try_from(at.as_millis()).expect("virtual time fits 64 bits");
             self.events.schedule(at, Event::BatchDeadline { server: id, generation });
         }

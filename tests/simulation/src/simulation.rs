@@ -68,6 +68,7 @@ pub struct Simulation {
     pub(crate) clock_corrected_at: Option<u64>,
     /// The time at which the latest leader was elected.
     pub(crate) leader_since: u64,
+    /// Whether the chaos phase has ended.
     pub(crate) quiet: bool,
     pub(crate) verbose: bool,
     schedules_stopped: bool,
@@ -82,6 +83,7 @@ impl Simulation {
         let servers =
             (1..=options.servers()).map(|id| Server::new(id, &options, faults.skew(skew))).collect();
         let agents = (0..AGENTS).map(|number| Agent::new(number, options.seed, faults.skew(skew))).collect();
+
         Simulation {
             now: 0,
             events: EventQueue::default(),
@@ -118,39 +120,14 @@ impl Simulation {
 
     /// Runs to completion. On a violation, returns its time and description.
     pub(crate) fn run(mut self) -> Result<Report, (u64, String)> {
-        for id in 1..=self.options.servers() {
-            self.start_server(id);
-        }
-        for agent in 0..AGENTS {
-            self.start_agent(agent);
-        }
-        self.start_client();
-        if self.options.services {
-            self.events.schedule(0, Event::Locks(LockEvent::Tick));
-        }
-        if self.options.standby_site {
-            self.events.schedule(0, Event::Sites);
-        }
-        self.events.schedule(self.chaos_until, Event::Quiet);
-        for fault in FAULTS.into_iter().chain(self.options.services.then_some(Fault::HealthChange)) {
-            self.schedule_fault(fault);
-        }
-        if matches!(self.options.scenario, Scenario::Any | Scenario::Services | Scenario::Outages) {
-            self.schedule_fault(Fault::Shutdown);
-        }
-        if self.options.scenario == Scenario::Outages {
-            self.events.schedule(0, Event::Outage(Outage::Prepare));
-        }
-        if self.options.has_severe_faults() {
-            self.events.schedule(0, Event::Operator);
-            for fault in SEVERE_FAULTS {
-                self.schedule_fault(fault);
-            }
-        }
+        self.start_processes();
+        self.schedule_chaos();
+
         while let Some((at, event)) = self.events.next() {
             self.now = at;
             self.history.lock().set_now(at);
             self.handle(event);
+
             let violation = self.history.lock().take_violation();
             if let Some(message) = violation.or_else(|| self.failure.take()) {
                 return Err((at, self.with_context(&message)));
@@ -159,11 +136,56 @@ impl Simulation {
                 break;
             }
         }
+
         self.check_final_state().map_err(|message| (self.now, self.with_context(&message)))?;
+
         let counts = self.all_counts();
         self.trace.record(&[counts.entries, counts.attempts, self.now]);
         let commands = self.history.lock().commands.clone();
         Ok(Report { counts, commands, trace: self.trace.hash(), simulated_ms: self.now })
+    }
+
+    /// Starts the servers, the agents and the simulated users.
+    fn start_processes(&mut self) {
+        for id in 1..=self.options.servers() {
+            self.start_server(id);
+        }
+        for agent in 0..AGENTS {
+            self.start_agent(agent);
+        }
+
+        self.start_client();
+        if self.options.services {
+            self.events.schedule(0, Event::Locks(LockEvent::Tick));
+        }
+        if self.options.standby_site {
+            self.events.schedule(0, Event::Sites);
+        }
+    }
+
+    /// Schedules the end of the chaos phase, and the first fault of each kind that the scenario has.
+    fn schedule_chaos(&mut self) {
+        self.events.schedule(self.chaos_until, Event::Quiet);
+
+        for fault in FAULTS {
+            self.schedule_fault(fault);
+        }
+        if self.options.services {
+            self.schedule_fault(Fault::HealthChange);
+        }
+        if matches!(self.options.scenario, Scenario::Any | Scenario::Services | Scenario::Outages) {
+            self.schedule_fault(Fault::Shutdown);
+        }
+        if self.options.scenario == Scenario::Outages {
+            self.events.schedule(0, Event::Outage(Outage::Prepare));
+        }
+
+        if self.options.has_severe_faults() {
+            self.events.schedule(0, Event::Operator);
+            for fault in SEVERE_FAULTS {
+                self.schedule_fault(fault);
+            }
+        }
     }
 
     /// Adds the restore and the clock resets to a violation, because they change what to expect.
@@ -179,73 +201,72 @@ impl Simulation {
 
     fn handle(&mut self, event: Event) {
         // A paused process handles the event later.
-        let server = event.server().map_or(0, |id| self.server(id).paused_until);
-        let agent = event.agent().map_or(0, |agent| self.agents[agent].paused_until);
-        if server.max(agent) > self.now {
-            return self.events.schedule(server.max(agent), event);
+        let server_resumes_at = event.server().map_or(0, |id| self.server(id).paused_until);
+        let agent_resumes_at = event.agent().map_or(0, |agent| self.agents[agent].paused_until);
+        let resumes_at = server_resumes_at.max(agent_resumes_at);
+        if resumes_at > self.now {
+            return self.events.schedule(resumes_at, event);
         }
+
         self.trace.record(&[self.now, event.trace_code()]);
         for running in self.servers.iter_mut().flat_map(|server| &mut server.up) {
             running.member.set_time(Duration::from_millis(self.now));
         }
+
         match event {
-            Event::RaftTick { server, generation: life } => self.on_raft_tick(server, life),
-            Event::LeaderTick { server, generation: life } => self.on_leader_tick(server, life),
-            Event::LeaderTurn { server, generation: life } => self.on_leader_turn(server, life),
-            Event::BatchDeadline { server, generation: life } => {
-                if self.running(server, life).is_some() {
+            Event::RaftTick { server, generation } => self.on_raft_tick(server, generation),
+            Event::LeaderTick { server, generation } => self.on_leader_tick(server, generation),
+            Event::LeaderTurn { server, generation } => self.on_leader_turn(server, generation),
+            Event::BatchDeadline { server, generation } => {
+                if self.running(server, generation).is_some() {
                     self.drive(server);
                 }
             }
-            Event::Written { server, generation: life } => self.on_written(server, life),
-            Event::Apply { server, generation: life } => self.on_apply(server, life),
-            Event::Build { server, generation: life } => self.on_build(server, life),
-            Event::Fetch { server, generation: life } => self.on_fetch(server, life),
-            Event::ClockPoll { server, generation: life } => self.on_clock_poll(server, life),
-            Event::ClockResponse { server, generation: life, peer, sent, wall } => {
-                self.on_clock_response(server, life, peer, sent, wall);
+            Event::Written { server, generation } => self.on_written(server, generation),
+            Event::Apply { server, generation } => self.on_apply(server, generation),
+            Event::Build { server, generation } => self.on_build(server, generation),
+            Event::Fetch { server, generation } => self.on_fetch(server, generation),
+            Event::ClockPoll { server, generation } => self.on_clock_poll(server, generation),
+            Event::ClockResponse { server, generation, peer, sent, wall } => {
+                self.on_clock_response(server, generation, peer, sent, wall);
             }
             Event::ClockCorrected { server } => self.correct_clock(server),
-            Event::Raft { from, to, generation: life, message } => self.on_raft(from, to, life, *message),
+            Event::Raft { from, to, generation, message } => self.on_raft(from, to, generation, *message),
             Event::RestartServer { .. } if self.now < self.outage_until => {
                 self.events.schedule(self.outage_until, event)
             }
-            Event::RestartServer { server, generation: life } => {
-                if self.server(server).generation == life && self.server(server).up.is_none() {
+            Event::RestartServer { server, generation } => {
+                if self.server(server).generation == generation && self.server(server).up.is_none() {
                     self.start_server(server);
                 }
             }
-            Event::CrashServer { server, generation: life } => self.on_crash_server(server, life),
-            Event::Dialed { agent, generation: life, session, server } => {
-                self.on_dialed(agent, life, session, server)
+            Event::CrashServer { server, generation } => self.on_crash_server(server, generation),
+            Event::Dialed { agent, generation, session, server } => {
+                self.on_dialed(agent, generation, session, server)
             }
             Event::Up(connection) => self.on_up(connection),
             Event::Down(connection) => self.on_down(connection),
-            Event::AgentTick { agent, generation: life } => self.on_agent_tick(agent, life),
-            Event::AgentEvents { agent, generation: life } => self.on_agent_events(agent, life),
-            Event::Performed { agent, generation: life } => self.on_performed(agent, life),
+            Event::AgentTick { agent, generation } => self.on_agent_tick(agent, generation),
+            Event::AgentEvents { agent, generation } => self.on_agent_events(agent, generation),
+            Event::Performed { agent, generation } => self.on_performed(agent, generation),
             Event::WorkEnds { agent } => self.on_work_ends(agent),
-            Event::RestartAgent { agent, generation: life } => {
-                if self.agents[agent].generation == life && self.agents[agent].up.is_none() {
+            Event::RestartAgent { agent, generation } => {
+                if self.agents[agent].generation == generation && self.agents[agent].up.is_none() {
                     self.start_agent(agent);
                 }
             }
             Event::NextRequest => self.on_next_request(),
-            Event::SendRequest { request, attempt: try_number, server } => {
-                self.on_send_request(request, try_number, server);
+            Event::SendRequest { request, attempt, server } => {
+                self.on_send_request(request, attempt, server);
             }
-            Event::Request { request, attempt: try_number, server } => {
-                self.on_request(request, try_number, server)
-            }
-            Event::Response { request, attempt: try_number, server, response: answer } => {
-                if let crate::client::Response::Applied(index, _) = &answer {
+            Event::Request { request, attempt, server } => self.on_request(request, attempt, server),
+            Event::Response { request, attempt, server, response } => {
+                if let crate::client::Response::Applied(index, _) = &response {
                     self.trace.record(&[*index]);
                 }
-                self.on_response(request, try_number, server, answer);
+                self.on_response(request, attempt, server, response);
             }
-            Event::RequestTimeout { request, attempt: try_number } => {
-                self.on_request_timeout(request, try_number)
-            }
+            Event::RequestTimeout { request, attempt } => self.on_request_timeout(request, attempt),
             Event::Locks(event) => self.on_lock_event(event),
             Event::Fault(fault) => self.on_fault(fault),
             Event::Outage(step) => self.on_outage(step),
@@ -276,23 +297,29 @@ impl Simulation {
         }
     }
 
+    /// Winds the workload down after the chaos phase, and fails if that takes too long.
     fn on_check_idle(&mut self) {
         if !self.schedules_stopped {
+            // Schedules are checked and stopped only once a leader has had time to handle the overdue ones.
             let has_leader = self.servers.iter().flat_map(|server| &server.up).any(|up| up.leader.is_some());
-            if !has_leader || self.now < self.leader_since + CATCH_UP_MS {
+            let is_catching_up = self.now < self.leader_since + CATCH_UP_MS;
+            if !has_leader || is_catching_up {
                 if self.now > self.chaos_until + ELECTION_MAX_MS + CATCH_UP_MS {
                     return self.fail("no stable leader after the faults were healed".to_owned());
                 }
                 return self.events.schedule(self.now + CHECK_INTERVAL_MS, Event::CheckIdle);
             }
+
             self.schedules_stopped = true;
             self.check_due_fires_decided();
             self.stop_schedules();
         }
+
         self.remove_dead_hosts();
         self.wind_down_services();
         self.wind_down_pipelines();
         self.replace_tenant();
+
         if self.now > self.chaos_until + self.options.quiet_max {
             let message = self.describe_pending_work();
             return self.fail(message);
@@ -314,6 +341,7 @@ impl Simulation {
         let mut counts = self.counts;
         counts += self.history.lock().counts();
         counts.thaws = self.agents.iter().map(|agent| agent.world.thaws()).sum();
+
         for process in self.agents.iter().filter_map(|agent| agent.up.as_ref()) {
             let metrics = process.supervisor.stats();
             counts.sessions += metrics.sessions;

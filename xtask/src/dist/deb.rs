@@ -15,8 +15,8 @@ pub(super) fn build(tree: &Path, packages: &Path) -> Result<()> {
     let root = workspace::fresh_dir("packing/deb")?;
     let usr = root.join("usr");
     copy(tree, &usr)?;
-    copy("xtask/dist/berth.toml", &root.join("etc/berth/berth.toml"))?;
-    copy("xtask/dist/debian", &root.join("DEBIAN"))?;
+    copy("packaging/berth.toml", &root.join("etc/berth/berth.toml"))?;
+    copy("packaging/debian", &root.join("DEBIAN"))?;
     fs::rename(usr.join("share/zsh/site-functions"), usr.join("share/zsh/vendor-completions"))?;
     for unit in names(&usr.join(UNITS))? {
         replace(&usr.join(UNITS).join(unit), "/usr/local/bin/", "/usr/bin/")?;

@@ -16,10 +16,10 @@ pub(super) const UNITS: &str = "lib/systemd/system";
 
 /// Files to install, as (repository path, installed path).
 const FILES: [(&str, &str); 5] = [
-    ("xtask/dist/systemd", UNITS),
-    ("xtask/dist/sysusers.conf", "lib/sysusers.d/berth.conf"),
-    ("xtask/dist/berth.toml", "share/berth/berth.toml"),
-    ("xtask/dist/monitoring", "share/berth/monitoring"),
+    ("packaging/systemd", UNITS),
+    ("packaging/sysusers.conf", "lib/sysusers.d/berth.conf"),
+    ("packaging/berth.toml", "share/berth/berth.toml"),
+    ("packaging/monitoring", "share/berth/monitoring"),
     ("LICENSE", "share/doc/berth/copyright"),
 ];
 const DOCUMENTS: [&str; 5] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs", "examples"];
@@ -45,7 +45,7 @@ pub(super) fn build(binaries: &Path, tree: &Path, debug: &Path) -> Result<()> {
     fs::remove_dir_all(documents.join("docs/site"))?;
     let notices = documents.join("LIBRARIES");
     write(&notices, libraries()?)?;
-    quiet(command("python3", &["xtask/dist/licenses"]).arg(notices))?;
+    quiet(command("python3", &["packaging/licenses"]).arg(notices))?;
     for (shell, path) in COMPLETIONS {
         // Set `argv[0]`, because the generated completion script uses it to invoke the binary.
         write(

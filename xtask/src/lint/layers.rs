@@ -12,18 +12,22 @@ use crate::command::{cargo, quiet};
 use crate::{client, workspace};
 use modules::Layers;
 
-/// Packages and their forbidden dependencies. The shim runs once per task and outlives its agent, so it has
-/// no async runtime. The Raft log and the proxy know nothing about jobs. The web UI reaches servers only as an API client.
-/// A crash in the search index must not take down a server.
+/// Packages and their forbidden dependencies.
 const FORBIDDEN: [(&str, &[&str]); 9] = [
+    // The deterministic crates do no I/O, and nodes contain no scheduling logic (ADR 55).
     ("berth-types", &["berth-api", "tokio"]),
     ("berth-agent", &["berth-state", "berth-planner"]),
     ("berth-executors", &["berth-state", "berth-planner"]),
     ("berth-planner", &["tokio"]),
+    // A crash in the search index must not take down a server.
     ("berth-cli", &["tantivy"]),
+    // The web UI reaches servers only as an API client.
     ("berth-web", &["berth-scheduler", "berth-raft"]),
+    // The proxy knows nothing about jobs.
     ("berth-proxy", &["berth-types", "berth-proto"]),
+    // A shim forks tasks and outlives its agent, so it has no async runtime.
     ("berth-shim", &["tokio"]),
+    // The Raft log knows nothing about jobs.
     ("berth-raft", &["berth-types", "berth-daemon"]),
 ];
 
@@ -90,6 +94,15 @@ const LAYERS: &[Layers] = &[
         unrestricted: &[],
     },
     Layers {
+        root: "agent/proxy/src/lib.rs",
+        order: &[
+            "frame", "table", "source", "socket", "config", "builtin", "control", "target", "limits",
+            "local", "memory", "link", "upstream", "pool", "backend", "routes", "shared", "peer", "balancer",
+            "http", "frontend", "server",
+        ],
+        unrestricted: &[],
+    },
+    Layers {
         root: "scheduler/src/lib.rs",
         order: &[
             "clock",
@@ -115,6 +128,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         root: "executors/src/lib.rs",
         order: &[
+            "cleanup",
             "inspect",
             "executor",
             "devices",
@@ -165,6 +179,7 @@ pub(super) fn check() -> Result<()> {
     LAYERS.iter().try_for_each(check_modules)
 }
 
+/// Checks that no top-level module of a crate refers to a higher layer.
 fn check_modules(layers: &Layers) -> Result<()> {
     let violations = layers
         .find_violations(|path| fs::read_to_string(workspace::root().join(path)))
@@ -175,6 +190,7 @@ fn check_modules(layers: &Layers) -> Result<()> {
         violations.join("\n"),
         file!()
     );
+
     println!("the modules of {} refer only to lower layers", layers.root);
     Ok(())
 }
@@ -190,6 +206,7 @@ fn check_crates() -> Result<()> {
     Ok(())
 }
 
+/// Checks that the client build has no dependency that would keep it from compiling for macOS.
 fn check_client() -> Result<()> {
     let tree = quiet(cargo(&["tree", "-e", "normal,build", "--prefix", "none"]).args(client::ARGUMENTS))?;
     let found = find_packages(&tree, LINUX_ONLY);
@@ -198,14 +215,17 @@ fn check_client() -> Result<()> {
         "berth-cli must not depend on {} without its `daemons` feature",
         found.join(", ")
     );
+
     println!("the client build depends on no Linux-only crate");
     Ok(())
 }
 
+/// Checks that publishing the Rust SDK would not publish any of the servers' code.
 fn check_sdk() -> Result<()> {
     let tree = quiet(&mut cargo(&["tree", "-p", "berth-client", "-e", "normal,build", "--prefix", "none"]))?;
     let found: BTreeSet<&str> = packages(&tree).filter(|package| is_forbidden_in_sdk(package)).collect();
     ensure!(found.is_empty(), "berth-client must not depend on {}", Vec::from_iter(found).join(", "));
+
     println!("the Rust SDK depends on no code of the servers");
     Ok(())
 }

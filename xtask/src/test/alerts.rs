@@ -1,4 +1,4 @@
-//! Checks the alerts and the dashboard in `xtask/dist/monitoring` with `promtool`.
+//! Checks the alerts and the dashboard in `packaging/monitoring` with `promtool`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -43,15 +43,15 @@ pub(super) fn test() -> Result<()> {
     check_tests_and_runbooks()?;
     let queries = work_dir()?.join("dashboard-queries.yml");
     fs::write(&queries, dashboard_as_rules()?.to_string())?;
-    let files = workspace::root().join("xtask/dist/monitoring");
+    let files = workspace::root().join("packaging/monitoring");
     run(Command::new(promtool).args(["check", "config"]).arg(files.join("prometheus.yml")))?;
     run(Command::new(promtool).args(["test", "rules"]).arg(files.join("alerts.test.yml")))?;
     run(Command::new(promtool).args(["check", "rules"]).arg(queries))
 }
 
 fn check_tests_and_runbooks() -> Result<()> {
-    let rules = read("xtask/dist/monitoring/alerts.yml")?;
-    let cases = read("xtask/dist/monitoring/alerts.test.yml")?;
+    let rules = read("packaging/monitoring/alerts.yml")?;
+    let cases = read("packaging/monitoring/alerts.test.yml")?;
     let alerts: Vec<_> = rules.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n')).collect();
     for (name, rule) in &alerts {
         let path = format!("docs/alerts/{name}.md");
@@ -71,7 +71,7 @@ fn check_tests_and_runbooks() -> Result<()> {
 /// Converts the dashboard's queries to recording rules so that `promtool` can check them.
 fn dashboard_as_rules() -> Result<Value> {
     let dashboard: Value = serde_json::from_str(
-        &read("xtask/dist/monitoring/dashboard.json")?.replace("$__rate_interval", "1m"),
+        &read("packaging/monitoring/dashboard.json")?.replace("$__rate_interval", "1m"),
     )?;
     let panels = dashboard["panels"].as_array().context("the dashboard has no panels")?;
     let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();

@@ -119,7 +119,9 @@ fn kill_tree(pid: Pid) {
             let value = status.lines().find_map(|line| line.strip_prefix(name))?;
             Pid::from_raw(value.trim().parse().ok()?)
         };
-        if let Some(child) = field("Pid:").filter(|_| field("PPid:") == Some(pid)) {
+        if field("PPid:") == Some(pid)
+            && let Some(child) = field("Pid:")
+        {
             kill_tree(child);
         }
     }

@@ -77,7 +77,10 @@ impl Step {
 
     /// Returns the time after which a job of this step is considered hung. It allows for a much slower host.
     pub(super) fn timeout(&self) -> Duration {
-        Duration::from_mins(10 + 4 * self.minutes)
+        const GRACE_MINUTES: u64 = 10;
+        const MAX_SLOWDOWN: u64 = 4;
+
+        Duration::from_mins(GRACE_MINUTES + MAX_SLOWDOWN * self.minutes)
     }
 }
 
@@ -131,6 +134,7 @@ const CORE_CONNECTOR_TESTS: &[&str] = &[
     "connectors::protocol::",
 ];
 
+/// All suites. The number after a step's name is its [duration in minutes](Step::minutes).
 pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: DEFAULT,
@@ -404,10 +408,12 @@ pub(super) const SUITES: &[Suite] = &[
 
 /// Returns whether a test may skip itself in CI, because xtask cannot provide what it needs on this host.
 pub(super) fn is_impossible_on_this_host(test: &str) -> bool {
-    let lacks = |path| !Path::new(path).exists();
+    // Only the freezer of cgroup v1 can make a process unkillable.
+    if test.starts_with("stuck::") {
+        return !Path::new("/sys/fs/cgroup/freezer").exists();
+    }
+
     match test {
-        // Only the freezer of cgroup v1 can make a process unkillable.
-        _ if test.starts_with("stuck::") => lacks("/sys/fs/cgroup/freezer"),
         // These servers are proprietary (ADR 95).
         "connectors::conformance::sql_server" => env::var_os("BERTH_TEST_MSSQL").is_none(),
         "connectors::conformance::oracle" => env::var_os("BERTH_TEST_ORACLE").is_none(),
@@ -427,6 +433,7 @@ fn claims() -> impl Iterator<Item = (&'static Step, &'static str, &'static [&'st
     })
 }
 
+/// Returns whether a step lists this Cargo test target.
 pub(super) fn is_claimed(target: &str) -> bool {
     claims().any(|(_, claimed, _)| claimed == target)
 }
@@ -435,8 +442,19 @@ pub(super) fn is_claimed(target: &str) -> bool {
 /// the earlier step wins.
 pub(super) fn skipped_filters(step: &Step) -> Vec<&'static str> {
     let Action::Tests { target, filters } = step.action else { return Vec::new() };
-    let others = claims().take_while(|(other, ..)| filters.is_empty() || other.name != step.name);
-    others.filter(|(_, claimed, _)| *claimed == target).flat_map(|(.., filters)| filters).copied().collect()
+    let takes_the_rest = filters.is_empty();
+
+    let mut skipped = Vec::new();
+    for (other, other_target, other_filters) in claims() {
+        // A step without filters yields to later steps too.
+        if other.name == step.name && !takes_the_rest {
+            break;
+        }
+        if other_target == target {
+            skipped.extend_from_slice(other_filters);
+        }
+    }
+    skipped
 }
 
 #[cfg(test)]
@@ -474,7 +492,8 @@ mod tests {
 
     /// Returns the words between `start` and `end`.
     fn list<'a>(text: &'a str, start: &str, end: char) -> BTreeSet<&'a str> {
-        let list = text.split_once(start).unwrap().1.split_once(end).unwrap().0;
+        let (_, rest) = text.split_once(start).unwrap();
+        let (list, _) = rest.split_once(end).unwrap();
         list.split([',', ' ', '\n']).filter(|word| !word.is_empty()).collect()
     }
 

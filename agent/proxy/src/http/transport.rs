@@ -1,10 +1,9 @@
-//! The two connections under hyper, which by itself passes on neither a half-close nor a reset.
+//! A client's connection under hyper, which by itself passes on neither a half-close nor a reset.
 
 use std::io;
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -12,8 +11,6 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::socket::{ReadFirst, Stream};
 
 /// How long a client may keep sending after the last response.
 const LINGER_MAX: Duration = Duration::from_secs(5);
@@ -86,59 +83,5 @@ impl AsyncWrite for ClientSocket {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(SockRef::from(&*self.0).shutdown(Shutdown::Write))
-    }
-}
-
-/// A connection to an instance.
-pub(super) struct InstanceSocket {
-    stream: ReadFirst<Stream>,
-    /// Once this is set, the next flush closes the sending side. hyper flushes whenever it is polled and has written all.
-    half_close: Arc<AtomicBool>,
-    is_shut_down: bool,
-}
-
-impl InstanceSocket {
-    pub(super) fn new(stream: Stream, half_close: Arc<AtomicBool>) -> InstanceSocket {
-        InstanceSocket { stream: ReadFirst::new(stream), half_close, is_shut_down: false }
-    }
-
-    pub(super) fn abort(self) {
-        crate::socket::abort_stream(self.stream.stream);
-    }
-}
-
-impl AsyncRead for InstanceSocket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for InstanceSocket {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.half_close.load(Ordering::Relaxed) {
-            return self.poll_shutdown(context);
-        }
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.is_shut_down {
-            // If the instance has closed already, reading shows how.
-            let _ = ready!(Pin::new(&mut self.stream.stream).poll_shutdown(context));
-            self.is_shut_down = true;
-        }
-        Poll::Ready(Ok(()))
     }
 }

@@ -10,7 +10,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::listeners::Ports;
-use super::{Error, HOUSEKEEPING_INTERVAL, Proxy};
+use super::{Error, HOUSEKEEPING_INTERVAL};
+use crate::shared::Proxy;
 use crate::table::Table;
 
 const TABLE: &str = "table.json";

@@ -15,9 +15,10 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Error, Proxy};
+use super::Error;
+use crate::shared::Proxy;
 use crate::socket::{self, BACKLOG};
-use crate::{frontend, peer};
+use crate::{balancer, frontend, peer};
 
 /// The delay after `accept` fails, for example because the process is out of file descriptors.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -139,7 +140,7 @@ impl Listeners {
         let mut wanted = BTreeSet::new();
         for (port, route) in self.proxy.routes.load().published() {
             let all = route.backends().count();
-            let gone = route.backends().filter(|backend| backend.is_gone(&self.proxy)).count();
+            let gone = route.backends().filter(|backend| balancer::is_gone(&self.proxy, backend)).count();
             // A connection to a service without instances can start one, but only through the agent.
             if gone == all && (all > 0 || is_agent_down) {
                 self.dead_ends.insert(port, earlier.get(&port).copied().unwrap_or_else(Instant::now));

@@ -8,9 +8,10 @@ use std::{fs, io};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
-use super::{HOUSEKEEPING_INTERVAL, Proxy};
+use super::HOUSEKEEPING_INTERVAL;
 use crate::control::{self, Request};
 use crate::frame;
+use crate::shared::Proxy;
 
 /// How long HTTP clients have to receive `Connection: close` before their idle connections are closed.
 const GRACE: Duration = Duration::from_secs(2);
@@ -39,6 +40,7 @@ pub(super) async fn run(proxy: &Proxy, successor: std::os::unix::net::UnixStream
             () = proxy.stopped.cancelled() => break,
         }
     }
+    // If this fails, the next client that gets no answer removes the directory.
     let _ = fs::remove_dir_all(dir);
     Ok(())
 }

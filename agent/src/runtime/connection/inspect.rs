@@ -90,6 +90,7 @@ impl InspectHandler {
                 return tracing::debug!(code = ?status.code(), reason = status.message(), "the inspection client disconnected");
             }
         };
+
         let (slots, tenant) = match &open.purpose {
             Some(Purpose::Exec(exec)) => (&self.execs, self.tenant_of(exec.attempt).await),
             Some(Purpose::Files(files)) => (&self.file_reads, self.tenant_of(files.attempt).await),
@@ -97,6 +98,7 @@ impl InspectHandler {
             // Usage requests are short, and can cover several tenants.
             Some(Purpose::Measure(_)) | None => (&self.usage_reads, String::new()),
         };
+
         let result = match slots.take(tenant) {
             None => Err(unavailable(
                 "too many concurrent exec, file, usage or metrics requests on the node".to_owned(),
@@ -112,6 +114,7 @@ impl InspectHandler {
         if let Err(error) = result {
             let _ = responses.send(InspectionFrame { message: Some(Answer::Error(error)) }).await;
         }
+
         // Wait for the server to close the RPC once it has read everything. Closing it here would lose
         // responses in flight.
         drop(responses);
@@ -128,15 +131,14 @@ impl InspectHandler {
         &self,
         attempt: u64,
     ) -> Result<(AttemptLocation, Arc<dyn Inspector>), InspectionError> {
-        let location = self.handle.locate(AttemptHandle(attempt)).await.filter(|location| !location.finished);
-        let error = || InspectionError {
-            code: Code::NotRunning.into(),
-            message: "the task is not running".to_owned(),
+        let location = self.handle.locate(AttemptHandle(attempt)).await;
+        let Some(location) = location.filter(|location| !location.finished) else {
+            return Err(not_running("the task is not running".to_owned()));
         };
-        let location = location.ok_or_else(error)?;
-        let inspector = self.inspectors.get(&location.kind).cloned();
-        let inspector = inspector
-            .ok_or_else(|| unavailable("this task's executor does not support inspection".to_owned()))?;
+
+        let Some(inspector) = self.inspectors.get(&location.kind).cloned() else {
+            return Err(unavailable("this task's executor does not support inspection".to_owned()));
+        };
         Ok((location, inspector))
     }
 
@@ -156,12 +158,14 @@ impl InspectHandler {
         if spec.command.first().is_none_or(String::is_empty) {
             return Err(unavailable("the command is empty".to_owned()));
         }
+
         tracing::info!(attempt = location.name, program = spec.command[0], "executing a command in a task");
         let (to_process, input) = mpsc::channel(QUEUE_CAPACITY);
         let (output, mut from_process) = mpsc::channel(QUEUE_CAPACITY);
         let target = AttemptRef { name: &location.name, dir: &location.dir };
         let mut process = JoinSet::new();
         process.spawn(inspector.exec(target, spec, ExecChannels { input, output }));
+
         let forward_output = async {
             while let Some(frame) = from_process.recv().await {
                 let Some(response) = to_response(frame) else { continue };
@@ -176,6 +180,7 @@ impl InspectHandler {
             () = forward_input(inputs, to_process, responses) => {}
             () = responses.closed() => {}
         }
+
         // If the client has disconnected, dropping the receiver terminates the process.
         drop(from_process);
         let _ = timeout(EXEC_EXIT_TIMEOUT, process.join_next()).await;
@@ -190,10 +195,13 @@ impl InspectHandler {
             message: "the node has already deleted this task's files and logs".to_owned(),
         };
         let location = location.ok_or_else(deleted)?;
+
+        // Anything but a single name could lead out of the run directories.
         let name = PathBuf::from(&files.run_dir);
         if name.components().count() != 1 || name.file_name().is_none() {
             return Err(unavailable("invalid run directory name".to_owned()));
         }
+
         let roots = Roots { attempt: location.dir, run: self.run_dirs.join(name) };
         let responses = responses.clone();
         // Read on the blocking pool, so that a hung mount only ties up one thread.
@@ -203,6 +211,7 @@ impl InspectHandler {
                 responses.blocking_send(InspectionFrame { message: Some(response) }).is_ok()
             })
         });
+
         match sent.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(InspectionError { code: Code::NoFile.into(), message: error.to_string() }),
@@ -211,10 +220,11 @@ impl InspectHandler {
     }
 
     async fn scrape(&self, attempt: u64, responses: &ResponseSender) -> Result<(), InspectionError> {
-        let text = self.monitors.scrape(AttemptHandle(attempt)).await.ok_or_else(|| InspectionError {
-            code: Code::NotRunning.into(),
-            message: "the task is not a running service".to_owned(),
-        })?;
+        let Some(text) = self.monitors.scrape(AttemptHandle(attempt)).await else {
+            return Err(not_running("the task is not a running service".to_owned()));
+        };
+
+        // This fails only if the client has left.
         let _ = responses.send(InspectionFrame { message: Some(Answer::Metrics(text)) }).await;
         Ok(())
     }
@@ -227,6 +237,7 @@ impl InspectHandler {
             let reported = Progress::load(&location.dir).map(progress);
             Some(Measurement { attempt, usage: used.map(usage), progress: reported })
         });
+
         let mut measured = pin!(measured.buffer_unordered(USAGE_CONCURRENCY));
         while let Some(one) = measured.next().await {
             let Some(one) = one else { continue };
@@ -280,7 +291,7 @@ fn to_response(frame: Frame) -> Option<Answer> {
         Frame::Output(Stream::Stderr, bytes) => Written::Stderr(bytes.into()),
         Frame::Exited(code) => Written::ExitCode(code),
         Frame::Failed(message) => {
-            return Some(Answer::Error(InspectionError { code: Code::NotRunning.into(), message }));
+            return Some(Answer::Error(not_running(message)));
         }
         Frame::Spec(_) | Frame::Input(_) | Frame::EndOfInput | Frame::Resize(_) => return None,
     };
@@ -301,7 +312,7 @@ fn usage(used: LiveUsage) -> Usage {
         memory_peak_bytes: used.usage.memory_peak,
         processes: used.usage.pids,
         read_bytes: used.io.map(|(read, _)| read),
-        written_bytes: used.io.map(|(_, to_response)| to_response),
+        written_bytes: used.io.map(|(_, written)| written),
     }
 }
 
@@ -319,4 +330,8 @@ fn progress(reported: Progress) -> v1::Progress {
 
 fn unavailable(message: String) -> InspectionError {
     InspectionError { code: Code::Unable.into(), message }
+}
+
+fn not_running(message: String) -> InspectionError {
+    InspectionError { code: Code::NotRunning.into(), message }
 }

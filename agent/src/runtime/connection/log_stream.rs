@@ -21,6 +21,8 @@ const QUEUE_CAPACITY: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval for checking whether followed attempts have finished and whether readers have stalled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause while no log is open. A request ends it.
+const IDLE_PAUSE: Duration = Duration::from_secs(3600);
 
 type Frames = mpsc::Sender<proto::LogFrame>;
 
@@ -36,6 +38,7 @@ pub(crate) async fn serve(channel: ServerChannel, fence: HighestFence, context: 
     if frames.send(hello).await.is_err() {
         return;
     }
+
     let mut client = AgentsClient::new(channel.clone());
     let mut requests = match client.logs(ReceiverStream::new(queue)).await {
         Ok(response) => response.into_inner(),
@@ -44,12 +47,13 @@ pub(crate) async fn serve(channel: ServerChannel, fence: HighestFence, context: 
             return;
         }
     };
+
     let mut server = LogServer::new(OPEN_MAX);
     let mut check_at = tokio::time::Instant::now() + CHECK_INTERVAL;
-    let mut idle = Duration::ZERO;
+    let mut poll_delay = Duration::ZERO;
     loop {
         // With no log open, there is nothing to poll until a request arrives.
-        let pause = if server.is_empty() { Duration::from_secs(3600) } else { idle };
+        let pause = if server.is_empty() { IDLE_PAUSE } else { poll_delay };
         tokio::select! {
             biased;
             request = requests.message() => match request {
@@ -65,6 +69,7 @@ pub(crate) async fn serve(channel: ServerChannel, fence: HighestFence, context: 
             },
             () = tokio::time::sleep(pause) => {}
         }
+
         if tokio::time::Instant::now() >= check_at {
             check_at = tokio::time::Instant::now() + CHECK_INTERVAL;
             for attempt in server.followed() {
@@ -73,14 +78,16 @@ pub(crate) async fn serve(channel: ServerChannel, fence: HighestFence, context: 
                 }
             }
         }
-        // Reading files may block.
+
+        // Reading files may block, so the server moves to the blocking pool and back.
         let polling = tokio::task::spawn_blocking(move || {
             let result = server.poll(Now::read().boot);
             (server, result)
         });
-        let Ok((returned, PollResult { frames: responses, has_more: again })) = polling.await else { return };
+        let Ok((returned, PollResult { frames: responses, has_more })) = polling.await else { return };
         server = returned;
-        idle = if again { Duration::ZERO } else { POLL_INTERVAL };
+        poll_delay = if has_more { Duration::ZERO } else { POLL_INTERVAL };
+
         for (id, frame) in responses {
             if frames.send(proto::LogFrame { id, message: Some(frame) }).await.is_err() {
                 return;
@@ -98,6 +105,7 @@ async fn handle_request(
     frames: &Frames,
 ) -> Option<LogServer> {
     use proto::log_request::Message;
+
     let id = request.id;
     let now = Now::read().boot;
     let response = match request.message {
@@ -128,6 +136,7 @@ async fn handle_request(
         }
         None => Some(invalid_request()),
     };
+
     if let Some(frame) = response {
         frames.send(proto::LogFrame { id, message: Some(frame) }).await.ok()?;
     }

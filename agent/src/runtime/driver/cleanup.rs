@@ -14,7 +14,7 @@ use super::{Driver, Request};
 use crate::cleanup::disk_quota;
 use crate::cleanup::erasure::FileErasure;
 use crate::disk::quota::LARGE;
-use crate::disk::{TRASH, measure, trash};
+use crate::disk::{TRASH, log_failure, measure, trash};
 use crate::inventory::disk_shortage;
 use crate::staging::uploads;
 use crate::supervisor::Input;
@@ -31,12 +31,15 @@ impl Driver {
     /// Measures attempts, empties the trash and enforces disk quotas in the background.
     pub(super) fn spawn_cleanup(&mut self) {
         let Ok(mut quotas) = Arc::clone(&self.deps.quotas).try_lock_owned() else {
+            // The previous cleanup, or an erasure, is still running.
             self.next_cleanup = Instant::now() + RETRY_INTERVAL;
             return;
         };
+
         let deps = &self.deps;
-        let is_due = self.cleanup_count.is_multiple_of(MEASURE_EVERY);
+        let measures_forgotten = self.cleanup_count.is_multiple_of(MEASURE_EVERY);
         self.cleanup_count += 1;
+
         let limited = deps.supervisor.disk_limited_dirs();
         let data_dir = deps.config.data_dir.clone();
         let users = deps.supervisor.disk_users();
@@ -44,29 +47,34 @@ impl Driver {
         let handle = deps.handle.clone();
         let stop = deps.tasks.token();
         let stuck = deps.metrics.stuck();
+
         let work = move || {
             let stop = || stop.is_cancelled();
             let send = |input| tokio::runtime::Handle::current().block_on(handle.input(input));
+
             send(Input::DiskUsage(measure::attempt_usage(&limited, 0, &stop)));
             send(Input::EvictForQuota { attempts: Vec::new(), uploads: uploads::stale(&data_dir) });
-            if is_due {
+            if measures_forgotten {
                 let sizes = users
                     .forgotten
                     .iter()
                     .map(|(attempt, (dir, _))| (*attempt, measure::bytes_in(dir, &stop)));
                 send(Input::Sizes(sizes.collect()));
             }
+
             // On a full disk, it would be too late to create the directory through which space is freed.
-            let _ = trash::create_trash_dir(&data_dir.join(TRASH));
-            stuck.set(i64::try_from(trash::empty(&data_dir.join(TRASH), stop).stuck).unwrap_or(i64::MAX));
-            let has_deleted = free_space(
-                users.forgotten.values().map(|(dir, _)| dir.join(TASK_DIR)),
-                || {
-                    disk_shortage(&data_dir).is_some()
-                        || quotas.as_ref().is_some_and(|quotas| quotas.missing_bytes() > 0)
-                },
-                &stop,
-            );
+            let trash_dir = data_dir.join(TRASH);
+            log_failure(trash::create_trash_dir(&trash_dir), "create", &trash_dir);
+            let emptied = trash::empty(&trash_dir, stop);
+            stuck.set(i64::try_from(emptied.stuck).unwrap_or(i64::MAX));
+
+            let task_dirs = users.forgotten.values().map(|(dir, _)| dir.join(TASK_DIR));
+            let is_full = || {
+                disk_shortage(&data_dir).is_some()
+                    || quotas.as_ref().is_some_and(|quotas| quotas.missing_bytes() > 0)
+            };
+            let has_deleted = free_space(task_dirs, is_full, &stop);
+
             let Some(quotas) = quotas.as_mut() else { return };
             if has_deleted {
                 quotas.clear_sizes();
@@ -75,14 +83,15 @@ impl Driver {
             send(Input::QuotaExceeded { blocked: actions.blocked.clone(), stop: actions.stop.clone() });
             send(disk_quota::evictions(&actions));
             quotas.reclaim(&actions, &users, &stop);
+
             if !actions.is_empty() || quotas.missing_bytes() > 0 {
                 // Wait longer before the next cleanup if this one was slow. The send only fails during
                 // shutdown.
-                let _ = handle
-                    .requests
-                    .blocking_send(Request::Cleanup(RETRY_INTERVAL.max(4 * started.elapsed())));
+                let delay = RETRY_INTERVAL.max(4 * started.elapsed());
+                let _ = handle.requests.blocking_send(Request::Cleanup(delay));
             }
         };
+
         deps.tasks.spawn("agent.cleanup", OnFailure::Log, async move {
             let _ = tokio::task::spawn_blocking(work).await;
         });
@@ -125,7 +134,10 @@ fn free_space(
     let mut large: Vec<(u64, PathBuf)> = sizes.filter(|(bytes, _)| *bytes >= LARGE).collect();
     large.sort();
     let has_large = !large.is_empty();
-    while let Some((_, dir)) = large.pop().filter(|_| is_full()) {
+
+    while let Some((_, dir)) = large.pop()
+        && is_full()
+    {
         tracing::warn!(dir = %dir.display(), "the disk is full: deleting the files of a finished task");
         // Delete in place, because a rename into the trash may need free space.
         trash::empty(&dir, stop);
@@ -149,8 +161,10 @@ mod tests {
             dir
         });
         let left = || dirs.each_ref().map(|dir| dir.join("work/file").exists());
+
         free_space(dirs.iter().cloned(), || left()[0], &|| false);
         assert_eq!(left(), [false, true, true]);
+
         free_space(dirs.iter().cloned(), || true, &|| false);
         assert_eq!(left(), [false, false, true]);
     }

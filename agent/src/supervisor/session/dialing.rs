@@ -58,6 +58,7 @@ impl ServerSelector {
         if advertised.is_empty() || is_local {
             return;
         }
+
         self.servers.truncate(self.configured);
         self.standbys.clear();
         self.advertised = advertised.iter().map(|server| server.address.clone()).collect();
@@ -69,6 +70,7 @@ impl ServerSelector {
                 self.servers.push(address);
             }
         }
+
         self.advertised.sort_by_key(|address| self.standbys.contains(address));
         self.next %= self.servers.len().max(1);
     }
@@ -89,16 +91,22 @@ impl ServerSelector {
         if let Some(hint) = self.hint.take() {
             return hint;
         }
+
         let is_site_down = self.unanswered + self.standbys.len() >= self.servers.len();
         loop {
             let address = self.servers.get(self.next).cloned().unwrap_or_default();
-            self.round += usize::from(self.next == 0);
+            if self.next == 0 {
+                self.round += 1;
+            }
             self.next = (self.next + 1) % self.servers.len().max(1);
+
             if !self.standbys.contains(&address) {
                 self.unanswered += 1;
                 return address;
             }
-            if is_site_down || self.standbys[self.round % self.standbys.len()] == address {
+
+            let standby_of_round = &self.standbys[self.round % self.standbys.len()];
+            if is_site_down || *standby_of_round == address {
                 return address;
             }
         }
@@ -115,6 +123,7 @@ impl ServerSelector {
     pub fn on_success(&mut self, address: &str) {
         self.failures = 0;
         self.on_response(address);
+
         // If this session is lost, try the other servers first.
         if let Some(at) = self.servers.iter().position(|server| server == address) {
             self.next = (at + 1) % self.servers.len();
@@ -126,12 +135,15 @@ impl ServerSelector {
     pub fn on_failure(&mut self, hint: Option<String>, max_backoff: Millis) -> Millis {
         self.hint = hint;
         self.failures = self.failures.saturating_add(1);
+
         // A round consists of one try per server plus one for a leader hint. The first round has no backoff.
         let round = self.failures / u32::try_from(self.servers.len() + 1).unwrap_or(u32::MAX);
         if round == 0 {
             return Millis(0);
         }
-        let wait = INITIAL_BACKOFF.0.saturating_mul(1 << (round - 1).min(20)).min(max_backoff.0);
+
+        let doublings = (round - 1).min(20);
+        let wait = INITIAL_BACKOFF.0.saturating_mul(1 << doublings).min(max_backoff.0);
         self.random_delay(Millis(wait))
     }
 

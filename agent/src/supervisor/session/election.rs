@@ -19,14 +19,18 @@ impl Election {
     /// Records the response to a request sent at `sent`. Returns a time at which the cluster had no leader,
     /// if the responses prove one.
     pub fn observe(&mut self, status: ElectionStatus, sent: BootTime) -> Option<BootTime> {
+        // The server has not said who it is.
         if status.member == 0 {
             return None;
         }
+
         if !status.leaderless {
             self.leaderless.remove(&status.member);
             return None;
         }
         self.leaderless.insert(status.member, sent);
+
+        // Of the most recent responses that form a majority, the oldest gives the time.
         let mut latest: Vec<BootTime> = self.leaderless.values().copied().collect();
         latest.sort_unstable_by(|a, b| b.cmp(a));
         let half = usize::try_from(status.members / 2).unwrap_or(usize::MAX);

@@ -33,7 +33,8 @@ impl Timeouts {
     }
 
     pub(super) fn on_timeout(&mut self) {
-        self.factors.insert(self.server.clone(), (2 * self.factor()).min(FACTOR_MAX));
+        let doubled = (2 * self.factor()).min(FACTOR_MAX);
+        self.factors.insert(self.server.clone(), doubled);
     }
 
     /// Handles a rejection, which may name the leader. The other servers may be switched off, and waiting longer for them
@@ -43,7 +44,12 @@ impl Timeouts {
     }
 
     pub(super) fn on_heartbeat_ack(&mut self, round_trip: Millis) {
-        self.prompt_acks = if round_trip <= PROMPT { self.prompt_acks.saturating_add(1) } else { 0 };
+        if round_trip > PROMPT {
+            self.prompt_acks = 0;
+            return;
+        }
+
+        self.prompt_acks = self.prompt_acks.saturating_add(1);
         if self.prompt_acks >= PROMPT_ACKS {
             self.factors.clear();
         }

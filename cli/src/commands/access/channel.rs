@@ -62,21 +62,19 @@ impl Channel {
                     None => prompt_definition(&kind.unwrap_or_default())?,
                 };
                 client.set_secret(&tenant, &format!("{CHANNEL_PREFIX}{name}"), &definition).await?;
+
                 let text =
                     format!("{name}: set; check it with `berth notify test {name} --tenant {tenant}`\n");
                 session.output.data(|| text, || json!({ "tenant": tenant, "name": name, "set": true }))
             }
             Channel::List { tenant } => {
                 let secrets = client.secrets(tenant.as_deref().unwrap_or_default()).await?;
-                let channels: Vec<SecretView> = secrets
-                    .into_iter()
-                    .filter_map(|secret| {
-                        Some(SecretView {
-                            name: secret.name.strip_prefix(CHANNEL_PREFIX)?.to_owned(),
-                            ..secret
-                        })
-                    })
-                    .collect();
+                let mut channels = Vec::new();
+                for secret in secrets {
+                    let Some(name) = secret.name.strip_prefix(CHANNEL_PREFIX) else { continue };
+                    channels.push(SecretView { name: name.to_owned(), ..secret });
+                }
+
                 let json = || json!({ "channels": json::render_all(&channels) });
                 session.output.data(|| table("CHANNEL", &channels), json)
             }

@@ -43,21 +43,17 @@ impl ContextCommand {
                     return Err(Failure::usage("--server is required to add a context".to_owned())
                         .help(format!("berth context add {name} --server HOST:7070")));
                 }
+
                 let servers = session.config()?.endpoints;
-                if contexts
-                    .all
-                    .get(&name)
-                    .is_some_and(|existing| existing.token.is_some() && existing.servers != servers)
-                {
+                let existing = contexts.all.get(&name);
+                if existing.is_some_and(|existing| existing.token.is_some() && existing.servers != servers) {
                     // Refuse to change the addresses: the new servers may belong to someone else, and must
                     // not receive the existing token.
-                    return Err(Failure::new(
-                        Exit::QuotaOrConflict,
-                        None,
-                        format!("context `{name}` already exists and has a token"),
-                    )
-                    .help(format!("run `berth context delete {name}` first, or choose another name")));
+                    let message = format!("context `{name}` already exists and has a token");
+                    let help = format!("run `berth context delete {name}` first, or choose another name");
+                    return Err(Failure::new(Exit::QuotaOrConflict, None, message).help(help));
                 }
+
                 let before = contexts.all.remove(&name).unwrap_or_default();
                 contexts.all.insert(name.clone(), Context { servers, ..before });
                 contexts.current.get_or_insert_with(|| name.clone());
@@ -71,11 +67,14 @@ impl ContextCommand {
             ContextCommand::Delete { name } => {
                 contexts.find(Some(&name))?;
                 contexts.all.remove(&name);
-                contexts.current = contexts.current.filter(|current| *current != name);
+                if contexts.current.as_ref() == Some(&name) {
+                    contexts.current = None;
+                }
                 (name, "deleted")
             }
         };
         contexts.save()?;
+
         let is_current = contexts.current.as_ref() == Some(&name);
         let text = format!("{}: {done}\n", berth_spec::escape(&name));
         session.output.data(|| text, || json!({ "context": name, "current": is_current }))

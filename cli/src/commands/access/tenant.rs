@@ -79,12 +79,12 @@ impl Tenant {
             }
             Tenant::Delete { name } => {
                 client.delete_tenant(&name).await?;
-                session
-                    .output
-                    .info(&format!("erasing its past runs and logs; see `berth tenant erasures {name}`"));
-                session
-                    .output
-                    .data(|| format!("{name}: deleted\n"), || json!({ "tenant": name, "deleted": true }))
+
+                let hint = format!("erasing its past runs and logs; see `berth tenant erasures {name}`");
+                session.output.info(&hint);
+
+                let json = || json!({ "tenant": name, "deleted": true });
+                session.output.data(|| format!("{name}: deleted\n"), json)
             }
             Tenant::Erase(erase) => Box::pin(erase.run(session, &client)).await,
             Tenant::Erasures { name } => Box::pin(erase::show(session, &client, name.as_deref())).await,

@@ -63,6 +63,7 @@ impl Token {
                     lifetime: expires.map(DurationArg::get),
                 };
                 let token = client.create_token(access).await?;
+
                 if expires.is_none() {
                     report_inherited_expiry(session, &client, tenant, short).await;
                 }
@@ -83,6 +84,7 @@ impl Token {
                 let (tenant, short) = split_name(&name);
                 let created = if keep_created { CreatedTokens::Keep } else { CreatedTokens::Revoke };
                 let others = client.revoke_token(tenant, short, created).await?;
+
                 let lines = [&name].into_iter().chain(&others).map(|name| escape(name) + ": revoked\n");
                 let json = || json!({ "name": name, "revoked": true, "also_revoked": others });
                 session.output.data(|| lines.collect(), json)

@@ -112,7 +112,7 @@ pub(crate) enum Node {
 
 impl Node {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        // It has its own client. The session would report an unused one as unresponsive.
+        // `leave` creates its own client. The session would report an unused one as unresponsive.
         if let Node::Leave(leave) = self {
             return Box::pin(leave.run(session)).await;
         }
@@ -143,6 +143,7 @@ impl Node {
                     client.drain(&name, deadline).await?;
                 }
                 warn_about_volumes(session, &client, &name).await;
+
                 if wait {
                     return Box::pin(wait_until_drained(session, &client, &name, timeout)).await;
                 }
@@ -165,9 +166,9 @@ impl Node {
                 session.output.info(&format!(
                     "once the host is off, run `berth node remove --dead {escaped}` to reschedule its tasks"
                 ));
-                session
-                    .output
-                    .data(|| format!("{escaped}: revoked\n"), || json!({ "name": name, "revoked": true }))
+
+                let json = || json!({ "name": name, "revoked": true });
+                session.output.data(|| format!("{escaped}: revoked\n"), json)
             }
             Node::Bind { name, flags, no_attributes, all_tenants } => {
                 let binding = flags.into_binding();
@@ -192,11 +193,11 @@ impl Node {
                         "these volumes are lost with the node, and service instances get empty ones: {names}"
                     ));
                 }
+
                 client.remove_node(&name, dead).await?;
                 let text = format!("{}: removed\n", berth_spec::escape(&name));
-                session
-                    .output
-                    .data(|| text, || json!({ "name": name, "removed": true, "lost_volumes": volumes }))
+                let json = || json!({ "name": name, "removed": true, "lost_volumes": volumes });
+                session.output.data(|| text, json)
             }
         }
     }
@@ -211,13 +212,12 @@ async fn bind(
 ) -> Result<Exit, Failure> {
     client.bind_node(name, binding, paths).await?;
     let node = client.node(name).await?;
-    let status = node
-        .binding
-        .as_ref()
-        .map_or("unbound".to_owned(), |binding| format!("bound to {}", view::binding(binding)));
-    session
-        .output
-        .data(|| format!("{}\n", berth_spec::escape(&format!("{name}: {status}"))), || json::render(&node))
+
+    let status = match &node.binding {
+        Some(binding) => format!("{name}: bound to {}", view::binding(binding)),
+        None => format!("{name}: unbound"),
+    };
+    session.output.data(|| format!("{}\n", berth_spec::escape(&status)), || json::render(&node))
 }
 
 /// Warns about volumes on a draining node, because tasks that use them cannot run anywhere else.
@@ -248,6 +248,7 @@ fn status_line(node: &NodeView) -> String {
     let tasks = if node.attempts == 0 { "no tasks".to_owned() } else { pluralize(node.attempts, "task") };
     let runs =
         if node.runs == 0 { String::new() } else { format!(", files of {}", pluralize(node.runs, "run")) };
+
     let deadline = match node.drain.as_ref().and_then(|drain| drain.deadline.map(time::timestamp_ms)) {
         Some(at) if view::has_work(node) => format!(", deadline {}", units::relative(units::now_ms(), at)),
         Some(_) | None => String::new(),
@@ -257,18 +258,19 @@ fn status_line(node: &NodeView) -> String {
 
 /// Describes the service instances that are still on a node, and the unready ones for which they may be waiting.
 async fn remaining_instances(client: &Client, node: &str) -> Result<BTreeSet<String>, Error> {
+    let services = client.services(None, None).collect().await?;
+
     let mut lines = BTreeSet::new();
-    for listed in client.services(None, None).collect().await?.iter().filter(|service| !service.settled) {
+    for listed in services.iter().filter(|service| !service.settled) {
         let instances = client.service(&listed.tenant, &listed.name).await?.instances;
-        if instances.iter().any(|instance| instance.node == node) {
-            let relevant = instances
-                .iter()
-                .filter(|instance| instance.node == node || instance.state() != ServiceInstanceState::Ready);
-            lines.extend(
-                relevant.map(|instance| {
-                    format!("{}/{}", listed.tenant, crate::view::service::instance(instance))
-                }),
-            );
+        if !instances.iter().any(|instance| instance.node == node) {
+            continue;
+        }
+
+        for instance in &instances {
+            if instance.node == node || instance.state() != ServiceInstanceState::Ready {
+                lines.insert(format!("{}/{}", listed.tenant, crate::view::service::instance(instance)));
+            }
         }
     }
     Ok(lines)
@@ -285,7 +287,8 @@ async fn wait_until_drained(
         drained = Box::pin(follow_drain(session, client, name)) => drained,
         () = tokio::time::sleep(limit.map_or(Duration::MAX, DurationArg::get)) => {
             let message = format!("timed out waiting for node {} to drain; the drain continues", berth_spec::escape(name));
-            Err(Failure::new(Exit::TimedOut, None, message).help(format!("run `berth node show {name}` to see the remaining tasks")))
+            let help = format!("run `berth node show {name}` to see the remaining tasks");
+            Err(Failure::new(Exit::TimedOut, None, message).help(help))
         }
         _ = tokio::signal::ctrl_c() => {
             session.output.info("\nthe drain continues. Status: berth node show NAME   cancel: berth node undrain NAME");
@@ -300,6 +303,7 @@ async fn follow_drain(session: &Session, client: &Client, name: &str) -> Result<
     let mut last_reported = None;
     let mut reasons = BTreeSet::new();
     let mut next_explanation = Instant::now() + DRAIN_EXPLAIN_INTERVAL;
+
     loop {
         match reconnecting.node(name).await {
             Ok(node) if node.drain.is_none() => {
@@ -318,12 +322,13 @@ async fn follow_drain(session: &Session, client: &Client, name: &str) -> Result<
                 if last_reported.replace(node.attempts) != Some(node.attempts) {
                     session.output.info(&status_line(&node));
                 }
+
                 if Instant::now() >= next_explanation {
                     // The reasons are only a help, so the wait goes on without them.
                     let current = Box::pin(remaining_instances(client, name)).await.unwrap_or_default();
-                    current
-                        .difference(&reasons)
-                        .for_each(|line| session.output.info(&berth_spec::escape(line)));
+                    for line in current.difference(&reasons) {
+                        session.output.info(&berth_spec::escape(line));
+                    }
                     reasons = current;
                     next_explanation = Instant::now() + DRAIN_EXPLAIN_INTERVAL;
                 }
@@ -335,13 +340,14 @@ async fn follow_drain(session: &Session, client: &Client, name: &str) -> Result<
             }
             Err(error) => return Err(error.into()),
         }
+
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use berth_client::api::DrainView;
+    use berth_client::api::{DrainView, NodeState};
 
     use super::*;
 
@@ -349,7 +355,7 @@ mod tests {
     fn status_line_shows_remaining_tasks() {
         let node = |attempts| NodeView {
             name: "n1".into(),
-            state: 1,
+            state: NodeState::Ready.into(),
             attempts,
             drain: Some(DrainView::default()),
             ..NodeView::default()

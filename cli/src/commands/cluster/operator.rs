@@ -151,7 +151,9 @@ async fn reset_clock(session: &Session, client: &Client) -> Result<Exit, Failure
              now and let those times fire again, run `berth job pause {job}` and `berth job resume {job}`"
         ));
     }
-    let [from, to] = [reset.old_time, reset.new_time].map(|at| Timestamp(time::timestamp_ms(at)).rfc3339());
+
+    let from = Timestamp(time::timestamp_ms(reset.old_time)).rfc3339();
+    let to = Timestamp(time::timestamp_ms(reset.new_time)).rfc3339();
     session.output.data(|| format!("cluster time reset from {from} to {to}\n"), || json::render(&reset))
 }
 
@@ -173,10 +175,12 @@ impl Operator {
             Operator::Add { address } => {
                 let added = client.add_member(&address).await?;
                 let id = added.id;
+
                 // The member has been added, so a failure to list the others is not an error.
                 let members = client.members().await.unwrap_or_default();
                 let command = start_command(&added, &address, &members);
                 let json = || json!({ "id": id, "cluster_id": added.cluster_id, "address": address, "start": command });
+
                 session.output.info(&format!(
                     "added server {id} at {}; start it on that host with an empty data directory:",
                     berth_spec::escape(&address),
@@ -208,10 +212,8 @@ impl Operator {
                     ),
                     None => "maintenance window ended\n".to_owned(),
                 };
-                session.output.data(
-                    || text,
-                    || json!({ "maintenance_ms": duration.map(|duration| duration.millis().0) }),
-                )
+                let json = || json!({ "maintenance_ms": duration.map(|duration| duration.millis().0) });
+                session.output.data(|| text, json)
             }
             Operator::StopAfter { duration } => {
                 client.set_stop_after(duration.get()).await?;
@@ -225,6 +227,7 @@ impl Operator {
                     bytes: memory,
                 };
                 client.set_retention(keep).await?;
+
                 let json = || {
                     json!({
                         "succeeded_ms": succeeded.map(|duration| duration.millis().0),
@@ -296,12 +299,15 @@ fn print_status(
                 Err(error) => json!({ "server": endpoint, "error": error.to_string() }),
             })
             .collect();
-        json!({ "servers": servers, "unreachable": unreachable.iter().map(|member| member.id).collect::<Vec<u64>>() })
+        let unreachable_ids: Vec<u64> = unreachable.iter().map(|member| member.id).collect();
+        json!({ "servers": servers, "unreachable": unreachable_ids })
     };
     session.output.data(|| view::status(responses), json)?;
+
     for member in &unreachable {
         session.output.warn(&format!("server {} at {} is unreachable", member.id, member.address));
     }
+
     let any_down = !unreachable.is_empty() || responses.iter().any(|(_, response)| response.is_err());
     Ok(if any_down { Exit::Unavailable } else { Exit::Ok })
 }

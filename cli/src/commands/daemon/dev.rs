@@ -79,29 +79,36 @@ impl Dev {
         };
         let spec = self.run.as_deref().map(load).transpose()?.map(Box::new);
         telemetry::init(&self.log()).map_err(|error| Failure::new(Exit::Usage, None, error.to_string()))?;
+
         let dir = tempfile::Builder::new().prefix("berth-dev-").tempdir()?;
-        let _venvs = VenvCache::link(&std::env::temp_dir(), &dir.path().join("agent"))
+        let agent_dir = dir.path().join("agent");
+        let _venvs = VenvCache::link(&std::env::temp_dir(), &agent_dir)
             .inspect_err(|error| warn(&format!("cannot keep Python environments after exiting: {error}")));
         let tasks = Tasks::new();
         let agents = tasks.group();
         let cgroup = daemons::unique_cgroup_name();
         shutdown::on_signals(&tasks)?;
+
         let result = tokio::select! {
             result = Box::pin(self.run_cluster(session, dir.path(), &cgroup, spec, &tasks, &agents)) => result,
             () = tasks.stopping() => Err(self.shutdown_result(&tasks)),
         };
+
         // Shut down the agent first: its tasks must have exited before their directory is removed.
         for group in [&agents, &tasks] {
             if let Err(error) = group.shutdown(SHUTDOWN_TIMEOUT).await {
                 warn(&format!("shutdown timed out: {error}"));
             }
         }
+
         daemons::remove_cgroup(&cgroup);
-        daemons::unmount_secrets(&dir.path().join("agent"));
-        Box::pin(berth_executors::docker::restore_ownership_with_default_engine(&dir.path().join("agent")))
-            .await;
+        daemons::unmount_secrets(&agent_dir);
+        Box::pin(berth_executors::docker::restore_ownership_with_default_engine(&agent_dir)).await;
         let path = dir.path().to_owned();
-        dir.close().unwrap_or_else(|error| warn(&format!("cannot remove {}: {error}", path.display())));
+        if let Err(error) = dir.close() {
+            warn(&format!("cannot remove {}: {error}", path.display()));
+        }
+
         result.map_err(|failure| match failure.exit() {
             Exit::Ok | Exit::Interrupted => failure,
             _ => daemons::first_cause(&tasks, failure),
@@ -128,22 +135,8 @@ impl Dev {
         let config = config::Server { ui_url: ui.as_ref().map(Listener::url), ..self.server(dir) };
         let socket = local_socket::address(&config.socket);
         let server = daemons::start_server(&config, tasks).await?;
-        // Run tasks even where sandboxes and network namespaces are unavailable.
-        let mounted = self.mounted_dir()?;
-        let create_dir = |dir: &PathBuf| create_writable_dir(dir).map(Into::into);
-        let all_ports = || vec![Grant { value: PortRange(1..=u16::MAX), tenants: Tenants::all() }];
-        let policy = config::Policy {
-            writable_paths: self.writable.iter().map(create_dir).collect::<Result<_, _>>()?,
-            image_dir: Some(mounted.join("images")),
-            host_paths: [mounted].into_iter().filter(|dir| dir.parent().is_some()).map(Into::into).collect(),
-            host_network: true.into(),
-            no_sandbox: true,
-            // The only user is the host's own, who builds images locally.
-            docker_engine: true.into(),
-            static_ports: all_ports(),
-            publish_ports: all_ports(),
-            ..config::Policy::default()
-        };
+
+        let policy = self.policy()?;
         let agent = agent(dir, cgroup, socket.clone());
         let agent =
             daemons::start_agent(&agent, &policy, &self.log(), TaskLifetime::StopWithAgent, agents).await?;
@@ -154,6 +147,7 @@ impl Dev {
                 session.output.warn(&format!("task isolation is reduced: {missing}"));
             }
         }
+
         let client = Client::connect(Config::new([socket]))?;
         wait_until_ready(&client, &agent.name).await?;
         let name = spec.as_ref().map_or("default", |spec| &spec.parsed.job.tenant).to_owned();
@@ -161,6 +155,7 @@ impl Dev {
             client.apply_tenant(TenantSpec { name, ..TenantSpec::default() }).await?;
         }
         client.set_stop_after(DISCONNECT_TIMEOUT).await?;
+
         match spec {
             Some(spec) if spec.parsed.job.service.is_some() => Box::pin(serve(session, &client, *spec)).await,
             Some(spec) => Box::pin(run_once(session, &client, spec)).await,
@@ -170,12 +165,40 @@ impl Dev {
                 let link = ui.map(|ui| ui.serve(login_methods, tasks).link("/")).unwrap_or_default();
                 let is_default = session
                     .config()
-                    .is_ok_and(|is_default| is_default.endpoints == [local_socket::address(&config.socket)]);
+                    .is_ok_and(|cli_config| cli_config.endpoints == [local_socket::address(&config.socket)]);
                 print_banner(&server, &config.socket, is_default, &agent, dir, &link);
                 tasks.stopping().await;
                 Err(self.shutdown_result(tasks))
             }
         }
+    }
+
+    /// Returns a permissive node policy, and creates the writable directories.
+    fn policy(&self) -> Result<config::Policy, Failure> {
+        let mounted = self.mounted_dir()?;
+        let image_dir = mounted.join("images");
+        let is_root = mounted.parent().is_none();
+
+        let mut writable_paths = Vec::new();
+        for dir in &self.writable {
+            writable_paths.push(create_writable_dir(dir)?.into());
+        }
+
+        let all_ports = || vec![Grant { value: PortRange(1..=u16::MAX), tenants: Tenants::all() }];
+        Ok(config::Policy {
+            writable_paths,
+            image_dir: Some(image_dir),
+            // A policy cannot grant the root directory.
+            host_paths: if is_root { Vec::new() } else { vec![mounted.into()] },
+            // Run tasks even where sandboxes and network namespaces are unavailable.
+            host_network: true.into(),
+            no_sandbox: true,
+            // The only user is the host's own, who builds images locally.
+            docker_engine: true.into(),
+            static_ports: all_ports(),
+            publish_ports: all_ports(),
+            ..config::Policy::default()
+        })
     }
 
     /// Returns the exit status after shutdown. Ctrl-C counts as success, unless it interrupted `--run` or a
@@ -251,13 +274,10 @@ async fn wait_until_ready(client: &Client, node: &str) -> Result<(), Failure> {
             Err(error) if error.is_retryable() => error.to_string(),
             Err(error) => return Err(error.into()),
         };
+
         if started.elapsed() > READY_TIMEOUT {
-            return Err(Failure::new(
-                Exit::TimedOut,
-                None,
-                format!("timed out waiting for the server and agent to start: {reason}"),
-            )
-            .help("rerun with --log info for details"));
+            let message = format!("timed out waiting for the server and agent to start: {reason}");
+            return Err(Failure::new(Exit::TimedOut, None, message).help("rerun with --log info for details"));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -292,9 +312,12 @@ async fn run_once(session: &Session, client: &Client, spec: Box<Spec>) -> Result
 /// tolerated failures has no result.
 async fn print_output(session: &Session, client: &Client, run: &RunView) -> Result<(), Failure> {
     let mut tasks: Vec<TaskView> = Vec::new();
-    for step in
-        run.steps.iter().rev().filter(|step| step.succeeded > 0 || (step.failed > 0 && !step.tolerated))
-    {
+    for step in run.steps.iter().rev() {
+        let has_result = step.succeeded > 0 || (step.failed > 0 && !step.tolerated);
+        if !has_result {
+            continue;
+        }
+
         let all =
             client.tasks(&run.id, TaskFilter { task: Some(step.name.clone()), ..TaskFilter::default() });
         let ran = all.try_filter(|task| future::ready(!task.attempts.is_empty()));
@@ -303,6 +326,7 @@ async fn print_output(session: &Session, client: &Client, run: &RunView) -> Resu
             break;
         }
     }
+
     for TaskView { name, index, .. } in tasks.iter().take(OUTPUTS_MAX) {
         let query =
             LogQuery { index: *index, stream: Some(LogStream::Stdout), ..LogQuery::new(&run.id, name) };
@@ -313,6 +337,7 @@ async fn print_output(session: &Session, client: &Client, run: &RunView) -> Resu
             printed => printed?,
         }
     }
+
     if tasks.len() > OUTPUTS_MAX {
         info(&format!("only the output of the first {OUTPUTS_MAX} tasks is shown"));
     }
@@ -338,6 +363,7 @@ fn print_banner(
             local_socket::address(socket)
         )
     };
+
     info(&format!(
         "berth dev is running: one server and one agent, in {}\n\n  {export}berth job run FILE \
          --wait\n  berth node show {}\n\nweb UI: {link}   (single use; run `berth ui` for another \

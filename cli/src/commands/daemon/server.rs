@@ -106,26 +106,35 @@ impl Server {
         let finish_promotion = self.finish_promotion;
         let loaded = config::load(config.as_deref(), self.flags())?.value;
         telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
+
         if finish_promotion {
             let restored = Plan::recover(&loaded.server.data_dir, false)?.execute(None, 0)?;
             tracing::warn!(epoch = restored.epoch, "promoted this standby");
             return Err(restart(None));
         }
+
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
+
         let ui = ServerUi::prepare(&loaded.server)?;
         let started = daemons::start_server(&loaded.server, &tasks)
             .await
             .map_err(|failure| daemons::first_cause(&tasks, failure))?;
         if let Err(failure) = ui.start(&tasks).await {
             // A server that must stop closes its socket first, and reports why only once it has shut down.
-            let _ = tasks.shutdown(SHUTDOWN_TIMEOUT).await;
+            if let Err(error) = tasks.shutdown(SHUTDOWN_TIMEOUT).await {
+                tracing::debug!(%error, "incomplete shutdown after a failed start");
+            }
             return Err(daemons::first_cause(&tasks, failure));
         }
         tracing::info!(clients = %started.clients, metrics = %started.metrics, "server started");
-        if started.promotion.run_until_cancelled(tasks.stopping()).await.is_some() {
+
+        // The promotion token is cancelled when an operator promotes this standby.
+        let is_promoted = started.promotion.run_until_cancelled(tasks.stopping()).await.is_none();
+        if !is_promoted {
             return wait_for_shutdown(&tasks).await;
         }
+
         if let Err(error) = tasks.shutdown(SHUTDOWN_TIMEOUT).await {
             tracing::warn!(%error, "continuing the promotion after an incomplete shutdown");
         }
@@ -137,10 +146,12 @@ impl Server {
         let mut flag =
             |key, name, value: Option<String>| flags.extend(value.map(|value| Flag::new(key, name, value)));
         flag("server.data_dir", "--data-dir", self.data_dir);
+
         let defaults = config::Server::default();
         let at = |port| self.address.map(|ip| SocketAddr::new(ip, port).to_string());
         flag("server.listen", "--address", at(defaults.listen.port()));
         flag("server.peer_listen", "--address", at(defaults.peer_listen.port()));
+
         flag("server.listen", "--listen", self.listen);
         flag("server.socket", "--socket", self.socket);
         flag("server.peer_listen", "--peer-listen", self.peer_listen);
@@ -160,7 +171,9 @@ impl Server {
         flag("server.providers", "--providers", self.providers);
         flag("server.init_tls", "--init-tls", self.init_tls.then(|| "true".to_owned()));
         flag("server.insecure", "--insecure", self.insecure.then(|| "true".to_owned()));
-        self.members.into_iter().for_each(|member| flag("server.members", "--member", Some(member)));
+        for member in self.members {
+            flag("server.members", "--member", Some(member));
+        }
         flags
     }
 }

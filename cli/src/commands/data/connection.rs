@@ -147,6 +147,7 @@ impl Connection {
                 let kind = kind.and_then(|kind| Some(kind.to_possible_value()?.get_name().to_owned()));
                 let settings = flags.apply(existing, kind)?;
                 let text = settings::connection_text(&settings, client_key.as_deref())?;
+
                 // The connector warns too, but on a cluster that only reaches the task's log.
                 if let Some(kind @ ("mssql" | "oracle")) = settings.get("kind").map(String::as_str) {
                     session.output.warn(&format!(
@@ -154,34 +155,38 @@ impl Connection {
                          check its results with the database's own client"
                     ));
                 }
+
                 let owner_name = if owner.local {
                     let dir = local_dir()?;
                     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
                     write_private_file(&dir.join(&name), text.as_bytes())?;
                     "this user".to_owned()
                 } else {
-                    session
-                        .client()?
-                        .set_secret(&owner.tenant, &format!("{CONNECTION_PREFIX}{name}"), &text)
-                        .await?;
+                    let secret_name = format!("{CONNECTION_PREFIX}{name}");
+                    session.client()?.set_secret(&owner.tenant, &secret_name, &text).await?;
                     format!("tenant {}", owner.tenant)
                 };
+
                 let message = format!("{}: set for {}\n", escape(&name), escape(&owner_name));
                 session.output.data(|| message, || json!({ "name": name, "set": true }))?;
                 let local = if owner.local { " --local" } else { "" };
-                session
-                    .output
-                    .info(&format!("to test it, run: berth connection test {}{local}", escape(&name)));
+                let hint = format!("to test it, run: berth connection test {}{local}", escape(&name));
+                session.output.info(&hint);
             }
             Connection::List { owner } => {
                 let connections = info::list(session, &owner).await?;
                 let table = || {
                     let mut table =
                         Table::new(["CONNECTION", "KIND", "ACCOUNT", "ENDPOINT", "CHANGED", "BY"]);
-                    connections.iter().for_each(|connection| table.row(connection.row()));
+                    for connection in &connections {
+                        table.row(connection.row());
+                    }
                     table.render()
                 };
-                let json = || json!({ "connections": connections.iter().map(ConnectionInfo::to_json).collect::<Vec<Value>>() });
+                let json = || {
+                    let rendered: Vec<Value> = connections.iter().map(ConnectionInfo::to_json).collect();
+                    json!({ "connections": rendered })
+                };
                 session.output.data(table, json)?;
             }
             Connection::Test { name, host_network, owner } => {
@@ -191,15 +196,14 @@ impl Connection {
                 if owner.local {
                     fs::remove_file(local_dir()?.join(&name))?;
                 } else {
-                    let deleted = session
-                        .client()?
-                        .delete_secret(&owner.tenant, &format!("{CONNECTION_PREFIX}{name}"), force)
-                        .await;
+                    let secret_name = format!("{CONNECTION_PREFIX}{name}");
+                    let deleted = session.client()?.delete_secret(&owner.tenant, &secret_name, force).await;
                     deleted.map_err(|error| match error {
                         Error::NotFound { .. } => not_found(&name, &owner.tenant),
                         other => other.into(),
                     })?;
                 }
+
                 let text = format!("{}: deleted\n", escape(&name));
                 session.output.data(|| text, || json!({ "name": name, "deleted": true }))?;
             }
@@ -209,8 +213,10 @@ impl Connection {
 }
 
 fn parse_name(name: &str) -> Result<String, String> {
-    let rule = || format!("a connection name must have {}", NameKind::Object.rule());
-    NameKind::Object.is_valid(name).then(|| name.to_owned()).ok_or_else(rule)
+    if !NameKind::Object.is_valid(name) {
+        return Err(format!("a connection name must have {}", NameKind::Object.rule()));
+    }
+    Ok(name.to_owned())
 }
 
 fn not_found(name: &str, tenant: &str) -> Failure {
@@ -225,12 +231,15 @@ async fn test(session: &Session, name: &str, host_network: bool, owner: &Owner) 
         link_connection(name, None, dir.path())?;
         let document = Document::Wait(Wait::once(Subject::Connection(name.to_owned())));
         write_private_file(&dir.path().join(Document::FILE), document.to_json().as_bytes())?;
+
         let result = Command::new(transfer_program::require()?).arg(dir.path()).status()?;
         if result.success() { Exit::Ok } else { Exit::Unavailable }
     } else {
-        if !info::list(session, owner).await?.iter().any(|connection| connection.name == name) {
+        let connections = info::list(session, owner).await?;
+        if !connections.iter().any(|connection| connection.name == name) {
             return Err(not_found(name, &owner.tenant));
         }
+
         let network = if host_network { "    network: host\n" } else { "" };
         let text = format!(
             "apiVersion: berth/v1\nkind: Job\nname: try-connection\ntasks:\n  - name: {name}\n{network}    \
@@ -238,9 +247,11 @@ async fn test(session: &Session, name: &str, host_network: bool, owner: &Owner) 
         );
         let mut spec = berth_spec::parse(text.as_bytes(), "<test>").map_err(Failure::spec)?.job;
         owner.tenant.clone_into(&mut spec.tenant);
+
         let client = session.client()?;
         Box::pin(one_off_job::run_once(session, &client, spec, |submit| submit, Some(TEST_TIMEOUT))).await?
     };
+
     if result == Exit::Ok {
         let text = format!("{}: connection OK\n", escape(name));
         session.output.data(|| text, || json!({ "name": name, "ok": true }))?;

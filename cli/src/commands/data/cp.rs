@@ -25,6 +25,7 @@ mod flags;
 
 /// Redraw interval of the progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum size of a progress message from the transfer, in bytes.
 const MESSAGE_MAX: usize = 8 << 10;
 
 #[derive(Debug, Args)]
@@ -74,20 +75,22 @@ impl Cp {
         let dir = create_spec_dir(self.transfer()?, &[&self.from, &self.to])?;
         if let Some(path) = &self.mask_key_file {
             let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
-            std::os::unix::fs::symlink(
-                fs::canonicalize(path).map_err(unreadable)?,
-                dir.path().join("mask_key"),
-            )?;
+            let target = fs::canonicalize(path).map_err(unreadable)?;
+            std::os::unix::fs::symlink(target, dir.path().join("mask_key"))?;
         }
+
         // The transfer deletes its spec directory when it exits, so the outputs are read through a file that
         // is already open.
         let outputs_path = dir.path().join("outputs");
         let outputs = File::create_new(&outputs_path)?;
+
         let address = dir.path().join("sock");
         let socket = UnixDatagram::bind(&address)?;
         socket.set_read_timeout(Some(REDRAW_INTERVAL))?;
+
         let mut command = transfer_command(&dir)?;
         let mut child = command.env("BERTH_SOCK", &address).env("BERTH_OUTPUT", outputs_path).spawn()?;
+
         let mut tracker = Tracker::default();
         let mut buffer = [0; MESSAGE_MAX];
         let bar = if session.output.is_json() { None } else { Bar::new() };
@@ -95,14 +98,21 @@ impl Cp {
             if let Some(status) = child.try_wait()? {
                 break status;
             }
+
+            // The read times out regularly, so the child's exit is noticed even if it reports nothing.
             let Ok(length) = socket.recv(&mut buffer) else { continue };
-            let update =
-                std::str::from_utf8(&buffer[..length]).ok().and_then(|text| Update::parse(text).ok());
-            update.into_iter().flatten().for_each(|update| tracker.apply(update));
+            if let Ok(text) = std::str::from_utf8(&buffer[..length])
+                && let Ok(updates) = Update::parse(text)
+            {
+                for update in updates {
+                    tracker.apply(update);
+                }
+            }
             if let Some(bar) = &bar {
                 bar.draw(&progress(&tracker));
             }
         };
+
         let exit = map_exit_status(status)?;
         let outputs = io::read_to_string(outputs)?;
         session.output.data(String::new, || outputs_to_json(&outputs))?;
@@ -112,11 +122,16 @@ impl Cp {
 
 /// Converts the `name=value` lines of a transfer's outputs to a JSON object, with counts as numbers.
 fn outputs_to_json(outputs: &str) -> Value {
-    let field = |(name, value): (&str, &str)| {
-        let count = value.parse::<u64>().ok().filter(|_| name != "data_version");
-        (name.to_owned(), count.map_or_else(|| Value::from(value), Value::from))
-    };
-    Value::Object(outputs.lines().filter_map(|line| line.split_once('=')).map(field).collect())
+    let mut fields = serde_json::Map::new();
+    for (name, text) in outputs.lines().filter_map(|line| line.split_once('=')) {
+        // A data version is an opaque string, even if it happens to consist of digits.
+        let value = match text.parse::<u64>() {
+            Ok(count) if name != "data_version" => Value::from(count),
+            Ok(_) | Err(_) => Value::from(text),
+        };
+        fields.insert(name.to_owned(), value);
+    }
+    Value::Object(fields)
 }
 
 fn progress(tracker: &Tracker) -> api::Progress {

@@ -66,6 +66,7 @@ impl Repair {
             let json = || json!({ "tenant": tenant, "job": job, "accepted": window });
             return session.output.data(|| text, json);
         }
+
         let batch = self.start(&client).await?;
         self.start.wait.report(session, &client, batch).await
     }
@@ -73,26 +74,26 @@ impl Repair {
     async fn start(&self, client: &Client) -> Result<BatchView, Failure> {
         let subject = self.job.as_deref().unwrap_or_default();
         let (tenant, job, window) = if is_uri(subject, self.window.as_deref())? {
-            let found = subject_windows(&client.lineage("", subject, "").await?).ok_or_else(|| {
-                Failure::usage(
-                    "the URI does not map to one contiguous range of time windows of a single job, or its \
-            lineage is too large",
-                )
-                .help("run `berth lineage URI` to see its time windows, then specify a job and --window")
-            })?;
-            if ![&*found.0, DEFAULT_TENANT].contains(&&*self.tenant) {
-                return Err(Failure::usage(format!(
-                    "this URI is written by tenant {0}; pass --tenant {0}",
-                    found.0
-                )));
+            let trace = client.lineage("", subject, "").await?;
+            let Some((tenant, job, window)) = subject_windows(&trace) else {
+                let message = "the URI does not map to one contiguous range of time windows of a single job, \
+                               or its lineage is too large";
+                let help = "run `berth lineage URI` to see its time windows, then specify a job and --window";
+                return Err(Failure::usage(message).help(help));
+            };
+
+            if self.tenant != tenant && self.tenant != DEFAULT_TENANT {
+                let message = format!("this URI is written by tenant {tenant}; pass --tenant {tenant}");
+                return Err(Failure::usage(message));
             }
-            found
+            (tenant, job, window)
         } else if self.window.is_some() || self.stale {
             let (tenant, job) = split_qualified(subject, &self.tenant);
             (tenant.to_owned(), job.to_owned(), self.window.clone().unwrap_or_default())
         } else {
             return Err(Failure::usage("repairing a job requires --window or --stale"));
         };
+
         let repair = berth_client::Repair {
             tenant,
             job,
@@ -110,14 +111,24 @@ impl Repair {
 /// Returns the tenant, job and range of time windows that a lineage query matched. Returns `None` if the
 /// response is truncated, spans several jobs or has a gap.
 fn subject_windows(trace: &TraceReply) -> Option<(String, String, String)> {
+    if trace.truncated {
+        return None;
+    }
+
     let mut subject = trace.windows.iter().filter(|window| window.depth == 0);
-    let first = subject.next().filter(|_| !trace.truncated)?;
+    let first = subject.next()?;
     let from = first.range.as_ref()?;
+
     let mut last = from;
     for next in subject {
         let is_same_job = next.tenant == first.tenant && next.job == first.job;
-        last = next.range.as_ref().filter(|span| is_same_job && span.start_time == last.end_time)?;
+        let range = next.range.as_ref()?;
+        if !is_same_job || range.start_time != last.end_time {
+            return None;
+        }
+        last = range;
     }
+
     let text = if last == from { from.window.clone() } else { format!("{}..{}", from.window, last.window) };
     Some((first.tenant.clone(), first.job.clone(), text))
 }

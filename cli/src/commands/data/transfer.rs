@@ -64,12 +64,14 @@ impl Transfer {
                     }
                     Target::Registered { tenant, name } => fetch_spec(&client, tenant, name).await?,
                 };
+
                 let spec = read_only_transfers(session, spec, "plan", |_| Inspection::Plan)?;
                 Box::pin(one_off_job::run_once(session, &client, spec, |submit| submit, None)).await
             }
             Transfer::Verify { run } => {
                 let client = session.client()?;
                 let run = run.find(&client).await?;
+
                 let filter = TaskFilter { with_outputs: true, ..TaskFilter::default() };
                 let tasks: Vec<TaskView> = client.tasks(&run.id, filter).try_collect().await?;
                 let data_version = |name: &str| {
@@ -77,11 +79,13 @@ impl Transfer {
                     let task = tasks.iter().find(|task| task.name == name && !task.array)?;
                     task.outputs.get("data_version")?.values.first().cloned()
                 };
+
                 let spec = match client.run_spec(&run.id).await? {
                     Some(spec) => spec_file::from_api(spec)?,
                     // The run has been compacted and no longer has its spec, so use the job's current spec.
                     None => fetch_spec(&client, &run.tenant, &run.job).await?,
                 };
+
                 let verify = |name: &str| Inspection::Verify { data_version: data_version(name) };
                 let spec = read_only_transfers(session, spec, "verify", verify)?;
                 let configure = |mut submit: berth_client::Submit| {
@@ -101,6 +105,7 @@ fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
     let files = transfer_program::list(location, Mode::List)?;
     let number = |file: &Value, name: &str| file[name].as_u64();
     let bytes = files.iter().filter_map(|file| number(file, "size")).sum::<u64>();
+
     let table = || {
         let mut table = Table::new(["SIZE", "MODIFIED", "PATH"]).right([0]);
         for file in &files {
@@ -156,6 +161,7 @@ fn read_only_transfers(
                 format!("transfer `{}` depends on outputs of other tasks, which have not run", task.name);
             return Err(Failure::other(message));
         }
+
         transfer.only = Some(inspection(&task.name));
         if let Err(error) = transfer.check_options() {
             session.output.warn(&format!("skipping task `{}`: {error}", task.name));
@@ -163,13 +169,14 @@ fn read_only_transfers(
         }
         tasks.push(TaskSpec { after: Vec::new(), trigger: Trigger::default(), ..task });
     }
+
     if tasks.is_empty() {
-        return Err(Failure::new(
-            Exit::NotFound,
-            None,
-            format!("job {}/{} has no transfer tasks to {mode}", spec.tenant, spec.name),
-        ));
+        let message = format!("job {}/{} has no transfer tasks to {mode}", spec.tenant, spec.name);
+        return Err(Failure::new(Exit::NotFound, None, message));
     }
-    let name = format!("{}-{mode}", &spec.name[..spec.name.len().min(NAME_MAX - mode.len() - 1)]);
+
+    let suffix = format!("-{mode}");
+    let stem_len = spec.name.len().min(NAME_MAX - suffix.len());
+    let name = format!("{}{suffix}", &spec.name[..stem_len]);
     Ok(JobSpec { name, tasks, schedule: None, after: None, notify: Some(Vec::new()), deadline: None, ..spec })
 }

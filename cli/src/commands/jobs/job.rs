@@ -166,12 +166,14 @@ async fn show(session: &Session, job: &JobArg, spec: bool) -> Result<Exit, Failu
     if job.kind() == JobKind::Service && !spec {
         session.output.info(&format!("note: this is a service; see `berth service show {tenant}/{name}`"));
     }
+
     let instances = if job.is_template && !spec {
         Some(session.client()?.job_instances(tenant, name).collect().await?)
     } else {
         None
     };
     let yaml = registered_spec(&job)?.as_ref().map(berth_spec::to_yaml).unwrap_or_default();
+
     let json = || {
         let mut value = json::render(&job);
         value["spec"] = yaml.clone().into();
@@ -180,6 +182,7 @@ async fn show(session: &Session, job: &JobArg, spec: bool) -> Result<Exit, Failu
         }
         value
     };
+
     let local_zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
     let details = || view::show(&job, units::now_ms(), &local_zone);
     let table = || match &instances {

@@ -107,28 +107,31 @@ impl Schedule {
         if let Some(error) = when.business_days.as_ref().and_then(|rule| rule.validation_error()) {
             return Err(Failure::usage(error));
         }
+
         let calendar = super::calendar::fetch(session, &preview.tenant, &when).await?;
         let fire_times = preview.fire_times(&when, calendar.as_ref())?;
         let warnings = preview.warnings(&when);
+
         let name = preview.timezone.as_deref().unwrap_or("UTC");
         let zone =
             berth_calendar::time_zone(name).map_err(|diagnostic| invalid_schedule(vec![diagnostic]))?;
-        session.output.data(
-            || table(&fire_times, name, &zone),
-            || {
-                let fires: Vec<String> = fire_times.iter().map(|fire_time| fire_time.at.rfc3339()).collect();
-                let mut json = json!({ "fires": fires });
-                if when.moves_times() {
-                    let starts = fire_times.iter().map(|fire| fire.moved_to.unwrap_or(fire.at).rfc3339());
-                    json["starts"] = starts.collect();
-                }
-                if !warnings.is_empty() {
-                    json["warnings"] = warnings.clone().into();
-                }
-                json
-            },
-        )?;
-        warnings.iter().for_each(|warning| session.output.warn(&berth_spec::escape(warning)));
+        let json = || {
+            let fires: Vec<String> = fire_times.iter().map(|fire_time| fire_time.at.rfc3339()).collect();
+            let mut json = json!({ "fires": fires });
+            if when.moves_times() {
+                let starts = fire_times.iter().map(|fire| fire.moved_to.unwrap_or(fire.at).rfc3339());
+                json["starts"] = starts.collect();
+            }
+            if !warnings.is_empty() {
+                json["warnings"] = warnings.clone().into();
+            }
+            json
+        };
+        session.output.data(|| table(&fire_times, name, &zone), json)?;
+
+        for warning in &warnings {
+            session.output.warn(&berth_spec::escape(warning));
+        }
         if fire_times.len() < preview.count.into() {
             session.output.info("the schedule will not fire again");
         }
@@ -148,12 +151,15 @@ impl Preview {
             DstRule::Vixie => Dst::Vixie,
             DstRule::Literal => Dst::Literal,
         };
+
         let rule = BusinessDays {
             calendar: self.business_calendar.clone(),
             of_month: self.of_month.clone(),
             roll: self.roll.unwrap_or_default(),
         };
-        let business_days = (self.roll.is_some() || rule != BusinessDays::default()).then(|| rule.into());
+        let has_rule = self.roll.is_some() || rule != BusinessDays::default();
+        let business_days = has_rule.then(|| rule.into());
+
         Recurrence {
             timezone: self.timezone.clone().unwrap_or_default(),
             dst,
@@ -170,6 +176,7 @@ impl Preview {
         let (tenant, job) = split_qualified(self.job.as_deref().unwrap_or_default(), &self.tenant);
         let plan =
             CompiledSchedule::new(when, ScheduleOwner { tenant, job, calendar }).map_err(invalid_schedule)?;
+
         let after = self.after.map(|after| after.0);
         let first = plan.next_after(Timestamp(after.unwrap_or_else(units::now_ms)));
         let fire_times = std::iter::successors(first, |fire_time| plan.next_after(fire_time.at));
@@ -179,10 +186,14 @@ impl Preview {
     }
 
     fn warnings(&self, when: &Recurrence) -> Vec<String> {
-        let found = berth_calendar::warnings(when).into_iter();
-        let mut warnings: Vec<String> = found
-            .map(|warning| [warning.message].into_iter().chain(warning.help).collect::<Vec<_>>().join("; "))
-            .collect();
+        let mut warnings = Vec::new();
+        for warning in berth_calendar::warnings(when) {
+            match warning.help {
+                Some(help) => warnings.push(format!("{}; {help}", warning.message)),
+                None => warnings.push(warning.message),
+            }
+        }
+
         if self.job.is_none() && berth_calendar::depends_on_owner(when) {
             warnings.push("`H` resolves to different values for each job; specify one with --job".to_owned());
         }
@@ -194,8 +205,11 @@ impl Preview {
 pub(crate) fn invalid_schedule(diagnostics: Vec<ScheduleDiagnostic>) -> Failure {
     let mut diagnostics = diagnostics.into_iter();
     let Some(first) = diagnostics.next() else { return Failure::silent(Exit::InvalidSpec) };
-    let failure = Failure::new(Exit::InvalidSpec, first.code, first.message);
-    let failure = diagnostics.fold(failure, |failure, other| failure.note(other.message));
+
+    let mut failure = Failure::new(Exit::InvalidSpec, first.code, first.message);
+    for other in diagnostics {
+        failure = failure.note(other.message);
+    }
     match first.help {
         Some(help) => failure.help(help),
         None => failure,
@@ -208,6 +222,7 @@ fn table(fire_times: &[Fire], name: &str, zone: &TimeZone) -> String {
     let in_zone = format!("IN {name}");
     let mut table =
         if is_utc { Table::new([in_zone.as_str()]) } else { Table::new([in_zone.as_str(), "IN UTC", ""]) };
+
     for Fire { at, change, moved_to } in fire_times {
         let moved = moved_to.map(|start| format!(", starts {}", units::in_zone(start.0, zone)));
         let local = units::in_zone(at.0, zone) + &moved.unwrap_or_default();
@@ -246,12 +261,14 @@ mod tests {
             if vector.get("dst").is_some() {
                 arguments.extend(["--dst", text("dst")]);
             }
+
             let preview = preview(&arguments);
             let found = preview.fire_times(&preview.when(), None);
             if vector["reject"] == true {
                 assert_eq!(found.unwrap_err().exit(), Exit::InvalidSpec, "{arguments:?}");
                 continue;
             }
+
             let found: Vec<Value> =
                 found.unwrap().iter().map(|fire_time| fire_time.at.rfc3339().into()).collect();
             assert_eq!(found[..expected.len()], expected[..], "{arguments:?}");

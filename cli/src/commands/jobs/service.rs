@@ -113,6 +113,9 @@ impl Service {
             let (tenant, name) = service.parts();
             client.service(tenant, name).await
         };
+
+        // The commands that do not return here wait for the service below. They yield the service as it was
+        // before the change, the version to wait for, and the options of the wait.
         let (before, version, wait) = match self {
             Service::Apply(apply) => return Box::pin(apply.run(session)).await,
             Service::List { tenant, selector } => {
@@ -124,9 +127,9 @@ impl Service {
                 let mut service = get(&service).await?;
                 let warning = Box::pin(scaling::missing_metric(&client, &service)).await;
                 service.warnings.extend(warning);
-                return session
-                    .output
-                    .data(|| view::show(&service, units::now_ms()), || json::render(&service));
+
+                let text = || view::show(&service, units::now_ms());
+                return session.output.data(text, || json::render(&service));
             }
             Service::Wait { service, timeout } => {
                 let service = get(&service).await?;
@@ -167,12 +170,14 @@ impl Service {
                     Box::pin(WaitArgs::from(timeout).wait(session, &client, &tenant, &name, None)).await;
                 stopped
                     .map_err(|failure| failure.help("the service is not deleted yet; repeat the command"))?;
+
                 client.delete_job(&tenant, &name).await?;
                 let json = || json!({ "tenant": tenant, "name": name, "deleted": true });
                 return session.output.data(|| format!("{tenant}/{name}: deleted\n"), json);
             }
         };
         let service = Box::pin(wait.wait(session, &client, &before.tenant, &before.name, version)).await?;
+
         let image_warnings =
             service.images.iter().map(|image| &image.warning).filter(|text| !text.is_empty());
         for warning in service.warnings.iter().chain(image_warnings) {
@@ -181,12 +186,15 @@ impl Service {
         for change in crate::view::image::changes(&before.images, &service.images) {
             session.output.info(&berth_spec::escape(&change));
         }
+
         session.output.data(|| view::summary(&service), || json::render(&service))
     }
 }
 
 /// Returns the version of the latest update, unless the service was stopped after it.
 fn update_version(service: &ServiceView) -> Option<u64> {
-    let is_stopped = matches!(service.status(), ServiceStatus::Stopping | ServiceStatus::Stopped);
-    service.update.as_ref().filter(|_| !is_stopped).map(|update| update.version)
+    if matches!(service.status(), ServiceStatus::Stopping | ServiceStatus::Stopped) {
+        return None;
+    }
+    service.update.as_ref().map(|update| update.version)
 }

@@ -42,12 +42,14 @@ impl Exec {
         let client = session.client()?;
         let interactive = !self.no_terminal && io::stdin().is_terminal() && io::stdout().is_terminal();
         let command = if self.command.is_empty() { vec!["sh".to_owned()] } else { self.command };
-        let term = std::env::var("TERM").ok().filter(|_| interactive);
-        let request = ExecOptions {
-            command,
-            terminal: interactive.then(terminal::size),
-            environment: term.map(|term| ("TERM".to_owned(), term)).into_iter().collect(),
-        };
+
+        let mut environment = Vec::new();
+        if interactive && let Ok(term) = std::env::var("TERM") {
+            environment.push(("TERM".to_owned(), term));
+        }
+        let request = ExecOptions { command, terminal: interactive.then(terminal::size), environment };
+
+        // For a service, `--index` selects an instance instead of a task of an array.
         let mut named = self.run.resolve(&client).await?;
         if let Named::Service(selection) = &mut named
             && selection.index.is_none()
@@ -57,11 +59,14 @@ impl Exec {
                 session.output.info(&format!("using instance {}", selection.choose()?.name));
             }
         }
+
         let run = named.into_run(&client).await?.id;
         let (task, index) = task_name::resolve(&client, &run, self.task.as_deref(), self.index).await?;
         let task = AttemptRef { index: index.unwrap_or(0), ..AttemptRef::new(run, task.unwrap_or_default()) };
+
         let mut program = client.exec(&task, request).await?;
         let _raw = interactive.then(ModeGuard::raw).transpose()?;
+
         let input_loop = forward_input(program.input());
         let output_loop = async {
             loop {
@@ -81,6 +86,7 @@ impl Exec {
                 }
             }
         };
+
         tokio::select! {
             ended = output_loop => ended,
             failed = input_loop => Err(failed),
@@ -94,6 +100,7 @@ async fn forward_input(program: ProcessInput) -> Failure {
         Ok(resized) => resized,
         Err(error) => return error.into(),
     };
+
     let (sender, mut chunks) = mpsc::channel(INPUT_QUEUE_LEN);
     // A blocking read from stdin cannot be cancelled, so it runs on its own thread, outside the runtime.
     thread::spawn(move || {
@@ -105,6 +112,7 @@ async fn forward_input(program: ProcessInput) -> Failure {
             }
         }
     });
+
     let mut open = true;
     loop {
         tokio::select! {

@@ -79,8 +79,12 @@ impl Logs {
         } else {
             self.run.resolve(&client).await?
         };
+
         if let Named::Service(selection) = &mut named {
-            selection.index = selection.index.or_else(|| self.index.take());
+            // For a service, `--index` selects an instance instead of a task of an array.
+            if selection.index.is_none() {
+                selection.index = self.index.take();
+            }
             if self.task.is_some() || self.index.is_some() {
                 return Err(Failure::usage("an instance has only one task; leave out --task and --index"));
             }
@@ -94,6 +98,7 @@ impl Logs {
                 )));
             }
         }
+
         let run = named.into_run(&client).await?;
         if !self.follow
             && let Some(failure) = explain_skip(&run)
@@ -114,6 +119,7 @@ impl Logs {
         if is_single && let Some(failure) = self.refer_to_child(&run) {
             return Err(failure);
         }
+
         if self.follow {
             return Box::pin(follow::follow(session, &client, &run, &self, step)).await;
         }
@@ -139,14 +145,12 @@ impl Logs {
                     .help(format!("available tasks: {}", names())))
             }
             (Some(name), steps) => {
-                self.check_index(steps.iter().find(|step| step.name == *name).ok_or_else(|| {
-                    Failure::new(
-                        Exit::NotFound,
-                        Code::NotVisible,
-                        format!("task `{name}` not found in this run"),
-                    )
-                    .help(format!("available tasks: {}", names()))
-                })?)
+                let Some(step) = steps.iter().find(|step| step.name == *name) else {
+                    let message = format!("task `{name}` not found in this run");
+                    let help = format!("available tasks: {}", names());
+                    return Err(Failure::new(Exit::NotFound, Code::NotVisible, message).help(help));
+                };
+                self.check_index(step)
             }
         }
     }
@@ -183,11 +187,13 @@ impl Logs {
             let message = format!("more than {TASKS_MAX} tasks match");
             return Err(Failure::usage(message).help("select one with --task NAME and --index N"));
         }
+
         let ran: Vec<&TaskView> = tasks.iter().filter(|task| !task.attempts.is_empty()).collect();
         if ran.is_empty() {
             if let Some(failure) = self.refer_to_child(run) {
                 return Err(failure);
             }
+
             let message = if run.compacted {
                 "the run has been compacted, and no stored logs match: they have expired, or no such task wrote any"
             } else if is_finished(run) {
@@ -195,13 +201,13 @@ impl Logs {
             } else {
                 "none of the run's tasks has started yet"
             };
-            let failure = Failure::new(Exit::NotFound, Code::LogsUnavailable, message);
-            return Err(if is_finished(run) {
-                failure
-            } else {
-                failure.help("use --follow to wait for them")
-            });
+            let mut failure = Failure::new(Exit::NotFound, Code::LogsUnavailable, message);
+            if !is_finished(run) {
+                failure = failure.help("use --follow to wait for them");
+            }
+            return Err(failure);
         }
+
         let mut unreadable = 0;
         for task in &ran {
             let name = labels::task(&task.name, task.index, &task.value, task.array);
@@ -214,6 +220,7 @@ impl Logs {
                     printer = printer.with_prefix(&name);
                 }
             }
+
             match printer.print(client, self.query(&run.id, &task.name, task.index, self.attempt)).await {
                 Err(failure) if failure.is_silent() => return Err(failure),
                 Err(failure) => {
@@ -223,6 +230,7 @@ impl Logs {
                 Ok(()) => {}
             }
         }
+
         if unreadable > 0 {
             let message = format!("cannot read the logs of {unreadable} of {} tasks", ran.len());
             return Err(Failure::new(Exit::NotFound, Code::LogsUnavailable, message));
@@ -259,7 +267,11 @@ impl Logs {
 
 /// Returns an error that says why a run was skipped, if it was.
 fn explain_skip(run: &RunView) -> Option<Failure> {
-    let reason = run.reason.as_ref().filter(|reason| labels::reason_kind(reason) == "skipped")?;
+    let reason = run.reason.as_ref()?;
+    if labels::reason_kind(reason) != "skipped" {
+        return None;
+    }
+
     let message = format!("run {} has no logs: {}", labels::short_id(&run.id), labels::reason(Some(reason)));
     let help = format!("choose another run from `berth job history {}/{}`", run.tenant, run.job);
     Some(Failure::new(Exit::NotFound, Code::LogsUnavailable, message).help(help))

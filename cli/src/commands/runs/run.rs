@@ -116,35 +116,32 @@ impl Run {
 
 /// Suggests `berth run retry` if the run failed and can be retried.
 pub(crate) fn suggest_retry(session: &Session, run: &RunView) {
-    let has_failed_tasks = run
-        .reason
-        .as_ref()
-        .is_some_and(|reason| !matches!(labels::reason_kind(reason), "succeeded" | "skipped"));
-    if is_finished(run) && has_failed_tasks && !run.compacted {
-        let id = labels::short_id(&run.id);
-        let newer = run.newer_version;
-        let current = if newer > 0 {
-            format!("   (add --current to use version {newer} of the job)")
-        } else {
-            String::new()
-        };
-        session.output.info(&format!("to retry the failed tasks: berth run retry {id}{current}"));
+    let Some(reason) = &run.reason else { return };
+    let has_failed_tasks = !matches!(labels::reason_kind(reason), "succeeded" | "skipped");
+    if !is_finished(run) || !has_failed_tasks || run.compacted {
+        return;
     }
+
+    let id = labels::short_id(&run.id);
+    let current = match run.newer_version {
+        0 => String::new(),
+        newer => format!("   (add --current to use version {newer} of the job)"),
+    };
+    session.output.info(&format!("to retry the failed tasks: berth run retry {id}{current}"));
 }
 
 /// Suggests `berth why` if the run has queued tasks.
 async fn suggest_why(session: &Session, client: &Client, run: &RunView) {
-    if !is_finished(run)
-        && run.steps.iter().any(|step| step.ready > 0)
-        && let Ok(why) = client.why(&run.id, None).await
-    {
-        let preempted =
-            if why.preempted > 0 { format!("preemptions: {}; ", why.preempted) } else { String::new() };
-        session.output.info(&format!(
-            "{preempted}to see why tasks are waiting: berth why {}",
-            labels::short_id(&run.id)
-        ));
+    let has_queued_tasks = run.steps.iter().any(|step| step.ready > 0);
+    if is_finished(run) || !has_queued_tasks {
+        return;
     }
+
+    let Ok(why) = client.why(&run.id, None).await else { return };
+    let preempted =
+        if why.preempted > 0 { format!("preemptions: {}; ", why.preempted) } else { String::new() };
+    let id = labels::short_id(&run.id);
+    session.output.info(&format!("{preempted}to see why tasks are waiting: berth why {id}"));
 }
 
 /// Prints a run's spec in a form that can be applied again.
@@ -157,6 +154,7 @@ async fn show_spec(session: &Session, client: &Client, run: &RunArg) -> Result<E
         );
         Failure::new(Exit::NotFound, None, message)
     };
+
     let message = client.run_spec(&run.id).await?.ok_or_else(gone)?;
     let spec = berth_spec::to_yaml(&spec_file::from_api(message)?);
     let json = || json!({ "run": run.id, "version": run.version, "spec": spec });
@@ -179,10 +177,12 @@ async fn show(
         }
         None => None,
     };
+
     // Live resource usage is best effort.
     let running =
         if is_finished(&view) { None } else { client.usage(Some(&RunRef::from(&view.id))).await.ok() };
     let running = running.map(|reply| reply.tasks).unwrap_or_default();
+
     let now_ms = units::now_ms();
     let table = || {
         let mut text = view::show(&view, &failed, now_ms);
@@ -193,9 +193,12 @@ async fn show(
         if !progress_lines.is_empty() {
             text.push_str(&format!("\n{}\n", progress_lines.join("\n")));
         }
-        let tasks = listed.as_ref().map(|listed| format!("\n{}", task::tasks(listed, now_ms)));
-        text + &tasks.unwrap_or_default()
+        if let Some(listed) = &listed {
+            text.push_str(&format!("\n{}", task::tasks(listed, now_ms)));
+        }
+        text
     };
+
     let json = || {
         let mut value = json::render(&view);
         let all = listed.as_ref().map(|listed| json::render_all(listed));
@@ -205,6 +208,7 @@ async fn show(
         value
     };
     session.output.data(table, json)?;
+
     isolation::warn_if_reduced(session, client, &view).await;
     suggest_why(session, client, &view).await;
     suggest_retry(session, &view);

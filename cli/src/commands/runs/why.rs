@@ -3,8 +3,8 @@
 mod service;
 
 use berth_client::api::{
-    BatchState, ErasureState, ErasureView, JobHealth, JobView, RunView, TaskState, TaskView, WaitingStep,
-    WhyReply,
+    BatchState, ErasureState, ErasureView, JobHealth, JobView, RunView, StepView, TaskState, TaskView,
+    WaitingStep, WhyReply,
 };
 use berth_client::{Client, TaskFilter, time};
 use berth_spec::escape;
@@ -46,6 +46,7 @@ impl Why {
                     let erasure = Box::pin(self.find_erasure(&client)).await.ok_or(failure)?;
                     return session.output.data(|| view::erasure::show(&erasure), || json::render(&erasure));
                 };
+
                 let text = || format!("job {tenant}/{job} has no runs\n{waits}");
                 return session.output.data(text, || to_json(&WhyReply::default(), &waits));
             }
@@ -57,9 +58,11 @@ impl Why {
             }
             named => named.into_run(&client).await?,
         };
+
         let (task, index) = task_name::resolve(&client, &run.id, task_arg, None).await?;
         let task = task.as_deref();
         let mut why = client.why(&run.id, task).await?;
+
         let mut selected = None;
         if let (Some(task), Some(index)) = (task, index) {
             selected = Box::pin(find_task(&client, &run, task, index)).await?;
@@ -67,42 +70,29 @@ impl Why {
         if let Some(selected) = &selected {
             narrow_to_task(&mut why, selected);
         }
+
         let steps = run.steps.iter().filter(|step| task.is_none_or(|task| step.name == task));
         let warnings = view::run::warnings(steps.clone());
-        let decided: String = steps
-            .clone()
-            .filter(|step| step.tolerated || !step.skip_cause.is_empty())
-            .map(|step| {
-                let cause = if step.tolerated {
-                    format!("tolerated: {}", labels::reason(step.first_failure.as_ref()))
-                } else if step.array && step.skipped > 0 {
-                    format!("{} skipped: {}", step.skipped, step.skip_cause)
-                } else {
-                    format!("skipped: {}", step.skip_cause)
-                };
-                format!("{}: {}\n", step.name, escape(&cause))
-            })
-            .collect();
-        let disconnected = steps.filter(|step| {
-            step.disconnection.is_some()
-                && selected.as_ref().is_none_or(|selected| selected.disconnection.is_some())
-        });
-        let disconnected: String = disconnected
-            .map(|step| {
-                format!(
-                    "{}: {}\n",
-                    step.name,
-                    labels::disconnection(step.disconnection.as_ref(), units::now_ms())
-                )
-            })
-            .collect();
-        let state = match (&run.reason, why.steps.is_empty() && disconnected.is_empty()) {
-            (Some(reason), _) => {
-                format!(" has finished: {}", escape(&labels::reason(Some(reason))))
+        let decided: String = steps.clone().filter_map(describe_skipped_or_tolerated).collect();
+
+        let may_be_disconnected = selected.as_ref().is_none_or(|task| task.disconnection.is_some());
+        let mut disconnected = String::new();
+        for step in steps {
+            if may_be_disconnected && step.disconnection.is_some() {
+                let description = labels::disconnection(step.disconnection.as_ref(), units::now_ms());
+                disconnected += &format!("{}: {description}\n", step.name);
             }
-            (None, true) => task_arg
-                .map_or(": no tasks are waiting".to_owned(), |task| format!(": {task} is not waiting")),
-            (None, false) => String::new(),
+        }
+
+        let is_waiting = !why.steps.is_empty() || !disconnected.is_empty();
+        let state = if let Some(reason) = &run.reason {
+            format!(" has finished: {}", escape(&labels::reason(Some(reason))))
+        } else if is_waiting {
+            String::new()
+        } else if let Some(task) = task_arg {
+            format!(": {task} is not waiting")
+        } else {
+            ": no tasks are waiting".to_owned()
         };
 
         let mut health = String::new();
@@ -138,6 +128,7 @@ impl Why {
         // The value in `task[value]` may contain slashes.
         let slash = self.target.split('[').next().and_then(|path| path.rfind('/'));
         let parts = slash.map(|at| (&self.target[..at], &self.target[at + 1..]));
+
         match (resolve(client, &self.target, &self.tenant).await, parts) {
             (Err(failure), Some((run, task))) if failure.exit() != Exit::Unavailable => {
                 let run = resolve(client, run, &self.tenant).await;
@@ -147,6 +138,22 @@ impl Why {
             (found, _) => Ok((found?, None)),
         }
     }
+}
+
+/// Returns a line that says why a step was skipped, or which failure it has tolerated.
+fn describe_skipped_or_tolerated(step: &StepView) -> Option<String> {
+    if !step.tolerated && step.skip_cause.is_empty() {
+        return None;
+    }
+
+    let cause = if step.tolerated {
+        format!("tolerated: {}", labels::reason(step.first_failure.as_ref()))
+    } else if step.array && step.skipped > 0 {
+        format!("{} skipped: {}", step.skipped, step.skip_cause)
+    } else {
+        format!("skipped: {}", step.skip_cause)
+    };
+    Some(format!("{}: {}\n", step.name, escape(&cause)))
 }
 
 /// Renders the reply, together with the job's own waits if it has any.
@@ -161,7 +168,11 @@ fn to_json(why: &WhyReply, job_waits: &str) -> Value {
 /// Describes what a job without runs is waiting for. Returns `None` if there is no such job, or if it is not
 /// waiting for anything.
 async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -> Option<String> {
-    let job = client.job(tenant, job, 1).await.ok().filter(|job| job.runs.is_empty())?;
+    let job = client.job(tenant, job, 1).await.ok()?;
+    if !job.runs.is_empty() {
+        return None;
+    }
+
     let mut text = describe_health(&job);
     text += &describe_job_waits(client, &job).await;
     if job.enabled
@@ -170,7 +181,8 @@ async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -
     {
         text += &format!("the next scheduled time is {}\n", units::timestamp(time::timestamp_ms(next)));
     }
-    Some(text).filter(|text| !text.is_empty())
+
+    if text.is_empty() { None } else { Some(text) }
 }
 
 /// Returns a line that says why a job has stopped running, or nothing if it is healthy.
@@ -192,6 +204,7 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
     if job_view.triggers_inactive {
         text += &format!("{TRIGGERS_INACTIVE}\n");
     }
+
     if spec.as_ref().is_some_and(|spec| spec.events.is_some())
         && let Ok(events) = client.events(tenant, job).await
         && events.waiting > 0
@@ -199,33 +212,37 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
         let queued = pluralize(events.waiting, "queued event");
         text += &format!("the job has {queued}: {}\n", escape(&events.wait_reason));
     }
+
     for batch in job_view.batches.iter().filter(|batch| batch.ended_at.is_none()) {
         let kind = batch.kind();
         let id = batch.id;
         let state = batch.state();
-        text += &if matches!(state, BatchState::Paused | BatchState::Failed) {
-            format!("{kind} {id} is {state}; run `berth batch resume {id}` to resume it\n")
+        let advice = if matches!(state, BatchState::Paused | BatchState::Failed) {
+            format!("run `berth batch resume {id}` to resume it")
         } else {
-            format!("{kind} {id} is {state}; run `berth batch show {id}` to see what it is waiting for\n")
+            format!("run `berth batch show {id}` to see what it is waiting for")
         };
+        text += &format!("{kind} {id} is {state}; {advice}\n");
     }
+
     if let Some(after) = spec.as_ref().and_then(|spec| spec.after.as_ref()) {
         text += &format!("the next run depends on upstream jobs: {}\n", escape(&job_view.schedule_text));
         for name in &after.jobs {
             let Ok(upstream) = client.job(tenant, name, 1).await else { continue };
-            text += &match upstream.runs.first() {
-                Some(run) => {
-                    let date = units::timestamp(time::timestamp_ms(run.logical_date));
-                    let status = labels::run_status(run);
-                    format!("  latest run of {tenant}/{name}, for {date}: {status}\n")
-                }
-                None => format!("  {tenant}/{name} has no runs\n"),
+            let Some(run) = upstream.runs.first() else {
+                text += &format!("  {tenant}/{name} has no runs\n");
+                continue;
             };
+
+            let date = units::timestamp(time::timestamp_ms(run.logical_date));
+            let status = labels::run_status(run);
+            text += &format!("  latest run of {tenant}/{name}, for {date}: {status}\n");
         }
     }
     for failure in &job_view.upstream_failures {
         text += &format!("{}\n", escape(failure));
     }
+
     let datasets = client.datasets(tenant).await.unwrap_or_default();
     if let Some(dataset) =
         datasets.iter().find(|dataset| (&dataset.tenant, &dataset.job) == (tenant, job) && dataset.stale > 0)
@@ -248,10 +265,13 @@ async fn find_task(
     index: u32,
 ) -> Result<Option<TaskView>, Failure> {
     let size = run.steps.iter().find(|step| step.name == name).and_then(|step| step.size);
-    if let Some(size) = size.filter(|size| index >= *size) {
+    if let Some(size) = size
+        && index >= size
+    {
         let message = format!("task {name}[{index}] not found: {name} has {size} indexes, starting at 0");
         return Err(Failure::new(Exit::NotFound, None, message));
     }
+
     let filter = TaskFilter { task: Some(name.to_owned()), index: Some(index), ..TaskFilter::default() };
     Ok(client.tasks(&run.id, filter).collect().await?.pop())
 }
@@ -259,7 +279,8 @@ async fn find_task(
 /// Removes or replaces the step's wait reason if it does not apply to this task.
 fn narrow_to_task(why: &mut WhyReply, task: &TaskView) {
     if task.state() != TaskState::Waiting {
-        (why.steps, why.waiting_steps) = (Vec::new(), 0);
+        why.steps.clear();
+        why.waiting_steps = 0;
     } else if let (Some(step), Some(wait)) = (why.steps.first_mut(), &task.wait)
         && wait.kind != step.kind
     {

@@ -99,12 +99,11 @@ pub(super) fn alarms(survey: &Survey, findings: &mut Vec<Finding>) {
         let kind = |at: usize| AlarmKind::try_from(*status.alarm_kinds.get(at)?).ok();
         status.alarms.iter().enumerate().map(move |(at, text)| ((kind(at), text), status.member_id))
     });
+
     for ((kind, text), servers) in group_by_key(all) {
+        let Some(servers) = format_names("server", servers) else { continue };
         let (check, remedy) = check_and_remedy(kind.unwrap_or_default());
-        findings.extend(
-            format_names("server", servers)
-                .map(|servers| Finding::problem(check, format!("{servers}: {text}"), remedy)),
-        );
+        findings.push(Finding::problem(check, format!("{servers}: {text}"), remedy));
     }
 }
 

@@ -84,16 +84,22 @@ impl Field {
 impl Merge {
     /// `columns` are the result of `map`.
     pub(super) fn start(client: Rc<Client>, name: &str, columns: &[Column]) -> Result<Merge> {
-        let table = Table::find(&client, name).map_or_else(|| new_table(name, columns), Ok)?;
+        let table = match Table::find(&client, name) {
+            Some(table) => table,
+            None => new_table(name, columns)?,
+        };
         if let Some(missing) = table.key().find(|name| columns.iter().all(|column| column.name != **name)) {
             let cause = format!("the source lacks the key column `{missing}`; `rename` or `add` a column");
             return Err(Error::invalid(cause));
         }
+
         let user_types = client.user_types();
         let mut fields = Vec::new();
         for column @ Column { name, .. } in columns {
-            let cql_type =
-                table.type_of(name).cloned().map_or_else(|| types::for_column(column, &user_types), Ok)?;
+            let cql_type = match table.type_of(name) {
+                Some(existing) => existing.clone(),
+                None => types::for_column(column, &user_types)?,
+            };
             let role = match name {
                 _ if table.partition_key.contains(name) => Role::PartitionKey,
                 _ if table.clustering_key.contains(name) => Role::ClusteringKey,
@@ -102,15 +108,16 @@ impl Merge {
             };
             fields.push(Field { name: name.clone(), cql_type, role });
         }
+
         let declares_counter =
             columns.iter().any(|column| column.native_type.as_deref() == Some("cassandra:counter"));
-        if declares_counter
-            || table.types.values().any(|found| *found == ColumnType::Native(NativeType::Counter))
-        {
+        let has_counter = table.types.values().any(|found| *found == ColumnType::Native(NativeType::Counter));
+        if declares_counter || has_counter {
             return Err(Error::invalid(
                 "a counter can only be incremented, not set; use a table with `bigint`",
             ));
         }
+
         Ok(Merge {
             client,
             table,
@@ -164,6 +171,7 @@ impl Merge {
             Ok(values) => values,
             Err(reason) => return Ok(Some(reason)),
         };
+
         let identity = |role| {
             format!(
                 "{:?}",
@@ -172,16 +180,18 @@ impl Merge {
         };
         let partition = identity(Role::PartitionKey);
         let statics = identity(Role::Static);
-        let cause = match self.key_defect(&values) {
-            Some(cause) => cause,
-            _ if !self.table.statics.is_empty()
-                && keys.add(&partition, &statics)?.is_some_and(|known| known != statics) =>
-            {
-                "has other static values than an earlier row of its partition"
-            }
-            _ if keys.add(&(partition + &identity(Role::ClusteringKey)), "")?.is_some() => "is a duplicate",
-            _ => return Ok(None),
+
+        let has_statics = !self.table.statics.is_empty();
+        let cause = if let Some(cause) = self.key_defect(&values) {
+            cause
+        } else if has_statics && keys.add(&partition, &statics)?.is_some_and(|known| known != statics) {
+            "has other static values than an earlier row of its partition"
+        } else if keys.add(&(partition + &identity(Role::ClusteringKey)), "")?.is_some() {
+            "is a duplicate"
+        } else {
+            return Ok(None);
         };
+
         let key = self.fields.iter().zip(row).filter(|(field, _)| field.is_key());
         let key: Vec<String> = key
             .map(|(field, text)| format!("{}={:.60}", field.name, text.as_deref().unwrap_or("NULL")))
@@ -194,6 +204,7 @@ impl Merge {
         let missing = self.fields.iter().filter(|field| self.table.type_of(&field.name).is_none());
         let missing: Vec<String> =
             missing.map(|field| format!("{} {}", quoted(&field.name), field.type_name())).collect();
+
         let name = self.table.quoted_name();
         let columns = missing.join(", ");
         if self.table.types.is_empty() {
@@ -220,6 +231,7 @@ impl Merge {
         if self.deleted.is_empty() {
             return Ok(());
         }
+
         let delete = format!("DELETE FROM {} WHERE {}", self.table.quoted_name(), self.key_condition());
         let delete = &self.client.prepare(&delete)?;
         let keys = stream::iter(&self.deleted).map(Ok);
@@ -246,6 +258,7 @@ impl Merge {
             insert_static: has_statics.then(|| self.prepare_insert(Field::is_per_partition)).transpose()?,
             lookup: (!was_empty).then(|| self.client.prepare(&lookup)).transpose()?,
         };
+
         self.spool.for_each(|record| {
             let rows: Vec<Row> = serde_json::from_slice(record).map_err(server::disk_failure)?;
             let writes = stream::iter(&rows)
@@ -263,27 +276,23 @@ impl Merge {
         Statements { insert, insert_static, lookup }: &Statements,
     ) -> Result<()> {
         let values = self.encode(row).map_err(Error::invalid)?;
-        if let Some(insert) = insert_static.as_ref().filter(|_| self.is_static_row(&values)) {
+        if let Some(insert) = insert_static
+            && self.is_static_row(&values)
+        {
             let written = self.fields.iter().zip(values).filter(|(field, _)| field.is_per_partition());
-            return self
-                .client
-                .execute(insert, Values::from_iter(written.map(|(_, value)| value)))
-                .await
-                .map(drop);
+            let written: Values = written.map(|(_, value)| value).collect();
+            return self.client.execute(insert, written).await.map(drop);
         }
-        let old = match lookup.as_ref().filter(|_| values.contains(&None)) {
-            Some(lookup) => {
-                let key: Vec<_> = self
-                    .fields
-                    .iter()
-                    .zip(&values)
-                    .filter(|(field, _)| field.is_key())
-                    .map(|(_, value)| value)
-                    .collect();
+
+        let old = match lookup {
+            Some(lookup) if values.contains(&None) => {
+                let key = self.fields.iter().zip(&values).filter(|(field, _)| field.is_key());
+                let key: Vec<_> = key.map(|(_, value)| value).collect();
                 self.client.execute(lookup, key).await?.unwrap_or_default()
             }
-            None => Values::new(),
+            _ => Values::new(),
         };
+
         let bind = |(index, value): (usize, Option<CqlValue>)| {
             // A partition can have a static value although it lacks this row.
             let may_be_static = lookup.is_some() && old.is_empty() && self.fields[index].role == Role::Static;
@@ -320,6 +329,7 @@ impl Load for Merge {
                 None => accepted.push(row),
             }
         }
+
         self.rows += accepted.len() as u64;
         self.spool.push(&serde_json::to_vec(&accepted).map_err(Error::invalid)?)?;
         Ok(rejected)
@@ -330,8 +340,11 @@ impl Load for Merge {
             let mut parts = key.iter();
             let part = |field: &Field| if field.is_key() { parts.next()?.clone() } else { None };
             let row: Row = self.fields.iter().map(part).collect();
-            // The table has no row with a key that it cannot hold.
-            if let Some(values) = self.encode(&row).ok().filter(|values| self.key_defect(values).is_none()) {
+
+            // A key that the table cannot hold matches no row, so there is nothing to delete.
+            if let Ok(values) = self.encode(&row)
+                && self.key_defect(&values).is_none()
+            {
                 self.deleted.push(values.into_iter().filter(Option::is_some).collect());
             }
         }
@@ -341,6 +354,7 @@ impl Load for Merge {
     fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
         let Merge { client, table, .. } = &*self;
         server::ensure_complete(self.rows, commit.rows)?;
+
         let exists = !table.types.is_empty();
         let was_empty = !exists || table.is_empty(client)?;
         if let Some(update) = &commit.checkpoints {
@@ -349,6 +363,7 @@ impl Load for Merge {
                 return Err(server::conflict());
             }
         }
+
         self.define()?;
         self.delete_all().and_then(|()| self.write_all(was_empty)).map_err(|error| {
             Error::new(
@@ -356,6 +371,8 @@ impl Load for Merge {
                 format!("{}; some rows may have been written, so run it again", error.message),
             )
         })?;
-        commit.checkpoints.as_ref().map_or(Ok(()), |update| checkpoints::store(client, table, update))
+
+        let Some(update) = &commit.checkpoints else { return Ok(()) };
+        checkpoints::store(client, table, update)
     }
 }

@@ -48,17 +48,21 @@ pub(super) fn column(name: &str, cql_type: &ColumnType<'_>) -> Result<Column> {
         || Error::invalid(format!("column `{name}` has an unsupported type; leave it out with `query`"));
     let native_type = format!("{NATIVE_PREFIX}{}", self::name(cql_type, false).ok_or_else(unsupported)?);
     let scalar = SCALARS.iter().find(|(_, native, _)| *cql_type == ColumnType::Native(native.clone()));
-    Ok(Column {
-        native_type: Some(native_type),
-        ..Column::new(name, scalar.map_or(Type::Json, |(.., kind)| *kind))
-    })
+    let kind = scalar.map_or(Type::Json, |(.., kind)| *kind);
+    Ok(Column { native_type: Some(native_type), ..Column::new(name, kind) })
 }
 
 /// Returns the type of a new column.
 pub(super) fn for_column(column: &Column, user_types: &UserTypes) -> Result<CqlType> {
     let native = column.native_type.as_deref().and_then(|name| name.strip_prefix(NATIVE_PREFIX));
     // A counter cannot be set, so its copy is an ordinary number.
-    let name = native.filter(|name| *name != "counter").unwrap_or(match column.kind {
+    if let Some(name) = native
+        && name != "counter"
+    {
+        return parse(name, user_types);
+    }
+
+    let name = match column.kind {
         Type::Bool => "boolean",
         Type::Int16 => "smallint",
         Type::Int32 => "int",
@@ -72,7 +76,7 @@ pub(super) fn for_column(column: &Column, user_types: &UserTypes) -> Result<CqlT
         Type::Time { .. } => "time",
         Type::Timestamp { .. } | Type::TimestampTz { .. } => "timestamp",
         Type::Uuid => "uuid",
-    });
+    };
     parse(name, user_types)
 }
 
@@ -81,10 +85,8 @@ pub(super) fn name(cql_type: &ColumnType<'_>, must_freeze: bool) -> Option<Strin
     let nested = |element: &ColumnType<'_>| name(element, true);
     let (text, is_frozen) = match cql_type {
         ColumnType::Native(wanted) => {
-            return SCALARS
-                .iter()
-                .find(|(_, native, _)| native == wanted)
-                .map(|(name, ..)| (*name).to_owned());
+            let (scalar, ..) = SCALARS.iter().find(|(_, native, _)| native == wanted)?;
+            return Some((*scalar).to_owned());
         }
         ColumnType::Vector { typ, dimensions } => {
             return Some(format!("vector<{}, {dimensions}>", nested(typ)?));
@@ -104,13 +106,15 @@ pub(super) fn name(cql_type: &ColumnType<'_>, must_freeze: bool) -> Option<Strin
         },
         _ => return None,
     };
+
     Some(if *is_frozen || must_freeze { format!("frozen<{text}>") } else { text })
 }
 
 /// Parses a type's name. The driver's parser is private.
 pub(super) fn parse(text: &str, user_types: &UserTypes) -> Result<CqlType> {
     let is_bounded = text.matches('<').count() <= MAX_PARAMETER_LISTS;
-    is_bounded.then(|| parse_nested(text, user_types)).flatten().ok_or_else(|| {
+    let parsed = if is_bounded { parse_nested(text, user_types) } else { None };
+    parsed.ok_or_else(|| {
         Error::invalid(format!(
             "unknown type `{text}`; create it in the keyspace, or choose another in `types`"
         ))
@@ -130,12 +134,15 @@ fn parse_nested(text: &str, user_types: &UserTypes) -> Option<CqlType> {
             definition: Arc::clone(user_types.get(&name)?),
         });
     };
+
+    // Only the commas outside nested angle brackets separate this type's parameters.
     let mut depth = 0;
     let is_separator = |c| {
         depth += i32::from(c == '<') - i32::from(c == '>');
         c == ',' && depth == 0
     };
     let parameters: Vec<&str> = parameters.split(is_separator).collect();
+
     let nested = |text: &str| parse_nested(text, user_types);
     let boxed = |text: &str| nested(text).map(Box::new);
     let collection = |typ| ColumnType::Collection { frozen: false, typ };

@@ -94,20 +94,22 @@ fn to_json(value: &CqlValue) -> Option<Value> {
     }
 }
 
-/// Returns what a column stores for a text, which may be NULL.
+/// Returns what a column stores for a text: `Some(None)` for NULL, and `None` if the text does not fit the type.
 pub(super) fn to_cell(text: &str, cql_type: &CqlType, is_key: bool) -> Option<Option<CqlValue>> {
     // A collection has no value for JSON's null but NULL.
     if text == "null" && !matches!(cql_type, ColumnType::Native(_)) {
         return Some(None);
     }
+
     let value = from_text(text, cql_type)?;
+    let is_empty = match &value {
+        CqlValue::List(items) | CqlValue::Set(items) => items.is_empty(),
+        other => other.as_map().is_some_and(Vec::is_empty),
+    };
+
     // Unless a collection is frozen, Cassandra does not distinguish an empty one from NULL.
-    let is_null = matches!(cql_type, ColumnType::Collection { frozen: false, .. })
-        && !is_key
-        && match &value {
-            CqlValue::List(items) | CqlValue::Set(items) => items.is_empty(),
-            other => other.as_map().is_some_and(Vec::is_empty),
-        };
+    let is_unfrozen = matches!(cql_type, ColumnType::Collection { frozen: false, .. }) && !is_key;
+    let is_null = is_unfrozen && is_empty;
     Some((!is_null).then_some(value))
 }
 
@@ -135,6 +137,7 @@ fn from_text(text: &str, cql_type: &CqlType) -> Option<CqlValue> {
     let ColumnType::Native(native) = cql_type else {
         return from_json(&serde_json::from_str(text).ok()?, cql_type);
     };
+
     Some(match native {
         NativeType::Boolean => CqlValue::Boolean(text::parse_bool(text)?),
         NativeType::TinyInt => CqlValue::TinyInt(text.parse().ok()?),
@@ -169,7 +172,8 @@ fn from_text(text: &str, cql_type: &CqlType) -> Option<CqlValue> {
             // Within JSON, a timestamp can have any offset.
             let pieces = Pieces::parse(text).ok()?;
             let local = MILLIS.parse_timestamp(&pieces.date().to_datetime(pieces.time()?).to_string())?;
-            CqlValue::Timestamp(CqlTimestamp(local - i64::from(pieces.to_numeric_offset()?.seconds()) * 1000))
+            let offset_millis = i64::from(pieces.to_numeric_offset()?.seconds()) * 1000;
+            CqlValue::Timestamp(CqlTimestamp(local - offset_millis))
         }
         NativeType::Uuid => CqlValue::Uuid(CqlTimeuuid::from_bytes(text::parse_uuid(text)?).into()),
         NativeType::Timeuuid => {
@@ -187,6 +191,7 @@ fn from_json(json: &Value, cql_type: &CqlType) -> Option<CqlValue> {
     let elements = |items: &[Value], element| {
         items.iter().map(|item| from_json(item, element)).collect::<Option<Vec<_>>>()
     };
+
     match (json, cql_type) {
         (Value::Bool(value), ColumnType::Native(NativeType::Boolean)) => Some(CqlValue::Boolean(*value)),
         (Value::String(text), ColumnType::Native(_)) => from_text(text, cql_type),
@@ -220,6 +225,7 @@ fn from_json(json: &Value, cql_type: &CqlType) -> Option<CqlValue> {
             if !members.keys().all(|member| types.iter().any(|(name, _)| name == member)) {
                 return None;
             }
+
             let fields = types.iter().map(|(name, typ)| {
                 Some((name.to_string(), nullable(members.get(name.as_ref()).unwrap_or(&Value::Null), typ)?))
             });
@@ -264,6 +270,7 @@ fn parse_float<F: FromStr + LowerExp + Copy + Into<f64>>(text: &str) -> Option<F
     let Some(written) = Decimal::parse(text).map(Decimal::normalize) else {
         return (!float.into().is_finite()).then_some(float);
     };
+
     let precision = (written.unscaled.magnitude().to_string().len() - 1).min(MAX_ZEROS.into());
     let is_written =
         |printed: String| Decimal::parse(&printed).is_some_and(|printed| printed.normalize() == written);
@@ -293,6 +300,7 @@ impl Decimal {
         if mantissa.contains('_') || fraction.starts_with(['+', '-']) {
             return None;
         }
+
         let scale = i64::try_from(fraction.len()).ok()? - i64::from(exponent.parse::<i32>().ok()?);
         Some(Decimal { unscaled: format!("{whole}{fraction}").parse().ok()?, scale })
     }
@@ -303,7 +311,8 @@ impl Decimal {
             self.scale = 0;
         } else {
             while &self.unscaled % 10 == BigInt::ZERO {
-                (self.unscaled, self.scale) = (self.unscaled / 10, self.scale - 1);
+                self.unscaled /= 10;
+                self.scale -= 1;
             }
         }
         self
@@ -329,6 +338,7 @@ fn format_duration(duration: &CqlDuration) -> String {
     let fields = [duration.months.into(), duration.days.into(), duration.nanoseconds];
     let mut text = if fields.iter().any(|field| *field < 0) { "-" } else { "" }.to_owned();
     let mut rest = fields.map(i64::unsigned_abs);
+
     for (unit, field, size) in DURATION_UNITS {
         if rest[field] >= size {
             let _ = write!(text, "{}{unit}", rest[field] / size);
@@ -345,8 +355,9 @@ fn parse_duration(text: &str) -> Option<CqlDuration> {
         let (count, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
         let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
         let (_, field, size) = DURATION_UNITS.into_iter().find(|(name, ..)| *name == unit)?;
-        fields[field] =
-            fields[field].checked_add(sign * i128::from(count.parse::<u64>().ok()?) * i128::from(size))?;
+        let amount = sign * i128::from(count.parse::<u64>().ok()?) * i128::from(size);
+        fields[field] = fields[field].checked_add(amount)?;
+
         rest = after;
         if rest.is_empty() {
             let [months, days, nanoseconds] = fields;

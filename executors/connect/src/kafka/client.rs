@@ -108,6 +108,8 @@ impl Cluster {
                 Ok(metadata) => return Ok(metadata),
                 Err(error) => error,
             };
+
+            // The request itself only times out. Why the connection failed arrives as a separate event.
             let mut is_final = started.elapsed() > TIMEOUT / 2;
             while !is_final && let Some(Err(error)) = self.consumer.poll(POLL_INTERVAL) {
                 is_final = is_refusal(&error);
@@ -133,6 +135,7 @@ impl Cluster {
             Some(Code::UnknownTopicOrPartition) => return Ok(None),
             Some(code) => return Err(failure(KafkaError::MetadataFetch(code))),
         }
+
         let timeout_ms = TIMEOUT.as_millis().try_into().unwrap_or(i32::MAX);
         let id =
             topic_id::fetch(self.consumer.client(), &CString::new(name).map_err(Error::invalid)?, timeout_ms);
@@ -146,10 +149,15 @@ impl Cluster {
         let admin: AdminClient<_> = self.config.create().map_err(failure)?;
         let results =
             block_on(admin.describe_configs([&ResourceSpecifier::Topic(topic)], &AdminOptions::new()))?;
+
         let setting = |name| results.first()?.as_ref().ok()?.get(name)?.value.as_deref();
         let is_compacted = setting("cleanup.policy").is_some_and(|policies| policies.contains("compact"));
+        if !is_compacted {
+            return Ok(None);
+        }
+
         let millis = setting("delete.retention.ms").and_then(|millis| millis.parse().ok());
-        Ok(millis.filter(|_| is_compacted).map(Duration::from_millis))
+        Ok(millis.map(Duration::from_millis))
     }
 
     /// Returns the offsets that each partition retains, up to its first open transaction.
@@ -165,6 +173,7 @@ impl Cluster {
             let offsets: Option<Vec<i64>> = topic.partitions.clone().map(offset).collect();
             offsets.ok_or_else(|| explain(None, "a partition has no leader"))
         };
+
         let starts = look_up(Offset::Beginning)?;
         let ends = look_up(Offset::End)?;
         Ok(starts.into_iter().zip(ends).map(|(start, end)| start..end).collect())
@@ -182,6 +191,7 @@ impl Cluster {
             (0..).zip(ranges).filter(|(_, range)| !range.is_empty()).collect();
         let starts = open.iter().map(|(partition, range)| (*partition, Offset::Offset(range.start)));
         self.consumer.assign(&partition_list(topic, starts)?).map_err(failure)?;
+
         let mut flow = ControlFlow::Continue(());
         let mut last_progress = Instant::now();
         while !open.is_empty() && flow.is_continue() {
@@ -192,7 +202,10 @@ impl Cluster {
                     if record.offset() < range.end {
                         flow = visit(&record)?;
                     }
-                    range.start = range.end.min(record.offset() + i64::from(flow.is_continue()));
+
+                    // The record at which `visit` breaks is not consumed.
+                    let next_offset = record.offset() + i64::from(flow.is_continue());
+                    range.start = range.end.min(next_offset);
                     range.is_empty().then_some(record.partition())
                 }
                 Some(Err(KafkaError::PartitionEOF(partition))) => {
@@ -212,13 +225,17 @@ impl Cluster {
                 }
                 _ => continue,
             };
-            if let Some(partition) = finished.filter(|partition| open.remove(partition).is_some()) {
+
+            if let Some(partition) = finished
+                && open.remove(&partition).is_some()
+            {
                 self.consumer
                     .incremental_unassign(&partition_list(topic, [(partition, Offset::Invalid)])?)
                     .map_err(failure)?;
             }
             last_progress = Instant::now();
         }
+
         self.consumer.unassign().map_err(failure)?;
         Ok(flow)
     }
@@ -282,6 +299,7 @@ fn configure(Connection { settings, secret, client_key }: &Connection) -> Result
     let endpoint = setting("endpoint").filter(|endpoint| !endpoint.contains('/'));
     let endpoint = endpoint
         .ok_or_else(|| Error::invalid("invalid `endpoint`; use HOST:PORT, with commas between brokers"))?;
+
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", endpoint).set("client.id", "berth");
     config.set("allow.auto.create.topics", "false").set("enable.metrics.push", "false");

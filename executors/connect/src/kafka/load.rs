@@ -202,7 +202,11 @@ impl Drop for Transaction {
         if !self.is_committed {
             let producer = &self.writer.producer;
             producer.purge(PurgeConfig::default().queue());
-            let _ = producer.flush(ABORT_TIMEOUT).and_then(|()| producer.abort_transaction(ABORT_TIMEOUT));
+            let aborted =
+                producer.flush(ABORT_TIMEOUT).and_then(|()| producer.abort_transaction(ABORT_TIMEOUT));
+            if let Err(error) = aborted {
+                tracing::debug!(%error, "cannot abort the transaction");
+            }
         }
     }
 }

@@ -62,9 +62,11 @@ impl History {
         if let Some(known) = known.filter(|known| known.offsets == from.offsets) {
             return Ok(Some(known.index));
         }
+
         let bounds = start.iter().zip(&from.offsets).zip(cluster.offsets(topic)?);
         let mut unread =
             Vec::from_iter(bounds.map(|((start, end), retained)| retained.start.max(*start)..*end));
+
         let index = KeyIndex::new()?;
         let mut flow = ControlFlow::Break(());
         while flow.is_break() {
@@ -88,6 +90,7 @@ fn require<'a>(cluster: &Cluster, name: &'a str) -> Result<Topic<'a>> {
     cluster.topic(name)?.ok_or_else(|| Error::new(ErrorKind::NotFound, "the topic does not exist; create it"))
 }
 
+/// Reads the next batch of `range` into a temporary file. Returns its description, and a function that emits its rows.
 pub(super) fn batch(
     cluster: &Cluster,
     name: &str,
@@ -97,6 +100,7 @@ pub(super) fn batch(
     let from: Option<Position> = range.from.as_deref().map(stream::parse_position).transpose()?;
     let to: Position = stream::parse_position(&range.to)?;
     let topic = require(cluster, name)?;
+
     let ensure_same_topic = |current: &Topic<'_>| {
         if from.iter().chain([&to]).all(|position| position.topic_id == current.id) {
             return Ok(());
@@ -104,10 +108,12 @@ pub(super) fn batch(
         Err(stream::lost("the topic was created again since it was last read, or is in another cluster"))
     };
     ensure_same_topic(&topic)?;
-    let mut unread =
-        unread_offsets(&cluster.offsets(&topic)?, from.as_ref().map(|from| &from.offsets[..]), &to.offsets)?;
-    let mut collector =
-        Collector::new(range.latest, from.as_ref().map(|from| from.fields.clone()).unwrap_or_default())?;
+
+    let from_offsets = from.as_ref().map(|from| &from.offsets[..]);
+    let mut unread = unread_offsets(&cluster.offsets(&topic)?, from_offsets, &to.offsets)?;
+    let known_fields = from.as_ref().map(|from| from.fields.clone()).unwrap_or_default();
+    let mut collector = Collector::new(range.latest, known_fields)?;
+
     let starts = |unread: &[ops::Range<i64>]| Vec::from_iter(unread.iter().map(|offsets| offsets.start));
     let merge_start =
         from.as_ref().and_then(|from| from.merge_start.clone()).unwrap_or_else(|| starts(&unread));
@@ -115,6 +121,7 @@ pub(super) fn batch(
         Some(from) if range.latest => History::resume(history.take(), cluster, &topic, from)?,
         _ => None,
     };
+
     let first_offsets = starts(&unread);
     let mut flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     if flow.is_continue() && !unread.iter().all(ops::Range::is_empty) {
@@ -123,26 +130,32 @@ pub(super) fn batch(
         flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     }
     ensure_same_topic(&require(cluster, name)?)?;
+
     let mut end = Position { topic_id: topic.id, offsets: starts(&unread), ..Position::default() };
-    if range.latest && flow.is_break() && unread.len() > 1 {
+    let is_last = flow.is_continue();
+    if range.latest && !is_last && unread.len() > 1 {
+        // The next batch of this merge must know which keys the other partitions had.
         let index = earlier.map_or_else(KeyIndex::new, Ok)?;
         collector.save_keys(&index)?;
         *history = Some(History { index, offsets: end.offsets.clone() });
         end.merge_start = Some(merge_start);
     }
+
     if range.latest
         && let Some(retention) = cluster.tombstone_retention(name)?
     {
         let previous = from.and_then(|from| from.as_of);
         let is_overdue = previous.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > retention);
+
         // Compaction has removed nothing if every offset still has its record.
         let offsets: i64 = end.offsets.iter().zip(first_offsets).map(|(end, start)| end - start).sum();
         if is_overdue && collector.records < offsets {
             collector.warnings.insert(EXPIRED_TOMBSTONES);
         }
-        end.as_of = previous.filter(|_| flow.is_break()).or(to.as_of);
+        end.as_of = if is_last { to.as_of } else { previous.or(to.as_of) };
     }
-    collector.finish(end, flow.is_continue())
+
+    collector.finish(end, is_last)
 }
 
 /// Returns the offsets to read in each partition.
@@ -157,6 +170,7 @@ fn unread_offsets(
     if from.is_some_and(|from| from.len() > retained.len()) {
         return Err(stream::lost("the topic has fewer partitions than when it was last read"));
     }
+
     let unread = |(partition, retained): (usize, &ops::Range<i64>)| {
         // A partition that was added since is read from its first record.
         let start = from.map_or(retained.start, |from| from.get(partition).copied().unwrap_or(0));
@@ -168,6 +182,7 @@ fn unread_offsets(
             );
             return Err(stream::lost(&cause));
         }
+
         if start > retained.end {
             let cause = format!(
                 "partition {partition} was read up to offset {start}, but now ends at {}",
@@ -175,6 +190,7 @@ fn unread_offsets(
             );
             return Err(stream::lost(&cause));
         }
+
         let end = to.get(partition).copied().unwrap_or(0);
         if end > retained.end {
             let cause =
@@ -206,6 +222,7 @@ struct Latest {
     number: Option<usize>,
 }
 
+/// Collects the records of one batch.
 struct Collector {
     /// Each entry is a JSON array of the metadata, a line break, and the value.
     spool: Spool,
@@ -254,20 +271,24 @@ impl Collector {
         let mut all = Vec::from_iter(self.latest.iter().flatten());
         // In this order, each page of the index is written once.
         all.sort_unstable_by_key(|(key, _)| *key);
-        all.into_iter()
-            .try_for_each(|(key, latest)| keys.set(key, &serde_json::json!(latest.origin).to_string()))
+        for (key, latest) in all {
+            keys.set(key, &serde_json::json!(latest.origin).to_string())?;
+        }
+        Ok(())
     }
 
     /// Returns the origin of the latest record so far that has the same key, if this is a merge.
     fn previous(&self, record: &BorrowedMessage<'_>, earlier: Option<&Keys<'_>>) -> Result<Option<Origin>> {
         let Some((latest, key)) = self.latest.as_ref().zip(record.key()) else { return Ok(None) };
         let key = record::readable(key);
-        match (latest.get(&key), earlier) {
-            (None, Some(earlier)) => {
-                earlier.get(&key)?.map(|text| serde_json::from_str(&text).map_err(Error::invalid)).transpose()
-            }
-            (found, _) => Ok(found.map(|found| found.origin)),
+        if let Some(found) = latest.get(&key) {
+            return Ok(Some(found.origin));
         }
+
+        let Some(earlier) = earlier else { return Ok(None) };
+        let Some(text) = earlier.get(&key)? else { return Ok(None) };
+        let origin: Origin = serde_json::from_str(&text).map_err(Error::invalid)?;
+        Ok(Some(origin))
     }
 
     /// Adds a record, unless the batch is full.
@@ -276,8 +297,10 @@ impl Collector {
         if self.bytes > 0 && (bytes > MAX_BATCH_BYTES || self.memory > MAX_KEY_BYTES) {
             return Ok(ControlFlow::Break(()));
         }
+
         self.bytes = bytes;
         self.records += 1;
+
         let own = Origin::of(record);
         let accepted = match self.previous(record, earlier)? {
             Some(other) if other.partition != own.partition => {
@@ -293,6 +316,7 @@ impl Collector {
             }
             _ => self.accept(record),
         };
+
         if let Err(reason) = accepted {
             self.memory += reason.len().max(REASON_BYTES);
             self.rejected.push(format!(
@@ -314,19 +338,19 @@ impl Collector {
         let types = members.iter().flatten().map(|(name, value)| (name.as_str(), record::field_type(value)));
         let types: Vec<_> = types.collect();
         let Some(latest) = &mut self.latest else {
-            members.as_ref().ok_or("it is a tombstone, which only `rows.mode: merge` can apply")?;
+            if members.is_none() {
+                return Err("it is a tombstone, which only `rows.mode: merge` can apply".to_owned());
+            }
             return self.fields.add(&types);
         };
+
         let key = record::readable(record.key().ok_or("it has no key, which `rows.mode: merge` requires")?);
         self.fields.add(&types)?;
+
         let memory = key.len() + KEY_OVERHEAD;
-        if latest
-            .insert(
-                key,
-                Latest { origin: Origin::of(record), number: members.is_some().then_some(self.spooled) },
-            )
-            .is_none()
-        {
+        let number = members.is_some().then_some(self.spooled);
+        let replaced = latest.insert(key, Latest { origin: Origin::of(record), number });
+        if replaced.is_none() {
             self.memory += memory;
         }
         Ok(())
@@ -337,6 +361,7 @@ impl Collector {
         let fields = fields.into_known();
         let own = record::metadata_columns(latest.is_some());
         let members = infer::stream_columns(&fields);
+
         let current: Option<HashSet<usize>> =
             latest.as_ref().map(|latest| latest.values().filter_map(|record| record.number).collect());
         let tombstones = latest.into_iter().flatten().filter(|(_, record)| record.number.is_none());
@@ -349,6 +374,7 @@ impl Collector {
             rejected,
             warnings: warnings.into_iter().map(str::to_owned).collect(),
         };
+
         let replay: Replay = Box::new(move |emit| {
             let mut numbers = 0..;
             spool.for_each(|entry| {
@@ -356,8 +382,9 @@ impl Collector {
                 if current.as_ref().is_some_and(|current| !current.contains(&number)) {
                     return Ok(());
                 }
-                let (metadata, value) =
-                    entry.split_at(entry.iter().position(|byte| *byte == b'\n').unwrap_or(0));
+
+                let line_break = entry.iter().position(|byte| *byte == b'\n').unwrap_or(0);
+                let (metadata, value) = entry.split_at(line_break);
                 let mut row: Row = serde_json::from_slice(metadata).map_err(Error::invalid)?;
                 let mut value = record::parse(value).map_err(Error::invalid)?;
                 row.extend(

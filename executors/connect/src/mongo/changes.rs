@@ -23,6 +23,7 @@ use crate::stream::{self, KEY_OVERHEAD, MAX_KEY_BYTES};
 
 /// Number of keys that one query looks up.
 const LOOKUP_KEYS: usize = 1000;
+/// The code of the error `ChangeStreamHistoryLost`.
 const HISTORY_LOST: i32 = 286;
 /// Bounds the memory for the reasons, because the first batch has all documents.
 const MAX_REJECTED: usize = 100_000;
@@ -75,10 +76,12 @@ pub(super) fn batch(mongo: &Mongo, range: &Range) -> Result<(Batch, Replay)> {
         let supported = "`rows.mode: merge`, and no stages in `query` but `$match`, `$project` and `$unset` that keep `_id`";
         return Err(Error::invalid(format!("`changes` requires {supported}")));
     }
+
     let from: Option<Position> = range.from.as_deref().map(stream::parse_position).transpose()?;
     let to: Position = stream::parse_position(&range.to)?;
     let known = from.as_ref().map(|from| from.fields.clone()).unwrap_or_default();
     let mut collector = Collector::new(mongo, known)?;
+
     let ensure_same_collection = || {
         let current = collection_id(mongo)?;
         let is_same = from.iter().chain([&to]).all(|position| position.collection == current);
@@ -89,16 +92,26 @@ pub(super) fn batch(mongo: &Mongo, range: &Range) -> Result<(Batch, Replay)> {
         }
     };
     ensure_same_collection()?;
+
     let (keys, time) = match &from {
         Some(from) => changed_keys(mongo, from.time, to.time)?,
-        None => collector.find(doc! {}, |_| {}).map(|()| (BTreeSet::new(), to.time))?,
+        None => {
+            // The first batch has all documents.
+            collector.find(doc! {}, |_| {})?;
+            (BTreeSet::new(), to.time)
+        }
     };
     let keys = Vec::from_iter(keys);
-    keys.chunks(LOOKUP_KEYS).try_for_each(|keys| collector.look_up(keys))?;
+    for chunk in keys.chunks(LOOKUP_KEYS) {
+        collector.look_up(chunk)?;
+    }
+
     // In a collection that was dropped in the meantime, every key would look deleted.
     ensure_same_collection()?;
-    collector
-        .finish(Position { collection: to.collection.clone(), time, fields: Vec::new() }, time >= to.time)
+
+    let end = Position { collection: to.collection.clone(), time, fields: Vec::new() };
+    let is_last = time >= to.time;
+    collector.finish(end, is_last)
 }
 
 /// Returns `true` if a stage turns each document into at most one, with the same `_id`.
@@ -130,11 +143,13 @@ fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64
     if from >= to {
         return Ok((keys, from));
     }
+
     let project = doc! { "$project": { "operationType": 1, "clusterTime": 1, "documentKey": 1 } };
     let watch = mongo.collection.watch().pipeline([project]).selection_criteria(PRIMARY);
     let watch =
         watch.start_at_operation_time(unpack(from + 1)).max_await_time(std::time::Duration::from_millis(100));
     let mut events = watch.run().map_err(stream_failure)?.with_type::<Event>();
+
     loop {
         let Some(event) = events.next_if_any().map_err(stream_failure)? else {
             if time_of(events.resume_token()).ok_or_else(unknown_token)? >= to {
@@ -142,6 +157,7 @@ fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64
             }
             continue;
         };
+
         let time = pack(event.cluster_time);
         if time > to {
             return Ok((keys, to));
@@ -150,6 +166,7 @@ fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64
         if time > reached && memory > MAX_KEY_BYTES {
             return Ok((keys, reached));
         }
+
         let Some(id) = event.document_key.and_then(|mut key| key.remove(ID)) else {
             let operation = event.operation_type;
             return Err(stream::lost(&format!(
@@ -158,14 +175,19 @@ fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64
         };
         let key = key_of(id)?;
         let size = key.len() + KEY_OVERHEAD;
-        (memory, reached) = (memory + if keys.insert(key) { size } else { 0 }, time);
+        if keys.insert(key) {
+            memory += size;
+        }
+        reached = time;
     }
 }
 
 /// Returns the cluster time that a stream has reached. A token starts with it, after the type byte 0x82.
 fn time_of(token: Option<ResumeToken>) -> Option<u64> {
     let token = bson::serialize_to_document(&token?).ok()?;
-    u64::from_str_radix(token.get_str("_data").ok()?.strip_prefix("82")?.get(..16)?, 16).ok()
+    let data = token.get_str("_data").ok()?;
+    let hex_time = data.strip_prefix("82")?.get(..16)?;
+    u64::from_str_radix(hex_time, 16).ok()
 }
 
 fn unknown_token() -> Error {
@@ -217,18 +239,22 @@ impl<'a> Collector<'a> {
     /// Adds the documents that match a filter and the query, and passes their `_id` to `found`.
     fn find(&mut self, filter: Document, mut found: impl FnMut(Bson)) -> Result<()> {
         let pipeline = [doc! { "$match": filter }].into_iter().chain(self.mongo.pipeline.iter().cloned());
-        // Anything less could miss changes before the position, or see some that are rolled back.
+        // A weaker read concern could miss changes before the position, or see some that are rolled back.
         let query = self.mongo.collection.aggregate(pipeline).read_concern(ReadConcern::majority());
         let mut cursor = query.selection_criteria(PRIMARY).run().map_err(failure)?;
+
         while cursor.advance().map_err(failure)? {
             let document = cursor.current();
-            let id = document
-                .get(ID)
-                .map_err(malformed)?
-                .map_or(Ok(Bson::Null), Bson::try_from)
-                .map_err(malformed)?;
+            let id = match document.get(ID).map_err(malformed)? {
+                Some(id) => Bson::try_from(id).map_err(malformed)?,
+                None => Bson::Null,
+            };
+
             match self.add_columns(document) {
-                Ok(()) => self.spool.push(document.as_bytes()).map(|()| self.rows += 1)?,
+                Ok(()) => {
+                    self.spool.push(document.as_bytes())?;
+                    self.rows += 1;
+                }
                 Err(reason) if self.rejected.len() < MAX_REJECTED => {
                     self.rejected.push(format!("document {id}: {reason}"))
                 }
@@ -244,6 +270,7 @@ impl<'a> Collector<'a> {
     fn look_up(&mut self, keys: &[Key]) -> Result<()> {
         let id = |key: &Key| Ok(Document::from_reader(&key[..]).map_err(malformed)?.remove(ID));
         let ids = keys.iter().map(id).collect::<Result<Vec<Option<Bson>>>>()?;
+
         let mut found = BTreeSet::new();
         self.find(doc! { ID: { "$in": ids } }, |id| found.extend(key_of(id)))?;
         for key in keys.iter().filter(|key| !found.contains(*key)) {
@@ -280,12 +307,14 @@ impl<'a> Collector<'a> {
     fn finish(self, mut end: Position, last: bool) -> Result<(Batch, Replay)> {
         let Collector { spool, rows, fields, deleted, rejected, .. } = self;
         end.fields = fields.into_known();
+
         let mut columns = infer::stream_columns(&end.fields);
         let id = columns.iter().position(|column| column.name == ID).unwrap_or_else(|| {
             columns.push(Column::new(ID, Type::Text));
             columns.len() - 1
         });
         columns[id].key = Some(0);
+
         let row_of = |key: &Key| to_row(key, &columns[id..=id], &HashMap::from([(ID, 0)]));
         let deleted = deleted.iter().map(row_of).collect::<Result<_>>()?;
         let batch = Batch {
@@ -297,6 +326,7 @@ impl<'a> Collector<'a> {
             rejected,
             warnings: Vec::new(),
         };
+
         let replay: Replay = Box::new(move |emit| {
             let indexes = columns.iter().map(|column| column.name.as_str()).zip(0..).collect();
             spool.for_each(|document| emit(to_row(document, &columns, &indexes)?))

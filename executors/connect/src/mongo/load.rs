@@ -56,16 +56,19 @@ impl Staging {
         let database = &databases.own;
         let text_id = columns.iter_mut().find(|column| column.name == ID && column.kind == Type::Text);
         // Other stores keep an ObjectId as text, which would not match the document that it came from.
-        if let Some(id) = text_id.filter(|_| mode != Mode::Replace)
+        if let Some(id) = text_id
+            && mode != Mode::Replace
             && let [Bson::ObjectId(_), Bson::ObjectId(_)] = catalog::id_bounds(database, destination)?[..]
         {
             id.native_type = Some(OBJECT_ID.to_owned());
         }
+
         let encoder = Encoder::new(columns, mode)?;
         let existing = catalog::entry(database, destination)?;
         if let Some(entry) = &existing {
             ensure_writable(database, entry, mode)?;
         }
+
         let prefix = format!("{PREFIX}{destination}.");
         let staging = format!("{prefix}{}", ObjectId::new());
         // The list comes first, so that it has no collection of a load that takes over later.
@@ -76,6 +79,7 @@ impl Staging {
                 database.collection::<Document>(&name).drop().run().map_err(failure)?;
             }
         }
+
         let databases = databases.clone();
         let destination = destination.to_owned();
         let collection = database.collection(&staging);
@@ -99,10 +103,13 @@ impl Staging {
     fn define(&mut self, existing: Option<&Document>) -> Result<()> {
         let name = self.collection.name();
         let mut create = doc! { "create": name };
-        create.extend(
-            existing.and_then(|entry| entry.get_document("options").ok()).cloned().unwrap_or_default(),
-        );
+        if let Some(entry) = existing
+            && let Ok(options) = entry.get_document("options")
+        {
+            create.extend(options.clone());
+        }
         run(&self.databases.own, create)?;
+
         if existing.is_some() {
             let indexes = catalog::secondary_indexes(&self.databases.own, &self.destination)?;
             // A committed append must not fail on a key that the destination already has.
@@ -115,6 +122,7 @@ impl Staging {
                 run(&self.databases.own, doc! { "createIndexes": name, "indexes": indexes })?;
             }
         }
+
         self.entry = catalog::entry(&self.databases.own, name)?;
         Ok(())
     }
@@ -133,6 +141,7 @@ impl Staging {
         if self.encoder.key.is_empty() {
             return Ok(());
         }
+
         let pipeline = [
             doc! { "$project": { ID: 1 } },
             doc! { "$lookup": { "from": &self.destination, "localField": ID, "foreignField": ID, "as": "old" } },
@@ -142,12 +151,11 @@ impl Staging {
         ];
         let found =
             self.collection.aggregate(pipeline).run().and_then(|mut cursor| cursor.next().transpose());
-        found.map_err(failure)?.map_or(Ok(()), |id| {
-            Err(Error::new(
-                ErrorKind::Rejected,
-                format!("it already has the document {id}; use `rows.mode: merge`"),
-            ))
-        })
+        let Some(id) = found.map_err(failure)? else { return Ok(()) };
+        Err(Error::new(
+            ErrorKind::Rejected,
+            format!("it already has the document {id}; use `rows.mode: merge`"),
+        ))
     }
 
     /// Fails if the destination has the ID of one of the documents only in another type, so that it would get a
@@ -157,6 +165,7 @@ impl Staging {
         if self.mode == Mode::Replace || self.encoder.key.iter().all(is_exact) {
             return Ok(());
         }
+
         let destination = self.databases.own.collection::<Document>(&self.destination);
         let find =
             |ids: Vec<Bson>| destination.distinct(ID, doc! { ID: { "$in": ids } }).run().map_err(failure);
@@ -183,11 +192,13 @@ impl Staging {
         if self.mode != Mode::Merge || names.is_empty() {
             return Ok(());
         }
+
         let field = |document: &RawDocument, name: &str| Bson::try_from(document.get(name).ok()??).ok();
         // The server takes integers of both widths for the same ID, and so does the relaxed form.
         let key = |document: &RawDocument| field(document, ID).map(|id| json::to_relaxed(id).to_string());
         let by_id: HashMap<_, _> = documents.iter().map(|document| (key(document), document)).collect();
         let ids: Vec<Bson> = documents.iter().filter_map(|document| field(document, ID)).collect();
+
         let destination = self.databases.own.collection::<RawDocumentBuf>(&self.destination);
         drain(destination.find(doc! { ID: { "$in": ids } }).run().map_err(failure)?, |stored| {
             let Some(new) = by_id.get(&key(stored)) else { return Ok(()) };
@@ -207,6 +218,7 @@ impl Staging {
         if documents.is_empty() {
             return Ok(Vec::new());
         }
+
         let Err(error) = self.collection.insert_many(documents).ordered(false).run() else {
             return Ok(Vec::new());
         };
@@ -244,8 +256,10 @@ impl Load for Staging {
                 Err(reason) => rejected.push(Rejection { index, reason }),
             }
         }
+
         self.ensure_same_id_types(&documents)?;
         self.note_lost_types(&documents)?;
+
         let refused = self.insert(&documents)?.into_iter();
         rejected.extend(refused.filter_map(|one| Some(Rejection { index: *indexes.get(one.index)?, ..one })));
         self.rows += rows.len().saturating_sub(rejected.len()) as u64;
@@ -258,8 +272,8 @@ impl Load for Staging {
 
     fn delete(&mut self, keys: &[Row]) -> Result<()> {
         for key in keys {
-            self.deleted
-                .push(self.encoder.id_of_key(key).map_err(|reason| Error::new(ErrorKind::Rejected, reason))?);
+            let id = self.encoder.id_of_key(key).map_err(|reason| Error::new(ErrorKind::Rejected, reason))?;
+            self.deleted.push(id);
         }
         Ok(())
     }
@@ -267,19 +281,25 @@ impl Load for Staging {
     fn commit(mut self: Box<Self>, commit: &Commit) -> Result<()> {
         server::ensure_complete(self.rows, commit.rows)?;
         self.ensure_intact()?;
+
         let database = &self.databases.own;
         let destination = self.destination.as_str();
         let store = CheckpointStore { database, destination };
         let staging = self.collection.name();
         let filter = store.expect(commit.checkpoints.as_ref())?;
         let next = commit.checkpoints.as_ref().map(|update| &update.next);
+
         if self.mode != Mode::Replace && catalog::entry(database, destination)?.is_none() {
             run(database, doc! { "create": destination })?;
         }
+
         match self.mode {
             Mode::Replace => {
                 // The collection keeps its UUID, so its checkpoints take effect with the rename.
-                next.map_or(Ok(()), |next| store.save(filter, staging, next))?;
+                if let Some(next) = next {
+                    store.save(filter, staging, next)?;
+                }
+
                 let from = self.collection.namespace();
                 let to = format!("{}.{destination}", database.name());
                 let rename = doc! { "renameCollection": from.to_string(), "to": to, "dropTarget": true };
@@ -290,15 +310,18 @@ impl Load for Staging {
                     let documents = database.collection::<Document>(destination);
                     documents.delete_many(doc! { ID: { "$in": ids } }).run().map_err(failure)?;
                 }
+
                 let merge = doc! { "$merge": { "into": destination, "whenMatched": "replace" } };
                 self.collection.aggregate([merge]).run().map_err(failure)?;
                 // A collection that was dropped just before is merged as an empty one.
                 self.ensure_intact()?;
-                next.map_or(Ok(()), |next| store.save(filter, destination, next))
+
+                let Some(next) = next else { return Ok(()) };
+                store.save(filter, destination, next)
             }
             Mode::Append => {
                 self.ensure_new_ids()?;
-                // An update whose reply is lost may have been applied.
+                // The commit may take effect even if its reply is lost, so the staged documents must stay.
                 self.is_disposable = false;
                 store.commit_append(filter, staging, next)?;
                 store.read().map(drop)
@@ -323,6 +346,7 @@ fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<
     if is_capped || entry.get_str("type").ok() != Some("collection") {
         return Err(Error::invalid("it is a view, a time series or capped; use an ordinary collection"));
     }
+
     let server = database.run_command(doc! { "hello": 1 }).run().map_err(failure)?;
     if mode == Mode::Replace && server.get_str("msg").ok() == Some("isdbgrid") {
         return Err(Error::invalid(
@@ -370,11 +394,13 @@ impl Encoder {
                 None => document.insert(&column.name, Bson::Null),
             };
         }
+
         if document.values().any(|value| *value == Bson::Timestamp(Timestamp { time: 0, increment: 0 })) {
             return Err(
                 "the server would replace Timestamp(0, 0) with the current time; correct the row".to_owned()
             );
         }
+
         if let Some(id) = self.id(&document)? {
             document.insert(ID, id);
         }
@@ -389,10 +415,11 @@ impl Encoder {
     fn id_of_key(&self, key: &Row) -> Result<Bson, String> {
         let mut document = Document::new();
         for (column, text) in self.columns.iter().filter(|column| column.key.is_some()).zip(key) {
-            document.insert(
-                &column.name,
-                text.as_ref().map_or(Ok(Bson::Null), |text| value::from_text(text, column))?,
-            );
+            let value = match text {
+                Some(text) => value::from_text(text, column)?,
+                None => Bson::Null,
+            };
+            document.insert(&column.name, value);
         }
         self.id(&document)?.ok_or_else(|| "the rows have no key to delete by".to_owned())
     }

@@ -22,6 +22,8 @@ use crate::text::{self, Unit};
 /// The Julian days from 1678 to 2261, whose nanoseconds since 1970 fit into 64 bits.
 const INT96_DAYS: RangeInclusive<u32> = 2_333_938..=2_547_238;
 
+/// Describes an Arrow field as a column of the protocol.
+///
 /// # Errors
 /// Returns the reason if the type is not supported.
 pub(super) fn column(field: &Field) -> Result<Column, String> {
@@ -55,7 +57,7 @@ fn type_of(field: &Field) -> Option<Type> {
         DataType::Time32(unit) | DataType::Time64(unit) => Type::Time { digits: digits(unit) },
         DataType::Timestamp(unit, None) => Type::Timestamp { digits: digits(unit) },
         DataType::Timestamp(unit, Some(_)) => Type::TimestampTz { digits: digits(unit) },
-        DataType::List(item) | DataType::Map(item, _) => type_of(item).map(|_| Type::Json)?,
+        DataType::List(item) | DataType::Map(item, _) if type_of(item).is_some() => Type::Json,
         DataType::Struct(fields) if fields.iter().all(|field| type_of(field).is_some()) => Type::Json,
         _ => return None,
     })
@@ -80,15 +82,19 @@ pub(super) fn value(
     index: usize,
     kind: Type,
 ) -> Result<Option<String>, String> {
+    if is_null(array, index) {
+        return Ok(None);
+    }
+
     // The shortest text of a floating-point number denotes another number in a wider type.
     let text = match (array.data_type(), kind) {
-        _ if is_null(array, index) => return Ok(None),
         (DataType::Float32, Type::Float64 | Type::Numeric) => {
             Some(text::format_numeric(at::<Float32Type>(array, index).into()))
         }
         (DataType::Float64, Type::Numeric) => Some(text::format_numeric(at::<Float64Type>(array, index))),
         _ => to_text(field, array, index),
     };
+
     text.map(Some).ok_or_else(|| {
         let cause = "an invalid time of day, malformed JSON or a repeated key";
         format!("column `{}` has {cause}; correct the value", field.name())
@@ -134,11 +140,12 @@ fn to_text(field: &Field, array: &dyn Array, index: usize) -> Option<String> {
         }
         DataType::Timestamp(unit, zone) => {
             let count = time_units(array, index)?;
-            let offset = zone.as_ref().map_or("", |_| text::UTC);
-            // In nanoseconds, the extremes are ordinary dates, which pandas uses.
-            infinity(count, i64::MAX)
-                .filter(|_| *unit != TimeUnit::Nanosecond)
-                .unwrap_or_else(|| Unit::with_digits(digits(unit)).format_timestamp(count, offset))
+            let offset = if zone.is_some() { text::UTC } else { "" };
+            match infinity(count, i64::MAX) {
+                // In nanoseconds, the extremes are ordinary dates, which pandas uses.
+                Some(infinite) if *unit != TimeUnit::Nanosecond => infinite,
+                _ => Unit::with_digits(digits(unit)).format_timestamp(count, offset),
+            }
         }
         DataType::Duration(unit) => duration(array, index, unit).to_string(),
         DataType::List(_) | DataType::Map(..) | DataType::Struct(_) => {
@@ -150,7 +157,12 @@ fn to_text(field: &Field, array: &dyn Array, index: usize) -> Option<String> {
 
 /// DuckDB and PostgreSQL represent the infinite dates by the extremes of an integer type.
 fn infinity(count: i64, max: i64) -> Option<String> {
-    (count.saturating_abs() >= max).then(|| if count < 0 { "-infinity" } else { "infinity" }.to_owned())
+    if count.saturating_abs() < max {
+        return None;
+    }
+
+    let name = if count < 0 { "-infinity" } else { "infinity" };
+    Some(name.to_owned())
 }
 
 fn duration(array: &dyn Array, index: usize, unit: &TimeUnit) -> SignedDuration {
@@ -176,8 +188,11 @@ fn time_units(array: &dyn Array, index: usize) -> Option<i64> {
 }
 
 fn to_json(field: &Field, array: &dyn Array, index: usize) -> Option<Value> {
+    if is_null(array, index) {
+        return Some(Value::Null);
+    }
+
     match array.data_type() {
-        _ if is_null(array, index) => Some(Value::Null),
         DataType::List(item) => {
             let items = array.as_list::<i32>().value(index);
             (0..items.len()).map(|index| to_json(item, &items, index)).collect()
@@ -241,6 +256,7 @@ fn is_int96_in_range(path: &Path, column: usize) -> parquet::errors::Result<bool
         else {
             continue;
         };
+
         loop {
             let mut definitions = Vec::new();
             let mut repetitions = Vec::new();
@@ -251,6 +267,8 @@ fn is_int96_in_range(path: &Path, column: usize) -> parquet::errors::Result<bool
                 Some(&mut repetitions),
                 &mut values,
             )?;
+
+            // The last of an INT96's three words is its Julian day.
             if !values.iter().all(|value| INT96_DAYS.contains(&value.data()[2])) {
                 return Ok(false);
             }

@@ -63,7 +63,7 @@ impl Field {
     /// Creates a nullable field.
     pub(super) fn new<D: Dialect>(name: String, native: &str) -> Field {
         let native = TypeName::parse(native);
-        let kind = D::kind(&native).filter(|_| native.is_plain);
+        let kind = if native.is_plain { D::kind(&native) } else { None };
         Field { name, native, kind, is_required: false, key: None, generated: None }
     }
 
@@ -123,9 +123,15 @@ impl Field {
 
 /// Finds a field by the name of its column or, failing that, by the only name that differs in case alone.
 pub(super) fn find<'a, D: Dialect>(fields: &'a [Field], name: &str) -> Option<&'a Field> {
-    let exact = fields.iter().find(|field| column_name::<D>(&field.name) == name);
+    if let Some(exact) = fields.iter().find(|field| column_name::<D>(&field.name) == name) {
+        return Some(exact);
+    }
+
     let mut similar = fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
-    exact.or_else(|| similar.next().filter(|_| similar.next().is_none()))
+    match (similar.next(), similar.next()) {
+        (Some(only), None) => Some(only),
+        _ => None,
+    }
 }
 
 /// Returns the fields of the primary key in order.

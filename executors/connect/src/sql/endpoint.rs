@@ -25,9 +25,11 @@ impl Endpoint<'_> {
         let user = setting("account");
         let invalid = || Error::invalid(format!("invalid `endpoint` `{text}`; use HOST:PORT/DATABASE"));
         let (address, database) = text.split_once('/').ok_or_else(invalid)?;
-        let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().map_err(|_| invalid())?),
-            None => (address, default_port),
+
+        // The colons of an IPv6 address in brackets do not introduce a port.
+        let (host, port) = match address.rsplit_once(':') {
+            Some((host, port)) if !address.ends_with(']') => (host, port.parse().map_err(|_| invalid())?),
+            _ => (address, default_port),
         };
         let host = host.trim_matches(['[', ']']);
         let is_host = host.chars().all(|c| c.is_ascii_alphanumeric() || "-._:".contains(c));

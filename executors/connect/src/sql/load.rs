@@ -33,15 +33,22 @@ impl Target {
         if table.as_ref().is_some_and(|table| table.is_view) {
             return Err(Error::invalid(format!("{name} is a view; write to a table")));
         }
-        let existing = table.as_ref().map(|table| database.fields(table)).transpose()?.unwrap_or_default();
+
+        let existing = match &table {
+            Some(table) => database.fields(table)?,
+            None => Vec::new(),
+        };
         let mut fields = Vec::new();
         let mut added = Vec::new();
         for column in columns {
             let native = types.get(&column.name).map(String::as_str);
             let field = match catalog::find::<D>(&existing, &column.name) {
-                Some(field) => native
-                    .map_or(Ok(()), |native| ensure_declared::<D>(field, native))
-                    .map(|()| field.clone())?,
+                Some(field) => {
+                    if let Some(native) = native {
+                        ensure_declared::<D>(field, native)?;
+                    }
+                    field.clone()
+                }
                 None if table.is_none() => Field::for_column::<D>(column, native),
                 None => {
                     let optional = Column { required: false, key: None, ..column.clone() };
@@ -53,6 +60,7 @@ impl Target {
             ensure_writable(&field)?;
             fields.push(field);
         }
+
         let key_width = catalog::primary_key(&fields).len();
         let has_key = key_width > 0 && key_width >= catalog::primary_key(&existing).len();
         if !has_key {
@@ -71,10 +79,12 @@ impl Target {
     }
 
     fn ensure_mergeable(&self) -> Result<()> {
-        let problem = match self.identity().filter(|field| field.key.is_none()) {
-            _ if !self.has_key => "a primary key, and all of its columns; add them".to_owned(),
-            Some(field) => format!("updating the identity column `{}`; `drop` it", field.name),
-            None => return Ok(()),
+        let problem = if !self.has_key {
+            "a primary key, and all of its columns; add them".to_owned()
+        } else if let Some(field) = self.identity().filter(|field| field.key.is_none()) {
+            format!("updating the identity column `{}`; `drop` it", field.name)
+        } else {
+            return Ok(());
         };
         Err(Error::invalid(format!("`rows.mode: merge` requires {problem}, or use `rows.mode: replace`")))
     }
@@ -91,7 +101,7 @@ impl Target {
 /// Fails if `types` contradicts an existing field.
 fn ensure_declared<D: Dialect>(field: &Field, native: &str) -> Result<()> {
     let declared = Field::new::<D>(field.name.clone(), native);
-    // The kind of other types includes their size, however they are spelled.
+    // Only text and bytes need their lengths compared. The kind of any other type includes its size.
     let size = |field: &Field| {
         let has_length = matches!(field.kind, Some(Type::Text | Type::Bytes));
         has_length.then(|| (field.native.base.clone(), field.native.argument(0, 1_u32)))
@@ -99,6 +109,7 @@ fn ensure_declared<D: Dialect>(field: &Field, native: &str) -> Result<()> {
     if declared.kind == field.kind && size(&declared) == size(field) {
         return Ok(());
     }
+
     let cause = format!("column `{}` exists as {}, not {native}", field.name, field.native.text);
     Err(Error::invalid(format!("{cause}; alter the table, or change `types`")))
 }
@@ -156,6 +167,7 @@ impl<D: Dialect> Staged<D> {
             Mode::Merge => target.ensure_mergeable()?,
             Mode::Append => {}
         }
+
         let rows = Staging::create(&database, &format!("rows of {name}"), &target.fields)?;
         Ok(Staged { database, name, target, mode, rows, deletions: None })
     }
@@ -171,24 +183,25 @@ impl<D: Dialect> Staged<D> {
         for field in &self.target.added {
             session.execute(&format!("ALTER TABLE {name} ADD {}", field.definition::<D>()))?;
         }
+
         session.execute(&D::lock(&name.to_string()))?;
-        let table = self.database.table(name)?;
-        table.filter(|now| self.target.table.as_ref().is_none_or(|before| before.id == now.id)).ok_or_else(
-            || {
-                Error::new(
-                    ErrorKind::Conflict,
-                    "the table was dropped during the load; run the transfer again",
-                )
-            },
-        )
+        match self.database.table(name)? {
+            Some(now) if self.target.table.as_ref().is_none_or(|before| before.id == now.id) => Ok(now),
+            _ => Err(Error::new(
+                ErrorKind::Conflict,
+                "the table was dropped during the load; run the transfer again",
+            )),
+        }
     }
 
     /// Copies the staged rows to the table, of which there are `count`.
     fn publish_rows(&self, count: u64) -> Result<()> {
-        let Staged { database: Database { session, .. }, name, rows: Staging { name: staging, .. }, .. } =
-            self;
+        let session = &self.database.session;
+        let name = &self.name;
+        let staging = &self.rows.name;
         let fields = &self.target.fields;
         let columns = catalog::list(fields);
+
         if self.mode == Mode::Replace {
             session.execute(&format!("DELETE FROM {name}"))?;
         }
@@ -196,6 +209,7 @@ impl<D: Dialect> Staged<D> {
             let sql = format!("INSERT INTO {name} ({columns}) SELECT {columns} FROM {staging}");
             return server::ensure_complete(session.modify(&sql, &[&[]])?, count);
         }
+
         let same_key = |table: &str, other: &str| {
             join(self.target.key().map(|field| format!("{table}.{0} = {other}.{0}", field.quoted())), " AND ")
         };
@@ -203,6 +217,7 @@ impl<D: Dialect> Staged<D> {
             let on = same_key(&catalog::quote(&name.name), keys);
             session.execute(&format!("DELETE FROM {name} WHERE EXISTS (SELECT 1 FROM {keys} WHERE {on})"))?;
         }
+
         let on = same_key("d", "s");
         let others: Vec<_> = fields.iter().filter(|field| field.key.is_none()).collect();
         let set = join(others.iter().map(|field| format!("{0} = s.{0}", field.quoted())), ", ");
@@ -217,9 +232,12 @@ impl<D: Dialect> Staged<D> {
     }
 
     fn allow_identity_values(&self, allow: bool) -> Result<()> {
-        let statement =
-            self.target.identity().and_then(|_| D::allow_identity_values(&self.name.to_string(), allow));
-        statement.map_or(Ok(()), |statement| self.database.session.execute(&statement))
+        if self.target.identity().is_none() {
+            return Ok(());
+        }
+
+        let Some(statement) = D::allow_identity_values(&self.name.to_string(), allow) else { return Ok(()) };
+        self.database.session.execute(&statement)
     }
 }
 
@@ -232,7 +250,7 @@ impl<D: Dialect> Load for Staged<D> {
         let deletions = match &mut self.deletions {
             Some(deletions) => deletions,
             absent => {
-                // A key may be deleted twice.
+                // This staging table has no unique key, because a key may be deleted twice.
                 let fields: Vec<_> =
                     self.target.key().map(|field| Field { key: None, ..field.clone() }).collect();
                 absent.insert(Staging::create(
@@ -242,6 +260,7 @@ impl<D: Dialect> Load for Staged<D> {
                 )?)
             }
         };
+
         let Some(rejection) = deletions.add(keys)?.pop() else { return Ok(()) };
         Err(Error::new(ErrorKind::Rejected, format!("cannot delete a key: {}", rejection.reason)))
     }
@@ -252,6 +271,7 @@ impl<D: Dialect> Load for Staged<D> {
         if commit.checkpoints.is_some() {
             checkpoints::prepare(database, &self.name)?;
         }
+
         database.session.begin()?;
         let table = self.define_table()?;
         match &commit.checkpoints {
@@ -259,6 +279,7 @@ impl<D: Dialect> Load for Staged<D> {
             None if self.mode == Mode::Replace => checkpoints::delete(database, &table)?,
             None => {}
         }
+
         self.allow_identity_values(true)?;
         self.publish_rows(commit.rows).map_err(|error| match error.kind {
             ErrorKind::Rejected => Error {

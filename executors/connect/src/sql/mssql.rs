@@ -10,11 +10,13 @@ use super::type_name::TypeName;
 use super::value::Value;
 use crate::server::{Connector, Result};
 
+/// Maximum number of fractional digits of a time.
 const MAX_DIGITS: u8 = 7;
+/// Maximum number of digits of a `decimal`.
 const MAX_PRECISION: u16 = 38;
-/// A request has at most 2,100, and the driver uses two.
+/// A request has at most 2,100 parameters, and the driver uses two of them.
 const MAX_PARAMETERS: usize = 2_098;
-/// The limit is 1,000, but the time to compile a statement grows faster than its rows.
+/// The server allows 1,000 rows per `INSERT`, but the time to compile a statement grows faster than its rows.
 const MAX_INSERT_ROWS: usize = 250;
 
 pub(crate) fn open(hello: &Hello) -> Result<Box<dyn Connector>> {
@@ -26,15 +28,16 @@ pub(super) struct SqlServer;
 impl Dialect for SqlServer {
     const SCHEME: &'static str = "mssql";
     const COUNT: &'static str = "COUNT_BIG(*)";
-    // The level lasts until the end of the request.
+    // Read from a snapshot if the database allows that. The isolation level lasts until the end of the request.
     const BEFORE_READ: &'static str = "IF (SELECT snapshot_isolation_state FROM sys.databases WHERE name = DB_NAME()) = 1 \
         SET TRANSACTION ISOLATION LEVEL SNAPSHOT; ";
     const CATALOG: Catalog = Catalog {
         default_schema: "SELECT SCHEMA_NAME()",
-        // An object's ID may be used again.
+        // A new table may get the ID of a dropped one, so its creation time is part of its identity.
         table: "SELECT name, CONCAT(object_id, ' ', CONVERT(nvarchar(23), create_date, 121)), IIF(type = 'U', 1, 0) \
             FROM sys.objects WHERE schema_id = SCHEMA_ID(@P1) AND name = @P2 AND type IN ('U', 'V')",
-        // Aliases, whose IDs start at 256, are resolved. 240 stands for all CLR types.
+        // Alias types, whose IDs start at 256, are resolved to their system type. CLR types are not, because they all
+        // have the system type 240.
         columns: "SELECT c.name, CONCAT(t.name, CASE \
                 WHEN t.name IN ('varchar', 'nvarchar', 'varbinary') AND c.max_length = -1 THEN '(max)' \
                 WHEN t.name IN ('char', 'varchar', 'binary', 'varbinary') THEN CONCAT('(', c.max_length, ')') \
@@ -84,7 +87,10 @@ impl Dialect for SqlServer {
                 let precision = native.argument(0, 18)?;
                 let scale = native.argument(1, 0)?;
                 let is_valid = (1..=MAX_PRECISION).contains(&precision) && scale <= precision;
-                is_valid.then_some(Type::Decimal { precision, scale })?
+                if !is_valid {
+                    return None;
+                }
+                Type::Decimal { precision, scale }
             }
             "money" => Type::Decimal { precision: 19, scale: 4 },
             "smallmoney" => Type::Decimal { precision: 10, scale: 4 },
@@ -181,13 +187,14 @@ impl Dialect for SqlServer {
         }
     }
 
-    /// A doubled quote ends a string and starts another one.
+    /// An escaped quote (`''`) needs no special case, because it reads as the end of one string and the start of another.
     fn ends_in_quotes(mut sql: &str) -> bool {
         const PAIRS: [(&str, &str); 5] = [("'", "'"), ("\"", "\""), ("[", "]"), ("--", "\n"), ("/*", "*/")];
-        let first = |sql: &str| {
+        let first_opening = |sql: &str| {
             PAIRS.iter().filter_map(|(open, close)| Some((sql.find(open)? + open.len(), *close))).min()
         };
-        while let Some((start, close)) = first(sql) {
+
+        while let Some((start, close)) = first_opening(sql) {
             let Some((_, rest)) = sql[start..].split_once(close) else { return true };
             sql = rest;
         }

@@ -10,8 +10,11 @@ use super::type_name::TypeName;
 use super::value::Value;
 use crate::server::{Connector, Result};
 
+/// Maximum number of fractional digits of a timestamp.
 const MAX_DIGITS: u8 = 9;
+/// Maximum number of digits of a `NUMBER`.
 const MAX_PRECISION: u16 = 38;
+/// Number of rows that are bound to one `INSERT`.
 const INSERT_ROWS: usize = 1_000;
 
 pub(crate) fn open(hello: &Hello) -> Result<Box<dyn Connector>> {
@@ -103,7 +106,7 @@ impl Dialect for Oracle {
 
     fn type_for(kind: Type, is_key: bool) -> String {
         match kind {
-            // `BOOLEAN` and `JSON` are too recent.
+            // The `BOOLEAN` and `JSON` types are avoided, because Oracle 12.2 has neither.
             Type::Bool => "NUMBER(1,0)".into(),
             Type::Int16 => "NUMBER(5,0)".into(),
             Type::Int32 => "NUMBER(10,0)".into(),
@@ -114,7 +117,7 @@ impl Dialect for Oracle {
                 format!("NUMBER({precision},{scale})")
             }
             Type::Decimal { .. } | Type::Numeric => "NUMBER".into(),
-            // The columns of a key must fit into most of a block together.
+            // An index entry, with all columns of the key, must fit into one database block.
             Type::Text | Type::Json if is_key => "VARCHAR2(1000 BYTE)".into(),
             Type::Text => "VARCHAR2(4000 BYTE)".into(),
             Type::Json => "CLOB".into(),
@@ -181,7 +184,7 @@ impl Dialect for Oracle {
         )
     }
 
-    /// See ORA-24816.
+    /// Oracle refuses a long string that is bound after a large object (ORA-24816).
     fn is_bound_last(field: &Field) -> bool {
         matches!(field.native.base.as_str(), "clob" | "nclob" | "blob" | "json" | "long" | "long raw")
     }

@@ -172,10 +172,12 @@ impl<D: Dialect> Drop for Staging<D> {
     fn drop(&mut self) {
         let session = &self.database.session;
         // In Oracle, these statements would commit an open transaction.
-        if session.roll_back().is_ok() {
-            let _ = ["TRUNCATE", "DROP"]
-                .iter()
-                .try_for_each(|verb| session.execute(&format!("{verb} TABLE {}", self.name)));
+        let dropped = session.roll_back().and_then(|()| {
+            session.execute(&format!("TRUNCATE TABLE {}", self.name))?;
+            session.execute(&format!("DROP TABLE {}", self.name))
+        });
+        if let Err(error) = dropped {
+            tracing::debug!(kind = ?error.kind, "cannot drop the staging table");
         }
     }
 }

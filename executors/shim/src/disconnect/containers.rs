@@ -45,6 +45,10 @@ const KILL_AFTER: Duration = Duration::from_secs(1);
 /// Time allowed for creating the marker file. After that, the container is stopped without it.
 const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
+const HTTP_NO_CONTENT: u16 = 204;
+const HTTP_NOT_MODIFIED: u16 = 304;
+const HTTP_NOT_FOUND: u16 = 404;
+
 /// Returns the path of a container's timeout record.
 pub fn timeout_file(dir: &Path, container: &str) -> PathBuf {
     dir.join(format!("{container}.{SUFFIX}"))
@@ -63,38 +67,23 @@ fn lock(dir: &Path, name: &str) -> io::Result<Option<File>> {
 /// Enforces all timeouts in `dir` until it has been empty for a while. If another monitor is already active,
 /// waits to take over from it. Returns immediately if a standby is already waiting.
 pub(crate) fn monitor(dir: &Path, socket: &Path) -> io::Result<()> {
-    let _lock = match lock(dir, LOCK_FILE)? {
-        Some(lock) => lock,
-        None => {
-            let Some(_standby) = lock(dir, STANDBY_FILE)? else { return Ok(()) };
-            let lock = File::create(dir.join(LOCK_FILE))?;
-            lock.lock()?;
-            lock
-        }
-    };
+    let Some(_lock) = become_active(dir)? else { return Ok(()) };
+
     let boot_id = boot_id()?;
     let mut standby = Standby::default();
     let mut monitored: BTreeMap<PathBuf, MonitoredContainer> = BTreeMap::new();
     let mut last_active = Instant::now();
     while last_active.elapsed() < IDLE_TIMEOUT {
-        let files: Vec<PathBuf> = fs::read_dir(dir)?
-            .flatten()
-            .map(|entry| entry.path())
-            .filter(|path| path.extension().is_some_and(|end| end == SUFFIX))
-            .collect();
+        let files = timeout_files(dir)?;
         monitored.retain(|path, _| files.contains(path));
         if !files.is_empty() {
             standby.ensure(dir, socket);
         }
+
         for path in files {
             last_active = Instant::now();
             if let Some(monitored) = monitored.get_mut(&path) {
-                if monitored.record.init.is_none()
-                    && let Ok(Some(record)) = ContainerTimeout::read(&path)
-                {
-                    monitored.timeout.cgroups.clone_from(&record.cgroups);
-                    monitored.record = record;
-                }
+                monitored.update_record(&path);
                 if monitored.poll(socket) {
                     let _ = fs::remove_file(&path);
                 }
@@ -110,6 +99,23 @@ pub(crate) fn monitor(dir: &Path, socket: &Path) -> io::Result<()> {
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+/// Takes the active monitor's lock, after waiting as the standby if necessary. Returns `None` if there is a standby already.
+fn become_active(dir: &Path) -> io::Result<Option<File>> {
+    if let Some(active) = lock(dir, LOCK_FILE)? {
+        return Ok(Some(active));
+    }
+
+    let Some(_standby) = lock(dir, STANDBY_FILE)? else { return Ok(None) };
+    let active = File::create(dir.join(LOCK_FILE))?;
+    active.lock()?;
+    Ok(Some(active))
+}
+
+fn timeout_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(dir)?.flatten().map(|entry| entry.path());
+    Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == SUFFIX)).collect())
 }
 
 /// The standby process, if this monitor spawned it. It is reaped when it exits.
@@ -139,15 +145,27 @@ struct MonitoredContainer {
 }
 
 impl MonitoredContainer {
+    /// Rereads a record that has no init process yet. The agent adds that and the cgroups once the container has started.
+    fn update_record(&mut self, path: &Path) {
+        if self.record.init.is_none()
+            && let Ok(Some(record)) = ContainerTimeout::read(path)
+        {
+            self.timeout.cgroups.clone_from(&record.cgroups);
+            self.record = record;
+        }
+    }
+
     /// Enforces the container's timeout. Returns true once the engine confirms that it is not
     /// running.
     fn poll(&mut self, socket: &Path) -> bool {
         self.expired = self.expired || self.timeout.enforce();
-        match self.stop.take_if(|stop| stop.is_finished()) {
-            Some(stop) => return stop.join().unwrap_or(false),
-            None if !self.expired || self.stop.is_some() => return false,
-            None => {}
+        if let Some(finished) = self.stop.take_if(|stop| stop.is_finished()) {
+            return finished.join().unwrap_or(false);
         }
+        if !self.expired || self.stop.is_some() {
+            return false;
+        }
+
         let socket = socket.to_owned();
         let record = self.record.clone();
         let grace = self.timeout.grace();
@@ -164,6 +182,7 @@ impl MonitoredContainer {
 fn stop_and_mark(socket: PathBuf, record: ContainerTimeout, grace: Duration) -> bool {
     let ContainerTimeout { container, dir, init, cgroups, .. } = record;
     let marker = dir.join(DISCONNECTED_FILE);
+
     // Create the marker first, so that it exists by the time an agent sees the container exit.
     let (marked, is_marked) = mpsc::sync_channel(1);
     let file = marker.clone();
@@ -175,12 +194,13 @@ fn stop_and_mark(socket: PathBuf, record: ContainerTimeout, grace: Duration) -> 
         return cgroups.kill(KILL_AFTER).unwrap_or(false);
     }
 
+    // If the thread cannot start, the channel closes, and the container is killed directly.
     let (sender, response) = mpsc::sync_channel(1);
     let _ = thread::Builder::new().spawn(move || sender.send(stop(&socket, &container, grace)));
     match response.recv_timeout(grace + KILL_AFTER) {
-        Ok(Ok(204)) => true,
+        Ok(Ok(HTTP_NO_CONTENT)) => true,
         // The container had already exited.
-        Ok(Ok(304 | 404)) => {
+        Ok(Ok(HTTP_NOT_MODIFIED | HTTP_NOT_FOUND)) => {
             let _ = fs::remove_file(marker);
             true
         }
@@ -199,11 +219,14 @@ fn stop(socket: &Path, container: &str, grace: Duration) -> io::Result<u16> {
     let mut engine = UnixStream::connect(socket)?;
     engine.set_read_timeout(Some(grace + ENGINE_TIMEOUT))?;
     engine.set_write_timeout(Some(ENGINE_TIMEOUT))?;
+
     let seconds = grace.as_secs_f64().ceil();
     write!(
         engine,
         "POST /containers/{container}/stop?t={seconds} HTTP/1.1\r\nHost: docker\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     )?;
+
+    // Only the status line matters, such as `HTTP/1.1 204 No Content`.
     let mut response = [0; 64];
     let count = engine.read(&mut response)?;
     let line = String::from_utf8_lossy(&response[..count]);
@@ -231,6 +254,7 @@ mod tests {
         let attempt = home.path().join("attempt");
         fs::create_dir(&timeouts).unwrap();
         fs::create_dir(&attempt).unwrap();
+
         let contact = home.path().join("contact");
         let last_contact = Contact::new(clock::boot_ms(), boot_id().unwrap());
         fs::write(&contact, last_contact.encode()).unwrap();
@@ -243,16 +267,19 @@ mod tests {
             spec,
         };
         record.write_atomically(&timeout_file(&timeouts, "c1")).unwrap();
+
         let socket = home.path().join("engine.sock");
         let engine = UnixListener::bind(&socket).unwrap();
         let dir = timeouts.clone();
         let monitor_thread = thread::spawn(move || monitor(&dir, &socket));
+
         let (mut stream, _) = engine.accept().unwrap();
         let mut line = String::new();
         io::BufReader::new(&stream).read_line(&mut line).unwrap();
         assert_eq!(line, "POST /containers/c1/stop?t=2 HTTP/1.1\r\n");
         assert!(is_monitored(&timeouts), "the monitor holds the lock");
         assert!(attempt.join(DISCONNECTED_FILE).exists());
+
         stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
         let deadline = Instant::now() + Duration::from_secs(20);
         while timeout_file(&timeouts, "c1").exists() {
@@ -260,6 +287,7 @@ mod tests {
             thread::sleep(Duration::from_millis(10));
         }
         assert!(attempt.join(DISCONNECTED_FILE).exists());
+
         // The monitor exits after its idle timeout, which the test does not wait for.
         drop(monitor_thread);
     }

@@ -46,8 +46,11 @@ pub fn drain_datagrams(recv: impl Fn(&mut [u8]) -> io::Result<usize>, tracker: &
     let mut buffer = [0; DATAGRAM_MAX + 1];
     for _ in 0..BATCH_MAX {
         let Ok(length) = recv(&mut buffer) else { break };
-        let text = std::str::from_utf8(&buffer[..length]).ok().filter(|_| length <= DATAGRAM_MAX);
-        text.into_iter().for_each(|text| tracker.receive(text));
+        if length <= DATAGRAM_MAX
+            && let Ok(text) = std::str::from_utf8(&buffer[..length])
+        {
+            tracker.receive(text);
+        }
     }
 }
 

@@ -53,7 +53,8 @@ impl Error {
     }
 }
 
-/// What the shim holds for as long as a container has processes.
+/// A range of the host's user IDs, and leases that keep the image's layers in the cache. The shim holds them for as
+/// long as the container has processes.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     range: LentRange,
@@ -62,21 +63,22 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     pub(crate) fn acquire(container: &ContainerSpec) -> io::Result<Reservation> {
-        let layers = container.layers.iter().map(|entry| Lease::acquire(entry));
-        Ok(Reservation { range: LentRange::acquire()?, _layers: layers.collect::<Result<_, _>>()? })
+        let range = LentRange::acquire()?;
+        let leases = container.layers.iter().map(|entry| Lease::acquire(entry));
+        Ok(Reservation { range, _layers: leases.collect::<Result<_, _>>()? })
     }
 }
 
 /// The root file system of a container, prepared before its process is cloned.
 #[derive(Debug)]
 pub(crate) struct ContainerRoot {
-    at: PathBuf,
+    mount_point: PathBuf,
     overlay: Overlay,
     /// Provides `/dev`, `/proc` and `/sys`.
     system: Rootfs,
     mounts: Mounts,
     program: String,
-    /// Where the program may be.
+    /// The paths at which the program may be, in the order of `PATH`.
     candidates: Vec<PathBuf>,
 }
 
@@ -95,19 +97,19 @@ impl ContainerRoot {
             start: container.user,
             task_user: sandbox.user.ok_or_else(|| io::Error::other("the agent does not run as root"))?,
         };
-        let map = ids.for_processes();
-        let root_on_host = map.get(Owner::ROOT).expect("every container has a root user");
+        let process_ids = ids.for_processes();
+        let root_on_host = process_ids.get(Owner::ROOT).expect("every container has a root user");
 
-        let own_groups = container.groups.iter().filter_map(|group| map.groups.get(*group));
+        let own_groups = container.groups.iter().filter_map(|group| process_ids.groups.get(*group));
         let host_groups = own_groups.chain(sandbox.groups.iter().copied()).map(Gid::from_raw).collect();
         let credentials =
-            Credentials { namespace: UserNamespace::new(&map)?, user: container.user, host_groups };
+            Credentials { namespace: UserNamespace::new(&process_ids)?, user: container.user, host_groups };
 
         let layers: Vec<PathBuf> = container.layers.iter().map(|entry| entry.join(LAYER_DIR)).collect();
-        let mapping = UserNamespace::new(&ids.for_files(LAYER_OWNER))?;
+        let file_ids = UserNamespace::new(&ids.for_files(LAYER_OWNER))?;
         let root = ContainerRoot {
-            at: sandbox.root.clone(),
-            overlay: Overlay::create(&layers, Some(&mapping), &dir.join(WRITABLE_LAYER_DIR), root_on_host)?,
+            mount_point: sandbox.root.clone(),
+            overlay: Overlay::create(&layers, Some(&file_ids), &dir.join(WRITABLE_LAYER_DIR), root_on_host)?,
             system: Rootfs::plan_system(sandbox, spec)?,
             mounts: Mounts::plan(spec, sandbox, container, dir, &ids)?,
             program: container.program.clone(),
@@ -119,11 +121,11 @@ impl ContainerRoot {
     /// Builds the root file system and pivots into it. This process must be a fork with its own mount namespace.
     pub(crate) fn enter(&self, credentials: &Credentials) -> Result<(), Error> {
         self.system.assemble().map_err(|errno| Error::Root(errno.into()))?;
-        let system = mounts::copy_system_dirs(&self.at).map_err(Error::Root)?;
-        self.overlay.enter(&self.at).map_err(Error::Root)?;
+        let system = mounts::copy_system_dirs(&self.mount_point).map_err(Error::Root)?;
+        self.overlay.enter(&self.mount_point).map_err(Error::Root)?;
         self.mounts.attach(&system, &credentials.namespace)?;
 
-        // The init would only exit with 126 or 127, which looks like a failure of the task.
+        // Look for the program now. Otherwise the init would exit with 126 or 127, which looks like a failure of the task.
         credentials.namespace.run_without_descriptors(|| self.find_program()).map_err(|error| {
             match error.kind() {
                 io::ErrorKind::NotFound => Error::NotFound(self.program.clone()),
@@ -133,10 +135,12 @@ impl ContainerRoot {
         })
     }
 
+    /// Fails as execvp(3) would: with `EACCES` if no existing candidate is executable, and with `ENOENT` if none exists.
     fn find_program(&self) -> io::Result<()> {
         let mut error = Errno::ENOENT;
         for file in self.candidates.iter().flat_map(fs::metadata) {
-            if file.is_file() && file.permissions().mode() & 0o111 != 0 {
+            let is_executable = file.permissions().mode() & 0o111 != 0;
+            if file.is_file() && is_executable {
                 return Ok(());
             }
             error = Errno::EACCES;
@@ -167,6 +171,7 @@ impl Credentials {
     /// Returns the credentials of a running container, given the PID of its init.
     pub(crate) fn of_init(pid: i32, container: &ContainerSpec) -> io::Result<Credentials> {
         let namespace = UserNamespace(fs::File::open(format!("/proc/{pid}/ns/user"))?.into());
+
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
         let host_groups = groups.split_whitespace().flat_map(str::parse).map(Gid::from_raw).collect();

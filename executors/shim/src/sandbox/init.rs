@@ -18,7 +18,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout};
 
 use super::{SecurityContext, Step};
-use crate::launch::{Command, ExecArgs};
+use crate::launch::{Command, EXIT_NOT_STARTED, ExecArgs};
 use crate::sys::{self, Exit, ExitStatus};
 pub(crate) use channel::{Failure, Report, Request};
 use leftovers::Leftovers;
@@ -83,7 +83,9 @@ impl<'a> Init<'a> {
             .map_err(|errno| (Step::Session, errno))?;
         let message_queues = if settings.security.is_some() { sys::fsmount(c"mqueue").ok() } else { None };
 
-        settings.security.map_or(Ok(()), SecurityContext::confine_init)?;
+        if let Some(security) = settings.security {
+            security.confine_init()?;
+        }
 
         let leftovers = Leftovers::new(message_queues, settings);
         Ok(Init { security: settings.security, signals, leftovers, preloader: None, may_preload: true })
@@ -104,7 +106,9 @@ impl<'a> Init<'a> {
             Report::Started.send(channel);
             self.start(request, output)?
         } else {
-            self.start(request, output).inspect(|_| Report::Started.send(channel))?
+            let task = self.start(request, output)?;
+            Report::Started.send(channel);
+            task
         };
         let exit = self.wait(&mut task)?;
 
@@ -116,6 +120,7 @@ impl<'a> Init<'a> {
         Ok(Report::Exited { exit, is_clean, was_signaled: task.is_stopping })
     }
 
+    /// Starts the task. If it needs a new preloader, starts only that, and the task follows once the imports are done.
     fn start<'r>(&mut self, request: &'r Request, output: [OwnedFd; 2]) -> Result<Task<'r>, Failure> {
         let task =
             |pid, pending_output| Task { request, pid, pending_output, is_stopping: false, exit: None };
@@ -130,12 +135,14 @@ impl<'a> Init<'a> {
         Ok(task(pid, Some(output)))
     }
 
+    /// Asks the preloader to fork the task, and falls back to a new process.
     fn fork_or_spawn(&mut self, request: &Request, output: &[OwnedFd; 2]) -> Result<Pid, Failure> {
-        if let Some(pid) =
-            self.preloader.as_ref().and_then(|preloader| preloader.fork(&request.command, output))
+        if let Some(preloader) = &self.preloader
+            && let Some(pid) = preloader.fork(&request.command, output)
         {
             return Ok(pid);
         }
+
         self.end_preloader();
         self.spawn(&request.command, None, output)
     }
@@ -156,13 +163,23 @@ impl<'a> Init<'a> {
             super::enter_as_user(&args.work_dir, self.security)
         };
 
+        // Until it calls exec, the child shares this process's memory, so it can report a failure here (vfork(2)).
         let failure = Cell::new(None);
         let child = sys::vfork(&|| {
-            failure.set(Some(prepare().err().unwrap_or_else(|| (Step::Exec, args.exec()))));
-            127
+            let failed_step = match prepare() {
+                // `exec` returns only if it fails.
+                Ok(()) => (Step::Exec, args.exec()),
+                Err(failed_step) => failed_step,
+            };
+            failure.set(Some(failed_step));
+            EXIT_NOT_STARTED
         });
         let pid = child.map_err(|errno| (Step::Fork, errno))?;
-        failure.get().map_or(Ok(Pid::from_raw(pid)), |failure| Err(failure.into()))
+
+        if let Some(failed_step) = failure.get() {
+            return Err(failed_step.into());
+        }
+        Ok(Pid::from_raw(pid))
     }
 
     /// Waits until the main process has exited. If the task is being stopped, also waits for all others.
@@ -183,6 +200,8 @@ impl<'a> Init<'a> {
             if !task.is_stopping {
                 return Ok(exit);
             }
+
+            // The preloader is no part of the task, so it must not prolong the grace period.
             self.end_preloader();
             if !has_children() {
                 return Ok(exit);
@@ -198,11 +217,14 @@ impl<'a> Init<'a> {
                 Ok(Signal::SIGTERM) => {
                     task.is_stopping = true;
                     // PID -1 selects every other process in the namespace.
-                    let _ = kill(if stop.main_only { task.pid } else { Pid::from_raw(-1) }, stop.signal);
+                    let target = if stop.main_only { task.pid } else { Pid::from_raw(-1) };
+                    let _ = kill(target, stop.signal);
                 }
                 // A suspended preloader would never report the exit of its fork.
                 Ok(Signal::SIGCHLD) => {
-                    self.preloader.iter().for_each(|preloader| _ = kill(preloader.pid, Signal::SIGCONT))
+                    if let Some(preloader) = &self.preloader {
+                        let _ = kill(preloader.pid, Signal::SIGCONT);
+                    }
                 }
                 Ok(signal) if task.exit.is_none() => _ = kill(task.pid, signal),
                 // Real-time signals are not forwarded.

@@ -50,7 +50,15 @@ impl ContainerRecord {
     /// Reads the record. Returns `None` if it does not exist and `Some(None)` if it is incomplete.
     pub(crate) fn find(dir: &Path) -> Option<Option<ContainerRecord>> {
         let path = dir.join(FILE);
-        path.exists().then(|| ContainerRecord::read(&path).ok().flatten())
+        if !path.exists() {
+            return None;
+        }
+
+        let record = ContainerRecord::read(&path).unwrap_or_else(|error| {
+            tracing::warn!(path = %path.display(), %error, "cannot read a container record");
+            None
+        });
+        Some(record)
     }
 }
 

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shim::cgroup::CgroupSet;
+use berth_shim::launch::secrets::SecretDir;
+use berth_shim::process::Process;
 use berth_shim::record::{FailureSource, PortForward};
 use berth_types::job_spec::Network;
 use berth_types::job_spec::upload::UPLOAD_DIR;
@@ -48,6 +50,7 @@ impl Attempt {
         match result {
             Ok(started) => {
                 self.container_record(Some(started)).update(&self.launch.dir);
+
                 let attempt = self.launch.attempt;
                 let ports = self.ports.clone();
                 self.shared.emit(Event::Started { attempt, at: started, ports }).await?;
@@ -55,10 +58,14 @@ impl Attempt {
             }
             Err(error) => {
                 let fault = self.failure_source(&error).await;
-                let (cause, reason) = match error {
-                    Error::Stopped => (error.to_string(), EndReason::Cancelled(error.to_string().into())),
-                    _ => (error.to_string(), EndReason::StartFailed(error.to_string().into())),
+                let cause = error.to_string();
+                let reason = if matches!(error, Error::Stopped) {
+                    EndReason::Cancelled(cause.clone().into())
+                } else {
+                    EndReason::StartFailed(cause.clone().into())
                 };
+
+                // The directory of an attempt that was started before holds the result of that start.
                 if !matches!(error, Error::StartedBefore) {
                     exit::record_not_started(&self.launch.dir, &cause, fault);
                 }
@@ -78,13 +85,17 @@ impl Attempt {
             return Err(Error::Rights(rejection));
         }
         validate(&self.launch)?;
+
         // Other attempts can start during the pull.
         let lookup = Lookup { shared: &self.shared, launch: &self.launch };
         let image = self.unless_stopped(Box::pin(lookup.find())).await??;
+
         let permit = self.unless_stopped(starting.acquire()).await?;
         let is_host_network = self.launch.params.runtime.network == Some(Network::Host);
         let ports = ports::choose(&self.launch, &config.policy, is_host_network)?;
         self.ports = ports::published(&ports);
+
+        // A slow start gives up its permit after the timeout, but continues.
         let mut begin = Box::pin(self.create_and_start(image, &ports));
         let result = timeout(START_PERMIT_TIMEOUT, &mut begin).await;
         drop(permit);
@@ -114,6 +125,7 @@ impl Attempt {
         if !error.is_engine_unresponsive() || self.shared.engine.is_responsive().await {
             return error.failure_source();
         }
+
         // Wait for the next engine health check to mark the executor unavailable, so that the task is not
         // placed on this node again.
         let _ = timeout(PROBE_INTERVAL + RETRY_DELAY, self.stop_request.wait_for(Option::is_some)).await;
@@ -130,7 +142,7 @@ impl Attempt {
                 let registry = self.shared.config.registry.clone();
                 let launch = self.launch.clone();
                 let reserving = spawn_blocking(move || launch.reserve_host_ports(registry.as_deref()));
-                reserving.await.expect("the blocking task does not panic").map_err(Error::Rights)?;
+                reserving.await.expect("the blocking task does not panic").map_err(Error::HostPorts)?;
                 Ok("host")
             }
             Some(Network::Host) => Err(Error::HostNetwork),
@@ -152,7 +164,7 @@ impl Attempt {
         let firewall = Arc::clone(&self.shared.config.firewall);
         let checked = spawn_blocking(move || firewall.check_before_start()).await;
         let checked = checked.expect("the blocking task does not panic");
-        checked.map_err(|cause| Error::NotStarted { cause, failure_source: FailureSource::Node })
+        checked.map_err(Error::Firewall)
     }
 
     async fn create_and_start(&self, found: ImageInspect, ports: &[PortForward]) -> Result<Timestamp, Error> {
@@ -160,6 +172,7 @@ impl Attempt {
             io::ErrorKind::AlreadyExists => Error::StartedBefore,
             _ => Error::ContainerRecord(error),
         })?;
+
         let engine = &self.shared.engine;
         let config = &self.shared.config;
         // Refer to the image by ID from here on, because a tag can move at any time.
@@ -178,25 +191,22 @@ impl Attempt {
         if !engine.list(&container::attempt_labels(config, &self.launch)).await?.is_empty() {
             return Err(Error::StartedBefore);
         }
+
         let devices =
             config.devices.allocate(Kind::Container, self.launch.attempt, &self.launch.params.resources)?;
         let writable = Writable::of(&self.launch).map_err(Error::ContainerRecord)?;
         let summary = self.unless_stopped(Box::pin(self.summarize_if_unrestricted(&id))).await??;
         let user = self.user(&users::requested(&self.launch, &defaults), summary.as_deref())?;
 
-        let store = config.secrets.clone();
-        let launch = self.launch.clone();
-        let secrets = spawn_blocking(move || store.prepare(Kind::Container, &launch))
-            .await
-            .expect("the blocking task does not panic")?;
-        let wanted = writable.clone();
+        let secrets = self.fetch_secrets().await?;
+        let dirs = writable.clone();
         let files = self.launch.params.files.clone();
         let secret_dir = secrets.clone();
         let variables = self.launch.params.secret_env.clone();
         let preparing = spawn_blocking(move || {
-            wanted.prepare(user, &files, project, secret_dir.as_ref())?;
-            let secret_env = wanted.prepare_secret_env(user, &variables, secret_dir.as_ref())?;
-            wanted.open_to_other_users(user, secret_dir.as_ref()).map(|()| secret_env)
+            dirs.prepare(user, &files, project, secret_dir.as_ref())?;
+            let secret_env = dirs.prepare_secret_env(user, &variables, secret_dir.as_ref())?;
+            dirs.open_to_other_users(user, secret_dir.as_ref()).map(|()| secret_env)
         });
         let secret_env = preparing.await.expect("the blocking task does not panic")?;
 
@@ -208,16 +218,19 @@ impl Attempt {
         body.env
             .get_or_insert_default()
             .extend(variables.map(|(key, value)| format!("{key}={value}")).chain(secret_env));
+
         let host = body.host_config.get_or_insert_default();
         host.devices.get_or_insert_default().extend(devices.paths.iter().map(|path| container::device(path)));
         let groups = devices.groups.into_iter().chain(writable.supplementary_group(user));
         host.group_add = Some(groups.map(|group| group.to_string()).collect());
+
         let network = self.network().await?;
         if !self.ports.is_empty() && network == "none" {
             return Err(ports::Error::NoNetwork.into());
         }
         host.network_mode = Some(network.to_owned());
         host.cgroup_parent = engine.cgroup_parent();
+
         let mounts = host.mounts.get_or_insert_default();
         mounts.extend(volume_mounts.mounts.iter().cloned());
         if user.is_restricted && self.launch.params.security.user.is_none() {
@@ -235,10 +248,11 @@ impl Attempt {
         if network != "host" {
             container::ports::publish(ports, &mut body);
         }
-        let endpoint = EndpointPlan::new(&self.launch, network, &mut body).map_err(Error::Unfit)?;
+        let endpoint = EndpointPlan::new(&self.launch, network, &mut body).map_err(Error::PlanEndpoint)?;
         if let Some(home) = self.home {
             body.labels.get_or_insert_default().extend(orphans::labels(home));
         }
+
         let fitting = Box::pin(self.fit_to_image(&mut body, &command, &image_config, &writable));
         self.unless_stopped(fitting).await??;
         if let Some(summary) = summary {
@@ -252,6 +266,15 @@ impl Attempt {
         self.start_created(endpoint).await
     }
 
+    /// Returns the directory with the task's secrets, if it has any.
+    async fn fetch_secrets(&self) -> Result<Option<SecretDir>, Error> {
+        let store = self.shared.config.secrets.clone();
+        let launch = self.launch.clone();
+        let fetching = spawn_blocking(move || store.prepare(Kind::Container, &launch));
+        Ok(fetching.await.expect("the blocking task does not panic")?)
+    }
+
+    /// Copies the image's files into the empty volumes that would hide them, as Docker does for its own volumes.
     async fn fill_empty_volumes(
         &self,
         body: &ContainerCreateBody,
@@ -272,21 +295,31 @@ impl Attempt {
         if self.stop_request.borrow().is_some() {
             return Err(Error::Stopped);
         }
+
         if let Some(disconnect_timeouts) = &self.shared.config.disconnect_timeouts {
             disconnect_timeouts
                 .register(&self.launch, &self.container, None, CgroupSet::default())
                 .map_err(Error::ContainerRecord)?;
         }
+
         // Bind the progress socket before starting the container, because the task may report progress
         // immediately.
-        if let Ok(socket) = berth_shim::hear_at(&permissions::progress_dir(&self.launch.dir)) {
-            let _ = self.socket.set(socket);
+        match berth_shim::hear_at(&permissions::progress_dir(&self.launch.dir)) {
+            Ok(socket) => {
+                self.socket.get_or_init(|| socket);
+            }
+            // The output log tries again once the container is running.
+            Err(error) => {
+                tracing::debug!(container = self.container, %error, "cannot bind the progress socket")
+            }
         }
+
         let (started, running) = select! {
             started = self.start_container() => started?,
             () = self.abandon_start() => return Err(Error::Stopped),
         };
-        self.attach(endpoint, running).await.map(|()| started)
+        self.attach(endpoint, running).await?;
+        Ok(started)
     }
 
     /// Reads the image's user databases, and checks whether its `/tmp` has files. Returns `None` unless the policy grants
@@ -326,8 +359,9 @@ impl Attempt {
             plan.attach(registry.as_deref(), &launch, running)
         });
         let Err(cause) = attaching.await.expect("the blocking task does not panic") else { return Ok(()) };
+
         self.force_remove().await;
-        Err(Error::NotStarted { cause, failure_source: FailureSource::Node })
+        Err(Error::AttachEndpoint(cause))
     }
 
     /// Checks the container against the files of its image. If the image lacks the working directory, mounts
@@ -340,12 +374,14 @@ impl Attempt {
         dirs: &Writable,
     ) -> Result<(), Error> {
         let points = mount_points::list(body.host_config.get_or_insert_default(), image, &self.launch, dirs)?;
+
         let mut files = Probe::new(&self.shared.image_files, &self.shared.engine, &self.container, body);
         let mut mounts = mount_points::check(&mut files, points).await?;
         let missing = command.missing_work_dir(&mut files, &mounts).await?;
         mounts.extend(missing.clone());
         command.check_executable(&mut files, &mounts).await?;
         files.close().await?;
+
         let binds = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
         binds.extend(missing.map(|dir| volumes::bind(&dirs.work(), &dir, false)));
         Ok(())
@@ -405,6 +441,17 @@ impl Attempt {
         Ok(mounting.await.expect("the blocking task does not panic")?)
     }
 
+    /// Records the init process and its cgroups, so that a disconnect timeout can be enforced without the engine.
+    fn record_init(&self, container_id: &str, init: Process) {
+        let Some(timeouts) = &self.shared.config.disconnect_timeouts else { return };
+
+        // After a failure, the container can still be stopped through the engine.
+        let cgroups = disconnect::freezer_of(container_id, init);
+        if let Err(error) = timeouts.register(&self.launch, &self.container, Some(init), cgroups) {
+            tracing::warn!(container = self.container, %error, "cannot record a container's init process");
+        }
+    }
+
     /// Starts the created container. The engine may start it even if the request fails, so this either
     /// confirms the start or removes the container.
     async fn start_container(&self) -> Result<(Timestamp, Option<RunningContainer>), Error> {
@@ -426,6 +473,8 @@ impl Attempt {
             let (cause, fault) = rejection.clone().unwrap_or((message, FailureSource::Task));
             Error::NotStarted { cause, failure_source: fault }
         };
+
+        // Only the container's state tells whether it has started, whatever the response was.
         loop {
             let inspected = engine.inspect(&self.container).await;
             let hosts =
@@ -434,18 +483,8 @@ impl Attempt {
             match inspected {
                 Ok(response) => match parse_phase(response) {
                     Phase::Running { started, init } => {
-                        if let (Some(disconnect_timeouts), Some(init), Some(id)) =
-                            (&self.shared.config.disconnect_timeouts, init, id)
-                        {
-                            let cgroups = disconnect::freezer_of(&id, init);
-                            // Ignore errors. If the init process is not recorded, the container can still be
-                            // stopped through the engine.
-                            let _ = disconnect_timeouts.register(
-                                &self.launch,
-                                &self.container,
-                                Some(init),
-                                cgroups,
-                            );
+                        if let (Some(init), Some(id)) = (init, id) {
+                            self.record_init(&id, init);
                         }
                         let running = init.zip(hosts).map(|(init, hosts)| RunningContainer { init, hosts });
                         return Ok((started, running));

@@ -6,10 +6,10 @@ use berth_shim::launch::run_dir;
 use berth_shim::record::FailureSource;
 
 use crate::container::{self, ports};
-use crate::devices;
-use crate::docker::container::{image_files, mount_points, permissions, program, volumes};
+use crate::docker::container::{endpoint, image_files, mount_points, permissions, program, volumes};
 use crate::docker::{engine, images};
 use crate::secrets::SecretError;
+use crate::{devices, discovery, networks};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -18,7 +18,7 @@ pub(super) enum Error {
     #[error("{0}")]
     Container(#[from] container::Error),
     #[error("cannot write the container record: {0}")]
-    ContainerRecord(io::Error),
+    ContainerRecord(#[source] io::Error),
     #[error("{0}")]
     Image(#[from] images::Error),
     #[error(
@@ -26,7 +26,7 @@ pub(super) enum Error {
     )]
     HostNetwork,
     #[error("{0}; set `network: none` if the task needs no network")]
-    Network(engine::Error),
+    Network(#[source] engine::Error),
     #[error("{0}")]
     Rights(String),
     #[error("{0}")]
@@ -41,6 +41,14 @@ pub(super) enum Error {
     Unfit(String),
     #[error("{0}")]
     Engine(#[from] engine::Error),
+    #[error(transparent)]
+    HostPorts(discovery::Error),
+    #[error(transparent)]
+    PlanEndpoint(endpoint::Error),
+    #[error("cannot start container: {0}")]
+    AttachEndpoint(#[source] endpoint::Error),
+    #[error("cannot start container: {0}")]
+    Firewall(#[source] networks::Error),
     #[error("cannot start container: {cause}")]
     NotStarted { cause: String, failure_source: FailureSource },
     #[error("the attempt was stopped before it started")]
@@ -92,12 +100,14 @@ impl Error {
     pub(super) fn failure_source(&self) -> FailureSource {
         match self {
             Error::Image(error) => error.failure_source(),
-            Error::HostNetwork | Error::Rights(_) => FailureSource::MissingProgram,
+            Error::HostNetwork | Error::HostPorts(_) | Error::Rights(_) => FailureSource::MissingProgram,
             Error::Volume(_) | Error::Network(_) => FailureSource::MissingProgram,
             Error::Secrets(missing) => missing.failure_source(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
             Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
             Error::ContainerRecord(_) | Error::Place(_) => FailureSource::Node,
+            Error::AttachEndpoint(_) | Error::Firewall(_) => FailureSource::Node,
+            Error::PlanEndpoint(_) => FailureSource::Task,
             Error::Engine(error) => error.failure_source(),
             Error::NotStarted { failure_source, .. } => *failure_source,
             Error::Devices(devices::Error::Fractional(_)) => FailureSource::Task,

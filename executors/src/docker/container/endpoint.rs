@@ -2,20 +2,34 @@
 //! holds the command back until then.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use berth_shim::process::Process;
 use bollard::models::{ContainerCreateBody, PortBinding};
 
 use super::init;
-use crate::discovery::{Endpoint, Registry, TaskNetwork};
+use crate::discovery::{self, Endpoint, Registry, TaskNetwork};
 use crate::docker::engine;
 use crate::executor::{Launch, exit};
 
 /// The file in the attempt's directory from which a restarted agent learns the endpoint, even without the engine.
 const ENDPOINT_FILE: &str = "endpoint.json";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("cannot open `ports` for a container without a network")]
+    NoNetwork,
+    #[error("its process is not visible; run the agent in the Docker engine's PID namespace")]
+    InvisibleProcess,
+    #[error("cannot write {ENDPOINT_FILE}: {0}")]
+    Write(#[source] io::Error),
+    #[error("cannot signal its init: {0}")]
+    OpenGate(#[source] io::Error),
+    #[error(transparent)]
+    Discovery(#[from] discovery::Error),
+}
 
 /// What is known about a container's endpoint before it starts.
 #[derive(Debug)]
@@ -38,33 +52,44 @@ impl EndpointPlan {
         launch: &Launch,
         network: &str,
         body: &mut ContainerCreateBody,
-    ) -> Result<EndpointPlan, String> {
+    ) -> Result<EndpointPlan, Error> {
         if network == "none" && launch.service_ports().next().is_some() {
-            return Err("cannot open `ports` for a container without a network".to_owned());
+            return Err(Error::NoNetwork);
         }
+
         let is_bridged = network == engine::NETWORK;
         let is_root = launch.user().is_some();
         let env = body.env.get_or_insert_default();
         env.extend(launch.service_ports().map(|port| format!("{}={}", port.env_name(), port.port)));
+
         let mut plan = EndpointPlan { is_private: is_bridged && is_root, ports: launch.declared_ports() };
         if plan.is_gated(launch) {
             env.push(init::gate_variable());
             body.hostname = launch.instance_name().map(|name| name.hostname.clone());
         }
+
+        // Only root can give the container an interface of its own.
         if is_bridged && !is_root {
             plan.ports = launch.unused_ports()?;
-            let bindings = body.host_config.get_or_insert_default().port_bindings.get_or_insert_default();
-            for port in launch.service_ports() {
-                let inside = format!("{}/tcp", port.port);
-                let host_port = Some(plan.ports[&port.name].to_string());
-                let binding = PortBinding { host_ip: Some(Ipv4Addr::LOCALHOST.to_string()), host_port };
-                body.exposed_ports.get_or_insert_default().push(inside.clone());
-                bindings.entry(inside).or_default().get_or_insert_default().push(binding);
-            }
+            plan.publish_on_loopback(launch, body);
         }
         Ok(plan)
     }
 
+    /// Asks the engine to forward the chosen ports of the host's loopback interface to the service's ports.
+    fn publish_on_loopback(&self, launch: &Launch, body: &mut ContainerCreateBody) {
+        let bindings = body.host_config.get_or_insert_default().port_bindings.get_or_insert_default();
+        for port in launch.service_ports() {
+            let container_port = format!("{}/tcp", port.port);
+            let host_port = Some(self.ports[&port.name].to_string());
+            let binding = PortBinding { host_ip: Some(Ipv4Addr::LOCALHOST.to_string()), host_port };
+
+            body.exposed_ports.get_or_insert_default().push(container_port.clone());
+            bindings.entry(container_port).or_default().get_or_insert_default().push(binding);
+        }
+    }
+
+    /// Returns true if the container's init holds the command back until [`EndpointPlan::attach`] has run.
     fn is_gated(&self, launch: &Launch) -> bool {
         self.is_private && launch.params.discovery.is_some()
     }
@@ -76,32 +101,32 @@ impl EndpointPlan {
         registry: Option<&dyn Registry>,
         launch: &Launch,
         container: Option<RunningContainer>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let is_gated = self.is_gated(launch);
         let network = match container {
             _ if !self.is_private => (!self.ports.is_empty()).then_some(TaskNetwork::Host),
             Some(RunningContainer { init: Process { pid, start_ticks }, hosts }) => {
                 Some(TaskNetwork::Container { pid, start_ticks, hosts })
             }
-            None if launch.instance_name().is_some() => {
-                return Err("its process is not visible; run the agent in the Docker engine's PID namespace"
-                    .to_owned());
-            }
+            None if launch.instance_name().is_some() => return Err(Error::InvisibleProcess),
             None => None,
         };
+
         if let Some((registry, network)) = registry.zip(network) {
             let endpoint = Endpoint { network, ports: self.ports };
-            let encoded = serde_json::to_vec(&endpoint).map_err(|error| error.to_string())?;
-            // Without the gate, the command is running, so the start can no longer fail.
-            if let Err(error) = fs::write(launch.dir.join(ENDPOINT_FILE), encoded)
-                && is_gated
-            {
-                return Err(format!("cannot write {ENDPOINT_FILE}: {error}"));
+            let encoded = serde_json::to_vec(&endpoint).map_err(|error| Error::Write(error.into()))?;
+            if let Err(error) = fs::write(launch.dir.join(ENDPOINT_FILE), encoded) {
+                if is_gated {
+                    return Err(Error::Write(error));
+                }
+                // The command is already running, so the start can no longer fail.
+                tracing::warn!(attempt = launch.name, %error, "cannot write {ENDPOINT_FILE}");
             }
-            registry.attach(launch, endpoint)?;
+            registry.attach(launch, endpoint).map_err(discovery::Error::Registry)?;
         }
+
         if is_gated {
-            init::open_gate(&launch.dir).map_err(|error| format!("cannot signal its init: {error}"))?;
+            init::open_gate(&launch.dir).map_err(Error::OpenGate)?;
         }
         Ok(())
     }
@@ -109,12 +134,26 @@ impl EndpointPlan {
 
 /// Registers a container that a previous agent process started, unless it is known to have exited.
 pub(crate) fn recover(registry: &dyn Registry, launch: &Launch) {
-    let saved =
-        fs::read(launch.dir.join(ENDPOINT_FILE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     let is_current_boot = berth_shim::process::boot_id().is_ok_and(|id| id == launch.boot_id);
-    if let Some(endpoint) = saved.filter(|_| is_current_boot && exit::record(&launch.dir).is_none())
-        && let Err(error) = registry.attach(launch, endpoint)
-    {
-        tracing::warn!(attempt = launch.name, error, "cannot reconnect a container to services");
+    if !is_current_boot || exit::record(&launch.dir).is_some() {
+        return;
     }
+
+    let endpoint = match read_endpoint(launch) {
+        Ok(endpoint) => endpoint,
+        // The container was never registered.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+        Err(error) => {
+            tracing::warn!(attempt = launch.name, %error, "cannot read {ENDPOINT_FILE}");
+            return;
+        }
+    };
+    if let Err(error) = registry.attach(launch, endpoint) {
+        tracing::warn!(attempt = launch.name, %error, "cannot reconnect a container to services");
+    }
+}
+
+fn read_endpoint(launch: &Launch) -> io::Result<Endpoint> {
+    let bytes = fs::read(launch.dir.join(ENDPOINT_FILE))?;
+    Ok(serde_json::from_slice(&bytes)?)
 }

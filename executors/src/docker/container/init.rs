@@ -76,7 +76,11 @@ pub(crate) fn is_marker(path: &Path) -> bool {
 
 /// Wraps `command` so that it runs in the working directory of the container with this `entrypoint`.
 pub(crate) fn in_work_dir(entrypoint: &[String], command: Vec<String>) -> Vec<String> {
-    let Some(work_dir) = entrypoint.last().filter(|_| !command.is_empty()) else { return command };
+    if command.is_empty() {
+        return command;
+    }
+    let Some(work_dir) = entrypoint.last() else { return command };
+
     let prefix = [PATH_IN_CONTAINER.to_owned(), "enter".to_owned(), work_dir.clone()];
     prefix.into_iter().chain(command).collect()
 }

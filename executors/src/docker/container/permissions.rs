@@ -17,6 +17,7 @@ use super::init;
 use crate::executor::Launch;
 use crate::staging;
 
+const OWNER_ONLY: u32 = 0o700;
 const WORLD_WRITABLE: u32 = 0o777;
 
 #[derive(Debug, thiserror::Error)]
@@ -80,7 +81,12 @@ impl Writable {
     pub(crate) fn supplementary_group(&self, user: User) -> Option<u32> {
         let current = (Uid::effective().as_raw(), Gid::effective().as_raw());
         let (owner, group) = self.owner.map_or(current, |owner| (owner, owner));
-        (owner != user.id && (user.is_restricted || self.run.is_some())).then_some(group)
+        if owner == user.id {
+            return None;
+        }
+
+        let needs_group = user.is_restricted || self.run.is_some();
+        needs_group.then_some(group)
     }
 
     /// The directory mounted at `/tmp`.
@@ -101,24 +107,27 @@ impl Writable {
                 .and_then(|()| grant_access(&path, user))
                 .map_err(|source| Error::Make { path, source })?;
         }
+
         // Create the mount point for uploaded files here. The engine cannot create it, because its parent is
         // read-only in the container.
         let path = self.progress_dir().join(Path::new(UPLOAD_DIR).file_name().unwrap_or_default());
         fs::create_dir_all(&path).map_err(|source| Error::Make { path, source })?;
+
         init::install(&self.progress_dir())
             .map_err(|source| Error::Make { path: self.progress_dir(), source })?;
         user.write_passwd(&self.passwd_file(), &self.work())
             .map_err(|source| Error::Make { path: self.passwd_file(), source })?;
-        let to_user = self.owner.map(|_| (user.id, user.group));
-        berth_shim::launch::files::write_inline(
-            &self.work(),
-            &staging::file_specs(files),
-            to_user,
-            secrets,
-            None,
-        )
-        .and_then(|()| project.map_or(Ok(()), |project| project.copy(to_user)))
-        .map_err(|source| Error::Make { path: self.work(), source })?;
+
+        // Only a root agent can give the files to the container's user.
+        let file_owner = self.owner.is_some().then_some((user.id, user.group));
+        let files = staging::file_specs(files);
+        let failed = |source| Error::Make { path: self.work(), source };
+        berth_shim::launch::files::write_inline(&self.work(), &files, file_owner, secrets, None)
+            .map_err(failed)?;
+        if let Some(project) = project {
+            project.copy(file_owner).map_err(failed)?;
+        }
+
         let Some(run) = &self.run else { return Ok(()) };
         run_dir::create(run, self.needs_run, self.owner)?;
         if self.supplementary_group(user).is_some() {
@@ -146,12 +155,17 @@ impl Writable {
         variables: &[(String, Vec<Part>)],
         secrets: Option<&SecretDir>,
     ) -> Result<Vec<String>, Error> {
-        let Some(secrets) = secrets.filter(|_| !variables.is_empty()) else { return Ok(Vec::new()) };
+        let Some(secrets) = secrets else { return Ok(Vec::new()) };
+        if variables.is_empty() {
+            return Ok(Vec::new());
+        }
+
         let records: Vec<_> =
             variables.iter().map(|(name, parts)| (name.clone(), staging::record_parts(parts))).collect();
         let file = secrets
             .write_environment(&records, self.owner.map(|_| user.id))
             .map_err(|source| Error::Make { path: secrets.files(), source })?;
+
         let placeholders = variables.iter().map(|(name, _)| format!("{name}="));
         Ok(placeholders.chain([format!("BERTH_SECRET_ENV={}", file.display())]).collect())
     }
@@ -161,7 +175,8 @@ impl Writable {
 /// users still cannot access it, because they cannot enter the enclosing attempt directory.
 fn grant_access(path: &Path, user: User) -> io::Result<()> {
     let is_owned = chown(path, Some(Uid::from_raw(user.id)), Some(Gid::from_raw(user.group))).is_ok();
-    fs::set_permissions(path, Permissions::from_mode(if is_owned { 0o700 } else { WORLD_WRITABLE }))
+    let mode = if is_owned { OWNER_ONLY } else { WORLD_WRITABLE };
+    fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 pub(crate) const PASSWD: &str = "/etc/passwd";

@@ -32,8 +32,8 @@ pub struct VolumeConfig {
 pub(crate) enum Error {
     #[error(transparent)]
     Open(#[from] volumes::Error),
-    #[error("cannot mount volume {volume}: {cause}")]
-    Mount { volume: String, cause: String },
+    #[error("cannot mount volume {volume}: {source}")]
+    Mount { volume: String, source: io::Error },
 }
 
 /// The staging mounts of one attempt. They are unmounted on drop.
@@ -65,11 +65,9 @@ impl StagingMounts {
         for volume in &launch.params.volumes {
             let from =
                 volumes::open(&config.dir, volume, launch, (!user.is_restricted).then_some(user.owner()))?;
-            let mount_error = |cause: String| Error::Mount { volume: volume.dir.clone(), cause };
+            let mount_error = |source| Error::Mount { volume: volume.dir.clone(), source };
             let source = if launch.user().is_some() {
-                let target = staged
-                    .create_mount_point(config, launch, &volume.dir)
-                    .map_err(|error| mount_error(error.to_string()))?;
+                let target = staged.create_mount_point(config, launch, &volume.dir).map_err(mount_error)?;
                 mount_mapped(&config.shim_program, &from, &target, user, EngineMountKind::Volume)
                     .map_err(mount_error)?;
                 target
@@ -92,10 +90,18 @@ impl StagingMounts {
         owner: Option<u32>,
     ) {
         let mapped = owner.and_then(|owner| {
-            let target =
-                self.create_mount_point(config, launch, &format!("dir-{}", self.mounts.len())).ok()?;
+            let name = format!("dir-{}", self.mounts.len());
+            let target = self
+                .create_mount_point(config, launch, &name)
+                .inspect_err(|error| tracing::warn!(dir = %dir.display(), %error, "cannot create a staging mount point"))
+                .ok()?;
+
             // If the file system does not support ID mapping, mount the directory unmapped.
-            mount_mapped(&config.shim_program, dir, &target, user, EngineMountKind::OwnedBy(owner)).ok()?;
+            let kind = EngineMountKind::OwnedBy(owner);
+            if let Err(error) = mount_mapped(&config.shim_program, dir, &target, user, kind) {
+                tracing::debug!(dir = %dir.display(), %error, "cannot map the owner of a directory");
+                return None;
+            }
             Some(target)
         });
         self.mounts.push(bind(mapped.as_deref().unwrap_or(dir), dir, false));
@@ -151,19 +157,18 @@ fn mount_mapped(
     place: &Path,
     user: User,
     kind: EngineMountKind,
-) -> Result<(), String> {
+) -> io::Result<()> {
     let request = EngineMount { source: from.to_owned(), target: place.to_owned(), user: user.owner(), kind };
     let output = Command::new(program)
         .args([berth_shim::SHIM, berth_shim::VOLUME])
-        .arg(serde_json::to_string(&request).map_err(|error| error.to_string())?)
+        .arg(serde_json::to_string(&request)?)
         .env_clear()
         .stdin(Stdio::null())
-        .output()
-        .map_err(|error| error.to_string())?;
+        .output()?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
+        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
     }
 }
 

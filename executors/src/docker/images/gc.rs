@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cleanup;
 use crate::docker::engine::Engine;
 
 /// Images used more recently than this are never removed, because the task that needs the image may not have
@@ -53,7 +54,7 @@ impl ImageConfig {
     /// Starts tracking an image that was just pulled.
     pub(super) fn record_pull(&self, name: &str, image: &PulledImage) {
         let Some(dir) = &self.dir else { return };
-        let _ = fs::remove_file(dir.join(LOCAL_DIR).join(encoded(name)));
+        cleanup::remove_file(&dir.join(LOCAL_DIR).join(encoded(name)));
 
         if let Err(error) = self.write_record(name, image) {
             tracing::warn!(image = name, %error, "cannot record the pull; the image will not be garbage collected");
@@ -120,7 +121,9 @@ impl ImageConfig {
                     continue;
                 }
             }
-            let _ = self.remove_record(&image);
+            if let Err(error) = self.remove_record(&image) {
+                tracing::warn!(image, %error, "cannot delete the record of a removed image");
+            }
         }
     }
 
@@ -130,7 +133,14 @@ impl ImageConfig {
             let last_used = fs::metadata(&path).ok()?.modified().ok()?;
             pulled.is_removable.then_some(Image { bytes: pulled.bytes, name, last_used })
         };
-        self.records().unwrap_or_default().into_iter().filter_map(read).collect()
+        let records = self.records().unwrap_or_else(|error| {
+            // The directory does not exist before the first pull.
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, "cannot list the pulled images");
+            }
+            Vec::new()
+        });
+        records.into_iter().filter_map(read).collect()
     }
 }
 

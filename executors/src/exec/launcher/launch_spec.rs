@@ -14,7 +14,6 @@ use berth_types::job_spec::{CAPABILITIES, Network};
 use super::{ContainerPlan, Error, Launcher};
 use crate::exec::{python, read_grants};
 use crate::executor::{self, Launch};
-use crate::networks::Networks;
 use crate::{staging, volumes};
 
 /// Returns `berth-transfer` and the connectors next to it: `berth-connect` and `berth-connect-NAME`.
@@ -34,109 +33,23 @@ impl Launcher {
         slot: &str,
         container: Option<&ContainerPlan<'_>>,
     ) -> Result<LaunchSpec, Error> {
-        let transfer = &self.host.config.transfer_program;
-        let command = match (&launch.params.program, transfer) {
-            (executor::Program::Exec { command }, _) => command.clone(),
-            (executor::Program::Python { args, .. }, _) => {
-                [python::INTERPRETER.to_owned()].into_iter().chain(args.iter().cloned()).collect()
-            }
-            (executor::Program::Transfer, Some(program)) => {
-                vec![program.display().to_string(), TRANSFER_DIR.to_owned()]
-            }
-            (executor::Program::Transfer, None) => {
-                return Err(Error::Refused("berth-transfer is no longer installed on the node".to_owned()));
-            }
-            _ => container.ok_or(Error::NotExec)?.command.words.clone(),
-        };
-        if command.first().is_none_or(String::is_empty) {
-            return Err(Error::NoCommand);
-        }
+        let command = self.command(launch, container)?;
         let dir = launch.dir.to_str().ok_or_else(|| Error::DirName(launch.dir.display().to_string()))?;
         let config = &self.host.config;
+
         // A Python program finds its files through its own path and `PYTHONPATH`, wherever they are.
         let is_python = matches!(launch.params.program, executor::Program::Python { .. });
         let project = staging::project_dir(&config.uploads, launch);
         if project.is_some() && !is_python && !self.host.isolation.sandbox {
             return Err(Error::no_sandbox("uploaded files require"));
         }
-        // Security settings need a root agent, because an unprivileged user namespace maps only one user and
-        // grants no privileges on the host.
-        let has_users = self.host.isolation.sandbox && launch.user().is_some();
-        if !launch.params.security.is_default() && !has_users {
-            return Err(Error::no_sandbox("`security` settings require a root agent and"));
-        }
-        if let Some(rejection) =
-            config.policy.rejection(&launch.params.security, &launch.params.labels.tenant)
-        {
-            return Err(Error::Refused(rejection));
-        }
-        if let Some(device) = launch.params.security.devices.iter().find(|path| !Path::new(path).exists()) {
-            return Err(Error::Refused(format!("device {device} not found on the node")));
-        }
+        self.check_permissions(launch)?;
+
         let upload = launch.params.upload.as_ref().map(|name| staging::upload_dir(&config.uploads, name));
-        if !launch.params.volumes.is_empty() && !has_users {
-            return Err(Error::no_sandbox("volumes require a root agent and"));
-        }
-        let (network, no_network) = self.network(launch, slot)?;
-        let volumes = launch.params.volumes.iter().map(|volume| {
-            let source = volumes::open(&config.volumes, volume, launch, container.map(ContainerPlan::owner))
-                .map_err(|error| Error::Refused(error.to_string()))?;
-            Ok(VolumeSpec { source, target: PathBuf::from(&volume.path), read_only: volume.read_only })
-        });
-        let volumes = volumes.collect::<Result<_, Error>>()?;
-        let transfer_binaries =
-            transfer.iter().filter(|_| matches!(launch.params.program, executor::Program::Transfer));
-        config.policy.create_tenant_dirs(launch);
-        let mut sandbox = self.host.isolation.sandbox.then(|| SandboxSpec {
-            minimal_root: false,
-            no_network,
-            upload: upload.clone(),
-            venv: None,
-            resolv_conf: network
-                .as_ref()
-                .and(self.host.isolation.networks.as_ref())
-                .and_then(Networks::name_servers),
-            hosts: None,
-            hostname: None,
-            network,
-            volumes,
-            root: config.root_dir.clone(),
-            container: None,
-            shares_files: config.policy.shares_files(launch),
-            read_only_paths: config
-                .policy
-                .host_paths_for(launch)
-                .into_iter()
-                .chain(transfer_binaries.flat_map(|program| with_connectors(program)))
-                .collect(),
-            writable_paths: config.policy.writable_paths_for(launch),
-            writable_paths_owner: launch.files_user(),
-            user: launch.params.security.user.or(launch.user()),
-            owner: launch.user(),
-            // This group gives a custom user access to the run directory.
-            groups: Vec::from_iter(launch.params.security.user.and(launch.user())),
-            capabilities: launch
-                .params
-                .security
-                .capabilities
-                .iter()
-                .filter_map(|name| capability_number(name))
-                .collect(),
-            devices: launch.params.security.devices.iter().map(PathBuf::from).collect(),
-            disable_seccomp: launch.params.security.disable_seccomp,
-        });
-        if let Some((paths, binary)) =
-            read_grants::granted_paths(&config.policy, launch).zip(transfer.as_ref())
-        {
-            let sandbox = sandbox.as_mut().filter(|_| has_users);
-            let sandbox = sandbox.ok_or_else(|| Error::no_sandbox("read grants require a root agent and"))?;
-            if !launch.params.security.is_default() {
-                let reason = "a transfer that uses a read grant cannot have `security` settings; remove them";
-                return Err(Error::Refused(reason.to_owned()));
-            }
-            let run_dir = launch.params.run_dir.as_ref().map(Path::new);
-            read_grants::apply(sandbox, &paths, with_connectors(binary), run_dir).map_err(Error::Refused)?;
-        }
+        let mut sandbox = self.sandbox_spec(launch, slot, container, upload.as_deref())?;
+        self.apply_read_grant(launch, sandbox.as_mut())?;
+
+        let is_transfer = launch.params.program == executor::Program::Transfer;
         let environment = environment(launch, dir, sandbox.is_some(), container);
         let secret_env = launch.params.secret_env.iter();
         let mut spec = LaunchSpec {
@@ -153,8 +66,8 @@ impl Launcher {
             namespaces: self.host.isolation.namespaces,
             sandbox,
             files: staging::file_specs(&launch.params.files),
-            // A transfer only reads the upload.
-            project: project.filter(|_| launch.params.program != executor::Program::Transfer),
+            // A transfer only reads the upload, so it needs no copy of its own.
+            project: if is_transfer { None } else { project },
             venv: None,
             preloader: None,
             slot: slot.to_owned(),
@@ -170,10 +83,141 @@ impl Launcher {
             open_files: config.open_files,
             log: config.log,
         };
+
         if let executor::Program::Python { python, .. } = &launch.params.program {
             self.host.python.prepare(launch, python, upload.as_deref(), &mut spec)?;
         }
         Ok(spec)
+    }
+
+    /// Returns the program that the shim runs, followed by its arguments.
+    fn command(&self, launch: &Launch, container: Option<&ContainerPlan<'_>>) -> Result<Vec<String>, Error> {
+        let transfer = &self.host.config.transfer_program;
+        let command = match (&launch.params.program, transfer) {
+            (executor::Program::Exec { command }, _) => command.clone(),
+            (executor::Program::Python { args, .. }, _) => {
+                [python::INTERPRETER.to_owned()].into_iter().chain(args.iter().cloned()).collect()
+            }
+            (executor::Program::Transfer, Some(program)) => {
+                vec![program.display().to_string(), TRANSFER_DIR.to_owned()]
+            }
+            (executor::Program::Transfer, None) => {
+                return Err(Error::Refused("berth-transfer is no longer installed on the node".to_owned()));
+            }
+            _ => container.ok_or(Error::NotExec)?.command.words.clone(),
+        };
+
+        if command.first().is_none_or(String::is_empty) {
+            return Err(Error::NoCommand);
+        }
+        Ok(command)
+    }
+
+    /// Returns true if the task gets a sandbox with a user of its own. That needs a root agent, because an unprivileged
+    /// user namespace maps only one user and grants no privileges on the host.
+    fn has_own_user(&self, launch: &Launch) -> bool {
+        self.host.isolation.sandbox && launch.user().is_some()
+    }
+
+    /// Checks that the node can and may give the task its `security` settings and its volumes.
+    fn check_permissions(&self, launch: &Launch) -> Result<(), Error> {
+        let security = &launch.params.security;
+        if !security.is_default() && !self.has_own_user(launch) {
+            return Err(Error::no_sandbox("`security` settings require a root agent and"));
+        }
+        if let Some(rejection) = self.host.config.policy.rejection(security, &launch.params.labels.tenant) {
+            return Err(Error::Refused(rejection));
+        }
+        if let Some(device) = security.devices.iter().find(|path| !Path::new(path).exists()) {
+            return Err(Error::Refused(format!("device {device} not found on the node")));
+        }
+
+        if !launch.params.volumes.is_empty() && !self.has_own_user(launch) {
+            return Err(Error::no_sandbox("volumes require a root agent and"));
+        }
+        Ok(())
+    }
+
+    /// Provides the task's network and directories, and describes its sandbox. Returns `None` on a node without sandboxes.
+    fn sandbox_spec(
+        &self,
+        launch: &Launch,
+        slot: &str,
+        container: Option<&ContainerPlan<'_>>,
+        upload: Option<&Path>,
+    ) -> Result<Option<SandboxSpec>, Error> {
+        let config = &self.host.config;
+        let (network, no_network) = self.network(launch, slot)?;
+
+        let mut volumes = Vec::new();
+        for volume in &launch.params.volumes {
+            let source = volumes::open(&config.volumes, volume, launch, container.map(ContainerPlan::owner))?;
+            volumes.push(VolumeSpec {
+                source,
+                target: PathBuf::from(&volume.path),
+                read_only: volume.read_only,
+            });
+        }
+        config.policy.create_tenant_dirs(launch);
+        if !self.host.isolation.sandbox {
+            return Ok(None);
+        }
+
+        let resolv_conf = match &self.host.isolation.networks {
+            Some(networks) if network.is_some() => networks.name_servers(),
+            Some(_) | None => None,
+        };
+        let mut read_only_paths = config.policy.host_paths_for(launch);
+        if launch.params.program == executor::Program::Transfer
+            && let Some(program) = &config.transfer_program
+        {
+            read_only_paths.extend(with_connectors(program));
+        }
+
+        let security = &launch.params.security;
+        Ok(Some(SandboxSpec {
+            minimal_root: false,
+            no_network,
+            upload: upload.map(Path::to_path_buf),
+            venv: None,
+            resolv_conf,
+            hosts: None,
+            hostname: None,
+            network,
+            volumes,
+            root: config.root_dir.clone(),
+            container: None,
+            shares_files: config.policy.shares_files(launch),
+            read_only_paths,
+            writable_paths: config.policy.writable_paths_for(launch),
+            writable_paths_owner: launch.files_user(),
+            user: security.user.or(launch.user()),
+            owner: launch.user(),
+            // This group gives a custom user access to the run directory.
+            groups: Vec::from_iter(security.user.and(launch.user())),
+            capabilities: security.capabilities.iter().filter_map(|name| capability_number(name)).collect(),
+            devices: security.devices.iter().map(PathBuf::from).collect(),
+            disable_seccomp: security.disable_seccomp,
+        }))
+    }
+
+    /// Restricts the sandbox of a transfer whose source is under a read grant. Does nothing for other tasks.
+    fn apply_read_grant(&self, launch: &Launch, sandbox: Option<&mut SandboxSpec>) -> Result<(), Error> {
+        let config = &self.host.config;
+        let Some(paths) = read_grants::granted_paths(&config.policy, launch) else { return Ok(()) };
+        let Some(program) = &config.transfer_program else { return Ok(()) };
+
+        let sandbox = match sandbox {
+            Some(sandbox) if self.has_own_user(launch) => sandbox,
+            Some(_) | None => return Err(Error::no_sandbox("read grants require a root agent and")),
+        };
+        if !launch.params.security.is_default() {
+            let reason = "a transfer that uses a read grant cannot have `security` settings; remove them";
+            return Err(Error::Refused(reason.to_owned()));
+        }
+
+        let run_dir = launch.params.run_dir.as_ref().map(Path::new);
+        Ok(read_grants::apply(sandbox, &paths, with_connectors(program), run_dir)?)
     }
 
     /// Selects the task's network. Returns the path of its private network namespace, if any, and whether
@@ -188,6 +232,7 @@ impl Launcher {
             }
             None => Ok(None),
         };
+
         match launch.params.runtime.network {
             Some(Network::None) if isolation.sandbox => Ok((None, true)),
             Some(Network::None) => Err(Error::no_sandbox("`network: none` requires")),

@@ -154,7 +154,11 @@ impl WatchedAttempt {
             (_, Phase::Queued { .. }) => None,
             (Escalation::KillCgroup, _) => {
                 // This only sends the signal. The next poll checks the effect.
-                let _ = groups.map(|groups| groups.kill(Duration::ZERO));
+                if let Some(groups) = groups
+                    && let Err(error) = groups.kill(Duration::ZERO)
+                {
+                    tracing::warn!(attempt = self.name, %error, "cannot kill the processes of a task");
+                }
                 Some((later, Escalation::KillShim))
             }
             (Escalation::KillShim, Phase::Supervised { shim, .. }) => {

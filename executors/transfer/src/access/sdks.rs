@@ -62,21 +62,29 @@ pub fn exec(dir: &Path, command: &[OsString]) -> Result<Infallible, Error> {
     let has_tokens = accounts.values().any(Account::has_tokens);
     let server = has_tokens.then(|| start_server(dir)).transpose();
     let server = server.map_err(|error| Error::from_disk("start the server of the task's tokens", &error))?;
+
     let mut command = Command::new(program);
     for (cloud, account) in &accounts {
         let variables = account.variables(*cloud, server.as_deref().unwrap_or_default())?;
         command.envs(variables.into_iter().filter(|(name, _)| env::var_os(name).is_none()));
     }
-    command.envs(server.map(|server| (ISSUED_VARIABLE, format!("http://{server}/issued"))));
+    if let Some(server) = server {
+        command.env(ISSUED_VARIABLE, format!("http://{server}/issued"));
+    }
+
+    // Requests for tokens must not go to a proxy.
     if has_tokens && ["http_proxy", "HTTP_PROXY"].iter().any(|name| env::var_os(name).is_some()) {
         let own = env::var("no_proxy").or_else(|_| env::var("NO_PROXY")).unwrap_or_default();
         command.envs(["no_proxy", "NO_PROXY"].map(|name| (name, format!("127.0.0.1,{own}"))));
     }
+
     let error = command.args(arguments).exec();
     let message = format!("cannot run `{}`: {error}", program.display());
     if let Some(output) = env::var_os("BERTH_OUTPUT") {
         // The agent then reports `start_failed`, instead of an exit code that the program could have returned.
-        let _ = fs::write(output, format!("berth-not-started={message}"));
+        if let Err(error) = fs::write(output, format!("berth-not-started={message}")) {
+            let _ = writeln!(io::stderr(), "berth: cannot report that the task did not start: {error}");
+        }
     }
     Err(Error::invalid(message))
 }
@@ -84,19 +92,23 @@ pub fn exec(dir: &Path, command: &[OsString]) -> Result<Infallible, Error> {
 /// Returns the connection of each cloud for which the task has exactly one, and no credentials of its own.
 fn read_accounts(dir: &Path) -> Result<BTreeMap<Cloud, Account>, Error> {
     let mut by_cloud: BTreeMap<Cloud, Vec<Account>> = BTreeMap::new();
-    let entries = fs::read_dir(dir).map_err(|error| Error::from_disk("list the connections", &error))?;
-    for file in entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()) {
-        let Some(name) = file.strip_suffix(".connection") else { continue };
+    let unlisted = |error: io::Error| Error::from_disk("list the connections", &error);
+    for entry in fs::read_dir(dir).map_err(unlisted)? {
+        let file = entry.map_err(unlisted)?.file_name();
+        let Some(name) = file.to_str().and_then(|file| file.strip_suffix(".connection")) else { continue };
+
         let connection = Connection::read_any(dir, name)?;
         let Some((cloud, store)) = Cloud::of(connection.settings()) else { continue };
         let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
         let account = Account { name: name.to_owned(), auth, connection };
+
         if account.has_tokens() {
             // This rejects the providers that would use the node's identity without its policy.
             Access::new(store, &account.connection)?;
         }
         by_cloud.entry(cloud).or_default().push(account);
     }
+
     by_cloud.retain(|cloud, _| env::var_os(own_credentials_variable(*cloud)).is_none());
     let mut accounts = BTreeMap::new();
     for (cloud, mut found) in by_cloud {
@@ -104,7 +116,7 @@ fn read_accounts(dir: &Path) -> Result<BTreeMap<Cloud, Account>, Error> {
         if let [first, second, ..] = found.as_slice() {
             let problem =
                 format!("the connections `{}` and `{}` are for the same cloud", first.name, second.name);
-            // The others have their secrets in variables of their own.
+            // A node identity is available only through the SDK. Other connections also have variables of their own.
             if found.iter().any(|account| account.auth == Auth::Node) {
                 return Err(Error::invalid(format!(
                     "cannot use a node identity: {problem}; use one per task"
@@ -151,6 +163,7 @@ impl Account {
                 vec![key["project_id"].as_str().map(|project| ("GOOGLE_CLOUD_PROJECT", project.to_owned()))]
             }
         };
+
         let credentials = match cloud {
             _ if self.auth == Auth::Anonymous => Vec::new(),
             Cloud::Aws if self.has_tokens() => {
@@ -187,6 +200,7 @@ fn start_server(dir: &Path) -> io::Result<String> {
     let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
     let random = random.map_err(|_| io::Error::other("cannot obtain random bytes"))?;
     let path = format!("{:032x}", u128::from_le_bytes(random.expose()));
+
     let mut server = server_command(dir)?;
     server.env(PATH_VARIABLE, &path).env(MAIN_VARIABLE, process::id().to_string());
     let status =
@@ -210,6 +224,7 @@ fn server_command(dir: &Path) -> io::Result<Command> {
 pub fn serve(dir: &Path) -> Result<(), Error> {
     // A task that is being stopped still needs its credentials to clean up.
     let _ = SigSet::all().thread_block();
+
     let failed = |error| Error::from_disk("serve the task's tokens", &error);
     let main = env::var(MAIN_VARIABLE).map_err(Error::invalid)?;
     let main = Pid::from_raw(main.parse().map_err(Error::invalid)?);
@@ -217,9 +232,11 @@ pub fn serve(dir: &Path) -> Result<(), Error> {
         // Fork twice, because the task's program may wait for all of its children.
         return server_command(dir).and_then(|mut server| server.spawn()).map(drop).map_err(failed);
     }
+
     let accounts = read_accounts(dir)?;
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     listener.set_nonblocking(true).map_err(failed)?;
+
     // Hashes are compared in constant time.
     let expected = blake3::hash(env::var(PATH_VARIABLE).map_err(Error::invalid)?.as_bytes());
     let mut issued = VecDeque::new();
@@ -232,18 +249,20 @@ pub fn serve(dir: &Path) -> Result<(), Error> {
             Some(_) | None => (StatusCode::FORBIDDEN, Value::Null),
         }
     };
+
     let mut pending: VecDeque<Request> = VecDeque::new();
     while is_task_running(main) {
         let sockets = pending.iter().map(|request| request.stream.as_fd()).chain([listener.as_fd()]);
-        let _ = poll(
-            &mut Vec::from_iter(sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN))),
-            EXIT_CHECK_INTERVAL_MS,
-        );
+        let mut sockets: Vec<_> = sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+        // This only waits. Every socket is tried below, whatever the result.
+        let _ = poll(&mut sockets, EXIT_CHECK_INTERVAL_MS);
+
         if let Ok((stream, _)) = listener.accept()
             && stream.set_nonblocking(true).is_ok()
         {
             pending.push_back(Request { stream, head: Vec::new() });
         }
+
         pending.retain_mut(|request| match request.read_url() {
             Ok(url) => {
                 let (status, body) = answer(url);
@@ -266,6 +285,7 @@ fn is_task_running(main: Pid) -> bool {
     if getsid(Some(main)).is_ok() {
         return true;
     }
+
     // The parent is the task's init or its shim.
     let own = [getpid(), getppid()];
     let session = getsid(None);
@@ -290,6 +310,7 @@ impl Request {
         if length == 0 || self.head.len() > REQUEST_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
+
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut request = httparse::Request::new(&mut headers);
         if request.parse(&self.head).map_err(io::Error::other)?.is_partial() {
@@ -299,10 +320,12 @@ impl Request {
     }
 
     fn reply(&mut self, status: StatusCode, body: &Value) -> io::Result<()> {
-        let (kind, body) = body
-            .as_str()
-            .map_or(("application/json", body.to_string()), |text| ("text/plain", text.to_owned()));
+        let (kind, body) = match body.as_str() {
+            Some(text) => ("text/plain", text.to_owned()),
+            None => ("application/json", body.to_string()),
+        };
         let head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
+
         // Only the task itself can get a reply that exceeds the socket's buffer.
         self.stream.set_nonblocking(false)?;
         self.stream
@@ -310,6 +333,7 @@ impl Request {
     }
 }
 
+/// Answers an authenticated request, and adds the secrets in the answer to `issued`.
 fn respond(
     accounts: &BTreeMap<Cloud, Account>,
     issued: &mut VecDeque<Value>,
@@ -336,6 +360,7 @@ fn respond(
         ["google"] => return (StatusCode::OK, "computeMetadata/".into()),
         _ => return error(StatusCode::NOT_FOUND, "this server has only tokens"),
     };
+
     let Some(account) = accounts.get(&cloud) else {
         return error(StatusCode::NOT_FOUND, "the task has no connection to this cloud");
     };
@@ -343,6 +368,7 @@ fn respond(
         Ok(token) => token,
         Err(failure) => return error(StatusCode::SERVICE_UNAVAILABLE, &failure.message),
     };
+
     let expiry = Timestamp::from_second(expires_at_ms / 1000).unwrap_or_default();
     let body = match secret {
         TokenSecret::Aws { access_key_id, secret_access_key, session_token } => json!({
@@ -359,6 +385,7 @@ fn respond(
             "expires_in": expiry.duration_since(Timestamp::now()).as_secs(),
         }),
     };
+
     for secret in ["SecretAccessKey", "Token", "access_token"].map(|key| &body[key]) {
         if secret.is_string() && !issued.contains(secret) {
             issued.push_front(secret.clone());

@@ -60,6 +60,8 @@ impl Confirmed {
 impl Transfer<'_> {
     /// Lists both sides and queues each file that may differ.
     pub(super) fn compare(&self, pass: &Pass<'_>, found: &mut Findings) -> Result<(), Error> {
+        // Without verification, mirroring or `overwrite: never`, a destination that refuses to be listed can be
+        // treated as empty.
         let may_be_write_only =
             self.options.verify == Verify::None && self.options.mirror.is_none() && self.options.replace;
         let mut pairs = self.list_both(pass.is_first, || {
@@ -69,6 +71,7 @@ impl Transfer<'_> {
             }
             Box::new(entries.take(if found.is_write_only { 0 } else { usize::MAX }))
         })?;
+
         while let Some(pair) = pairs.next()? {
             match pair {
                 Pair::Source { source, existing, has_children } => {
@@ -94,13 +97,16 @@ impl Transfer<'_> {
         let FileJob { source, existing } = &job;
         let is_own = self.is_in_shard(source);
         found.has_files |= !source.is_dir() && self.filter.matches_path(&source.path);
-        found.surplus.total += u64::from(is_own && existing.as_ref().is_some_and(|entry| !entry.is_dir()));
+        let has_existing_file = existing.as_ref().is_some_and(|entry| !entry.is_dir());
+        found.surplus.total += u64::from(is_own && has_existing_file);
+
         if source.is_dir()
             && self.endpoints.sink.capabilities().directories
             && !self.filter.prune().skips(&source.path)
         {
             found.directories.push(source)?;
         }
+
         match self.admit(source, has_children) {
             // Any existing copy is left in place.
             Ok(false) => return Ok(()),
@@ -109,28 +115,36 @@ impl Transfer<'_> {
             Err(error) if is_own || is_unreadable(source) => return pass.work.reject(source, &error),
             Err(_) => return Ok(()),
         }
+
         if let Some(existing) = existing
             && let Some(error) = obstruction(existing)
         {
             return pass.work.reject(existing, &error);
         }
+
         if source.is_dir() {
             if is_own {
                 self.report_losses(source);
             }
             return self.create_directory(pass, &job);
         }
+
+        // Another shard's file concerns this one only if its parts are divided among all shards.
         if !is_own && self.shard_of(source).1.is_none() {
             return Ok(());
         }
+
         let share = self.share_of(source);
-        (found.files, found.bytes) = (found.files + share.files, found.bytes + share.bytes);
+        found.files += share.files;
+        found.bytes += share.bytes;
         // Include new files in the destination's total, so that a dry run and every pass compute the same
         // percentage of files to delete.
         found.surplus.total += u64::from(is_own && existing.is_none());
+
         // An exact transfer fails for a lost property even if an earlier transfer copied the file, and only a
         // worker can fetch all properties.
-        if self.comparison(&job) == Comparison::Same && !(self.options.exact && pass.is_first) {
+        let needs_all_properties = self.options.exact && pass.is_first;
+        if self.comparison(&job) == Comparison::Same && !needs_all_properties {
             self.record_present(pass, source);
             return Ok(());
         }
@@ -144,12 +158,14 @@ impl Transfer<'_> {
         if source.is_dir() || !self.filter.matches(source)? || self.support(source) != Ok(Support::Copy) {
             return Ok(());
         }
+
         // A mirror must not delete anything because of a source that has become empty, as after an unmount.
         found.has_files |= self.options.mirror.is_none();
         let is_copied = match (self.comparison(job), existing) {
             (Comparison::Unknown, Some(existing)) => self.endpoints.sink.inspect(existing, source)?,
             (comparison, _) => comparison == Comparison::Same,
         };
+
         let share = self.share_of(source);
         found.surplus.total += share.files;
         if is_copied {
@@ -166,7 +182,9 @@ impl Transfer<'_> {
         if job.existing.is_some() || pass.dry_run.is_some() {
             return Ok(());
         }
-        pass.work.record(&job.source, self.endpoints.sink.create(&job.source).map(|()| JobOutcome::Directory))
+
+        let created = self.endpoints.sink.create(&job.source);
+        pass.work.record(&job.source, created.map(|()| JobOutcome::Directory))
     }
 
     /// Compares a file or symlink with the destination's entry, without any I/O.
@@ -178,28 +196,29 @@ impl Transfer<'_> {
         if !source.is_file() {
             return Comparison::Same;
         }
+
         let renamed = self.endpoints.renamed.as_ref().map(|_| self.at_destination(source.clone()));
         let source = renamed.as_ref().unwrap_or(source);
-        match self.endpoints.sink.compare(existing, source) {
-            Comparison::Different | Comparison::Unknown
-                if self.confirmed.contains(source, &existing.version) =>
-            {
-                Comparison::Same
-            }
-            comparison => comparison,
+        let comparison = self.endpoints.sink.compare(existing, source);
+        if comparison != Comparison::Same && self.confirmed.contains(source, &existing.version) {
+            return Comparison::Same;
         }
+        comparison
     }
 
     /// Counts a file that needs no copying.
     pub(super) fn record_present(&self, pass: &Pass<'_>, source: &Entry) {
-        if pass.is_first {
-            let share = self.share_of(source);
-            self.counts.skipped_files.fetch_add(share.files, Relaxed);
-            self.counts.done_files.fetch_add(share.files, Relaxed);
-            self.add_progress(share.bytes);
-            if self.is_in_shard(source) {
-                self.report_losses(&source.clone().without_tier());
-            }
+        if !pass.is_first {
+            return;
+        }
+
+        let share = self.share_of(source);
+        self.counts.skipped_files.fetch_add(share.files, Relaxed);
+        self.counts.done_files.fetch_add(share.files, Relaxed);
+        self.add_progress(share.bytes);
+
+        if self.is_in_shard(source) {
+            self.report_losses(&source.clone().without_tier());
         }
     }
 

@@ -48,7 +48,7 @@ impl Lookahead {
         Ok(Lookahead { next: entries.next().transpose()?, entries })
     }
 
-    /// Takes the next entry. A path is listed twice if its directory changes while it is read.
+    /// Takes the next entry and skips its duplicates, which occur if a directory changes while it is listed.
     fn take(&mut self) -> Result<Option<Entry>, Error> {
         let entry = self.next.take();
         loop {
@@ -70,9 +70,11 @@ impl Lookahead {
 }
 
 impl Pairs<'_> {
+    /// Takes the least path from each listing that has it. Returns `None` when all listings have ended.
     pub(super) fn next(&mut self) -> Result<Option<Pair>, Error> {
         loop {
             shutdown::check()?;
+
             let renamed = |path| self.renamed.map_or(path, str::as_bytes);
             let paths = [
                 self.source.path().map(renamed),
@@ -81,12 +83,14 @@ impl Pairs<'_> {
             ];
             let Some(least) = paths.into_iter().flatten().min() else { return Ok(None) };
             let [in_source, in_first, in_destination] = paths.map(|path| path == Some(least));
+
             let source = if in_source { self.source.take()? } else { None };
             let existing = if in_destination { self.destination.take()? } else { None };
             let original = match &mut self.first {
                 Some(first) if in_first => first.take()?,
                 _ => None,
             };
+
             return Ok(match (source, original) {
                 // An unreadable entry is never ignored, because it may hide files of the first listing.
                 (Some(source), _) if in_first || is_unreadable(&source) => {
@@ -119,13 +123,15 @@ impl Transfer<'_> {
         destination: impl FnOnce() -> Entries<'d> + Send,
     ) -> Result<Pairs<'_>, Error> {
         let (source, destination) = thread::scope(|scope| {
-            let destination = scope.spawn(|| sort::sorted(without_root(destination())));
-            (
-                self.list_source(is_first),
-                destination.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            )
+            let lister = scope.spawn(|| sort::sorted(without_root(destination())));
+            let source = self.list_source(is_first);
+            let destination = lister.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            (source, destination)
         });
+
         let listing = source?;
+
+        // Before a mirror deletes anything, it also covers this listing, which has the new names of renamed files.
         if let Some(first) = self.first_listing.get()
             && self.has_surplus.load(Relaxed)
             && self.extended_listing.get().is_none()
@@ -133,10 +139,12 @@ impl Transfer<'_> {
             let union = SortedListing::new(first.entries()?.chain(listing.entries()?))?;
             self.extended_listing.get_or_init(|| union);
         }
+
         let first = self.extended_listing.get().or(self.first_listing.get());
         let first = first.map(|listing| Lookahead::new(listing.entries()?)).transpose()?;
         let source = Lookahead::new(listing.entries()?)?;
         let destination = Lookahead::new(destination?)?;
+
         self.first_listing.get_or_init(|| listing);
         Ok(Pairs { source, first, destination, renamed: self.endpoints.renamed.as_deref() })
     }
@@ -144,7 +152,8 @@ impl Transfer<'_> {
     fn list_source(&self, is_first: bool) -> Result<SortedListing, Error> {
         let entries = self.filter.source_entries(&*self.endpoints.source, self.spec);
         let sorted = SortedListing::new(entries.inspect(|entry| {
-            if let (true, Ok(entry)) = (is_first, entry)
+            if is_first
+                && let Ok(entry) = entry
                 && self.filter.matches(entry) == Ok(true)
                 && matches!(self.support(entry), Ok(Support::Copy))
             {
@@ -153,6 +162,7 @@ impl Transfer<'_> {
                 self.counts.bytes.fetch_add(share.bytes, Relaxed);
             }
         }));
+
         self.counts.is_listed.store(true, Relaxed);
         sorted
     }
@@ -186,6 +196,7 @@ impl Transfer<'_> {
         if !self.filter.matches(source)? {
             return Ok(false);
         }
+
         let Support::Skip { reason } = self.support(source)? else { return Ok(true) };
         if !has_children && self.is_in_shard(source) {
             self.report.skipped(&source.path, reason);

@@ -40,7 +40,9 @@ impl Transfer<'_> {
         let surplus = &mut found.surplus;
         let files = u64::from(!entry.is_dir());
         surplus.total += files;
-        match obstruction(entry).filter(|_| is_unreadable(entry)) {
+
+        let read_error = if is_unreadable(entry) { obstruction(entry) } else { None };
+        match read_error {
             Some(error) if self.filter.matches(entry)? => pass.work.reject(entry, &error),
             None if self.filter.matches_path(&entry.path) => {
                 surplus.files += files;

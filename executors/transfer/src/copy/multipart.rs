@@ -60,6 +60,7 @@ pub(super) struct MultipartFile<'a> {
     layout: PartLayout,
     /// If set, this process copies only the parts that belong to this shard.
     shard: Option<Shard>,
+    /// The BLAKE3 chaining values of the parts that are at the destination, by part number.
     values: Mutex<BTreeMap<u32, ChainingValue>>,
     /// The source's checksum of the whole file, if it provides one.
     checksum: Option<Checksum>,
@@ -89,14 +90,18 @@ impl<'a> MultipartFile<'a> {
         let parts = sink.begin(named, layout.part, job.existing.as_ref())?;
         let mut completed = parts.completed();
         completed.retain(|number, _| *number < layout.count);
+
         let is_missing = |number: &u32| {
             shard.is_none_or(|shard| shard.has_part(*number)) && !completed.contains_key(number)
         };
         let unread: VecDeque<u32> = (0..layout.count).filter(is_missing).collect();
+
+        // An MD5 cannot be combined from parts, so it is computed on the way only if this process reads them all.
         let md5 = OrderedMd5::default();
         if parts.needs_md5() && unread.len() == layout.count as usize {
             md5.start();
         }
+
         Ok(MultipartFile {
             md5,
             job,
@@ -142,9 +147,14 @@ impl<'a> MultipartFile<'a> {
         buffer: &mut Vec<u8>,
     ) -> Result<Option<u32>, Error> {
         let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(number) = unread.pop_front().filter(|_| !self.is_abandoned()) else { return Ok(None) };
+        let Some(number) = unread.pop_front() else { return Ok(None) };
+        if self.is_abandoned() {
+            return Ok(None);
+        }
+
         // Holding the lock keeps the reads of a stream in order, while the writes still overlap.
         let _turn = from.is_sequential().then_some(unread);
+
         let (offset, length) = self.range(number);
         resize(buffer, length);
         let read =
@@ -176,6 +186,7 @@ impl<'a> MultipartFile<'a> {
         let value = digest::part(self.range(number).0, bytes);
         self.parts.put(number, bytes, value)?;
         self.values().insert(number, value);
+
         if let Some(sum) = self.checksum.and_then(|sum| sum.of_part(self.layout.part, bytes)) {
             self.sums.lock().unwrap_or_else(PoisonError::into_inner).insert(number, sum);
         }
@@ -192,17 +203,23 @@ impl<'a> MultipartFile<'a> {
     ) -> Result<Option<()>, Error> {
         let sums: Vec<_> =
             self.sums.lock().unwrap_or_else(PoisonError::into_inner).values().copied().collect();
-        let Some(sum) = self.checksum.filter(|sum| !sum.is_sum_of(sums)) else { return Ok(Some(())) };
+        let Some(sum) = self.checksum else { return Ok(Some(())) };
+        if sum.is_sum_of(sums) {
+            return Ok(Some(()));
+        }
+
         'readings: for round in 1..=MAX_CORRUPTION_ATTEMPTS {
             let mut verifier = sum.verifier();
-            let mut agrees = round > 1;
+            let mut source_agrees = round > 1;
             if self.parts.needs_md5() {
                 self.md5.start();
             }
+
             for number in 0..self.layout.count {
                 shutdown::check()?;
                 let (offset, length) = self.range(number);
                 resize(buffer, length);
+
                 // The first round checks the data that is already at the destination. Later rounds read the
                 // source again.
                 if round > 1 {
@@ -212,14 +229,17 @@ impl<'a> MultipartFile<'a> {
                 } else if !self.parts.read(number, buffer) {
                     continue 'readings;
                 }
+
                 if self.values().get(&number) != Some(&digest::part(offset, buffer)) {
-                    agrees = false;
+                    source_agrees = false;
                     self.put(number, buffer)?;
                 }
                 verifier = verifier.update(buffer);
                 self.md5.add(number, buffer);
             }
-            if verifier.matches() || (sum.is_etag() && agrees) {
+
+            // An ETag is not always a checksum, so it is overruled if a second reading returns the same data.
+            if verifier.matches() || (sum.is_etag() && source_agrees) {
                 return Ok(Some(()));
             }
         }
@@ -233,6 +253,7 @@ impl<'a> MultipartFile<'a> {
         if known.is_some() || !self.parts.needs_md5() || !from.is_local() {
             return Ok(known);
         }
+
         self.md5.start();
         for number in 0..self.layout.count {
             shutdown::check()?;
@@ -270,6 +291,7 @@ impl<'a> MultipartFile<'a> {
         if let Some(md5) = self.whole_md5(from, buffer)? {
             self.parts.set_md5(md5);
         }
+
         let values: Vec<ChainingValue> = self.values().values().copied().collect();
         self.parts.finish(&values, &digest::combine(&values, self.layout.part, self.job.source.size))
     }

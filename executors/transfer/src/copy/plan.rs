@@ -64,10 +64,12 @@ impl Planned {
         planned.share.files += share.files;
         planned.share.bytes += share.bytes;
         planned.count += 1;
+
         planned.first_paths.insert(source.path.clone());
         if planned.first_paths.len() > MAX_LISTED {
             planned.first_paths.pop_last();
         }
+
         let index = planned.largest.partition_point(|other| other.size >= source.size);
         if index < MAX_SAMPLE_FILES {
             planned.largest.insert(index, source.clone());
@@ -87,6 +89,7 @@ impl Transfer<'_> {
         if !tally.failures.is_empty() {
             return Err(tally.failures.to_error(Operation::Copy, false));
         }
+
         let planned = planned.0.into_inner().unwrap_or_else(PoisonError::into_inner);
         let rejection = self.deletion_error(&found).map(|error| error.message);
         let surplus = found.surplus.files;
@@ -94,6 +97,7 @@ impl Transfer<'_> {
             let more = count.saturating_sub(MAX_LISTED as u64);
             (more > 0).then(|| format!("{prefix}{more} more"))
         };
+
         // List deletions first, because they cannot be undone.
         let deleted =
             found.surplus.entries.finish()?.filter(|entry| !entry.as_ref().is_ok_and(Entry::is_dir));
@@ -102,7 +106,11 @@ impl Transfer<'_> {
         lines.extend(others(DELETE, surplus));
         lines.extend(planned.first_paths.iter().map(|path| format!("{COPY}{path}")));
         lines.extend(others(COPY, planned.count));
-        let limit = Some(self.options.shard_rate()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+
+        let limit = match self.options.shard_rate() {
+            0 => u64::MAX,
+            limit => limit,
+        };
         let rate = self.sample_throughput(&planned.largest)?.map(|rate| rate.min(limit));
         let Share { files: missing, bytes } = planned.share;
         Ok(Plan { files: found.files, missing, bytes, surplus, rejection, lines, rate })
@@ -113,6 +121,7 @@ impl Transfer<'_> {
         let next = AtomicUsize::new(0);
         let bytes = AtomicU64::new(0);
         let started = Instant::now();
+
         let work = || -> Result<(), Error> {
             let mut buffer = Vec::new();
             while let Some(file) = files.get(next.fetch_add(1, Relaxed)) {
@@ -127,13 +136,19 @@ impl Transfer<'_> {
             }
             Ok(())
         };
+
         thread::scope(|scope| {
             let workers: Vec<_> = (0..self.workers()).map(|_| scope.spawn(work)).collect();
             workers.into_iter().try_for_each(|worker| worker.join().unwrap_or(Ok(())))
         })?;
+
         let bytes = bytes.load(Relaxed);
+        if bytes == 0 {
+            return Ok(None);
+        }
+
         let elapsed_ms = started.elapsed().as_millis().max(1);
-        Ok((bytes > 0)
-            .then(|| u64::try_from(u128::from(bytes) * 1000 / elapsed_ms).unwrap_or(u64::MAX).max(1)))
+        let bytes_per_second = u64::try_from(u128::from(bytes) * 1000 / elapsed_ms).unwrap_or(u64::MAX);
+        Ok(Some(bytes_per_second.max(1)))
     }
 }

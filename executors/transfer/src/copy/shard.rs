@@ -53,10 +53,12 @@ impl Transfer<'_> {
 
     pub(super) fn share_of(&self, entry: &Entry) -> Share {
         let (has_file, split) = self.shard_of(entry);
-        let bytes = match self.options.shard.filter(|_| split.is_some()) {
-            Some(shard) => PartLayout::new(entry.size, self.part_size).bytes_of(Some(shard)),
-            None if has_file => entry.size,
-            None => 0,
+        let bytes = match self.options.shard {
+            Some(shard) if split.is_some() => {
+                PartLayout::new(entry.size, self.part_size).bytes_of(Some(shard))
+            }
+            _ if has_file => entry.size,
+            _ => 0,
         };
         Share { files: u64::from(has_file && !entry.is_dir()), bytes }
     }

@@ -435,7 +435,7 @@ fn verification_fails_when_no_file_is_readable() {
         }
     }
 
-    let sink = Box::new(crate::store::files::Files::dir("/unused"));
+    let sink = Box::new(crate::store::files::local::Files::dir("/unused"));
     let ends = Endpoints { source: Box::new(Unreadable), sink, renamed: None };
     let options = Options::default();
     let counts = Counts::default();

@@ -32,7 +32,9 @@ impl Verification {
     }
 
     fn add(&mut self, entry: &Entry, content: &blake3::Hash) {
-        (self.files, self.bytes) = (self.files + 1, self.bytes + entry.size);
+        self.files += 1;
+        self.bytes += entry.size;
+
         let file = blake3::Hasher::new().update(content.as_bytes()).update(entry.path_bytes()).finalize();
         self.data_version.add(&file);
     }
@@ -49,17 +51,24 @@ struct Check {
     copied: Entry,
 }
 
+/// The files that have passed and failed so far.
+#[derive(Default)]
+struct Checked {
+    verification: Verification,
+    rejections: Rejections,
+}
+
 /// The results so far, shared by the workers.
 #[derive(Default)]
-struct Results(Mutex<(Verification, Rejections)>);
+struct Results(Mutex<Checked>);
 
 impl Results {
-    fn lock(&self) -> MutexGuard<'_, (Verification, Rejections)> {
+    fn lock(&self) -> MutexGuard<'_, Checked> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn reject(&self, entry: &Entry, reason: impl std::fmt::Display) {
-        self.lock().1.add(format!("{}: {reason}", entry.path));
+        self.lock().rejections.add(format!("{}: {reason}", entry.path));
     }
 }
 
@@ -73,6 +82,7 @@ impl Transfer<'_> {
     pub fn verify(&self, destination: &dyn Source, with_source: bool) -> Result<Verification, Error> {
         let (sender, receiver) = mpsc::sync_channel(self.workers());
         let results = Results::default();
+
         thread::scope(|scope| {
             // The receiver is dropped with the last worker, so the sender cannot block after all workers have
             // failed.
@@ -80,21 +90,26 @@ impl Transfer<'_> {
             let results = &results;
             let spawn = |checks: Arc<_>| scope.spawn(move || self.run_checks(&checks, destination, results));
             let workers: Vec<_> = receivers.map(spawn).collect();
+
             let send = move |check| sender.send(check).map_err(|_| Error::stopped());
             let listed = if with_source {
                 self.list_pairs(destination, results, send)
             } else {
                 self.list_copies(destination, results, send)
             };
-            let mut joined = workers.into_iter().map(thread::ScopedJoinHandle::join);
-            joined
-                .try_for_each(|ended| ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-                .and(listed)
+
+            // A worker's error comes first, because it may be the reason why sending failed.
+            for worker in workers {
+                worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            }
+            listed
         })?;
-        let (verification, rejections) = &*results.lock();
+
+        let Checked { verification, rejections } = &*results.lock();
         if rejections.is_empty() {
             return Ok(*verification);
         }
+
         let count = rejections.count();
         let named = rejections.examples();
         let help = "to repair a file that differs, delete it at the destination and run the transfer again";
@@ -113,7 +128,7 @@ impl Transfer<'_> {
             let next = checks.lock().unwrap_or_else(PoisonError::into_inner).recv();
             let Ok(check) = next else { return Ok(()) };
             match self.check(&check, destination, &mut buffer) {
-                Ok(content) => results.lock().0.add(&check.copied, &content),
+                Ok(content) => results.lock().verification.add(&check.copied, &content),
                 Err(error) if concerns_one_entry(&error) => results.reject(&check.copied, error),
                 Err(error) => return Err(error),
             }
@@ -165,7 +180,8 @@ impl Transfer<'_> {
                         (Ok(false), existing) => existing,
                         (Ok(true), Some(copied)) if copied.is_dir() => None,
                         (Ok(true), Some(copied)) => {
-                            send(Check { source: Some(source), copied }).map(|()| None)?
+                            send(Check { source: Some(source), copied })?;
+                            None
                         }
                         (Ok(true), None) => {
                             results.reject(&self.at_destination(source), "missing");
@@ -178,8 +194,9 @@ impl Transfer<'_> {
                     }
                 }
             };
-            results.lock().0.has_extra_files |=
-                unchecked.is_some_and(|entry| self.is_in_data_version(&entry));
+
+            let is_extra = unchecked.is_some_and(|entry| self.is_in_data_version(&entry));
+            results.lock().verification.has_extra_files |= is_extra;
         }
         Ok(())
     }
@@ -193,11 +210,9 @@ impl Transfer<'_> {
     /// Returns `true` if this task is responsible for verifying the file. A file that is split across tasks
     /// is verified by the array's first task, because it is complete only once that task has finished.
     fn should_verify(&self, entry: &Entry) -> bool {
-        match (self.options.shard, self.shard_of(entry)) {
-            (None, _) => true,
-            (Some(share), (_, Some(_))) => share.index == 0,
-            (Some(_), (has_file, None)) => has_file,
-        }
+        let Some(shard) = self.options.shard else { return true };
+        let (has_file, split) = self.shard_of(entry);
+        if split.is_some() { shard.index == 0 } else { has_file }
     }
 
     /// Returns the digest of a file or of a symlink's target, if the copy equals its source.
@@ -214,9 +229,11 @@ impl Transfer<'_> {
         if source.as_ref().is_some_and(|source| source.kind != copied.kind) {
             return Err(difference("file type or symlink target differs"));
         }
+
         if let EntryKind::Symlink { target } = &copied.kind {
             return Ok(blake3::Hasher::new_derive_key("berth symlink target").update(target).finalize());
         }
+
         let digest = self.read_both(source.as_ref(), copied, destination, buffer)?;
         if let Some(source) = source {
             self.check_properties(source, copied, destination)?;
@@ -234,6 +251,7 @@ impl Transfer<'_> {
         let source = self.with_properties(source)?.ok_or_else(|| difference("the source has changed"))?;
         let source = source.without_tier();
         self.report_losses(&source);
+
         if !source.properties.names(&source.path).is_empty() {
             let found = destination.properties(copied)?.unwrap_or_default();
             let losses = self.losses(&source);
@@ -243,10 +261,12 @@ impl Transfer<'_> {
                 return Err(difference(&format!("{property} not as in the source")));
             }
         }
+
         // Only local files have both an owner and a mode, and some file systems ignore a change of mode.
         let permissions = |entry: &Entry| entry.owner.and(entry.mode).map(|mode| mode & 0o777);
-        if let Some((expected, found)) =
-            permissions(&source).zip(permissions(copied)).filter(|(one, other)| one != other)
+        if let Some(expected) = permissions(&source)
+            && let Some(found) = permissions(copied)
+            && expected != found
         {
             self.report.altered(&source.path, format_args!("its mode is {found:o} instead of {expected:o}"));
         }
@@ -267,6 +287,7 @@ impl Transfer<'_> {
         if source.is_some_and(|source| source.size != copied.size) {
             return Err(difference("size differs"));
         }
+
         let mut digest = blake3::Hasher::new();
         let mut at = 0;
         while at < copied.size {
@@ -277,6 +298,7 @@ impl Transfer<'_> {
             let half = usize::try_from(length).expect("a part fits in memory");
             resize(buffer, 2 * half);
             let (found, expected) = buffer.split_at_mut(half);
+
             destination.read(copied, at, found)?.ok_or_else(|| difference("it changed while being read"))?;
             if let Some(source) = source {
                 self.endpoints
@@ -287,6 +309,7 @@ impl Transfer<'_> {
                     return Err(difference("content differs"));
                 }
             }
+
             digest.update(found);
             at += length;
         }

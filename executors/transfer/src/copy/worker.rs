@@ -12,6 +12,7 @@ use crate::spec::options::ServerSide;
 use crate::store::{Comparison, Entry, WriteOutcome};
 
 impl<'a> Transfer<'a> {
+    /// Runs the jobs of a pass until there are no more.
     pub(super) fn work<'p>(&'p self, pass: &Pass<'p>) {
         let mut buffer = Vec::new();
         while let Some(job) = pass.work.next() {
@@ -19,6 +20,8 @@ impl<'a> Transfer<'a> {
                 Job::Whole(job) => self.copy_entry(pass, job, &mut buffer),
                 Job::Part(file) => self.copy_part(file, &mut buffer).inspect_err(|_| file.abandon()),
             };
+
+            // A very large file has larger parts, whose memory must not stay allocated.
             if buffer.capacity() as u64 > self.part_size {
                 buffer = Vec::new();
             }
@@ -35,12 +38,14 @@ impl<'a> Transfer<'a> {
         let completed = self.complete_for_comparison(job)?;
         let job = completed.as_ref().unwrap_or(job);
         let source = &job.source;
+
         if self.is_present(job, buffer)? {
             let complete =
                 if self.options.exact && source.is_file() { self.with_properties(source)? } else { None };
             self.record_present(pass, complete.as_ref().unwrap_or(source));
             return Ok(JobOutcome::Nothing);
         }
+
         if job.existing.is_some() && !self.options.replace {
             if self.is_in_shard(source) {
                 self.report
@@ -49,21 +54,26 @@ impl<'a> Transfer<'a> {
             self.record_present(pass, &Entry { properties: Default::default(), ..source.clone() });
             return Ok(JobOutcome::Nothing);
         }
+
         if let Some(planned) = pass.dry_run {
             self.report_losses(source);
             planned.add(source, self.share_of(source));
             return Ok(JobOutcome::Nothing);
         }
+
         if !source.is_file() {
             self.endpoints.sink.create(&self.at_destination(source.clone()))?;
             return Ok(self.record_write(source.clone(), WriteOutcome::DONE));
         }
+
+        // The old copy must not be deleted for a source that turns out to be unreadable.
         if let Some(existing) = &job.existing
             && self.endpoints.sink.may_delete_first(existing, source)
             && self.read_first_part(source, buffer)?.is_none()
         {
             return Ok(JobOutcome::Changed);
         }
+
         if let Some(outcome) = self.copy_server_side(job)? {
             return Ok(outcome);
         }
@@ -86,6 +96,7 @@ impl<'a> Transfer<'a> {
                 !self.options.replace && self.has_same_content(source, existing, buffer)?
             }
         };
+
         if is_present {
             self.confirmed.insert(&named, &existing.version);
         }
@@ -97,9 +108,9 @@ impl<'a> Transfer<'a> {
         if !job.source.properties.is_partial || self.comparison(job) != Comparison::Unknown {
             return Ok(None);
         }
-        Ok(self
-            .with_properties(&job.source)?
-            .map(|source| FileJob { source, existing: job.existing.clone() }))
+
+        let Some(source) = self.with_properties(&job.source)? else { return Ok(None) };
+        Ok(Some(FileJob { source, existing: job.existing.clone() }))
     }
 
     fn has_same_content(
@@ -108,12 +119,15 @@ impl<'a> Transfer<'a> {
         existing: &Entry,
         buffer: &mut Vec<u8>,
     ) -> Result<bool, Error> {
-        let Some(destination) = self.destination.filter(|_| source.is_file() && existing.is_file()) else {
+        let Some(destination) = self.destination else { return Ok(false) };
+        if !source.is_file() || !existing.is_file() {
             return Ok(false);
-        };
+        }
+
         match self.read_both(Some(source), existing, destination, buffer) {
+            Ok(_) => Ok(true),
             Err(error) if concerns_one_entry(&error) => Ok(false),
-            read => read.map(|_| true),
+            Err(error) => Err(error),
         }
     }
 
@@ -144,9 +158,11 @@ impl<'a> Transfer<'a> {
             && self.options.rate == 0
             && sink.capabilities().server_side_copy
             && self.shard_of(&job.source).1.is_none();
-        let Some(reference) = (if is_allowed { from.reference(&job.source)? } else { None }) else {
+        if !is_allowed {
             return Ok(None);
-        };
+        }
+
+        let Some(reference) = from.reference(&job.source)? else { return Ok(None) };
         let Some(source) = self.with_properties(&job.source)? else { return Ok(Some(JobOutcome::Changed)) };
         let written =
             sink.copy_from(&reference, &self.at_destination(source.clone()), job.existing.as_ref())?;
@@ -159,6 +175,7 @@ impl<'a> Transfer<'a> {
         let Some(properties) = self.endpoints.source.read_whole(&job.source, buffer)? else {
             return Ok(JobOutcome::Changed);
         };
+
         let source = Entry { properties, ..job.source.clone() };
         let written =
             self.endpoints.sink.put(&self.at_destination(source.clone()), buffer, job.existing.as_ref())?;
@@ -174,13 +191,14 @@ impl<'a> Transfer<'a> {
         let Some(source) = self.with_properties(&job.source)? else { return Ok(JobOutcome::Changed) };
         let file = self.begin(FileJob { source, existing: job.existing.clone() })?;
         self.add_progress(file.resumed_bytes());
-        match file.unread() {
-            0 => self.finish_parts(&file, buffer),
-            count => {
-                pass.work.add_parts(&Arc::new(file), count);
-                Ok(JobOutcome::Nothing)
-            }
+
+        let unread = file.unread();
+        if unread == 0 {
+            return self.finish_parts(&file, buffer);
         }
+
+        pass.work.add_parts(&Arc::new(file), unread);
+        Ok(JobOutcome::Nothing)
     }
 
     fn begin(&self, job: FileJob) -> Result<MultipartFile<'a>, Error> {
@@ -195,6 +213,7 @@ impl<'a> Transfer<'a> {
             file.put(number, buffer)?;
             self.add_progress(buffer.len() as u64);
         }
+
         if file.complete_part() { self.finish_parts(file, buffer) } else { Ok(JobOutcome::Nothing) }
     }
 
@@ -202,16 +221,17 @@ impl<'a> Transfer<'a> {
         if file.is_abandoned() {
             return Ok(JobOutcome::Changed);
         }
+
         // The remaining parts belong to other shards, which may have uploaded them by now.
-        let refreshed = (file.missing_overall() > 0).then(|| self.begin(file.job.clone())).transpose()?;
+        let refreshed = if file.missing_overall() > 0 { Some(self.begin(file.job.clone())?) } else { None };
         let file = refreshed.as_ref().unwrap_or(file);
-        match file.missing_overall() {
-            0 => {
-                let written = file.finish(&*self.endpoints.source, &self.rate_limiter, buffer)?;
-                Ok(self.record_write(file.job.source.clone(), written))
-            }
-            missing => Ok(JobOutcome::ShardDone(missing)),
+        let missing = file.missing_overall();
+        if missing > 0 {
+            return Ok(JobOutcome::ShardDone(missing));
         }
+
+        let written = file.finish(&*self.endpoints.source, &self.rate_limiter, buffer)?;
+        Ok(self.record_write(file.job.source.clone(), written))
     }
 
     fn record_whole_write(&self, source: Entry, written: WriteOutcome) -> JobOutcome {

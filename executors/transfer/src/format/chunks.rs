@@ -34,9 +34,12 @@ impl<'a> Chunks<'a> {
         from: impl BufRead + 'a,
         options: &ReadOptions,
     ) -> Result<Option<Chunks<'a>>, Error> {
-        let Some(format) = Format::of(path).filter(|_| compression::inner_name(path).is_none()) else {
+        let Some(format) = Format::of(path) else { return Ok(None) };
+        let is_compressed = compression::inner_name(path).is_some();
+        if is_compressed {
             return Ok(None);
-        };
+        }
+
         let (start, from) = compression::peek(from, SNIFF_BYTES).map_err(|error| read_error(path, error))?;
         let dialect = Dialect::new(&options.csv, format);
         let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();

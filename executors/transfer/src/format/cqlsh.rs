@@ -46,7 +46,8 @@ pub(super) fn convert(value: &str, kind: Kind, null: &str) -> Option<String> {
         Kind::Bytes => blob(value),
         Kind::Json | Kind::Array if value.starts_with(['[', '{', '(']) && !is_json(value) => {
             let mut parser = Parser { rest: value, null };
-            parser.value(0).filter(|_| parser.rest.is_empty())
+            let json = parser.value(0)?;
+            parser.rest.is_empty().then_some(json)
         }
         _ => None,
     }

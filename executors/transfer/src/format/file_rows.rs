@@ -16,7 +16,7 @@ use super::{Format, ReadOptions, Record, RecordReader, cqlsh, hive, html, names}
 use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::spec::options::Options;
-use crate::store::search::ID_FIELD;
+use crate::store::rows::search::elastic::ID_FIELD;
 use crate::store::{Entry, Source};
 use crate::table::column::{self, Column, Field, Kind};
 use crate::table::rows::{Origin, Row};
@@ -60,14 +60,16 @@ impl<'a> FileRows<'a> {
         expected: &[Column],
         ignores_case: bool,
     ) -> Result<FileRows<'a>, Error> {
+        // Directories such as `day=2026-01-31/` add columns, unless the spec adds one with that name.
         let transforms = &spec.options.transforms;
-        let keys = entries.iter().flat_map(|entry| hive::partitions(&entry.path)).map(|(name, _)| name);
+        let in_paths = entries.iter().flat_map(|entry| hive::partitions(&entry.path)).map(|(name, _)| name);
         let is_added = |name: &String| transforms.add.iter().any(|(added, _)| added == name);
-        let keys: BTreeSet<String> =
-            keys.filter(|name| spec.options.extract.is_none() && !is_added(name)).collect();
-        let writable = expected
-            .iter()
-            .filter(|column| !column.is_computed() && !keys.contains(&column.name) && !is_index(spec));
+        let partition_keys: BTreeSet<String> =
+            in_paths.filter(|name| spec.options.extract.is_none() && !is_added(name)).collect();
+        let writable = expected.iter().filter(|column| {
+            !column.is_computed() && !partition_keys.contains(&column.name) && !is_index(spec)
+        });
+
         let mut files = FileRows {
             source,
             entries: Vec::new(),
@@ -80,6 +82,7 @@ impl<'a> FileRows<'a> {
             csv_indexes: Vec::new(),
             unused: HashMap::new(),
         };
+
         for entry in &entries {
             files.find_columns(entry)?;
         }
@@ -87,14 +90,18 @@ impl<'a> FileRows<'a> {
             let cause = "it has both CSV and JSON files; select one format with `include`";
             return Err(Error::invalid(format!("cannot read {}: {cause}", spec.from)));
         }
+
+        // Files without any record get the columns that the destination or the spec expects.
         if files.layout.slots.is_empty() {
             files.default_names.iter().for_each(|name| files.layout.add(name));
         }
         if files.layout.slots.is_empty() && is_index(spec) {
             named_fields(spec).iter().for_each(|name| files.layout.add(name));
         }
+
         files.layout.first_partition = files.layout.slots.len();
-        keys.iter().for_each(|name| files.layout.add(name));
+        partition_keys.iter().for_each(|name| files.layout.add(name));
+
         files.layout.fit_names(spec, expected);
         files.layout.resolve(spec, expected, ignores_case);
         files.entries = entries;
@@ -150,18 +157,30 @@ impl<'a> FileRows<'a> {
         if slots.iter().all(|slot| slot.is_typed) {
             return Ok(Vec::new());
         }
-        let mut fields = vec![Inference::new(slots.len()); slots.len()];
+
+        let fields = self.observe_values()?;
+        let columns = self.layout.slots.iter_mut().zip(fields).filter(|(slot, _)| slot.output.is_some());
+        Ok(columns.map(|(slot, field)| slot.adopt_type(spec, &field)).collect())
+    }
+
+    /// Reads all files, and returns what their values show about the type of each slot.
+    fn observe_values(&mut self) -> Result<Vec<Inference>, Error> {
+        let slot_count = self.layout.slots.len();
+        let mut fields = vec![Inference::new(slot_count); slot_count];
+
         while self.start_next()? {
-            self.layout
-                .partition
-                .iter()
-                .filter(|(index, _)| *index >= self.layout.first_partition)
-                .for_each(|(index, text)| fields[*index].add_csv(text, true));
+            for (index, text) in &self.layout.partition {
+                if *index >= self.layout.first_partition {
+                    fields[*index].add_csv(text, true);
+                }
+            }
+
             let Some(file) = &mut self.current else { continue };
             while let Some(record) = file.next()? {
                 if shutdown::is_requested() {
                     return Err(Error::stopped());
                 }
+
                 match record {
                     Record::Values(values) => {
                         for (position, (index, value)) in self.csv_indexes.iter().zip(values).enumerate() {
@@ -173,45 +192,16 @@ impl<'a> FileRows<'a> {
                     }
                     Record::Object(object) => {
                         for (name, value) in &object.members {
-                            self.layout
-                                .indexes
-                                .get(name)
-                                .iter()
-                                .for_each(|index| fields[**index].add_json(value));
+                            if let Some(&index) = self.layout.indexes.get(name) {
+                                fields[index].add_json(value);
+                            }
                         }
                     }
                     Record::Malformed { .. } => {}
                 }
             }
         }
-        let columns = self.layout.slots.iter_mut().zip(fields).filter(|(slot, _)| slot.output.is_some());
-        let infer = |(slot, field): (&mut Slot, Inference)| {
-            slot.column.kind = match field.kind() {
-                _ if slot.is_typed => return None,
-                // An annotation says that the JSON type is not the value's type.
-                _ if slot.annotation.is_some() => Kind::Text(None),
-                // Later files may have more digits.
-                Kind::Decimal(_) if Store::of(&spec.to).is_some_and(Store::is_sql) => Kind::Decimal(None),
-                // PostgreSQL's `numeric` covers the range of a double.
-                Kind::Float(_) if Store::of(&spec.to) == Some(Store::Postgres) => Kind::Decimal(None),
-                kind => kind,
-            };
-            // No value changes, so this does not fail an `exact` transfer. An index may already define the field.
-            if !is_index(spec)
-                && let Some(obstacle) = field.obstacle()
-            {
-                let name = slot.column.name.escape_debug();
-                progress::warn(&format!("column `{name}` becomes text, because {obstacle}"));
-            }
-            if field.drops_plus_signs() && slot.column.kind.is_number() {
-                let name = slot.column.name.escape_debug();
-                progress::warn(&format!(
-                    "column `{name}` is read as numbers, which drops each `+`; to store text, set `types` (`--type`)"
-                ));
-            }
-            Some(slot.column.kind)
-        };
-        Ok(columns.map(infer).collect())
+        Ok(fields)
     }
 
     /// Reads the next row, or `None` at the end. A malformed record is passed to `reject`, as a row whose first
@@ -242,6 +232,7 @@ impl<'a> FileRows<'a> {
                 },
                 Some(Record::Malformed { text, error }) => (text, error),
             };
+
             let mut row = vec![Some(text)];
             row.resize(self.names().len().max(1), None);
             reject(&row, error)?;
@@ -250,7 +241,9 @@ impl<'a> FileRows<'a> {
 
     fn open_file(&self, entry: &Entry) -> Result<Option<RecordReader<'a>>, Error> {
         let mut file = RecordReader::open_entry(self.source, entry, &self.options)?;
-        file.iter_mut().for_each(|file| file.set_default_names(self.default_names.iter().cloned()));
+        if let Some(file) = &mut file {
+            file.set_default_names(self.default_names.iter().cloned());
+        }
         Ok(file)
     }
 
@@ -260,9 +253,12 @@ impl<'a> FileRows<'a> {
             html::FIELDS.iter().for_each(|name| self.layout.add_json(name));
             return Ok(());
         }
+
+        // The first CSV file decides the columns of all others.
         if !self.csv_names.is_empty() && Format::of(&entry.path).is_some_and(|format| !format.is_json()) {
             return Ok(());
         }
+
         let Some(mut file) = self.open_file(entry)? else { return Ok(()) };
         if !file.is_json() && self.csv_names.is_empty() {
             self.csv_names = file.names().to_vec();
@@ -276,6 +272,7 @@ impl<'a> FileRows<'a> {
             if shutdown::is_requested() {
                 return Err(Error::stopped());
             }
+
             let Record::Object(object) = record else { continue };
             unused.observe(&object);
             object.members.iter().for_each(|(name, _)| self.layout.add_json(name));
@@ -298,10 +295,12 @@ impl<'a> FileRows<'a> {
         self.started += 1;
         self.current = self.open_file(entry)?;
         self.layout.unused = self.unused.get(&entry.path).cloned().unwrap_or_default();
+
         let Layout { indexes, first_partition, partition, has_json, .. } = &mut self.layout;
         let values =
             hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value?)));
         *partition = values.filter(|(index, _)| *has_json || index >= first_partition).collect();
+
         let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(true) };
         let names = file.names();
         if names.len() != self.csv_names.len() || !names.iter().all(|name| self.csv_names.contains(name)) {
@@ -311,6 +310,7 @@ impl<'a> FileRows<'a> {
                 file.error(format!("the file has the columns {own}, but the first file has {others}"))
             );
         }
+
         self.csv_indexes = names.iter().map(|name| self.layout.indexes[name]).collect();
         Ok(true)
     }
@@ -346,6 +346,7 @@ struct Layout {
     altered: BTreeMap<(usize, &'static str), u64>,
 }
 
+/// One field of the files.
 struct Slot {
     /// The field's name, and its type at the destination.
     column: Column,
@@ -357,13 +358,47 @@ struct Slot {
     is_typed: bool,
 }
 
+impl Slot {
+    /// Takes the type that was inferred from the field's values. Returns `None` if the type was decided otherwise.
+    fn adopt_type(&mut self, spec: &TransferSpec, field: &Inference) -> Option<Kind> {
+        if self.is_typed {
+            return None;
+        }
+
+        self.column.kind = match field.kind() {
+            // An annotation says that the JSON type is not the value's type.
+            _ if self.annotation.is_some() => Kind::Text(None),
+            // Later files may have more digits.
+            Kind::Decimal(_) if Store::of(&spec.to).is_some_and(Store::is_sql) => Kind::Decimal(None),
+            // PostgreSQL's `numeric` covers the range of a double.
+            Kind::Float(_) if Store::of(&spec.to) == Some(Store::Postgres) => Kind::Decimal(None),
+            kind => kind,
+        };
+
+        // No value changes, so this does not fail an `exact` transfer. An index may already define the field.
+        let name = self.column.name.escape_debug();
+        if !is_index(spec)
+            && let Some(obstacle) = field.obstacle()
+        {
+            progress::warn(&format!("column `{name}` becomes text, because {obstacle}"));
+        }
+        if field.drops_plus_signs() && self.column.kind.is_number() {
+            progress::warn(&format!(
+                "column `{name}` is read as numbers, which drops each `+`; to store text, set `types` (`--type`)"
+            ));
+        }
+        Some(self.column.kind)
+    }
+}
+
 impl Layout {
     fn new(spec: &TransferSpec) -> Layout {
         let keeps_types = Store::of(&spec.to) == Some(Store::AzureTable);
         let csv = &spec.options.csv;
         let cqlsh_null = csv.is_cqlsh.then(|| csv.null.clone().unwrap_or_default());
         let keeps_json = is_index(spec) || Store::of(&spec.to).is_some_and(Store::has_connector);
-        let key = spec.options.extract.filter(|_| is_index(spec)).map(|_| html::KEY);
+        let indexes_pages = spec.options.extract.is_some() && is_index(spec);
+        let key = indexes_pages.then_some(html::KEY);
         let keeps_null = is_index(spec) || matches!(Store::of(&spec.to), Some(Store::Mongodb | Store::Kafka));
         Layout {
             keeps_types,
@@ -413,16 +448,17 @@ impl Layout {
         let transforms = &spec.options.transforms;
         for index in 0..self.slots.len() {
             let name = self.slots[index].output.clone().unwrap_or_default();
-            let known = column::find(expected, &name, ignores_case);
             let is_rewritten = transforms.rewritten().any(|rewritten| rewritten == name);
-            // A search index has no columns that could decide.
-            let known = known.filter(|_| !is_index(spec));
+
+            // A search index has no columns that could decide the type.
+            let known = if is_index(spec) { None } else { column::find(expected, &name, ignores_case) };
             self.slots[index].is_typed = known.is_some() || is_rewritten;
             if let Some(known) = known {
                 self.slots[index].column = known.clone();
             } else if self.keeps_json && self.has_json && !is_rewritten && index < self.first_partition {
                 self.slots[index].column.kind = Kind::Json;
             }
+
             let Some((field, &field_index)) =
                 edm::annotated(&name).and_then(|field| self.indexes.get_key_value(field))
             else {
@@ -443,6 +479,7 @@ impl Layout {
     fn csv_row(&mut self, values: Row, indexes: &[usize]) -> Row {
         let mut row = vec![None; self.slots.len()];
         indexes.iter().zip(values).for_each(|(index, value)| row[*index] = value);
+
         for (index, slot) in self.slots.iter().enumerate() {
             let is_annotated = || slot.annotation.is_some_and(|annotation| row[annotation].is_some());
             let holds_empty = self.keeps_empty || can_be_empty(slot.column.kind);
@@ -450,6 +487,7 @@ impl Layout {
                 row[index] = None;
                 *self.altered.entry((index, EMPTY_AS_NULL)).or_default() += 1;
             }
+
             if let Some((null, value)) = self.cqlsh_null.as_ref().zip(row[index].as_mut())
                 && let Some(converted) = cqlsh::convert(value, slot.column.kind, null)
             {
@@ -467,17 +505,23 @@ impl Layout {
             let index = *self.indexes.get(name).ok_or_else(changed)?;
             let slot = &self.slots[index];
             row[index] = json::read_value(&slot.column, value)?;
-            if let Some(annotation) = slot.annotation.filter(|_| self.keeps_types && row[index].is_some()) {
+
+            if let Some(annotation) = slot.annotation
+                && self.keeps_types
+                && row[index].is_some()
+            {
                 let edm_type = EdmType::of_json(value.get()).unwrap_or_else(|| {
                     *self.altered.entry((index, NESTED_AS_STRING)).or_default() += 1;
                     EdmType::String
                 });
                 implied.push((annotation, implied_type(edm_type, &slot.column)));
             }
+
             if slot.column.kind == Kind::Json && value.get() == nulls::NULL && !self.keeps_null {
                 row[index] = self.read_null(index);
             }
         }
+
         for (annotation, edm_type) in implied {
             row[annotation].get_or_insert_with(|| edm_type.name().to_owned());
         }
@@ -519,14 +563,14 @@ impl Layout {
                 _ => hive::unpadded(value, column).to_owned(),
             });
         }
+
         for (index, slot) in self.slots.iter().enumerate() {
-            if slot
-                .annotation
-                .is_some_and(|annotation| row[annotation].as_deref() == Some(EdmType::Binary.name()))
-            {
+            let Some(annotation) = slot.annotation else { continue };
+            if row[annotation].as_deref() == Some(EdmType::Binary.name()) {
                 row[index] = row[index].take().map(|text| edm::from_base64(&text).unwrap_or(text));
             }
         }
+
         let mut slots = self.slots.iter();
         row.retain(|_| slots.next().is_some_and(|slot| slot.output.is_some()));
         row
@@ -548,15 +592,13 @@ fn is_index(spec: &TransferSpec) -> bool {
 fn named_fields(spec: &TransferSpec) -> Vec<&str> {
     let Options { transforms, types, casts, .. } = &spec.options;
     let mut names = spec.options.id_fields().unwrap_or(vec![ID_FIELD]);
-    names.extend(
-        types.iter().map(|(name, _)| name).chain(casts.iter().map(|(name, _)| name)).map(String::as_str),
-    );
-    let others = transforms
-        .rename
-        .iter()
-        .map(|(old, _)| old)
-        .chain(transforms.lookups.iter().map(|lookup| &lookup.by));
-    names.extend(others.chain(&transforms.drop).map(String::as_str).chain(transforms.rewritten()));
+    names.extend(types.iter().map(|(name, _)| name.as_str()));
+    names.extend(casts.iter().map(|(name, _)| name.as_str()));
+    names.extend(transforms.rename.iter().map(|(old, _)| old.as_str()));
+    names.extend(transforms.lookups.iter().map(|lookup| lookup.by.as_str()));
+    names.extend(transforms.drop.iter().map(String::as_str));
+    names.extend(transforms.rewritten());
+
     names.retain(|name| !transforms.produces(name));
     names
 }

@@ -10,7 +10,11 @@ pub(crate) fn partitions(path: &str) -> impl Iterator<Item = (String, Option<Str
 /// Returns a value for a column. A number such as `month=01` is padded only so that the directories sort.
 pub(crate) fn unpadded<'v>(value: &'v str, column: &Column) -> &'v str {
     let is_padded = value.len() == 2 && column.kind.is_number();
-    value.strip_prefix('0').filter(|_| is_padded).unwrap_or(value)
+    if !is_padded {
+        return value;
+    }
+
+    value.strip_prefix('0').unwrap_or(value)
 }
 
 /// Returns `true` for a directory of a transactional table, as Hive's `AcidUtils` names it: `base_0000005`,

@@ -277,7 +277,11 @@ pub(super) fn boolean(text: &str) -> Option<Kind> {
 
 /// Returns the type of a date or timestamp in ISO 8601 form.
 pub(super) fn time(text: &str) -> Option<Kind> {
-    let moment = Moment::parse(text).filter(|_| text.trim_ascii() == text && !text.starts_with("0000"))?;
+    if text.trim_ascii() != text || text.starts_with("0000") {
+        return None;
+    }
+
+    let moment = Moment::parse(text)?;
     if text.len() == DATE_LENGTH {
         return Some(Kind::Date);
     }

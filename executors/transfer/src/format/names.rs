@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use berth_transfer_spec::Store;
 
 use crate::report::Report;
-use crate::store::{mysql, postgres};
+use crate::store::rows::{mysql, postgres};
 use crate::table::column::Column;
 
 /// A substitute has at most this much of the name, so that it fits every database together with its hash.

@@ -121,9 +121,12 @@ impl<'a> RecordReader<'a> {
         let Some(Extract::Html) = options.extract else {
             return RecordReader::open(&path, reader(source, entry.clone()), options);
         };
-        let malformed = |error| Record::Malformed { text: path.clone(), error };
-        let content =
-            Content::Page(Some(html::read(source, entry, options)?.map_or_else(malformed, Record::Object)));
+
+        let record = match html::read(source, entry, options)? {
+            Ok(page) => Record::Object(page),
+            Err(error) => Record::Malformed { text: path.clone(), error },
+        };
+        let content = Content::Page(Some(record));
         Ok(Some(RecordReader { path, options: options.clone(), content, names: Vec::new(), blank_lines: 0 }))
     }
 
@@ -161,6 +164,7 @@ impl<'a> RecordReader<'a> {
             options.report.skipped(path, "it is empty");
             return Ok(None);
         }
+
         let has_settings = options.csv != Csv::default();
         let format = Format::of(path).unwrap_or(if has_settings { Format::Csv } else { sniff(&start) });
         let mut options = options.clone();
@@ -181,6 +185,7 @@ impl<'a> RecordReader<'a> {
                 Content::Json(Splitter::new(text, format, options.max_record_bytes))
             }
         };
+
         let names = options.csv.columns.clone();
         let mut reader = RecordReader { path: path.to_owned(), options, content, names, blank_lines: 0 };
         let has_content = reader.options.csv.header == Some(false) || reader.read_header()?;
@@ -226,12 +231,14 @@ impl<'a> RecordReader<'a> {
         if let Content::Page(record) = &mut self.content {
             return Ok(record.take());
         }
+
         if !self.advance()? {
             let lines = if self.blank_lines == 1 { "line" } else { "lines" };
             let subject = format!("{} {lines} of {}", self.blank_lines, self.path);
             self.options.report.skipped_many(self.blank_lines, subject, "blank");
             return Ok(None);
         }
+
         let (raw, reason) = match &self.content {
             Content::Page(_) => return Ok(None),
             Content::Json(splitter) => match Object::parse(splitter.raw()) {
@@ -254,6 +261,7 @@ impl<'a> RecordReader<'a> {
                 Err(defect) => (parser.raw(), defect.to_string()),
             },
         };
+
         let text = String::from_utf8_lossy(raw.trim_ascii_end()).into_owned();
         Ok(Some(Record::Malformed { text, error: self.error(reason) }))
     }
@@ -265,7 +273,7 @@ impl<'a> RecordReader<'a> {
 
     /// Moves to the next record that is not a blank line, and returns `false` at the end.
     fn advance(&mut self) -> Result<bool, Error> {
-        // This is how a table with one column stores NULL.
+        // In a file with one column, a blank line is a row whose value is NULL.
         let blank_is_null =
             self.names.len() == 1 && self.options.csv.null.as_ref().is_none_or(String::is_empty);
         loop {
@@ -289,13 +297,15 @@ impl<'a> RecordReader<'a> {
             self.options.report.skipped(&self.path, "it is empty");
             return Ok(false);
         }
+
         let Content::Csv(parser) = &self.content else { return Ok(true) };
         let csv = &self.options.csv;
-        let hint = |text: &[u8]| delimiter_hint(text).filter(|_| csv.delimiter.is_none());
+        let hint = |text: &[u8]| if csv.delimiter.is_none() { delimiter_hint(text) } else { None };
         let row = parser.row().map_err(|defect| match hint(parser.raw()) {
             Some(hint) if defect == Defect::TextAfterQuote => self.error(hint),
             _ => self.error(defect),
         })?;
+
         let name = |value: Option<String>| value.or_else(|| csv.null.clone()).unwrap_or_default();
         let header: Vec<String> = row.into_iter().map(name).collect();
         if let ([only], Some(hint)) = (&header[..], hint(parser.raw()))
@@ -303,6 +313,7 @@ impl<'a> RecordReader<'a> {
         {
             return Err(self.error(hint));
         }
+
         self.names =
             column_names(header, configured, &self.options.report).map_err(|reason| self.error(reason))?;
         Ok(true)
@@ -345,23 +356,25 @@ fn column_names(
     if header.iter().any(|name| name.contains('\0')) {
         return Err("the header contains NUL bytes; if the file is UTF-16, set `csv.encoding`".to_owned());
     }
-    if !configured.is_empty() {
-        if configured.len() != header.len() {
-            return Err(format!(
-                "the header has {} fields, but `csv.columns` has {}",
-                header.len(),
-                configured.len()
-            ));
-        }
-        let mut pairs = configured.iter().zip(&header);
-        return match pairs.find(|(name, old)| name != old && header.contains(name)) {
-            Some((name, _)) => {
-                Err(format!("`{name}` has different positions in the header and in `csv.columns`"))
-            }
-            None => Ok(configured),
-        };
+
+    if configured.is_empty() {
+        return Ok(names::complete_header(header, report));
     }
-    Ok(names::complete_header(header, report))
+    if configured.len() != header.len() {
+        return Err(format!(
+            "the header has {} fields, but `csv.columns` has {}",
+            header.len(),
+            configured.len()
+        ));
+    }
+
+    // The names apply by position, so listing the header's own names in another order would mislabel the values.
+    for (name, old) in configured.iter().zip(&header) {
+        if name != old && header.contains(name) {
+            return Err(format!("`{name}` has different positions in the header and in `csv.columns`"));
+        }
+    }
+    Ok(configured)
 }
 
 /// Passes on an error of the store. Any other error comes from a decoder or parser, so a retry cannot help.

@@ -53,6 +53,7 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
     let backup = Backup::new(spec)?;
     let selection = listing::select(spec, &*backup.source, counts)?;
     backup.repository.create()?;
+
     let (manifest, tally) = Lease::hold(&backup.repository, Purpose::Backup, |lease| {
         lease.wait_for_sweeps()?;
         let (manifest, tally) = backup.store(selection, counts)?;
@@ -60,12 +61,14 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
         backup.publish(&manifest, lease)?;
         Ok((manifest, tally))
     })?;
+
     let deleted = retention::apply(spec, &backup.repository, retain, &backup.name).map_err(|error| {
         Error::new(
             error.kind,
             format!("generation {} was written, but retention failed: {error}", backup.name),
         )
     })?;
+
     if !manifest.trailer.complete {
         let subject = format!(
             "generation {} is incomplete; grant access to these entries or exclude them",
@@ -73,6 +76,7 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
         );
         return Err(rejection(&subject, &tally.unreadable));
     }
+
     let is_verified = spec.options.verify == Verify::ReadBack;
     Ok(Summary {
         files: manifest.trailer.files,
@@ -92,6 +96,7 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let mut generations = backup.repository.generations()?;
     let previous = backup.previous(&generations)?;
     let pieces = Pieces::list(backup.repository.objects())?;
+
     generations.push(Generation {
         name: backup.name.clone(),
         trailer: backup.trailer,
@@ -102,6 +107,7 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let lines = expired.iter().map(|generation| format!("delete  generation {}", generation.name)).collect();
     let surplus = expired.len() as u64;
     let mut plan = Plan { files: 0, missing: 0, bytes: 0, surplus, rejection: None, lines, rate: None };
+
     let mut cursor = Cursor::new(previous.as_ref());
     for entry in listing::select(spec, &*backup.source, &Counts::default())? {
         let entry = entry?;
@@ -109,14 +115,22 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
         if !listing::is_counted(&entry) {
             continue;
         }
+
         plan.files += 1;
-        if !cursor.seek(&entry)?.is_some_and(|earlier| capture::is_unchanged(&entry, &earlier, &pieces)) {
-            (plan.missing, plan.bytes) = (plan.missing + 1, plan.bytes + entry.size);
-            plan.lines.extend((plan.missing <= MAX_PLANNED).then(|| format!("copy    {}", entry.path)));
+        if cursor.seek(&entry)?.is_some_and(|earlier| capture::is_unchanged(&entry, &earlier, &pieces)) {
+            continue;
+        }
+
+        plan.missing += 1;
+        plan.bytes += entry.size;
+        if plan.missing <= MAX_PLANNED {
+            plan.lines.push(format!("copy    {}", entry.path));
         }
     }
-    plan.lines
-        .extend((plan.missing > MAX_PLANNED).then(|| format!("copy    {} more", plan.missing - MAX_PLANNED)));
+
+    if plan.missing > MAX_PLANNED {
+        plan.lines.push(format!("copy    {} more", plan.missing - MAX_PLANNED));
+    }
     Ok(plan)
 }
 
@@ -130,10 +144,12 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<Verification, Error> {
         let remedy = "a backup with `verify: read_back` stores these objects again";
         return Err(rejection(&format!("generation {} is damaged; {remedy}", manifest.name), &faults.files));
     }
+
     let verification = Verification::of(manifest.trailer.files, manifest.trailer.bytes);
     if spec.options.data_version.is_some() {
         return Ok(verification);
     }
+
     let source = location::source(spec)?;
     let selection = listing::select(spec, &*source, &Counts::default())?;
     let differences = verify::compare_source(spec, &*source, selection, &manifest)?;
@@ -152,6 +168,7 @@ pub(crate) fn generations(spec: &TransferSpec) -> Result<Vec<Generation>, Error>
             format!("cannot list the generations in {}: it has none; check the location", spec.from);
         return Err(Error::new(Kind::NotFound, message));
     }
+
     for generation in generations.iter().filter(|generation| generation.is_damaged) {
         spec.report.warn(format_args!("the manifest of generation {} is damaged", generation.name));
     }
@@ -173,11 +190,13 @@ impl<'a> Backup<'a> {
     fn new(spec: &'a TransferSpec) -> Result<Backup<'a>, Error> {
         let source = location::source(spec)?;
         let repository = Repository::open(spec, &spec.to)?;
-        // They are listed before the clock is read, so that none can have started after this backup.
+
+        // The generations are listed before the clock is read, so that none of them can have started after this one.
         let earlier = repository.generations()?;
         let last = earlier.iter().filter(|it| !it.is_damaged).map(|it| it.trailer.sequence).max();
         let started = Timestamp::now();
         let id = random_id();
+
         // A command, such as a database's dump program, can run on any node.
         let host = if spec.staged_from.is_none() { source.host() } else { None };
         let mut trailer = Trailer {
@@ -191,6 +210,7 @@ impl<'a> Backup<'a> {
             complete: true,
             ..Trailer::default()
         };
+
         let mut time = logical_date().unwrap_or(started);
         if generation::is_future(time.as_millisecond(), &trailer) {
             spec.report.warn(format_args!(
@@ -199,6 +219,7 @@ impl<'a> Backup<'a> {
             time = started;
         }
         trailer.time_ms = time.as_second() * 1000;
+
         let backup = Backup { spec, source, repository, started, name: generation::name(time, &id), trailer };
         backup.warn_about(&earlier);
         Ok(backup)
@@ -219,6 +240,7 @@ impl<'a> Backup<'a> {
                  expires first"
             ));
         }
+
         if let Some(Generation { name, .. }) = generation::find_foreign(earlier, &self.trailer.source) {
             self.spec.report.warn(format_args!(
                 "generation {name} is from another source, so this backup never deletes it; give each source \
@@ -245,6 +267,7 @@ impl<'a> Backup<'a> {
         let Some(last) = own.max_by_key(|it| (it.trailer.sequence, it.trailer.started_ns)) else {
             return Ok(None);
         };
+
         match self.repository.manifest(last) {
             Err(Error { kind: Kind::Rejected | Kind::NotFound, .. }) => Ok(None),
             manifest => manifest.map(Some),
@@ -254,11 +277,13 @@ impl<'a> Backup<'a> {
     /// Stores and verifies the pieces of the selected files, and returns their manifest.
     fn store(&self, selection: Selection, counts: &Counts) -> Result<(Manifest, Tally), Error> {
         let generations = self.repository.generations()?;
-        let (manifest, mut tally) = self.capture(selection, self.previous(&generations)?.as_ref(), counts)?;
+        let (manifest, tally) = self.capture(selection, self.previous(&generations)?.as_ref(), counts)?;
         let faults = self.remove_faulty_objects(&manifest)?;
         if faults.is_empty() {
             return Ok((manifest, tally));
         }
+
+        // A second capture stores only the pieces that are now missing.
         let counts = Counts::default();
         let selection = listing::select(self.spec, &*self.source, &counts)?;
         let (manifest, repair) = self.capture(selection, Some(&manifest), &counts)?;
@@ -269,13 +294,14 @@ impl<'a> Backup<'a> {
                 &remaining,
             ));
         }
+
         let count = faults.count();
         let examples = faults.examples();
         self.spec
             .report
             .warn(format_args!("missing or damaged objects were stored again ({count}): {examples}"));
-        tally.copied = manifest.trailer.files.min(tally.copied + repair.copied);
-        Ok((manifest, Tally { copied: tally.copied, ..repair }))
+        let copied = manifest.trailer.files.min(tally.copied + repair.copied);
+        Ok((manifest, Tally { copied, ..repair }))
     }
 
     fn capture(
@@ -290,6 +316,7 @@ impl<'a> Backup<'a> {
         let tally = capture.run(selection, previous, &mut writer)?;
         pieces.sync()?;
         let manifest = writer.finish(&self.name)?;
+
         // The source may have been unmounted or emptied after it was listed.
         if manifest.trailer.files == 0 && manifest.trailer.complete {
             listing::accept_empty(self.spec)?;
@@ -304,6 +331,7 @@ impl<'a> Backup<'a> {
             Verify::Listed => Depth::Listing,
             Verify::ReadBack => Depth::Content,
         };
+
         let pieces = Pieces::list(self.repository.objects())?;
         let faults = verify::check_objects(self.spec, manifest, &pieces, depth)?;
         faults.damaged.into_iter().try_for_each(|index| pieces.remove(index))?;
@@ -314,6 +342,7 @@ impl<'a> Backup<'a> {
     fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
         lease.ensure_unbroken()?;
         self.repository.publish(manifest)?;
+
         let Err(error) = lease.ensure_unbroken() else { return Ok(()) };
         self.repository.delete(self.repository.generations()?.iter().filter(|it| it.name == self.name))?;
         Err(error)
@@ -331,7 +360,8 @@ fn rejection(subject: &str, entries: &Rejections) -> Error {
 
 /// Returns the number of threads that each hold a piece. Most of the memory is left for listings.
 fn workers(options: &Options) -> usize {
-    options.concurrency.min(usize::try_from(options.memory / 3 / PIECE_SIZE).unwrap_or(usize::MAX)).max(1)
+    let pieces_in_memory = usize::try_from(options.memory / 3 / PIECE_SIZE).unwrap_or(usize::MAX);
+    options.concurrency.min(pieces_in_memory).max(1)
 }
 
 fn as_directory(location: &str) -> String {

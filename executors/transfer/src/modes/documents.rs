@@ -18,8 +18,8 @@ use crate::format::json::Object;
 use crate::format::{Format, ReadOptions, compression, html};
 use crate::spec::options::{Limits, Options};
 use crate::spec::{Connection, TransferSpec, location};
-use crate::store::search::{self, Search};
-use crate::store::solr::Solr;
+use crate::store::rows::search::elastic::{self, Search};
+use crate::store::rows::search::solr::Solr;
 use crate::table::rejected::RejectedRows;
 use crate::task::{RateLimiter, progress, shutdown};
 
@@ -35,11 +35,13 @@ pub(super) fn stage(
     next: impl FnOnce(&TransferSpec) -> Result<Outcome, Error>,
 ) -> Result<Outcome, Error> {
     let name = file_name(spec, work)?;
+
     // The directory is private to this user.
     let dir = tempfile::Builder::new().prefix("berth-documents-").tempdir().map_err(failed)?;
     let mut path = dir.path().join(&name);
     let plain = compression::inner_name(&name).map_or_else(|| path.clone(), |inner| dir.path().join(inner));
     let staged = Staging::create(spec, &plain)?.fill(work)?;
+
     if plain != path {
         compress(&plain, &path)?;
     } else if staged.documents == 0 && work.has_rows() {
@@ -47,6 +49,7 @@ pub(super) fn stage(
         path.set_extension(Format::Json.extension());
         fs::write(&path, "[]").map_err(failed)?;
     }
+
     let from = path.display().to_string();
     let options = remaining_options(spec, staged.key.as_deref());
     let outcome = next(&TransferSpec {
@@ -56,6 +59,7 @@ pub(super) fn stage(
         staged_from: Some(spec.from.clone()),
         ..spec.clone()
     })?;
+
     Ok(match outcome {
         Outcome::Copied(summary) if summary.rows.is_none() => Outcome::Copied(Summary {
             rows: Some(staged.documents),
@@ -69,7 +73,11 @@ pub(super) fn stage(
 /// Returns the name of the staged file, which determines its compression.
 fn file_name(spec: &TransferSpec, work: Work) -> Result<String, Error> {
     let has_files = Store::of(&spec.to).is_some_and(Store::has_files) && !work.has_rows();
-    match location::name_of(&spec.to).filter(|_| has_files) {
+    if !has_files {
+        return Ok(DEFAULT_NAME.to_owned());
+    }
+
+    match location::name_of(&spec.to) {
         None => Ok(DEFAULT_NAME.to_owned()),
         Some(name) if Format::of(&name) == Some(Format::Ndjson) => Ok(name),
         Some(_) => Err(Error::invalid(format!(
@@ -88,14 +96,21 @@ fn compress(from: &Path, to: &Path) -> Result<(), Error> {
 /// Returns the options that apply to the staged file. `key` is the field that identifies a document.
 fn remaining_options(spec: &TransferSpec, key: Option<&str>) -> Options {
     let options = spec.options.clone();
-    let key = key.and_then(|key| options.transforms.name_after(key)).map(str::to_owned);
+
+    // Unless the spec has an `id`, documents keep their IDs in another search index.
+    let is_index = Store::of(&spec.to).is_some_and(Store::is_index);
+    let kept_id = match key {
+        Some(key) if is_index => options.transforms.name_after(key).map(str::to_owned),
+        _ => None,
+    };
+
     Options {
         include: Vec::new(),
         exclude: Vec::new(),
         limits: Limits::default(),
         extract: None,
         query: None,
-        id: options.id.clone().or(key.filter(|_| Store::of(&spec.to).is_some_and(Store::is_index))),
+        id: options.id.clone().or(kept_id),
         ..options
     }
 }
@@ -129,11 +144,13 @@ impl<'a> Staging<'a> {
             Some(Store::Solr) => self.read_solr()?,
             _ => self.read_pages()?,
         }
+
         // Tables and indexes have their own rule for a source without rows.
         if self.staged.documents == 0 && !spec.options.allow_empty && !work.has_rows() {
             let cause = "it has no documents; set `allow_empty` if that is expected";
             return Err(Error::new(Kind::NotFound, format!("cannot export {}: {cause}", spec.from)));
         }
+
         spec.report.ensure_exact()?;
         self.file.flush().map_err(failed)?;
         Ok(self.staged)
@@ -142,7 +159,7 @@ impl<'a> Staging<'a> {
     fn read_search(&mut self) -> Result<(), Error> {
         let TransferSpec { from, dir, options, report, .. } = self.spec;
         let (connection, name) = Connection::of_location(dir, from)?;
-        self.staged.key = Some(search::ID_FIELD.to_owned());
+        self.staged.key = Some(elastic::ID_FIELD.to_owned());
         let search = Search::new(from, &connection, options)?;
         search.export(name, options.query.as_deref(), report, |document| self.push(&document))
     }
@@ -161,12 +178,14 @@ impl<'a> Staging<'a> {
         let options = ReadOptions::new(spec);
         let mut rejected = RejectedRows::new(spec.options.bad_rows, Path::new(""));
         rejected.set_columns(&[html::KEY.to_owned()]);
+
         for entry in list_files(spec, &*source)? {
             match html::read(&*source, &entry, &options)? {
                 Ok(page) => self.push(&page)?,
                 Err(error) => rejected.skip(&vec![Some(entry.path)], &error.message)?,
             }
         }
+
         self.staged.rejected = rejected.count;
         spec.report.skipped_many(
             rejected.count,
@@ -180,6 +199,7 @@ impl<'a> Staging<'a> {
         if shutdown::is_requested() {
             return Err(Error::stopped());
         }
+
         let line = format!("{document}\n");
         self.rate.acquire(line.len() as u64)?;
         self.staged.documents += 1;

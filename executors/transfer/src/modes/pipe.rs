@@ -58,19 +58,22 @@ pub(crate) fn from<T>(
     let dir = tempfile::Builder::new().prefix("berth-pipe-").tempdir().map_err(failed)?;
     let path = dir.path().join("output");
     let file = File::create(&path).map_err(failed)?;
+
     let mut shell = shell::with_pipefail(command);
     shell.stdin(Stdio::null()).stdout(file);
     let mut child = shell::start(shell)?;
     if !succeeds(&mut child, command)? {
         return Err(Error::new(Kind::Failed, format!("`{command}` failed; nothing was copied")));
     }
+
     // Loads into tables and indexes have their own rule for a source without rows.
     if !work.has_rows() && !spec.options.allow_empty && path.metadata().map_err(failed)?.len() == 0 {
         let cause = "it printed nothing; set `allow_empty` (`--allow-empty`) if that is expected";
         return Err(Error::new(Kind::NotFound, format!("cannot copy the output of `{command}`: {cause}")));
     }
+
     // Without an extension, table and index transfers recognize the row format by the content.
-    let name = location::name_of(&spec.to).filter(|_| !work.has_rows());
+    let name = if work.has_rows() { None } else { location::name_of(&spec.to) };
     let name = name.unwrap_or_else(|| "output".to_owned());
     let named = dir.path().join(name);
     std::fs::rename(&path, &named).map_err(failed)?;
@@ -86,6 +89,7 @@ pub(crate) fn to(spec: &TransferSpec) -> Result<Summary, Error> {
     let command = command(&spec.to).unwrap_or_default();
     let mut chunks = ChunkSender { command, report: &spec.report, number: 0, bytes: 0 };
     let options = ReadOptions::new(spec);
+
     rows::each_file(spec, |source, entry| {
         let open = || store::reader(source, entry.clone());
         let Some(mut records) = Chunks::open(&entry.path, open(), &options)? else {
@@ -118,6 +122,7 @@ impl ChunkSender<'_> {
         self.number += 1;
         for attempt in 0..MAX_ATTEMPTS {
             shutdown::sleep(Duration::from_secs(u64::from(attempt)))?;
+
             let mut shell = shell::with_pipefail(self.command);
             shell
                 .env(CHUNK_NUMBER_VAR, self.number.to_string())
@@ -126,12 +131,16 @@ impl ChunkSender<'_> {
             shell.stdin(Stdio::piped());
             let mut child = shell::start(shell)?;
             let mut stdin = child.stdin.take().expect("stdin is piped");
+
             // On error, kill the command before closing stdin, so that it cannot mistake a partial chunk for
             // a complete one.
-            let read = write(&mut stdin)
-                .and_then(|bytes| Ok(if drains(&stdin, &mut child)? { bytes } else { None }));
+            let read = write(&mut stdin).and_then(|bytes| {
+                let has_read_all = drains(&stdin, &mut child)?;
+                Ok(if has_read_all { bytes } else { None })
+            });
             let read = read.inspect_err(|_| shell::kill(&mut child))?;
             drop(stdin);
+
             if succeeds(&mut child, self.command)? {
                 if read.is_none() {
                     self.report.skipped(name, "the command succeeded without reading all of it");
@@ -141,6 +150,7 @@ impl ChunkSender<'_> {
                 return Ok(());
             }
         }
+
         let why = format!("`{}` failed on chunk {} after {MAX_ATTEMPTS} attempts", self.command, self.number);
         Err(Error::new(Kind::Failed, why))
     }
@@ -199,15 +209,22 @@ mod tests {
         let shown = home.path().display();
         let input_dir = home.path().join("in");
         fs::create_dir(&input_dir).unwrap();
-        let line = format!("{},\"a\nb\"\n", "z".repeat(1000));
-        fs::write(input_dir.join("a.csv"), format!("id,text\n{}", line.repeat(5000))).unwrap();
+
+        // These rows fill more than one chunk, and less than two.
+        let rows = 5000;
+        let letters_per_row = 1000;
+        let line = format!("{},\"a\nb\"\n", "z".repeat(letters_per_row));
+        fs::write(input_dir.join("a.csv"), format!("id,text\n{}", line.repeat(rows))).unwrap();
         fs::write(input_dir.join("b.bin"), "whole").unwrap();
         fs::write(input_dir.join("c.log"), "no").unwrap();
+
+        // The command fails the first time that it receives chunk 2.
         let load = format!(
             "echo $BERTH_CHUNK $BERTH_CHUNK_FILE >> {shown}/told; cat > {shown}/$BERTH_CHUNK; \
              [ $BERTH_CHUNK != 2 ] || [ $(grep -c ^2 {shown}/told) = 2 ]"
         );
         let summary = to(&spec(&format!("{}/", input_dir.display()), &format!("pipe:{load}"))).unwrap();
+
         assert_eq!(summary.files, 2);
         assert_eq!(
             fs::read_to_string(home.path().join("told")).unwrap(),
@@ -215,7 +232,8 @@ mod tests {
         );
         let chunks = [1, 2].map(|number| fs::read_to_string(home.path().join(number.to_string())).unwrap());
         assert!(chunks.iter().all(|chunk| chunk.starts_with("id,text\n") && chunk.ends_with("b\"\n")));
-        assert_eq!(chunks.iter().map(|chunk| chunk.matches('z').count()).sum::<usize>(), 5_000_000);
+        let letters: usize = chunks.iter().map(|chunk| chunk.matches('z').count()).sum();
+        assert_eq!(letters, rows * letters_per_row);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
 use crate::spec::options::Mode;
-use crate::store::index;
+use crate::store::rows::search::index;
 use crate::store::{Entry, Source};
 use crate::table::column::Column;
 use crate::table::{Destination, Layout, SqlTable, Table, WritableTable};
@@ -55,7 +55,11 @@ pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Destinatio
         return index::open(spec);
     }
     let mut table = destination_table(spec)?;
-    table.as_sql().filter(|_| spec.options.mode == Mode::Copy).map(split::lock).transpose()?;
+    if spec.options.mode == Mode::Copy
+        && let Some(sql_table) = table.as_sql()
+    {
+        split::lock(sql_table)?;
+    }
     Ok(table)
 }
 

@@ -16,7 +16,7 @@ use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::spec::options::{NewColumns, Options, RowsMode};
 use crate::spec::{Connection, TransferSpec};
-use crate::store::connector::{Batch, Connector};
+use crate::store::rows::connector::{Batch, Connector};
 use crate::table::checkpoint::{self, Checkpoint, Position, Settings};
 use crate::table::{self, Table, rejected};
 

@@ -53,7 +53,11 @@ impl Client {
             let response = self.http.send(method, &url, &self.headers, body)?;
             let repeats = matches!(response.status, 307 | 308)
                 || (matches!(response.status, 301..=303) && method == Method::GET);
-            let Some(target) = response.header("location").filter(|_| repeats) else { return Ok(response) };
+            if !repeats {
+                return Ok(response);
+            }
+
+            let Some(target) = response.header("location") else { return Ok(response) };
             let keeps_tls = target.starts_with("https://") || url.starts_with("http://");
             url = match resolve_on_same_server(&url, target) {
                 Some(url) => url,

@@ -244,8 +244,12 @@ fn children(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns the ID of the innermost object that has one and contains `key`.
 fn find_id(value: &Value, key: &str, id_path: &str) -> Option<String> {
-    let inner = children(value).find_map(|child| find_id(child, key, id_path));
-    inner.or_else(|| field(value, id_path).filter(|_| contains_key(value, key)))
+    if let Some(inner) = children(value).find_map(|child| find_id(child, key, id_path)) {
+        return Some(inner);
+    }
+
+    let id = field(value, id_path)?;
+    contains_key(value, key).then_some(id)
 }
 
 /// Returns whether a string in `value` contains `key`. A longer key that starts with it does not count.

@@ -100,11 +100,13 @@ impl Connection {
             || Error::invalid("the connection's endpoint has no database name; use HOST:PORT/DATABASE");
         let (authority, name) =
             endpoint.split_once('/').filter(|(_, name)| !name.is_empty()).ok_or_else(none)?;
-        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
-            Some((host, port)) => {
+
+        // The colons of an IPv6 address in brackets do not introduce a port.
+        let (host, port) = match authority.rsplit_once(':') {
+            Some((host, port)) if !authority.ends_with(']') => {
                 (host, port.parse().map_err(|_| Error::invalid(format!("invalid port `{port}`")))?)
             }
-            None => (authority, default_port),
+            _ => (authority, default_port),
         };
         Ok((host.trim_matches(['[', ']']), port, name))
     }

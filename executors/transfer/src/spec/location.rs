@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::error::{self, Error};
 use crate::spec::options::Options;
 use crate::spec::{Connection, TransferSpec};
-use crate::store::files::Files;
-use crate::store::web::Web;
-use crate::store::{Entry, Prune, Sink, Source, web};
+use crate::store::files::local::Files;
+use crate::store::files::web::{self, Web};
+use crate::store::{Entry, Prune, Sink, Source};
 use crate::table::WritableTable;
 use kind::{KINDS, Kind, Open};
 
@@ -205,10 +205,11 @@ pub(crate) fn masked(location: &str) -> String {
 pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), Error> {
     let from = Location::parse(&spec.from)?;
     let to = destination(&from, Location::parse(&spec.to)?);
-    let Some((source, target)) = from.canonical(spec).zip(to.canonical(spec)).filter(|_| !spec.is_staged)
-    else {
+    if spec.is_staged {
         return Ok(());
-    };
+    }
+    let Some((source, target)) = from.canonical(spec).zip(to.canonical(spec)) else { return Ok(()) };
+
     let contains = |outer: &str, inner: &str| {
         from.is_dir() && inner.strip_prefix(outer).is_some_and(|below| !prune.skips(below))
     };

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::azure::account::{Account, Service};
-use super::objects::{ObjectClient, Protocol as _, Request, xml};
+use super::files::azure::account::{Account, Service};
+use super::files::objects::{ObjectClient, Protocol as _, Request, xml};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::spec::options::Options;

@@ -161,12 +161,18 @@ pub(super) fn is_file_attribute(name: &str, value: &str) -> bool {
 
 /// Parses RFC 3339, or seconds since the Unix epoch with an optional fraction.
 fn parse_time(text: &str) -> Option<Timestamp> {
-    let from_seconds = || {
-        let (sign, seconds) = text.strip_prefix('-').map_or(("", text), |seconds| ("-", seconds));
-        let is_number = seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        Timestamp::from_duration(format!("{sign}PT{seconds}S").parse().ok().filter(|_| is_number)?).ok()
-    };
-    text.parse().ok().or_else(from_seconds)
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return Some(time);
+    }
+
+    let (sign, seconds) = text.strip_prefix('-').map_or(("", text), |seconds| ("-", seconds));
+    let is_number = seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    if !is_number {
+        return None;
+    }
+
+    let since_epoch = format!("{sign}PT{seconds}S").parse().ok()?;
+    Timestamp::from_duration(since_epoch).ok()
 }
 
 fn parse_mode(text: &str) -> Option<u32> {

@@ -136,11 +136,13 @@ impl Checkpoint {
         time: fn(&E) -> i64,
     ) -> Result<Option<i64>, Error> {
         let entries = self.all::<E>()?;
-        let oldest = entries.iter().min_by_key(|(_, entry)| time(entry)).filter(|_| entries.len() >= limit);
-        Ok(oldest.map(|(id, entry)| {
-            self.0.next.remove(&name::<E>(id));
-            time(entry)
-        }))
+        if entries.len() < limit {
+            return Ok(None);
+        }
+
+        let Some((id, oldest)) = entries.iter().min_by_key(|(_, entry)| time(entry)) else { return Ok(None) };
+        self.0.next.remove(&name::<E>(id));
+        Ok(Some(time(oldest)))
     }
 
     /// Stores that watermarks have ended, before a prepared destination shows new rows. After a crash, those

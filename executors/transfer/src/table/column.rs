@@ -136,7 +136,8 @@ impl Column {
 
     /// Returns `true` if a JSON column parses this value. Any other becomes a JSON string, number or Boolean.
     pub(crate) fn is_json_text(&self, value: &str) -> bool {
-        let is_string = match self.field.filter(|_| self.native_type_in("connector").is_some()) {
+        let connector_field = self.native_type_in("connector").and(self.field);
+        let is_string = match connector_field {
             // A document store would have kept JSON as a nested document, so its strings are only strings.
             Some(Field::Present | Field::Absent) => true,
             // Most writers of Parquet ignore its JSON type, and put objects and arrays into strings.

@@ -165,8 +165,11 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 pub(crate) fn bytes(value: &str) -> Option<Vec<u8>> {
     let digit = |c: &u8| char::from(*c).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let (pairs, rest) = value.strip_prefix("\\x")?.as_bytes().as_chunks::<2>();
-    let bytes = pairs.iter().map(|[high, low]| Some(digit(high)? << 4 | digit(low)?));
-    bytes.collect::<Option<Vec<u8>>>().filter(|_| rest.is_empty())
+    if !rest.is_empty() {
+        return None;
+    }
+
+    pairs.iter().map(|[high, low]| Some(digit(high)? << 4 | digit(low)?)).collect()
 }
 
 /// A reader whose content is generated on demand.

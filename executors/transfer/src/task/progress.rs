@@ -62,8 +62,11 @@ pub fn final_status(text: &str, hint: &str) {
 fn one_line(text: &str) -> String {
     let mut lines = text.lines().map(str::trim);
     let first = lines.next().unwrap_or_default();
-    let rest = lines.next().filter(|_| first.ends_with(':')).map(|line| format!(" {line}"));
-    let line = first.to_owned() + &rest.unwrap_or_default();
+    let line = match lines.next() {
+        Some(second) if first.ends_with(':') => format!("{first} {second}"),
+        _ => first.to_owned(),
+    };
+
     match line.char_indices().nth(MAX_STATUS_CHARS) {
         Some((end, _)) => format!("{}...", &line[..end]),
         None => line,

@@ -13,6 +13,7 @@ const MAX_FILES: usize = 10_000;
 /// Maximum size of the list of new files that one poll reports, because a task's output is limited to 64 KiB.
 /// The next poll reports the rest.
 const MAX_REPORT_BYTES: usize = 30_000;
+/// Maximum number of deleted files that one poll reports.
 const MAX_DELETED: usize = 1_500;
 const MAX_URI_BYTES: usize = 4096;
 
@@ -46,30 +47,33 @@ impl Listing {
             if uri.len() > MAX_URI_BYTES || uri.contains(char::is_control) {
                 return Ok(());
             }
+
             let digest = blake3::hash(format!("{uri} {}", entry.fingerprint()).as_bytes());
             let hash = u64::from_le_bytes(std::array::from_fn(|at| digest.as_bytes()[at]));
-            if self.seen.contains(&hash)
-                && !self.known.contains(&hash)
-                && report.len() + uri.len() < MAX_REPORT_BYTES
-            {
+            let is_stable = self.seen.contains(&hash);
+            let is_new = !self.known.contains(&hash);
+            let has_room = report.len() + uri.len() < MAX_REPORT_BYTES;
+            if is_stable && is_new && has_room {
                 report.push_str(&format!("file={hash:x} {uri}\n"));
             }
+
             seen.insert(hash);
             if seen.len() > MAX_FILES {
-                Err(Error::invalid(format!(
+                return Err(Error::invalid(format!(
                     "{location} has more than {MAX_FILES} files; move old ones elsewhere, or configure \
-                 the store to send events"
-                )))
-            } else {
-                Ok(())
+                     the store to send events"
+                )));
             }
+            Ok(())
         });
+
         match listed {
             Err(Error { kind: Kind::NotFound, .. }) => {
                 return Ok(Some(format!("{location} does not exist or is not visible to tasks")));
             }
             other => other?,
         }
+
         let changing = seen.difference(&self.known).count();
         self.seen = seen;
         if report.is_empty() {
@@ -78,6 +82,7 @@ impl Listing {
                 self.seen.len()
             )));
         }
+
         // A directory can appear empty temporarily, so report files as deleted only when the set of known
         // files has grown too large.
         let surplus = self.known.len().saturating_sub(MAX_FILES).min(MAX_DELETED);
@@ -100,22 +105,28 @@ mod tests {
         let mut listing = Listing::new(format!("{}/*.csv", home.path().display()), Vec::new());
         let finds = |listing: &mut Listing| listing.poll(home.path()).unwrap().is_none();
         fs::write(home.path().join("other.txt"), "").unwrap();
+
         for text in ["1", "12"] {
             fs::write(&file, text).unwrap();
             assert!(!finds(&mut listing), "the file is still being written");
         }
         assert!(finds(&mut listing));
+
         let report = listing.report().to_owned();
         let (hash, uri) = report.trim().strip_prefix("file=").unwrap().split_once(' ').unwrap();
         assert_eq!(Path::new(uri), file);
+
         listing.known.insert(u64::from_str_radix(hash, 16).unwrap());
         assert!(!finds(&mut listing));
+
         fs::write(&file, "123").unwrap();
         assert!(!finds(&mut listing) && finds(&mut listing));
         assert!(!listing.report().contains("gone="));
 
         listing.known.extend(0..=MAX_FILES as u64);
         assert!(finds(&mut listing));
-        assert_eq!(listing.report().matches("gone=").count(), 2);
+        // The old version of the file, and one of the added hashes.
+        let beyond_limit = 2;
+        assert_eq!(listing.report().matches("gone=").count(), beyond_limit);
     }
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use berth_fuzz::archive::Outside;
 
-use crate::support::{Run, Workspace, stdout_of};
+use crate::support::{Run, Workspace, exit, stdout_of};
 
 /// Creates a tree in `in/` with every kind of entry that an archive should keep.
 const TREE: &str = r"mkdir -p in/empty in/deep/er && cd in
@@ -43,7 +43,7 @@ fn unpack(workspace: &Workspace, name: &str, options: &str) -> Result<Run> {
 }
 
 fn ensure_rejected(workspace: &Workspace, name: &str, reason: &str) -> Result<()> {
-    unpack(workspace, name, "")?.expect(79, reason)?;
+    unpack(workspace, name, "")?.expect(exit::REJECTED, reason)?;
     ensure!(!workspace.path(format!("out-{name}")).exists(), "{name} was partly extracted");
     Ok(())
 }
@@ -64,9 +64,9 @@ fn unpacks_every_supported_format() -> Result<()> {
         ("setup.exe", "{ seq 1000; cat ../a.zip; } > ../setup.exe"),
     ] {
         shell(&workspace, &format!("cd in; {command}"))?;
-        unpack(&workspace, name, "exact true\n")?.expect(0, "complete")?;
+        unpack(&workspace, name, "exact true\n")?.expect(exit::OK, "complete")?;
         ensure_same(&workspace, "in", &format!("out-{name}"))?;
-        unpack(&workspace, name, "")?.expect(0, "")?.expect_output("copied", 0)?;
+        unpack(&workspace, name, "")?.expect(exit::OK, "")?.expect_output("copied", 0)?;
     }
     Ok(())
 }
@@ -77,8 +77,8 @@ fn other_programs_extract_what_was_packed() -> Result<()> {
     shell(&workspace, TREE)?;
     for name in ["a.tar", "a.tar.gz", "a.tar.bz2", "a.zip", "a.tar.zst"] {
         let pack = format!("from $DIR/in/\nto $DIR/{name}\narchive pack\nexact true\n");
-        workspace.run(&pack)?.expect(0, "complete")?;
-        unpack(&workspace, name, "exact true\n")?.expect(0, "complete")?;
+        workspace.run(&pack)?.expect(exit::OK, "complete")?;
+        unpack(&workspace, name, "exact true\n")?.expect(exit::OK, "complete")?;
         ensure_same(&workspace, "in", &format!("out-{name}"))?;
         let extract = match name {
             "a.zip" => "unzip -q",
@@ -98,13 +98,13 @@ fn packing_reports_what_it_leaves_out() -> Result<()> {
     let pack = |name: &str, options: &str| {
         workspace.run(&format!("from $DIR/in/\nto $DIR/{name}\narchive pack\n{options}"))
     };
-    pack("a.tar", "")?.expect(0, "skipped queue")?.expect_output("skipped", 1)?;
+    pack("a.tar", "")?.expect(exit::OK, "skipped queue")?.expect_output("skipped", 1)?;
     ensure!(shell(&workspace, "tar -tf a.tar")? == "a\nb\\377\n");
-    pack("a.zip", "")?.expect(0, "not valid UTF-8")?.expect_output("skipped", 2)?;
-    pack("exact.tar", "exact true\n")?.expect(79, "queue")?;
+    pack("a.zip", "")?.expect(exit::OK, "not valid UTF-8")?.expect_output("skipped", 2)?;
+    pack("exact.tar", "exact true\n")?.expect(exit::REJECTED, "queue")?;
     ensure!(!workspace.path("exact.tar").exists());
-    pack("a.gz", "")?.expect(64, "single file")?;
-    pack("a.tar.xz", "")?.expect(64, "cannot be written")?;
+    pack("a.gz", "")?.expect(exit::INVALID, "single file")?;
+    pack("a.tar.xz", "")?.expect(exit::INVALID, "cannot be written")?;
     Ok(())
 }
 
@@ -116,7 +116,7 @@ fn expands_sparse_files() -> Result<()> {
     shell(&workspace, sparse)?;
     for format in ["gnu", "pax", "pax --sparse-version=0.0", "pax --sparse-version=0.1"] {
         shell(&workspace, &format!("rm -rf out-a.tar; tar --format={format} -S -C in -cf a.tar ."))?;
-        unpack(&workspace, "a.tar", "exact true\n")?.expect(0, "complete: 3 files")?;
+        unpack(&workspace, "a.tar", "exact true\n")?.expect(exit::OK, "complete: 3 files")?;
         ensure_same(&workspace, "in", "out-a.tar")?;
     }
     Ok(())
@@ -181,9 +181,11 @@ with zipfile.ZipFile('absolute.zip', 'w') as z: z.writestr(zipfile.ZipInfo('/esc
     ensure_rejected(&workspace, "through.tar", "both a directory and a file or link")?;
     ensure!(!workspace.path("escaped").exists());
 
-    unpack(&workspace, "odd.tar", "")?.expect(79, "cannot extract up")?.expect(79, "it is a FIFO")?;
+    unpack(&workspace, "odd.tar", "")?
+        .expect(exit::REJECTED, "cannot extract up")?
+        .expect(exit::REJECTED, "it is a FIFO")?;
     unpack(&workspace, "odd.tar", "exclude up\nexclude queue\nexact true\n")?
-        .expect(0, "complete: 1 file")?;
+        .expect(exit::OK, "complete: 1 file")?;
     ensure!(shell(&workspace, "ls out-odd.tar")? == "good\n");
     Ok(())
 }
@@ -196,10 +198,10 @@ fn reports_hard_links_replaced_entries_and_unsafe_modes() -> Result<()> {
         "echo old > a; ln a b; echo > tool; chmod 4755 tool; tar -cf a.tar a b tool
         rm a; echo new > a; tar -rf a.tar a",
     )?;
-    unpack(&workspace, "a.tar", "exact true\n")?.expect(79, "hard link")?;
+    unpack(&workspace, "a.tar", "exact true\n")?.expect(exit::REJECTED, "hard link")?;
     ensure!(!workspace.path("out-a.tar").exists());
     unpack(&workspace, "a.tar", "")?
-        .expect(0, "hard link")?
+        .expect(exit::OK, "hard link")?
         .expect_output("altered", 2)?
         .expect_output("skipped", 1)?;
     ensure!(shell(&workspace, "cd out-a.tar; cat a b; stat -c %a tool")? == "new\nold\n755\n");
@@ -211,7 +213,7 @@ fn rejects_a_zip_directory_with_content() -> Result<()> {
     let workspace = Workspace::new()?;
     let script = "import zipfile; z = zipfile.ZipFile('a.zip', 'w'); z.writestr('d/', 'data'); z.close()";
     shell(&workspace, &format!("python3 -c \"{script}\""))?;
-    unpack(&workspace, "a.zip", "")?.expect(79, "named like a directory").map(drop)
+    unpack(&workspace, "a.zip", "")?.expect(exit::REJECTED, "named like a directory").map(drop)
 }
 
 #[test]
@@ -219,7 +221,7 @@ fn updates_a_file_whose_size_and_time_are_unchanged() -> Result<()> {
     let workspace = Workspace::new()?;
     for version in ["1.0.1", "1.0.2"] {
         shell(&workspace, &format!("printf {version} > version; tar --mtime=@499162500 -cf a.tar version"))?;
-        unpack(&workspace, "a.tar", "")?.expect(0, "complete")?;
+        unpack(&workspace, "a.tar", "")?.expect(exit::OK, "complete")?;
         ensure!(workspace.read("out-a.tar/version")? == version.as_bytes());
     }
     Ok(())
@@ -230,8 +232,8 @@ fn mirror_never_deletes_the_archive() -> Result<()> {
     let workspace = Workspace::new()?;
     shell(&workspace, "mkdir out; echo > a; echo > out/old; tar -cf out/a.tar a")?;
     let spec = "from $DIR/out/a.tar\nto $DIR/out/\narchive unpack\nmirror 100\n";
-    workspace.run(spec)?.expect(64, "`mirror` would delete it")?;
-    workspace.run(&format!("{spec}exclude a.tar\n"))?.expect(0, "complete")?;
+    workspace.run(spec)?.expect(exit::INVALID, "`mirror` would delete it")?;
+    workspace.run(&format!("{spec}exclude a.tar\n"))?.expect(exit::OK, "complete")?;
     ensure!(shell(&workspace, "ls out")? == "a\na.tar\n");
     Ok(())
 }
@@ -244,10 +246,10 @@ fn compresses_and_decompresses_single_files() -> Result<()> {
         "echo 1 > a; { echo 1 | bzip2; echo 2 | bzip2; } > b.bz2; { echo 1 | xz; echo 2 | xz; } > b.xz",
     )?;
     for name in ["b.bz2", "b.xz"] {
-        unpack(&workspace, name, "")?.expect(0, "complete: 1 file")?;
+        unpack(&workspace, name, "")?.expect(exit::OK, "complete: 1 file")?;
         ensure!(workspace.read(format!("out-{name}/b"))? == b"1\n2\n");
     }
-    workspace.run("from $DIR/a\nto $DIR/a.gz\narchive pack\n")?.expect(0, "complete")?;
+    workspace.run("from $DIR/a\nto $DIR/a.gz\narchive pack\n")?.expect(exit::OK, "complete")?;
     ensure!(shell(&workspace, "gzip -dc a.gz")? == "1\n");
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::process::{Child, Stdio};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use crate::support::{Run, Workspace, wait_for};
+use crate::support::{Run, Workspace, exit, wait_for};
 
 const BACKUP: &str = "from s/\nto bk/\ngenerations 3\n";
 const RESTORE: &str = "from bk/\nto out/\nrestore latest\n";
@@ -40,7 +40,7 @@ fn ensure_tree(workspace: &Workspace, dir: &str, expected: &str) -> Result<()> {
 /// Returns what `berth transfer generations` receives for a location.
 fn generations(workspace: &Workspace, location: &str) -> Result<Vec<Value>> {
     let run = workspace.run(&format!("from {location}\nto \nonly generations\nallow_empty true\n"))?;
-    Ok(run.expect(0, "")?.stdout.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
+    Ok(run.expect(exit::OK, "")?.stdout.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
 }
 
 /// Returns the contents of the objects in `bk`, sorted and separated by spaces.

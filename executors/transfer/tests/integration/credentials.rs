@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::support::{ObjectStore, PrivateCa, Run, Workspace};
+use crate::support::{ObjectStore, PrivateCa, Run, Workspace, exit};
 use token_service::{Response, serve};
 
 /// A store, and a workspace in which it is the connection `cloud`.
@@ -40,7 +40,9 @@ impl Cloud<'_> {
 
     /// Like [`Cloud::upload`], and checks that the file has arrived.
     fn ensure_upload(&self, name: &str, variables: &[(&str, &str)]) -> Result<()> {
-        self.upload(name, variables)?.expect(0, "complete: 1 file").with_context(|| name.to_owned())?;
+        self.upload(name, variables)?
+            .expect(exit::OK, "complete: 1 file")
+            .with_context(|| name.to_owned())?;
         ensure!(self.store.get(&format!("raw/{name}"))?.text() == name);
         Ok(())
     }
@@ -50,7 +52,7 @@ impl Cloud<'_> {
     fn ensure_lent_only_by_the_agent(&self, provider: &str) -> Result<()> {
         let task = [("BERTH_TASK", "copy")];
         self.connect(provider, "")?;
-        self.upload("node", &task)?.expect(77, "--auth node")?;
+        self.upload("node", &task)?.expect(exit::ACCESS_DENIED, "--auth node")?;
 
         let mut fetch = Command::new(env!("CARGO_BIN_EXE_berth-transfer"));
         without_cloud_variables(&mut fetch).arg("--fetch-token").stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -82,9 +84,9 @@ fn https_source_is_verified_against_the_roots_of_the_system() -> Result<()> {
     let workspace = Workspace::new()?;
     let ca = PrivateCa::new()?;
     let spec = format!("from {}/a\nto $DIR/out/\n", serve(Some(&ca), |_| Response::ok("content"))?);
-    workspace.run(&spec)?.expect(77, "cannot establish TLS")?;
+    workspace.run(&spec)?.expect(exit::ACCESS_DENIED, "cannot establish TLS")?;
     let roots = ca.write_server_files(workspace.dir())?.ca;
-    Run::of(workspace.command(&spec)?.env("SSL_CERT_FILE", roots))?.expect(0, "complete: 1 file")?;
+    Run::of(workspace.command(&spec)?.env("SSL_CERT_FILE", roots))?.expect(exit::OK, "complete: 1 file")?;
     ensure!(workspace.read("out/a")? == b"content");
     Ok(())
 }

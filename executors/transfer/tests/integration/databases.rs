@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::wait_for;
+use crate::support::{exit, wait_for};
 use servers::Databases;
 
 mod aztable;
@@ -46,8 +46,8 @@ fn round_trips_common_types_between_databases() -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
     let complete = format!("complete: {ROWS} rows");
     databases.pg(POSTGRES_FIXTURE)?;
-    databases.copy("from pg://crm/wide\nto mysql://shop/from_pg\n", 0, &complete)?;
-    databases.copy("from mysql://shop/from_pg\nto pg://crm/back\n", 0, &complete)?;
+    databases.copy("from pg://crm/wide\nto mysql://shop/from_pg\n", exit::OK, &complete)?;
+    databases.copy("from mysql://shop/from_pg\nto pg://crm/back\n", exit::OK, &complete)?;
     let lost = databases.pg(
         "SELECT coalesce(string_agg(x::text, E'\n'), '') FROM (TABLE wide EXCEPT TABLE back LIMIT 3) x",
     )?;
@@ -62,10 +62,10 @@ fn round_trips_common_types_between_databases() -> Result<()> {
     ensure!(types("wide")? == types("back")?, "{}", types("back")?);
 
     databases.maria(MARIADB_FIXTURE)?;
-    databases.copy("from mysql://shop/wide\nto pg://crm/from_maria\n", 0, &complete)?;
+    databases.copy("from mysql://shop/wide\nto pg://crm/from_maria\n", exit::OK, &complete)?;
     databases.maria("CREATE TABLE back LIKE wide")?;
-    databases.copy("from pg://crm/from_maria\nto mysql://shop/back\n", 0, &complete)?;
-    databases.copy("from mysql://shop/wide\nto mysql://shop/shop.same\n", 0, &complete)?;
+    databases.copy("from pg://crm/from_maria\nto mysql://shop/back\n", exit::OK, &complete)?;
+    databases.copy("from mysql://shop/wide\nto mysql://shop/shop.same\n", exit::OK, &complete)?;
     let columns = "SELECT group_concat(column_name, ' ', column_type, ' ', ifnull(collation_name, ''), is_nullable, column_key ORDER BY ordinal_position) \
                    FROM information_schema.columns WHERE table_schema = 'shop' AND table_name = ";
     ensure!(databases.maria(&format!("{columns}'wide'"))? == databases.maria(&format!("{columns}'same'"))?);
@@ -74,8 +74,8 @@ fn round_trips_common_types_between_databases() -> Result<()> {
         let same = databases.maria(&format!("SELECT count(*) FROM wide a JOIN {other} b ON {names}"))?;
         ensure!(same == ROWS, "{other}: {same}");
     }
-    databases.copy("from pg://crm/wide\nto mysql://shop/from_pg\nonly verify\n", 0, "verified")?;
-    databases.copy("from mysql://shop/from_pg\nto pg://crm/back\nonly verify\n", 0, "verified")
+    databases.copy("from pg://crm/wide\nto mysql://shop/from_pg\nonly verify\n", exit::OK, "verified")?;
+    databases.copy("from mysql://shop/from_pg\nto pg://crm/back\nonly verify\n", exit::OK, "verified")
 }
 
 #[test]
@@ -86,10 +86,10 @@ fn verify_detects_changed_value_in_masked_table() -> Result<()> {
     fs::create_dir(databases.home.path().join("order"))?;
     fs::write(databases.home.path().join("order/mask_key"), "secret")?;
     let verify_spec = format!("{spec}only verify\n");
-    databases.copy(&format!("{spec}verify read_back\n"), 0, "and read back")?;
-    databases.copy(&verify_spec, 0, "verified: 2 rows")?;
+    databases.copy(&format!("{spec}verify read_back\n"), exit::OK, "and read back")?;
+    databases.copy(&verify_spec, exit::OK, "verified: 2 rows")?;
     databases.pg("UPDATE masked SET age = 31 WHERE id = 1")?;
-    databases.copy(&verify_spec, 79, "does not match the copied rows")
+    databases.copy(&verify_spec, exit::REJECTED, "does not match the copied rows")
 }
 
 #[test]
@@ -112,17 +112,22 @@ fn imports_are_atomic() -> Result<()> {
         let spec = format!("from {}\nto mysql://shop/orders\n{more}", file.display());
         databases.copy(&spec, code, expected)
     };
-    load("id,name\n1,a\n2,b\n", "", 0, "complete: 2 rows")?;
+    load("id,name\n1,a\n2,b\n", "", exit::OK, "complete: 2 rows")?;
     // A failed `replace` import leaves the table unchanged and reports the offending row.
-    load("id,name\n3,c\n4,12345678901\n", "", 79, "(rows.csv, line 3)")?;
-    load("id,name\n3,c\n4.5,d\n", "", 79, "`4.5` would lose digits")?;
-    load("id,nam\n3,c\n", "", 64, "no column `nam`")?;
+    load("id,name\n3,c\n4,12345678901\n", "", exit::REJECTED, "(rows.csv, line 3)")?;
+    load("id,name\n3,c\n4.5,d\n", "", exit::REJECTED, "`4.5` would lose digits")?;
+    load("id,nam\n3,c\n", "", exit::INVALID, "no column `nam`")?;
     expect_rows("1a,2b")?;
-    load("id,name\n3,c\n4,12345678901\n3,d\nx,e\n5,\n", "bad_rows 3\n", 0, "complete: 2 rows written")?;
+    load(
+        "id,name\n3,c\n4,12345678901\n3,d\nx,e\n5,\n",
+        "bad_rows 3\n",
+        exit::OK,
+        "complete: 2 rows written",
+    )?;
     expect_rows("3c,5-")?;
     let bad = fs::read_to_string(databases.home.path().join("bad-rows.csv"))?;
     ensure!(bad.lines().count() == 4 && bad.contains("`12345678901` is too long"), "{bad}");
-    load("id,name\n6,x\n7,12345678901\n8,12345678901\n", "bad_rows 1\n", 79, "more than 1 rows")?;
+    load("id,name\n6,x\n7,12345678901\n8,12345678901\n", "bad_rows 1\n", exit::REJECTED, "more than 1 rows")?;
 
     fs::write(&file, "id,name\n9,i\n")?;
     let spec = format!("from {}\nto mysql://shop/orders\nrows append\n", file.display());
@@ -137,37 +142,37 @@ fn imports_are_atomic() -> Result<()> {
 
     // A merge updates matching rows and preserves omitted columns. Other unique columns do not act as keys.
     databases.maria("UPDATE orders SET extra = 7, at = '2026-01-31 10:00:00'")?;
-    load("id,name\n3,z\n10,k\n", "rows merge\n", 0, "complete: 2 rows")?;
+    load("id,name\n3,z\n10,k\n", "rows merge\n", exit::OK, "complete: 2 rows")?;
     expect_rows("3z7,5-7,9i7,10k")?;
-    load("id,name\n11,z\n", "rows merge\n", 79, "Duplicate entry")?;
+    load("id,name\n11,z\n", "rows merge\n", exit::REJECTED, "Duplicate entry")?;
     databases.copy(
         "from pg://crm\nto mysql://shop/orders\nquery SELECT amont FROM pg_class\n",
-        64,
+        exit::INVALID,
         "column \"amont\" does not exist",
     )?;
     databases.pg("CREATE TABLE orders (id int, name text, at timestamp); \
                   INSERT INTO orders VALUES (3, 'old', '2026-01-31 09:49:59'), (5, 'late', '2026-01-31 09:50:00'), (12, 'new', '2026-02-01')")?;
     let newer = "from pg://crm/orders\nto mysql://shop/orders\nrows merge\nnewer_by at\n";
-    databases.copy(newer, 0, "complete: 3 rows")?;
-    databases.copy(newer, 0, "complete: 1 rows")?;
+    databases.copy(newer, exit::OK, "complete: 3 rows")?;
+    databases.copy(newer, exit::OK, "complete: 1 rows")?;
     expect_rows("3old7,5late7,9i7,10k,12new")?;
     databases.pg("CREATE TABLE back (id int PRIMARY KEY, name text, at timestamp); INSERT INTO back VALUES (1, 'x', '2026-02-01 00:10')")?;
     let newer = "from mysql://shop/orders\nto pg://crm/back\ndrop extra\nrows merge\nnewer_by at\n";
-    databases.copy(newer, 0, "complete: 5 rows")?;
+    databases.copy(newer, exit::OK, "complete: 5 rows")?;
     // Rows with a NULL timestamp are always copied.
-    databases.copy(newer, 0, "complete: 2 rows")?;
+    databases.copy(newer, exit::OK, "complete: 2 rows")?;
     let query = "from mysql://shop\nto pg://crm/counted\nquery SELECT name, count(*) AS n, sum(extra) AS s FROM orders WHERE id < 6 GROUP BY name;\n";
-    databases.copy(query, 0, "complete: 2 rows")?;
+    databases.copy(query, exit::OK, "complete: 2 rows")?;
     ensure!(
         databases.pg("SELECT string_agg(name || n || s, ',' ORDER BY name) FROM counted")? == "late17,old17"
     );
 
     databases.maria("CREATE TABLE details (id int REFERENCES orders (id) ON DELETE CASCADE)")?;
-    load("id,name\n1,a\n", "", 79, "would delete or modify rows in shop.details")?;
+    load("id,name\n1,a\n", "", exit::REJECTED, "would delete or modify rows in shop.details")?;
     databases.maria("DROP TABLE details; CREATE TABLE plain (id int, name text) ENGINE = MyISAM")?;
     databases.copy(
         &format!("from {}\nto mysql://shop/plain\n", file.display()),
-        79,
+        exit::REJECTED,
         "MyISAM does not support transactions",
     )
 }
@@ -203,7 +208,7 @@ fn stopped_transfer_does_not_drain_source() -> Result<()> {
     let status = wait_for("the transfer to exit", || copy.try_wait().ok()?);
     copy.kill()?;
     started?;
-    ensure!(status?.code() == Some(75));
+    ensure!(status?.code() == Some(exit::STOPPED));
     ensure!(databases.pg("SELECT count(*) FROM numbers")? == "0");
     Ok(())
 }

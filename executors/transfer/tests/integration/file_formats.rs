@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::support::stdout_of;
+use crate::support::{exit, stdout_of};
 use crate::table_stores::TableStores;
 
 const TABLES: [&str; 2] = ["pg://crm/t", "mysql://shop/t"];
@@ -65,7 +65,7 @@ fn every_database_reads_a_file_alike(stores: &TableStores) -> Result<()> {
         ("lines.ndjson", b"{\"id\":1}\r\n{\"id\":2,\"item\":\"\"}", "", "1|NULL\n2|\n"),
     ] {
         stores.workspace.write(name, content)?;
-        load(stores, name, options, 0, "complete")?;
+        load(stores, name, options, exit::OK, "complete")?;
         ensure_rows(stores, expected).context(name)?;
     }
     Ok(())
@@ -73,45 +73,45 @@ fn every_database_reads_a_file_alike(stores: &TableStores) -> Result<()> {
 
 fn malformed_files_change_nothing(stores: &TableStores) -> Result<()> {
     stores.workspace.write("before.csv", "id,item\n7,kept\n")?;
-    load(stores, "before.csv", "", 0, "complete")?;
+    load(stores, "before.csv", "", exit::OK, "complete")?;
     for (name, content, code, reason) in [
         (
             "escaped.csv",
             &b"id,item\n1,\"say \\\"hi\\\" now\"\n"[..],
-            79,
+            exit::REJECTED,
             "line 2: text follows a closing quote",
         ),
-        ("open.csv", b"id,item\n1,a\n2,\"b\n3,c\n", 79, "line 3: a quoted field is never closed"),
-        ("short.csv", b"id,item\n1,a\n2\n", 79, "line 3: expected 2 fields, found 1"),
-        ("ambiguous.csv", b"id;item|n\n1;tea|2\n", 79, "set `csv.delimiter`"),
-        ("latin.csv", b"id,item\n1,caf\xe9\n", 79, "set `csv.encoding`"),
-        ("twice.csv", b"id,id\n1,2\n", 64, "no column `id_2`"),
-        ("twice.ndjson", b"{\"id\":1,\"id\":2}\n", 79, "`id` twice"),
-        ("book.xlsx", b"PK\x03\x04\x14\0\xff", 64, "Excel workbooks are not supported"),
-        ("book.csv", b"\xd0\xcf\x11\xe0\xa1\xb1", 64, "Excel workbooks are not supported"),
-        ("cut.json", b"[{\"id\":1},", 79, "truncated"),
-        ("plain.csv.gz", b"id,item\n1,a\n", 79, "not compressed"),
-        ("nothing.csv", b"", 79, "allow_empty"),
-        ("header.csv", b"id,item\n", 79, "allow_empty"),
-        ("nothing.json", b"[]", 79, "allow_empty"),
+        ("open.csv", b"id,item\n1,a\n2,\"b\n3,c\n", exit::REJECTED, "line 3: a quoted field is never closed"),
+        ("short.csv", b"id,item\n1,a\n2\n", exit::REJECTED, "line 3: expected 2 fields, found 1"),
+        ("ambiguous.csv", b"id;item|n\n1;tea|2\n", exit::REJECTED, "set `csv.delimiter`"),
+        ("latin.csv", b"id,item\n1,caf\xe9\n", exit::REJECTED, "set `csv.encoding`"),
+        ("twice.csv", b"id,id\n1,2\n", exit::INVALID, "no column `id_2`"),
+        ("twice.ndjson", b"{\"id\":1,\"id\":2}\n", exit::REJECTED, "`id` twice"),
+        ("book.xlsx", b"PK\x03\x04\x14\0\xff", exit::INVALID, "Excel workbooks are not supported"),
+        ("book.csv", b"\xd0\xcf\x11\xe0\xa1\xb1", exit::INVALID, "Excel workbooks are not supported"),
+        ("cut.json", b"[{\"id\":1},", exit::REJECTED, "truncated"),
+        ("plain.csv.gz", b"id,item\n1,a\n", exit::REJECTED, "not compressed"),
+        ("nothing.csv", b"", exit::REJECTED, "allow_empty"),
+        ("header.csv", b"id,item\n", exit::REJECTED, "allow_empty"),
+        ("nothing.json", b"[]", exit::REJECTED, "allow_empty"),
     ] {
         stores.workspace.write(name, content)?;
         load(stores, name, "", code, reason)?;
     }
     ensure_rows(stores, "7|kept\n")?;
-    load(stores, "nothing.csv", "allow_empty true\n", 0, "complete: 0 rows")?;
+    load(stores, "nothing.csv", "allow_empty true\n", exit::OK, "complete: 0 rows")?;
     ensure_rows(stores, "")
 }
 
 fn bad_rows_skips_malformed_records(stores: &TableStores) -> Result<()> {
     stores.workspace.write("some.csv", b"id,item\n1,a\n2,caf\xe9\n3\nx,y\n5,e\n")?;
-    load(stores, "some.csv", "bad_rows 2\n", 79, "more than 2 rows")?;
-    load(stores, "some.csv", "bad_rows 3\n", 0, "3 skipped")?;
+    load(stores, "some.csv", "bad_rows 2\n", exit::REJECTED, "more than 2 rows")?;
+    load(stores, "some.csv", "bad_rows 3\n", exit::OK, "3 skipped")?;
     ensure_rows(stores, "1|a\n5|e\n")?;
     let rejected = String::from_utf8(stores.workspace.read("bad-rows.csv")?)?;
     ensure!(rejected.contains("line 3") && rejected.contains("line 4"), "{rejected}");
     // An unclosed quote may have swallowed any number of rows.
-    load(stores, "open.csv", "bad_rows 9\n", 79, "never closed")
+    load(stores, "open.csv", "bad_rows 9\n", exit::REJECTED, "never closed")
 }
 
 fn directories_may_have_markers(stores: &TableStores) -> Result<()> {
@@ -119,22 +119,27 @@ fn directories_may_have_markers(stores: &TableStores) -> Result<()> {
     stores.workspace.write("parts/part-0.csv", "id,item\n1,a")?;
     let second = stores.workspace.write("parts/part-1.csv", "item,id\nb,2\n")?;
     stdout_of(Command::new("xz").arg(second))?;
-    load(stores, "parts/", "", 0, "skipped _SUCCESS")?;
+    load(stores, "parts/", "", exit::OK, "skipped _SUCCESS")?;
     stores.workspace.write("parts/part-0.csv.tmp", "id,item\n1,a")?;
-    load(stores, "parts/", "", 0, "skipped part-0.csv.tmp")?;
+    load(stores, "parts/", "", exit::OK, "skipped part-0.csv.tmp")?;
     ensure_rows(stores, "1|a\n2|b\n")?;
     stores.workspace.write("parts/part-2.csv", "id\n3\n")?;
-    load(stores, "parts/", "", 79, "the first file has id, item")
+    load(stores, "parts/", "", exit::REJECTED, "the first file has id, item")
 }
 
 fn exports_follow_the_settings(stores: &TableStores) -> Result<()> {
     stores.psql(r"CREATE TABLE notes AS VALUES (1, E'é;\n''x'''), (2, NULL), (3, 'NULL')")?;
     let options = "csv.delimiter ;\ncsv.quote '\ncsv.encoding latin1\ncsv.null NULL\ncsv.header false\n";
-    stores.copy("pg://crm/notes", "notes.csv", options)?.expect(0, "complete")?;
+    stores.copy("pg://crm/notes", "notes.csv", options)?.expect(exit::OK, "complete")?;
     ensure!(stores.workspace.read("notes.csv")? == b"1;'\xe9;\n''x'''\n2;NULL\n3;'NULL'\n");
-    stores.copy("pg://crm/notes", "ascii.csv", "csv.encoding ascii\n")?.expect(79, "no character 'é'")?;
+    stores
+        .copy("pg://crm/notes", "ascii.csv", "csv.encoding ascii\n")?
+        .expect(exit::REJECTED, "no character 'é'")?;
     ensure!(!stores.workspace.path("ascii.csv").exists());
-    stores.copy("pg://crm/notes", "notes.ndjson", "csv.null x\n")?.expect(64, "it is JSON").map(drop)
+    stores
+        .copy("pg://crm/notes", "notes.ndjson", "csv.null x\n")?
+        .expect(exit::INVALID, "it is JSON")
+        .map(drop)
 }
 
 fn ambiguous_dates_need_a_format(stores: &TableStores) -> Result<()> {
@@ -142,8 +147,8 @@ fn ambiguous_dates_need_a_format(stores: &TableStores) -> Result<()> {
     stores.mariadb("CREATE TABLE days (at datetime)")?;
     stores.workspace.write("days.csv", "at\n03/04/2026\n")?;
     for table in ["pg://crm/days", "mysql://shop/days"] {
-        stores.copy("days.csv", table, "")?.expect(79, "format=")?;
-        stores.copy("days.csv", table, "cast at=format=%d/%m/%Y\n")?.expect(0, "complete")?;
+        stores.copy("days.csv", table, "")?.expect(exit::REJECTED, "format=")?;
+        stores.copy("days.csv", table, "cast at=format=%d/%m/%Y\n")?.expect(exit::OK, "complete")?;
     }
     let query = "SELECT at FROM days";
     ensure!([stores.psql(query)?, stores.mariadb(query)?] == ["2026-04-03 00:00:00\n"; 2]);
@@ -155,12 +160,12 @@ fn json_files_hold_documents_and_arrays(stores: &TableStores) -> Result<()> {
         r#"CREATE TABLE js (doc json, counts int[]); CREATE TABLE js_back (LIKE js);
         INSERT INTO js VALUES (E'{"a":\n1}', '{{1,NULL},{3,4}}'), ('null', '{}'), (NULL, NULL)"#,
     )?;
-    stores.copy("pg://crm/js", "js.ndjson", "")?.expect(0, "line breaks")?;
+    stores.copy("pg://crm/js", "js.ndjson", "")?.expect(exit::OK, "line breaks")?;
     let lines = String::from_utf8(stores.workspace.read("js.ndjson")?)?;
     let objects = lines.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
     let first = json!({"doc": {"a": 1}, "counts": [[1, null], [3, 4]]});
     ensure!(objects == [first, json!({"doc": null, "counts": []}), json!({"counts": null})], "{lines}");
-    stores.copy("js.ndjson", "pg://crm/js_back", "")?.expect(0, "complete: 3 rows")?;
+    stores.copy("js.ndjson", "pg://crm/js_back", "")?.expect(exit::OK, "complete: 3 rows")?;
     let rows = |table: &str| stores.psql(&format!("SELECT doc::jsonb, counts FROM {table} ORDER BY 2"));
     ensure!(rows("js")? == rows("js_back")?, "{}", rows("js_back")?);
     Ok(())
@@ -181,8 +186,10 @@ fn entities_keep_their_types(stores: &TableStores) -> Result<()> {
     let expected = stores.entities("typed")?;
     for (index, between) in ["e.csv", "e.ndjson", "e.json.gz", "aztable://lake/between"].iter().enumerate() {
         let back = format!("back{index}");
-        stores.copy("aztable://lake/typed", between, "")?.expect(0, "complete")?;
-        stores.copy(between, &format!("aztable://lake/{back}"), "")?.expect(0, "column `Timestamp`")?;
+        stores.copy("aztable://lake/typed", between, "")?.expect(exit::OK, "complete")?;
+        stores
+            .copy(between, &format!("aztable://lake/{back}"), "")?
+            .expect(exit::OK, "column `Timestamp`")?;
         let found = stores.entities(&back)?;
         ensure!(found == expected, "through {between}: {found:?}\nexpected {expected:?}");
     }
@@ -192,15 +199,17 @@ fn entities_keep_their_types(stores: &TableStores) -> Result<()> {
             "aztable://lake/same",
             "drop Timestamp\nverify read_back\nexact true\n",
         )?
-        .expect(0, "read back")?;
+        .expect(exit::OK, "read back")?;
     // JSON does not tell 2.0 from 2, so many programs write numbers of both types to one property.
     stores.psql(r#"CREATE TABLE prices ("RowKey" text, price numeric)"#)?;
-    stores.copy("aztable://lake/typed", "pg://crm/prices", "new_columns ignore\n")?.expect(0, "complete")?;
+    stores
+        .copy("aztable://lake/typed", "pg://crm/prices", "new_columns ignore\n")?
+        .expect(exit::OK, "complete")?;
     ensure!(stores.psql("SELECT * FROM prices ORDER BY 1")? == "1|2\n2|2.5\n");
     // The second entity has no `at`, so no filter on it would match.
     let newer = "rows merge\nnewer_by at\ndrop Timestamp\ncast at=round\n";
     for _ in 0..2 {
-        stores.copy("aztable://lake/typed", "pg://crm/newer", newer)?.expect(0, "complete: 2 rows")?;
+        stores.copy("aztable://lake/typed", "pg://crm/newer", newer)?.expect(exit::OK, "complete: 2 rows")?;
     }
     Ok(())
 }
@@ -216,10 +225,10 @@ fn entities_are_stored_exactly_or_rejected(stores: &TableStores) -> Result<()> {
     let load = |options: &str| {
         stores.copy("rows.ndjson", "aztable://lake/some", &format!("add PartitionKey=p\n{options}"))
     };
-    load("")?.expect(79, "several rows have the key")?;
-    load("bad_rows 5\n")?.expect(0, "5 skipped")?;
-    stores.copy("nothing.csv", "aztable://lake/some", "")?.expect(79, "allow_empty")?;
+    load("")?.expect(exit::REJECTED, "several rows have the key")?;
+    load("bad_rows 5\n")?.expect(exit::OK, "5 skipped")?;
+    stores.copy("nothing.csv", "aztable://lake/some", "")?.expect(exit::REJECTED, "allow_empty")?;
     let found = stores.entities("some")?;
     ensure!(found.len() == 1 && found[0]["v"] == 1.5, "{found:?}");
-    load("rows append\n")?.expect(64, "rows.mode: merge").map(drop)
+    load("rows append\n")?.expect(exit::INVALID, "rows.mode: merge").map(drop)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::support::{Run, Workspace, wait_for};
+use crate::support::{Run, Workspace, exit, wait_for};
 
 const COPY: &str = "from s/\nto out/\n";
 
@@ -42,8 +42,8 @@ fn ensure_paths(workspace: &Workspace, expected: &str) -> Result<()> {
 #[test]
 fn copies_change_that_keeps_size_and_time() -> Result<()> {
     let workspace = source("printf 1111 > a; touch -d @1700000000 a")?;
-    copy(&workspace, "")?.expect(0, "1 copied")?;
-    copy(&workspace, "")?.expect(0, "0 copied")?;
+    copy(&workspace, "")?.expect(exit::OK, "1 copied")?;
+    copy(&workspace, "")?.expect(exit::OK, "0 copied")?;
     for change in [
         "printf 2222 > s/a; touch -d @1700000001.5 s/a",
         "printf 3333 > s/a; touch -d @1700000001.5 s/a",
@@ -51,7 +51,7 @@ fn copies_change_that_keeps_size_and_time() -> Result<()> {
         "printf edit > out/a",
     ] {
         workspace.sh(change)?;
-        copy(&workspace, "")?.expect(0, "1 copied")?;
+        copy(&workspace, "")?.expect(exit::OK, "1 copied")?;
         ensure_same(&workspace)?;
     }
     Ok(())
@@ -70,7 +70,7 @@ fn keeps_symlinks_directories_modes_and_times() -> Result<()> {
         workspace.sh(change)?;
         workspace
             .run_unprivileged(&format!("{COPY}verify read_back\nexact true\n"))?
-            .expect(0, "read back")?;
+            .expect(exit::OK, "read back")?;
         ensure_same(&workspace)?;
         assert_eq!(attributes("out")?, attributes("s")?);
     }
@@ -81,13 +81,14 @@ fn keeps_symlinks_directories_modes_and_times() -> Result<()> {
 fn names_and_counts_what_it_skips() -> Result<()> {
     let workspace = source("echo a > a; mkfifo control; echo b > .0123456789abcdef.berth-part")?;
     for options in ["", "verify read_back\n", "verify none\n", "only verify\n", "only plan\n"] {
-        let run = copy(&workspace, options)?.expect(0, "skipped control: it is a FIFO")?;
-        let run = run.expect(0, "skipped .0123456789abcdef.berth-part")?.expect_output("skipped", 2)?;
+        let run = copy(&workspace, options)?.expect(exit::OK, "skipped control: it is a FIFO")?;
+        let run =
+            run.expect(exit::OK, "skipped .0123456789abcdef.berth-part")?.expect_output("skipped", 2)?;
         ensure!(run.output("warnings").contains("control"), "{run:?}");
     }
     ensure_paths(&workspace, "a")?;
-    copy(&workspace, "exact true\n")?.expect(79, "cannot make an exact copy")?;
-    copy(&workspace, "exact true\ninclude a\n")?.expect(0, "")?.expect_output("skipped", 0).map(drop)
+    copy(&workspace, "exact true\n")?.expect(exit::REJECTED, "cannot make an exact copy")?;
+    copy(&workspace, "exact true\ninclude a\n")?.expect(exit::OK, "")?.expect_output("skipped", 0).map(drop)
 }
 
 #[test]
@@ -95,16 +96,16 @@ fn empty_source_is_an_error_unless_allowed() -> Result<()> {
     let workspace = source("mkdir ../out; echo a > ../out/a")?;
     for from in ["s/", "typo/"] {
         for options in ["", "mirror 100\n", "only verify\n", "only plan\n"] {
-            workspace.run(&format!("from {from}\nto out/\n{options}"))?.expect(66, from)?;
+            workspace.run(&format!("from {from}\nto out/\n{options}"))?.expect(exit::NOT_FOUND, from)?;
         }
-        workspace.run(&format!("from {from}\nto pipe:cat\n"))?.expect(66, from)?;
-        workspace.run(&format!("from {from}\nto out/\nallow_empty true\n"))?.expect(0, "0 files")?;
+        workspace.run(&format!("from {from}\nto pipe:cat\n"))?.expect(exit::NOT_FOUND, from)?;
+        workspace.run(&format!("from {from}\nto out/\nallow_empty true\n"))?.expect(exit::OK, "0 files")?;
     }
     // The root of a new volume has a directory but no files.
     workspace.sh("mkdir s/lost+found")?;
-    copy(&workspace, "mirror 100\n")?.expect(66, "nothing was deleted")?;
+    copy(&workspace, "mirror 100\n")?.expect(exit::NOT_FOUND, "nothing was deleted")?;
     ensure_paths(&workspace, "a lost+found")?;
-    copy(&workspace, "mirror 100\nallow_empty true\n")?.expect(0, "1 deleted")?;
+    copy(&workspace, "mirror 100\nallow_empty true\n")?.expect(exit::OK, "1 deleted")?;
     ensure_same(&workspace)
 }
 
@@ -115,7 +116,7 @@ fn copies_any_name_that_the_disk_allows() -> Result<()> {
     workspace.write(OsStr::from_bytes(b"s/m\xff/caf\\xe9.txt"), "its escaped form")?;
     workspace.write(format!("s/{}", "n".repeat(255)), "long")?;
     workspace.write(format!("s/{}", "m".repeat(250)), vec![7; (8 << 20) + 1])?;
-    copy(&workspace, "verify read_back\n")?.expect(0, "6 files")?;
+    copy(&workspace, "verify read_back\n")?.expect(exit::OK, "6 files")?;
     ensure_same(&workspace)
 }
 
@@ -127,9 +128,12 @@ fn unreadable_entry_stops_neither_others_nor_a_transfer_that_excludes_it() -> Re
         fs::set_permissions(workspace.path(name), Permissions::from_mode(0o000))?;
     }
     let run = |options: &str| workspace.run_unprivileged(&format!("{COPY}mirror 100\n{options}"));
-    run("")?.expect(79, "lost+found")?.expect(79, "s/key")?.expect(79, "all others were copied")?;
+    run("")?
+        .expect(exit::REJECTED, "lost+found")?
+        .expect(exit::REJECTED, "s/key")?
+        .expect(exit::REJECTED, "all others were copied")?;
     ensure_paths(&workspace, "a old z")?;
-    run("exclude lost+found/\nexclude key\nverify read_back\n")?.expect(0, "1 deleted")?;
+    run("exclude lost+found/\nexclude key\nverify read_back\n")?.expect(exit::OK, "1 deleted")?;
     ensure_paths(&workspace, "a z")?;
     workspace.sh("chmod 700 s/lost+found").map(drop)
 }
@@ -141,9 +145,9 @@ fn mirror_replaces_entries_of_another_kind_without_following_symlinks() -> Resul
          cd ..; mkdir -p out/was-dir/deep out/gone/empty outside; echo 4 > out/was-dir/deep/a; echo 5 > out/was-file
          echo safe > outside/a; ln -s ../outside out/was-link; ln -s ../outside out/link",
     )?;
-    copy(&workspace, "")?.expect(79, "cannot copy")?;
-    copy(&workspace, "mirror 10\n")?.expect(79, "mirroring was not completed")?;
-    copy(&workspace, "mirror 100\n")?.expect(0, "4 deleted")?;
+    copy(&workspace, "")?.expect(exit::REJECTED, "cannot copy")?;
+    copy(&workspace, "mirror 10\n")?.expect(exit::REJECTED, "mirroring was not completed")?;
+    copy(&workspace, "mirror 100\n")?.expect(exit::OK, "4 deleted")?;
     ensure!(workspace.read("outside/a")? == b"safe\n");
     ensure_same(&workspace)
 }
@@ -158,33 +162,38 @@ fn rejects_transfer_that_overlaps_itself_or_mirrors_a_file() -> Result<()> {
         ("from s/in/\nto s/\nmirror 100\n", "would delete it"),
         ("from s/in/a\nto out/\nmirror 100\n", "it is not a directory"),
     ] {
-        workspace.run(spec)?.expect(64, cause)?;
+        workspace.run(spec)?.expect(exit::INVALID, cause)?;
     }
-    workspace.run("from s/\nto s/copy/\nexclude copy/\n")?.expect(0, "1 file").map(drop)
+    workspace.run("from s/\nto s/copy/\nexclude copy/\n")?.expect(exit::OK, "1 file").map(drop)
 }
 
 #[test]
 fn verification_does_not_trust_the_records_of_the_copy() -> Result<()> {
     let workspace = source("printf 1111 > a; echo b > b; ln -s a link")?;
-    copy(&workspace, "")?.expect(0, "3 files")?;
+    copy(&workspace, "")?.expect(exit::OK, "3 files")?;
     workspace.sh("printf 2222 > out/a; touch -r s/a out/a")?;
-    copy(&workspace, "verify read_back\n")?.expect(79, "a: content differs")?;
+    copy(&workspace, "verify read_back\n")?.expect(exit::REJECTED, "a: content differs")?;
     workspace.sh("rm out/b; ln -sfn b out/link; echo c > out/c")?;
-    let run = copy(&workspace, "only verify\nmirror 100\n")?.expect(79, "b: missing")?;
-    run.expect(79, "link: file type or symlink target differs")?.expect(79, "c: not in the source").map(drop)
+    let run = copy(&workspace, "only verify\nmirror 100\n")?.expect(exit::REJECTED, "b: missing")?;
+    run.expect(exit::REJECTED, "link: file type or symlink target differs")?
+        .expect(exit::REJECTED, "c: not in the source")
+        .map(drop)
 }
 
 #[test]
 fn reports_differing_file_that_must_not_be_overwritten() -> Result<()> {
     let workspace = source("echo 1 > same; echo 2 > other; cp -r . ../out; echo 3 > ../out/other")?;
-    copy(&workspace, "overwrite never\n")?.expect(0, "skipped other")?.expect_output("skipped", 1)?;
+    copy(&workspace, "overwrite never\n")?.expect(exit::OK, "skipped other")?.expect_output("skipped", 1)?;
     ensure!(workspace.read("out/other")? == b"3\n");
     Ok(())
 }
 
 #[test]
 fn rejects_file_whose_size_hides_its_content() -> Result<()> {
-    Workspace::new()?.run("from /proc/version\nto out/\n")?.expect(79, "content but no size").map(drop)
+    Workspace::new()?
+        .run("from /proc/version\nto out/\n")?
+        .expect(exit::REJECTED, "content but no size")
+        .map(drop)
 }
 
 #[test]
@@ -193,7 +202,7 @@ fn reports_file_that_a_command_did_not_read() -> Result<()> {
     for (command, skipped) in [("cat > /dev/null", 0), ("head -c 1000", 1), ("true", 2)] {
         workspace
             .run(&format!("from s/\nto pipe:{command}\n"))?
-            .expect(0, "")?
+            .expect(exit::OK, "")?
             .expect_output("skipped", skipped)?;
     }
     Ok(())
@@ -209,14 +218,14 @@ fn killed_transfer_copies_only_the_remaining_files() -> Result<()> {
     child.wait()?;
     started?;
     let present: u32 = workspace.sh("ls out | wc -l")?.trim().parse()?;
-    copy(&workspace, "")?.expect(0, "40 files")?.expect_output("copied", 40 - present)?;
+    copy(&workspace, "")?.expect(exit::OK, "40 files")?.expect_output("copied", 40 - present)?;
     ensure_same(&workspace)
 }
 
 #[test]
 fn reports_hard_links() -> Result<()> {
     let workspace = source("echo 1 > a; ln a b; echo 2 > c")?;
-    copy(&workspace, "")?.expect(0, "does not keep its hard links")?.expect_output("altered", 2)?;
+    copy(&workspace, "")?.expect(exit::OK, "does not keep its hard links")?.expect_output("altered", 2)?;
     ensure_same(&workspace)
 }
 

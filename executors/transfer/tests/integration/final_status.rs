@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use berth_transfer_spec::document::{Document, Subject, Wait};
 use serde_json::{Value, json};
 
-use crate::support::{Run, Workspace, documents};
+use crate::support::{Run, Workspace, documents, exit};
 
 /// Runs the binary on a spec directory. Returns its exit code and last progress message.
 fn run(dir: &Path) -> Result<(i32, Value)> {
@@ -56,18 +56,18 @@ fn transfer_reports_summary() -> Result<()> {
         Ok(())
     };
     let spec = format!("from {shown}/in/\nto {shown}/out/\n");
-    expect_status(&spec, 66, "allow_empty")?;
-    expect_status(&format!("{spec}allow_empty true\n"), 0, "nothing to copy")?;
+    expect_status(&spec, exit::NOT_FOUND, "allow_empty")?;
+    expect_status(&format!("{spec}allow_empty true\n"), exit::OK, "nothing to copy")?;
     fs::write(home.path().join("in/a"), "1")?;
-    expect_status(&spec, 0, "1 file")?;
-    expect_status(&spec, 0, "already up to date")?;
+    expect_status(&spec, exit::OK, "1 file")?;
+    expect_status(&spec, exit::OK, "already up to date")?;
     fs::write(home.path().join("in/b"), "1")?;
-    expect_status(&spec, 0, "1 of 2 files were new")?;
-    expect_status(&format!("from {shown}/none\nto {shown}/out/\n"), 66, "cannot read")?;
+    expect_status(&spec, exit::OK, "1 of 2 files were new")?;
+    expect_status(&format!("from {shown}/none\nto {shown}/out/\n"), exit::NOT_FOUND, "cannot read")?;
     fs::remove_file(home.path().join("in/a"))?;
-    expect_status(&format!("{spec}mirror 10\n"), 73, "1 of the 2 files at the destination")?;
-    expect_status(&format!("{spec}mirror 10\nonly plan\n"), 73, "the transfer would fail")?;
-    expect_status(&format!("{spec}mirror 50\n"), 0, "1 deleted")
+    expect_status(&format!("{spec}mirror 10\n"), exit::CONFLICT, "1 of the 2 files at the destination")?;
+    expect_status(&format!("{spec}mirror 10\nonly plan\n"), exit::CONFLICT, "the transfer would fail")?;
+    expect_status(&format!("{spec}mirror 50\n"), exit::OK, "1 deleted")
 }
 
 #[test]
@@ -84,10 +84,10 @@ fn wait_reports_outcome() -> Result<()> {
         );
         Ok(())
     };
-    expect_status(false, 80, "does not exist yet")?;
-    expect_status(true, 0, "continuing anyway")?;
+    expect_status(false, exit::TIMED_OUT, "does not exist yet")?;
+    expect_status(true, exit::OK, "continuing anyway")?;
     fs::write(&file, "")?;
-    expect_status(false, 0, "all conditions are met")
+    expect_status(false, exit::OK, "all conditions are met")
 }
 
 #[test]
@@ -120,8 +120,9 @@ fn hints_about_the_sandbox_do_not_depend_on_the_wording_of_an_error() -> Result<
     let workspace = Workspace::new()?;
     let run_as_task =
         |document: Document| Run::of(workspace.command_for(&document)?.env("BERTH_TASK", "copy"));
-    run_as_task(documents::transfer("from log: HTTP 403\nto out/\n")?)?.expect(66, "`host_paths`")?;
+    run_as_task(documents::transfer("from log: HTTP 403\nto out/\n")?)?
+        .expect(exit::NOT_FOUND, "`host_paths`")?;
     let wait = Wait::once(Subject::Tcp("127.0.0.1:1".to_owned()));
-    run_as_task(Document::Wait(wait))?.expect(80, "`network: host`")?;
+    run_as_task(Document::Wait(wait))?.expect(exit::TIMED_OUT, "`network: host`")?;
     Ok(())
 }

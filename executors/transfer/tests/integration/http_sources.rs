@@ -9,7 +9,7 @@ use std::thread;
 
 use anyhow::{Result, ensure};
 
-use crate::support::{Workspace, random_bytes, wait_for};
+use crate::support::{Workspace, exit, random_bytes, wait_for};
 
 /// A size that is copied in parts.
 const LARGE: usize = 9 << 20;
@@ -99,7 +99,7 @@ fn reads_generated_body_to_its_end() -> Result<()> {
     for digit in [b'0', b'1'] {
         workspace
             .run(&(site.spec() + "verify read_back\nexact true\n"))?
-            .expect(0, "6005 bytes, 1 copied")?;
+            .expect(exit::OK, "6005 bytes, 1 copied")?;
         ensure!(workspace.read("out/x.bin")? == [digit; 6005]);
     }
     Ok(())
@@ -110,10 +110,10 @@ fn downloads_large_file_with_one_get_and_without_ranges() -> Result<()> {
     for headers in [&[][..], &["ETag: \"1\""], &["ETag: \"1\"", "Content-Encoding: gzip"]] {
         let site = Site::start(move |_, stream| send_whole(stream, headers, &random_bytes(LARGE)))?;
         let workspace = Workspace::new()?;
-        workspace.run(&site.spec())?.expect(0, "1 copied")?;
+        workspace.run(&site.spec())?.expect(exit::OK, "1 copied")?;
         ensure!(workspace.read("out/x.bin")? == random_bytes(LARGE), "{headers:?}");
         assert_eq!(site.requests().len(), 1);
-        workspace.run(&site.spec())?.expect(0, "0 copied")?;
+        workspace.run(&site.spec())?.expect(exit::OK, "0 copied")?;
     }
     Ok(())
 }
@@ -124,7 +124,7 @@ fn resumes_interrupted_body_where_it_ended() -> Result<()> {
         send_until(stream, request, &random_bytes(LARGE), if request.number == 0 { 5000 } else { LARGE })
     })?;
     let workspace = Workspace::new()?;
-    workspace.run(&site.spec())?.expect(0, "1 copied")?;
+    workspace.run(&site.spec())?.expect(exit::OK, "1 copied")?;
     ensure!(workspace.read("out/x.bin")? == random_bytes(LARGE));
     assert_eq!(site.requests().iter().map(Request::range_start).collect::<Vec<_>>(), [None, Some(5000)]);
     Ok(())
@@ -137,7 +137,7 @@ fn never_joins_two_versions() -> Result<()> {
         _ => send_whole(stream, &["ETag: \"2\""], &vec![2; LARGE]),
     })?;
     let workspace = Workspace::new()?;
-    workspace.run(&site.spec())?.expect(0, "1 copied")?;
+    workspace.run(&site.spec())?.expect(exit::OK, "1 copied")?;
     ensure!(workspace.read("out/x.bin")? == vec![2; LARGE]);
     Ok(())
 }
@@ -145,10 +145,10 @@ fn never_joins_two_versions() -> Result<()> {
 #[test]
 fn does_not_accept_an_incomplete_body() -> Result<()> {
     for (status, header, body, code) in [
-        ("200 OK", "Content-Length: 99", "abc", 69),
-        ("200 OK", "Transfer-Encoding: chunked", "3\r\nabc\r\n", 69),
-        ("202 Accepted", "Content-Length: 7", "pending", 64),
-        ("206 Partial Content", "Content-Length: 3", "abc", 64),
+        ("200 OK", "Content-Length: 99", "abc", exit::UNAVAILABLE),
+        ("200 OK", "Transfer-Encoding: chunked", "3\r\nabc\r\n", exit::UNAVAILABLE),
+        ("202 Accepted", "Content-Length: 7", "pending", exit::INVALID),
+        ("206 Partial Content", "Content-Length: 3", "abc", exit::INVALID),
     ] {
         let site = Site::start(move |_, stream| send(stream, status, &[header], body.as_bytes()))?;
         let workspace = Workspace::new()?;
@@ -156,7 +156,10 @@ fn does_not_accept_an_incomplete_body() -> Result<()> {
         ensure!(!workspace.path("out/x.bin").exists(), "{status}, {header}");
     }
     let site = Site::start(|_, stream| send(stream, "200 OK", &[], b"abc"))?;
-    Workspace::new()?.run(&site.spec())?.expect(0, "a truncated download would not be noticed").map(drop)
+    Workspace::new()?
+        .run(&site.spec())?
+        .expect(exit::OK, "a truncated download would not be noticed")
+        .map(drop)
 }
 
 #[test]
@@ -170,15 +173,15 @@ fn sends_credentials_but_never_shows_them() -> Result<()> {
     })?;
     let workspace = Workspace::new()?;
     for (path, rest, code) in [
-        ("x.csv", "to out/\n", 0),
-        ("x.csv", "to out/\narchive unpack\n", 79),
-        ("x.csv", "to out/\nmirror 10\n", 64),
-        ("", "to out/\n", 64),
-        ("a b", "to out/\n", 64),
-        ("y.csv", "to out/\n", 77),
-        ("y.csv", "to pipe:cat\n", 77),
-        ("y.zip", "to out/\narchive unpack\n", 77),
-        ("y.csv", "to out/\ngenerations 2\n", 77),
+        ("x.csv", "to out/\n", exit::OK),
+        ("x.csv", "to out/\narchive unpack\n", exit::REJECTED),
+        ("x.csv", "to out/\nmirror 10\n", exit::INVALID),
+        ("", "to out/\n", exit::INVALID),
+        ("a b", "to out/\n", exit::INVALID),
+        ("y.csv", "to out/\n", exit::ACCESS_DENIED),
+        ("y.csv", "to pipe:cat\n", exit::ACCESS_DENIED),
+        ("y.zip", "to out/\narchive unpack\n", exit::ACCESS_DENIED),
+        ("y.csv", "to out/\ngenerations 2\n", exit::ACCESS_DENIED),
     ] {
         let run =
             workspace.run(&format!("from http://u:SECRET@{}/{path}?sig=SECRET\n{rest}", site.address))?;
@@ -212,7 +215,7 @@ fn killed_download_resumes_within_the_file() -> Result<()> {
     child.wait()?;
     recorded?;
     ensure!(!workspace.path("out/x.bin").exists());
-    workspace.run(&site.spec())?.expect(0, "1 copied")?;
+    workspace.run(&site.spec())?.expect(exit::OK, "1 copied")?;
     ensure!(workspace.read("out/x.bin")? == *body);
     assert_eq!(site.requests().last().and_then(Request::range_start), Some(SENT));
     assert_eq!(fs::read_dir(workspace.path("out"))?.count(), 1);
@@ -230,7 +233,7 @@ fn downloads_new_redirect_target_with_the_same_etag() -> Result<()> {
     })?;
     let workspace = Workspace::new()?;
     for content in [b"1", b"3"] {
-        workspace.run(&site.spec())?.expect(0, "1 copied")?;
+        workspace.run(&site.spec())?.expect(exit::OK, "1 copied")?;
         ensure!(workspace.read("out/x.bin")? == content);
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::support::{ObjectStore, Reply, Run, Server, Workspace, random_bytes, wait_for};
+use crate::support::{ObjectStore, Reply, Run, Server, Workspace, exit, random_bytes, wait_for};
 use proxy::Proxy;
 
 mod azure;
@@ -114,7 +114,7 @@ impl<'a> Fixture<'a> {
     /// Runs a transfer that must succeed without warnings.
     fn copy(&self, from: &str, to: &str, options: &str) -> Result<Run> {
         self.run(from, to, options)?
-            .expect(0, "complete")?
+            .expect(exit::OK, "complete")?
             .expect_output("skipped", 0)?
             .expect_output("altered", 0)
     }
@@ -172,10 +172,10 @@ fn downloads_object_replaced_within_a_second(fixture: &Fixture<'_>) -> Result<()
     for state in ["RUNNING", "SUCCESS"] {
         fixture.store.put("raw/job/state", &[], state.as_bytes())?;
         // rclone, which writes to Google Cloud Storage, adds metadata whose loss is reported.
-        fixture.run("$RAW/job/", "job/", "")?.expect(0, "complete")?;
+        fixture.run("$RAW/job/", "job/", "")?.expect(exit::OK, "complete")?;
         ensure!(fixture.workspace.read("job/state")? == state.as_bytes());
     }
-    fixture.run("$RAW/job/", "job/", "")?.expect(0, "complete")?.expect_output("copied", 0).map(drop)
+    fixture.run("$RAW/job/", "job/", "")?.expect(exit::OK, "complete")?.expect_output("copied", 0).map(drop)
 }
 
 fn keeps_time_and_mode_of_files(fixture: &Fixture<'_>) -> Result<()> {

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use crate::support::Workspace;
+use crate::support::{Workspace, exit};
 
 const SENTENCE: &str = "The ferry leaves the harbor every morning, and it reaches the island before noon. ";
 
@@ -28,10 +28,12 @@ fn pages_become_documents() -> Result<()> {
     let workspace = Workspace::new()?;
     write_site(&workspace)?;
     let spec = "from site/\nto pages.ndjson\nextract html\n";
-    workspace.run(spec)?.expect(79, "cannot extract text from logo.html: it is not HTML")?;
-    workspace.run(&format!("{spec}bad_rows 1\nexact true\n"))?.expect(79, "cannot make an exact copy")?;
+    workspace.run(spec)?.expect(exit::REJECTED, "cannot extract text from logo.html: it is not HTML")?;
+    workspace
+        .run(&format!("{spec}bad_rows 1\nexact true\n"))?
+        .expect(exit::REJECTED, "cannot make an exact copy")?;
     ensure!(!workspace.path("pages.ndjson").exists());
-    workspace.run(&format!("{spec}bad_rows 1\n"))?.expect(0, "2 rows")?.expect_output("skipped", 1)?;
+    workspace.run(&format!("{spec}bad_rows 1\n"))?.expect(exit::OK, "2 rows")?.expect_output("skipped", 1)?;
     ensure!(String::from_utf8(workspace.read("bad-rows.csv")?)?.contains("logo.html"));
 
     let lines = workspace.sh("sort pages.ndjson")?;
@@ -51,8 +53,9 @@ fn doubtful_pages_are_reported() -> Result<()> {
     workspace.write("site/guessed.html", b"<p>Caf\xe9")?;
     workspace.write("site/cut.html.gz", b"\x1f\x8b\x08")?;
     workspace.write("site/large.html", format!("<p>{}", "a".repeat(5 << 20)))?;
-    let run = workspace.run("from site/\nto out/\nextract html\nbad_rows 2\n")?.expect(0, "Windows-1252")?;
+    let run =
+        workspace.run("from site/\nto out/\nextract html\nbad_rows 2\n")?.expect(exit::OK, "Windows-1252")?;
     run.expect_output("rows", 1)?.expect_output("skipped", 2)?.expect_output("altered", 1)?;
-    workspace.run("from site/\nto out.csv\nextract html\n")?.expect(64, "must end in .ndjson")?;
+    workspace.run("from site/\nto out.csv\nextract html\n")?.expect(exit::INVALID, "must end in .ndjson")?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Result, ensure};
 use berth_transfer_spec::document;
 
-use crate::support::{AzureAccount, Azurite, ObjectStore as _, Workspace, documents, wait_for};
+use crate::support::{AzureAccount, Azurite, ObjectStore as _, Workspace, documents, exit, wait_for};
 
 /// A queue, and the state that the servers keep for its job.
 struct Queue<'a> {
@@ -62,9 +62,9 @@ impl<'a> Queue<'a> {
         let report = fs::read_to_string(self.workspace.path("report"))?;
         ensure!(report.len() <= 64 << 10);
         for (name, value) in report.lines().filter_map(|line| line.split_once('=')) {
-            match value.split_once(' ').filter(|_| name == "message") {
-                Some((id, data)) => drop(self.events.insert(id.to_owned(), data.to_owned())),
-                None => value.clone_into(&mut self.checkpoint),
+            match (name, value.split_once(' ')) {
+                ("message", Some((id, data))) => drop(self.events.insert(id.to_owned(), data.to_owned())),
+                _ => value.clone_into(&mut self.checkpoint),
             }
         }
         Ok(String::from_utf8(output.stderr)?)
@@ -83,7 +83,7 @@ impl<'a> Queue<'a> {
 fn deletes_a_message_only_after_its_event_was_accepted() -> Result<()> {
     let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
     let mut queue = Queue::create(azurite.account(), "orders")?;
-    queue.workspace.test_connection("acme")?.expect(0, "")?;
+    queue.workspace.test_connection("acme")?.expect(exit::OK, "")?;
     let sent: Vec<String> = (0..80).map(|n| format!("{n:02}{}", "x".repeat(n * 50))).collect();
     for (round, messages) in sent.chunks(4).enumerate() {
         messages.iter().try_for_each(|text| queue.send(text))?;

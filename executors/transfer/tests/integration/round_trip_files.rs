@@ -13,13 +13,11 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::support::{ObjectStore as _, Run};
+use crate::support::{ObjectStore as _, Run, exit};
 use stores::{Store, Stores};
 use tree::{Leaf, Tree};
 
 const DEFAULT_SEEDS: &str = "0..1";
-/// The exit code of a transfer that has copied all entries but those that it names.
-const REJECTED: i32 = 79;
 
 #[test]
 fn files_arrive_unchanged_or_are_named() -> Result<()> {
@@ -71,10 +69,10 @@ impl Trip<'_> {
                 let archive = first.location(&format!("{}/{first:?}.{format}", self.seed));
                 let packed = copy(self.stores, &start, &archive, "archive pack\n")?;
                 // An archive is written whole or not at all.
-                if packed.code == REJECTED && self.names_awkward_entry(&packed.stderr) {
+                if packed.code == exit::REJECTED && self.names_awkward_entry(&packed.stderr) {
                     continue;
                 }
-                let messages = format!("{uploaded}{}", packed.expect(0, "")?.stderr);
+                let messages = format!("{uploaded}{}", packed.expect(exit::OK, "")?.stderr);
                 self.come_back(&archive, "archive unpack\n", &messages)?;
             }
         }
@@ -84,7 +82,10 @@ impl Trip<'_> {
     /// Runs a transfer that may reject single entries, and returns its messages.
     fn hop(&self, from: &str, to: &str, options: &str) -> Result<String> {
         let run = copy(self.stores, from, to, options)?;
-        ensure!(run.code == 0 || (run.code == REJECTED && self.names_awkward_entry(&run.stderr)), "{run:#?}");
+        ensure!(
+            run.code == exit::OK || (run.code == exit::REJECTED && self.names_awkward_entry(&run.stderr)),
+            "{run:#?}"
+        );
         Ok(run.stderr)
     }
 
@@ -143,16 +144,16 @@ fn copies_other_file_with_same_size_and_time(stores: &Stores) -> Result<()> {
         File::open(path)?.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000))?;
     }
     for from in Store::ALL {
-        copy(stores, "prices/", &from.location("prices/"), "")?.expect(0, "2 copied")?;
+        copy(stores, "prices/", &from.location("prices/"), "")?.expect(exit::OK, "2 copied")?;
         for to in Store::ALL {
             let dir = format!("price-from-{from:?}/");
             let update =
                 |version| copy(stores, &from.location(&format!("prices/{version}/")), &to.location(&dir), "");
             for (version, content) in versions {
-                update(version)?.expect(0, "1 copied")?;
+                update(version)?.expect(exit::OK, "1 copied")?;
                 ensure!(stores.read(to, format!("{dir}p"))? == content.as_bytes(), "from {from:?} to {to:?}");
             }
-            update("v2")?.expect(0, "0 copied")?;
+            update("v2")?.expect(exit::OK, "0 copied")?;
         }
     }
     Ok(())
@@ -164,7 +165,7 @@ fn never_writes_outside_the_destination(stores: &Stores) -> Result<()> {
     }
     for to in Store::ALL {
         copy(stores, "az://az/raw/hostile/", &to.location("jail/cell/"), "")?
-            .expect(REJECTED, "../escaped")?;
+            .expect(exit::REJECTED, "../escaped")?;
         ensure!(
             stores.read(to, "jail/cell/ok")? == b"1" && stores.read(to, "jail/escaped").is_err(),
             "{to:?}"

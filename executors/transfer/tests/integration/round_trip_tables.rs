@@ -6,7 +6,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::support::Run;
+use crate::support::{Run, exit};
 use crate::table_stores::TableStores;
 use values::{Rng, Table};
 
@@ -123,7 +123,7 @@ impl Trip<'_> {
             let drop = if from == Stop::Azure { "drop Timestamp\n" } else { "" };
             let options = [from.options(), to.options(), drop].concat();
             let run = self.stores.copy(&from.location(&from_name), &to.location(&to_name), &options)?;
-            if run.code != 0 {
+            if run.code != exit::OK {
                 return self
                     .check_failure(&run)
                     .with_context(|| format!("{} to {}", from.label(), to.label()));
@@ -139,7 +139,7 @@ impl Trip<'_> {
     fn create_empty(&self, stop: Stop, name: &str) -> Result<()> {
         if matches!(stop, Stop::Postgres | Stop::MariaDb) {
             let empty = Stop::Postgres.location(&format!("{}back", self.name));
-            self.stores.copy(&empty, &stop.location(name), "allow_empty true\n")?.expect(0, "")?;
+            self.stores.copy(&empty, &stop.location(name), "allow_empty true\n")?.expect(exit::OK, "")?;
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ impl Trip<'_> {
     fn check_failure(&self, run: &Run) -> Result<()> {
         let holds_everything = self.route.iter().all(|stop| *stop == Stop::Postgres || stop.is_file());
         ensure!(self.table.is_extreme && !holds_everything, "exit code {}: {}", run.code, run.stderr);
-        let is_clear = run.code == 79 && self.table.names().any(|name| run.stderr.contains(name));
+        let is_clear = run.code == exit::REJECTED && self.table.names().any(|name| run.stderr.contains(name));
         ensure!(is_clear, "exit code {} without the name of a column: {}", run.code, run.stderr);
         Ok(())
     }

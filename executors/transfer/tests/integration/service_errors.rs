@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use anyhow::{Result, ensure};
-use berth_transfer::error::Kind;
 
 use crate::remote::service::{Request, Response, respond, serve};
-use crate::support::{Azurite, ObjectStore as _, Run, Workspace};
+use crate::support::{Azurite, ObjectStore as _, Run, Workspace, exit};
 
-const DENIED: i32 = Kind::AccessDenied as i32;
 const SAS: &str = "sv=1&se=2099-01-01&sig=SECRET";
 const NO_BLOBS: &str = "<EnumerationResults><Blobs/></EnumerationResults>";
 const UPLOAD: &str = "from in/\nto az://lake/raw/\nverify none\nat_once 1\n";
@@ -46,13 +44,13 @@ fn refuse(kind: &str, status: u16, code: &str) -> Option<Response> {
 #[test]
 fn code_decides_the_remedy() -> Result<()> {
     for (kind, status, code, exit, remedy) in [
-        ("az", 403, "AuthorizationFailure", DENIED, "network rules"),
-        ("az", 403, "AuthorizationPermissionMismatch", DENIED, "permission is missing"),
-        ("az", 403, "KeyBasedAuthenticationNotPermitted", DENIED, "forbids keys"),
-        ("s3", 301, "PermanentRedirect", Kind::Invalid as i32, "--region eu-west-1"),
-        ("s3", 403, "AccessDenied", DENIED, "permission is missing"),
-        ("s3", 400, "ExpiredToken", DENIED, "has expired"),
-        ("gs", 403, "accountDisabled", DENIED, "billing"),
+        ("az", 403, "AuthorizationFailure", exit::ACCESS_DENIED, "network rules"),
+        ("az", 403, "AuthorizationPermissionMismatch", exit::ACCESS_DENIED, "permission is missing"),
+        ("az", 403, "KeyBasedAuthenticationNotPermitted", exit::ACCESS_DENIED, "forbids keys"),
+        ("s3", 301, "PermanentRedirect", exit::INVALID, "--region eu-west-1"),
+        ("s3", 403, "AccessDenied", exit::ACCESS_DENIED, "permission is missing"),
+        ("s3", 400, "ExpiredToken", exit::ACCESS_DENIED, "has expired"),
+        ("gs", 403, "accountDisabled", exit::ACCESS_DENIED, "billing"),
     ] {
         let workspace = workspace(kind, SAS, 1, move |_| refuse(kind, status, code))?;
         let run = workspace.run(&format!("from in/\nto {kind}://lake/raw/\n"))?;
@@ -73,8 +71,8 @@ fn expired_sas_stops_the_transfer_but_a_missing_permission_does_not() -> Result<
     let expired = ["stopped after copying 3 of the files", "the SAS expired at 2020-01-01T00:00:00Z"];
     let forbidden = ["cannot copy 7 files", "all others were copied"];
     for (year, code, tried, exit, texts) in [
-        ("2020", "AuthenticationFailed", ACCEPTED + 1, DENIED, expired),
-        ("2099", "AuthorizationPermissionMismatch", FILES, Kind::Rejected as i32, forbidden),
+        ("2020", "AuthenticationFailed", ACCEPTED + 1, exit::ACCESS_DENIED, expired),
+        ("2099", "AuthorizationPermissionMismatch", FILES, exit::REJECTED, forbidden),
     ] {
         let uploads = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&uploads);
@@ -108,7 +106,7 @@ fn data_lake_storage_gets_a_blob_without_its_tags() -> Result<()> {
     })?;
 
     let run = workspace.run("from az://lake/tagged/\nto az://lake/raw/\nverify none\nserver_side never\n")?;
-    run.expect(0, "tags (the destination refuses them)")?.expect_output("copied", 1).map(drop)
+    run.expect(exit::OK, "tags (the destination refuses them)")?.expect_output("copied", 1).map(drop)
 }
 
 #[test]
@@ -122,15 +120,15 @@ fn log_shows_requests_and_retries_but_no_secret() -> Result<()> {
     })?;
     let upload = |filter: &str| Run::of(workspace.command(UPLOAD)?.env("BERTH_LOG_FILTER", filter));
 
-    let log = upload("trace")?.expect(0, "complete")?.stderr;
+    let log = upload("trace")?.expect(exit::OK, "complete")?.stderr;
     for text in ["provider=\"key\"", "method=PUT", "/raw/0?***", "status=503", "duration=", "r-1", "retry=1"]
     {
         ensure!(log.contains(text), "{text}: {log}");
     }
     ensure!(!log.contains("SECRET"), "{log}");
 
-    ensure!(!upload("")?.expect(0, "complete")?.stderr.contains("method="));
-    upload("loud")?.expect(Kind::Invalid as i32, "not a level").map(drop)
+    ensure!(!upload("")?.expect(exit::OK, "complete")?.stderr.contains("method="));
+    upload("loud")?.expect(exit::INVALID, "not a level").map(drop)
 }
 
 #[test]
@@ -142,8 +140,8 @@ fn log_shows_the_phases_of_a_load_but_no_row() -> Result<()> {
 
     let mut load = workspace.command("from in.csv\nto aztable://lake/orders\n")?;
     let run = Run::of(load.env("BERTH_LOG_FILTER", "trace"))?
-        .expect(0, "importing rows")?
-        .expect(0, "committing")?;
+        .expect(exit::OK, "importing rows")?
+        .expect(exit::OK, "committing")?;
     ensure!(!run.stderr.contains("SECRET") && !run.stderr.contains("SharedKey"), "{run:?}");
     Ok(())
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
 
-use crate::support::{Sshd, Workspace, random_bytes, stdout_of, wait_for};
+use crate::support::{Sshd, Workspace, exit, random_bytes, stdout_of, wait_for};
 
 const PART: u64 = 8 << 20;
 const UPLOAD: &str = "from $DIR/in/\nto sftp://server/there/\n";
@@ -32,7 +32,7 @@ fn ensure_same(one: &Path, other: &Path) -> Result<()> {
 }
 
 fn ensure_copied(workspace: &Workspace, spec: &str, files: u64) -> Result<()> {
-    workspace.run(spec)?.expect(0, "complete")?.expect_output("copied", files).map(drop)
+    workspace.run(spec)?.expect(exit::OK, "complete")?.expect_output("copied", files).map(drop)
 }
 
 /// Writes a file whose modification time is `millis` after a moment in 2023.
@@ -72,7 +72,7 @@ fn round_trips_directory_and_copies_only_changes() -> Result<()> {
 
     workspace.write("in/odd/a b", "a c")?;
     fs::remove_dir_all(workspace.path("in/odd/a"))?;
-    workspace.run(&mirror)?.expect(0, "complete")?;
+    workspace.run(&mirror)?.expect(exit::OK, "complete")?;
     ensure_same(&workspace.path("in"), &there)?;
 
     let one = "from $DIR/in/large\nto sftp://server/one/other name\n";
@@ -122,24 +122,27 @@ fn reports_symlinks_special_files_and_invalid_names() -> Result<()> {
     let there = sshd.home().join("there");
     write_at(&workspace.path("in/a"), "1", 0)?;
     symlink("a", workspace.path("in/current"))?;
-    workspace.run(UPLOAD)?.expect(0, "skipped current")?.expect_output("skipped", 1)?;
-    workspace.run(&format!("{UPLOAD}exact true\n"))?.expect(79, "current")?;
+    workspace.run(UPLOAD)?.expect(exit::OK, "skipped current")?.expect_output("skipped", 1)?;
+    workspace.run(&format!("{UPLOAD}exact true\n"))?.expect(exit::REJECTED, "current")?;
 
     symlink("/etc", there.join("link"))?;
     stdout_of(Command::new("mkfifo").arg(there.join("control")))?;
-    workspace.run(DOWNLOAD)?.expect(0, "skipped control: it is a FIFO")?.expect_output("skipped", 1)?;
+    workspace
+        .run(DOWNLOAD)?
+        .expect(exit::OK, "skipped control: it is a FIFO")?
+        .expect_output("skipped", 1)?;
     ensure!(fs::read_link(workspace.path("back/link"))? == Path::new("/etc"));
 
     fs::write(there.join(OsStr::from_bytes(b"caf\xe9")), "2")?;
     write_at(&there.join("z"), "3", 0)?;
-    workspace.run(DOWNLOAD)?.expect(79, "not valid UTF-8")?;
+    workspace.run(DOWNLOAD)?.expect(exit::REJECTED, "not valid UTF-8")?;
     ensure!(workspace.read("back/z")? == b"3");
 
     // A symlink at the destination is never written through.
     fs::create_dir(sshd.home().join("outside"))?;
     symlink(sshd.home().join("outside"), there.join("dir"))?;
     workspace.write("in/dir/b", "4")?;
-    workspace.run(UPLOAD)?.expect(79, "dir")?;
+    workspace.run(UPLOAD)?.expect(exit::REJECTED, "dir")?;
     ensure!(fs::read_dir(sshd.home().join("outside"))?.next().is_none());
     Ok(())
 }
@@ -150,8 +153,11 @@ fn reports_a_weaker_comparison_if_the_server_keeps_no_times() -> Result<()> {
     let workspace = workspace_for(&sshd)?;
     write_at(&workspace.path("in/a"), "1", 0)?;
     ensure_copied(&workspace, UPLOAD, 1)?;
-    workspace.run(UPLOAD)?.expect(0, "only sizes and times were compared")?.expect_output("copied", 0)?;
-    workspace.run(&format!("{UPLOAD}exact true\n"))?.expect(79, "only sizes and times")?;
+    workspace
+        .run(UPLOAD)?
+        .expect(exit::OK, "only sizes and times were compared")?
+        .expect_output("copied", 0)?;
+    workspace.run(&format!("{UPLOAD}exact true\n"))?.expect(exit::REJECTED, "only sizes and times")?;
     workspace.write("in/a", "22")?;
     ensure_copied(&workspace, UPLOAD, 1)?;
     ensure_same(&workspace.path("in"), &sshd.home().join("there"))
@@ -171,7 +177,7 @@ fn works_with_binary_handles_and_unknown_status_codes() -> Result<()> {
     ensure_same(&workspace.path("in"), &workspace.path("back"))?;
 
     fs::write(sshd.home().join("there/no size"), [0; 13])?;
-    workspace.run(DOWNLOAD)?.expect(79, "reports no size")?;
+    workspace.run(DOWNLOAD)?.expect(exit::REJECTED, "reports no size")?;
     ensure!(!workspace.path("back/no size").exists());
     Ok(())
 }
@@ -259,10 +265,10 @@ fn resumes_killed_upload_over_broken_connection() -> Result<()> {
 fn rejects_unknown_host_key_and_tries_a_wrong_key_once() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
     let workspace = workspace_for(&sshd)?;
-    workspace.test_connection("server")?.expect(0, "")?;
+    workspace.test_connection("server")?.expect(exit::OK, "")?;
     for host_key in ["", "SHA256:AAAA"] {
         workspace.connect("server", &sshd.connection()?.replace(&sshd.host_key()?, host_key))?;
-        workspace.run(DOWNLOAD)?.expect(77, &format!("--host-key {}", sshd.host_key()?))?;
+        workspace.run(DOWNLOAD)?.expect(exit::ACCESS_DENIED, &format!("--host-key {}", sshd.host_key()?))?;
     }
     stdout_of(
         Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(workspace.path("key")),
@@ -270,7 +276,7 @@ fn rejects_unknown_host_key_and_tries_a_wrong_key_once() -> Result<()> {
     let connection = sshd.connection()?;
     let settings = connection.split("\n\n").next().unwrap_or_default();
     workspace.connect("server", &format!("{settings}\n\n{}", fs::read_to_string(workspace.path("key"))?))?;
-    workspace.run(DOWNLOAD)?.expect(77, "private key")?;
+    workspace.run(DOWNLOAD)?.expect(exit::ACCESS_DENIED, "private key")?;
     let log = sshd.log()?;
     ensure!(log.matches("by authenticating user").count() <= 1, "{log}");
     Ok(())
@@ -290,6 +296,6 @@ fn follows_a_switched_symlink_and_never_mirrors_over_its_own_source() -> Result<
     workspace.connect("alias", &sshd.connection()?)?;
     workspace
         .run("from sftp://server/v1/\nto sftp://alias/\nmirror 100\n")?
-        .expect(64, "would delete it")
+        .expect(exit::INVALID, "would delete it")
         .map(drop)
 }

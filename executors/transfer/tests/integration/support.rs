@@ -5,7 +5,7 @@
 //! let workspace = Workspace::new()?;
 //! workspace.connect("lake", &azurite.account().connection())?;
 //! workspace.write("in/a", "1")?;
-//! workspace.run("from $DIR/in/\nto az://lake/raw/\n")?.expect(0, "complete: 1 file")?;
+//! workspace.run("from $DIR/in/\nto az://lake/raw/\n")?.expect(exit::OK, "complete: 1 file")?;
 //! ensure!(azurite.account().get("raw/a")?.body == b"1");
 //! ```
 
@@ -16,6 +16,7 @@ mod certificates;
 mod client;
 mod cloud;
 pub(crate) mod documents;
+pub(crate) mod exit;
 mod gcs;
 mod seaweedfs;
 mod server;

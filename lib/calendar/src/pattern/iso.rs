@@ -38,6 +38,7 @@ impl Interval {
         let [repetitions, start, period] = parts[..] else {
             return Err(invalid(if parts.len() < 3 { "has no period" } else { "has too many parts" }));
         };
+
         let count = repetitions.strip_prefix('R').ok_or_else(|| invalid("does not start with `R`"))?;
         let count = match count {
             "" => None,
@@ -45,11 +46,13 @@ impl Interval {
                 Some(digits.parse::<u32>().map_err(|_| invalid("has an invalid repetition count"))?.into())
             }
         };
+
         let (start, offset) =
             parse_start(start).ok_or_else(|| invalid("has an invalid start date or time"))?;
         let zone = zone.cloned().or(offset.map(Offset::to_time_zone)).unwrap_or(TimeZone::UTC);
         let (months, days, millis) = parse_period(period)
             .ok_or_else(|| invalid("needs a period in whole months, days, hours, minutes or seconds"))?;
+
         let interval = Interval { start, zone, months, days, millis, count };
         if interval.period(28) < 1000 && count.is_none_or(|count| count > 1) {
             let message = format!("{} has a period of less than a second", quote(text));
@@ -68,6 +71,7 @@ impl Interval {
     pub(crate) fn next_after(&self, after: Timestamp) -> Option<FireTime> {
         let after = i64::try_from(after.0).ok()?;
         let elapsed = after - self.nth(0)?.0;
+
         // Month lengths and clock changes vary, so the repetition number cannot be computed directly.
         // Binary-search the possible range.
         let mut low = (elapsed - 2 * DAY_MS).checked_div(self.period(31)).unwrap_or(0).max(0);
@@ -77,6 +81,7 @@ impl Interval {
             low = (elapsed.div_euclid(self.millis) + 1).max(0);
             high = low;
         }
+
         while low < high {
             let middle = i64::midpoint(low, high);
             if self.nth(middle).is_none_or(|(at, _)| at > after) {
@@ -85,7 +90,11 @@ impl Interval {
                 low = middle + 1;
             }
         }
-        let (at, change) = self.nth(low).filter(|_| self.count.is_none_or(|count| low < count))?;
+
+        if self.count.is_some_and(|count| low >= count) {
+            return None;
+        }
+        let (at, change) = self.nth(low)?;
         Some(FireTime { at: Timestamp(u64::try_from(at).ok()?), change })
     }
 
@@ -96,7 +105,10 @@ impl Interval {
         let span = months.try_days(self.days.checked_mul(position)?).ok()?;
         let (at, change) = wall_clock::resolve(self.start.checked_add(span).ok()?, &self.zone)?;
         let at = at.as_millisecond().checked_add(self.millis.checked_mul(position)?)?;
-        Some((at, change.filter(|_| self.millis == 0)))
+
+        // The clock change concerns the civil time, which is not the fire time once elapsed time is added.
+        let change = if self.millis == 0 { change } else { None };
+        Some((at, change))
     }
 
     /// Returns the period in milliseconds, assuming the given month length.
@@ -117,6 +129,7 @@ fn parse_period(text: &str) -> Option<(i64, i64, i64)> {
     if text == "P" {
         return Some((0, 0, 0));
     }
+
     let span: Span = text.parse().ok().filter(|span: &Span| text.starts_with('P') && !span.is_negative())?;
     let months = i64::from(span.get_years()) * 12 + i64::from(span.get_months());
     let days = i64::from(span.get_weeks()) * 7 + i64::from(span.get_days());

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::{OnFailure, Tasks};
+use crate::panics::abort_on_panic;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Environment variable that is set in the child process of tests that abort.
@@ -80,7 +81,7 @@ async fn shutdown_waits_for_threads_and_records_their_errors() {
 }
 
 #[tokio::test]
-async fn logged_panic_does_not_cancel() {
+async fn logged_panic_does_not_cancel_outside_a_daemon() {
     let tasks = Tasks::new();
     let work = async {
         assert!(tokio::task::id().to_string().is_empty(), "on purpose");
@@ -104,6 +105,23 @@ fn critical_task_panic_aborts_process() {
     });
 }
 
+#[test]
+fn noncritical_task_panic_aborts_daemon() {
+    assert_aborts("tasks::tests::noncritical_task_panic_aborts_daemon", |tasks| {
+        abort_on_panic();
+        let work = async { assert!(env::var_os(CHILD).is_none(), "on purpose") };
+        tasks.spawn("test.broken", OnFailure::Log, work);
+    });
+}
+
+#[test]
+fn unsupervised_thread_panic_aborts_daemon() {
+    assert_aborts("tasks::tests::unsupervised_thread_panic_aborts_daemon", |_| {
+        abort_on_panic();
+        std::thread::spawn(|| assert!(env::var_os(CHILD).is_none(), "on purpose"));
+    });
+}
+
 /// Reruns the test `name` in a child process, where `start` spawns the task or thread that panics.
 fn assert_aborts(name: &str, start: impl FnOnce(&Tasks)) {
     use std::os::unix::process::ExitStatusExt as _;
@@ -115,12 +133,15 @@ fn assert_aborts(name: &str, start: impl FnOnce(&Tasks)) {
             start(&Tasks::new());
             tokio::time::sleep(TIMEOUT).await;
         });
-        panic!("the process did not abort");
+        // The parent reports the failure. A panic here could itself cause the expected abort.
+        return;
     }
+
     let child = Command::new(env::current_exe().unwrap())
         .args(["--exact", name, "--nocapture"])
         .env(CHILD, "1")
         .output()
         .unwrap();
     assert_eq!(child.status.signal(), Some(SIGABRT), "{child:?}");
+    assert!(String::from_utf8_lossy(&child.stderr).contains("on purpose"), "{child:?}");
 }

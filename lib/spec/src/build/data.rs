@@ -25,6 +25,7 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
     let tasks = || job.tasks.value().into_iter().flat_map(|list| &list.tasks).map(|task| &task.value);
     let mut inputs: Vec<Input> = Vec::new();
     let mut outputs: Vec<Output> = Vec::new();
+
     // Explicit outputs take precedence over those inferred from transfers, because they may carry more
     // settings.
     let explicit = values(&job.outputs).chain(tasks().flat_map(|task| values(&task.outputs)));
@@ -38,6 +39,7 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
             outputs.push(output);
         }
     }
+
     let job_level = values(&job.inputs).map(|input| (input.0.clone(), false));
     let has_upstream =
         |task: &TaskFields| task.after.valid().is_some() || scope_of(task.full_name()).is_some();
@@ -56,11 +58,13 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
             None => {}
         }
     }
+
     let window = job.window.value();
     let size = window
         .map(|window| window.size)
         .or_else(|| outputs.iter().filter_map(|output| output.uri.size()).max())
         .or_else(|| inputs.iter().filter_map(|input| input.uri.size()).max())?;
+
     let schedule_zone = || Some(job.schedule.value()?.0.timezone.value()?.0.clone());
     let timezone = window.and_then(|window| window.timezone.clone()).or_else(schedule_zone);
     let timezone = timezone.filter(|zone| size.has_zone() && zone != "UTC").unwrap_or_default();
@@ -79,19 +83,26 @@ pub(crate) fn wait_for_inputs(
     let explicit: Vec<Condition> = tasks.iter().flat_map(conditions).cloned().collect();
     let is_new =
         |new: &Condition| !explicit.iter().any(|old| old.kind == new.kind && old.subject == new.subject);
+
     // Preconditions hold for a whole array, so a mapped group waits for the inputs of its members.
     let mapped_entries: BTreeMap<String, usize> =
         (tasks.iter().map(|conditional| &conditional.task).zip(0..))
             .filter(|(task, _)| task.is_entry() && task.count != Count::Single)
             .map(|(task, at)| (task.name.clone(), at))
             .collect();
+
     for (at, fields) in fields.iter().enumerate() {
         let task = &tasks[at].task;
-        let job_level = values(&job.inputs).filter(|_| task.after.is_empty()).map(|input| input.0.clone());
-        let needed: Vec<Input> = job_level.chain(task_inputs(fields)).collect();
+        let mut needed: Vec<Input> = Vec::new();
+        if task.after.is_empty() {
+            needed.extend(values(&job.inputs).map(|input| input.0.clone()));
+        }
+        needed.extend(task_inputs(fields));
+
         let needed = data.inputs.iter().filter(|input| needed.iter().any(|other| other.uri == input.uri));
-        let waiting =
-            scopes_of(&task.name).filter_map(|scope| mapped_entries.get(scope)).last().map_or(at, |at| *at);
+        let outermost_mapped = scopes_of(&task.name).filter_map(|scope| mapped_entries.get(scope)).last();
+        let waiting = outermost_mapped.copied().unwrap_or(at);
+
         for condition in needed.filter_map(Input::condition).filter(is_new) {
             let conditions =
                 &mut tasks[waiting].before.get_or_insert_with(|| Wait::until(Vec::new())).conditions;
@@ -107,7 +118,11 @@ pub(crate) fn written_by(task: &TaskFields, data: &Data) -> Vec<u16> {
     let explicit = values(&task.outputs).map(|output| address(&output.0.uri));
     let inferred = task.transfer.value().and_then(|transfer| windowed(&transfer.0.to));
     let own = BTreeSet::from_iter(explicit.chain(inferred.as_ref().map(address)));
-    let outputs = (0u16..).zip(&data.outputs).filter(|_| !own.is_empty());
+    if own.is_empty() {
+        return Vec::new();
+    }
+
+    let outputs = (0u16..).zip(&data.outputs);
     outputs.filter(|(_, output)| own.contains(&address(&output.uri))).map(|(at, _)| at).collect()
 }
 
@@ -129,6 +144,7 @@ pub(crate) fn check(fields: &JobFields, job: &JobSpec, reader: &mut Reader<'_>) 
     fn position<T>(slot: &Slot<T>) -> Option<(Span, &str)> {
         slot.valid().map(|at| (at.key, at.path.as_str()))
     }
+
     let tasks = fields.tasks.value().into_iter().flat_map(|list| &list.tasks);
     let task_level = tasks.flat_map(|task| [position(&task.value.outputs), position(&task.value.inputs)]);
     let job_level = [
@@ -142,12 +158,14 @@ pub(crate) fn check(fields: &JobFields, job: &JobSpec, reader: &mut Reader<'_>) 
         "cannot infer the window size; add `${window:%Y/%m/%d}` to a URI, or set `window: day`".to_owned()
     });
     let data_error = (no_size.or_else(|| job.data_error()), declaration.or(position(&fields.tasks)));
+
     let has_stray_encoding = fields
         .events
         .value()
         .is_some_and(|events| events.encoding.valid().is_some() && events.queue.valid().is_none());
     let events_error =
         job.events_error().or(has_stray_encoding.then(|| "`encoding` requires `queue`".to_owned()));
+
     for (error, position) in [data_error, (events_error, position(&fields.events))] {
         if let (Some(error), Some((span, path))) = (error, position) {
             reader.report(Diagnostic::new(Code::IllegalValue, span, crate::escape(&error)).at_path(path));

@@ -27,8 +27,12 @@ pub(crate) fn flatten(job: &mut JobFields, reader: &mut Reader<'_>) -> Option<()
         list.roles.resize(list.tasks.len(), Default::default());
         lists.push(list);
     }
+
     let mut tasks = Vec::from_iter(lists.into_iter().flat_map(|list| &mut list.tasks));
-    tasks.iter_mut().for_each(|task| merge_for_each(&mut task.value, job.params.value(), reader));
+    for task in &mut tasks {
+        merge_for_each(&mut task.value, job.params.value(), reader);
+    }
+
     if tasks.iter().all(|task| task.value.boundary().is_none()) {
         return Some(());
     }
@@ -47,9 +51,11 @@ fn append(
             let message = format!("the job has more than {TASKS_MAX} tasks, counting each group as two");
             return reader.reject(entry.diagnostic(Code::TooLarge, message));
         }
+
         if let (Some(scope), Slot::Valid(name)) = (scope, &mut entry.value.name) {
             name.value.0.insert_str(0, &format!("{scope}."));
         }
+
         let members = match mem::take(&mut entry.value.tasks) {
             Slot::Absent => {
                 list.tasks.push(entry);
@@ -58,6 +64,8 @@ fn append(
             Slot::Invalid => return None,
             Slot::Valid(members) => members,
         };
+
+        // The group becomes its own entry, and the fields that concern its result move to the exit.
         let boundary = |boundary| Slot::Valid(members.with(Members::Boundary(boundary)));
         entry.value.tasks = boundary(Boundary::Entry);
         let exit = TaskFields {
@@ -71,6 +79,7 @@ fn append(
         };
         let exit = entry.with(exit);
         let name = entry.value.name.value()?.0.clone();
+
         list.tasks.push(entry);
         if let Members::Listed(members) = members.value {
             list.complete &= members.complete;
@@ -88,11 +97,13 @@ fn merge_for_each(task: &mut TaskFields, params: Option<&Params>, reader: &mut R
         let (_, param) = params?.0.iter().find(|(known, _)| known == name)?;
         Some(param.value.kind.value()?.0)
     };
+
     if let Some(count) = task.count.valid().filter(|count| kind_of(&count.value) == Some(ParamKind::List)) {
         let error =
             count.diagnostic(Code::IllegalValue, "`count` takes a number, but this parameter is a list");
         reader.report(error.help("for one index per value, use `for_each`"));
     }
+
     match mem::take(&mut task.for_each) {
         Slot::Absent => {}
         Slot::Invalid => task.count = Slot::Invalid,
@@ -115,6 +126,7 @@ fn pass_on_items(tasks: Vec<&mut Task>, reader: &mut Reader<'_>) -> Option<()> {
     let names = BTreeSet::from_iter(tasks.iter().map(|task| task.value.full_name().to_owned()));
     let mut items: BTreeMap<String, Slot<CountShape>> = BTreeMap::new();
     let mut copied = 0;
+
     for Spanned { value: task, .. } in tasks {
         let name = task.full_name().to_owned();
         let group =
@@ -132,7 +144,9 @@ fn pass_on_items(tasks: Vec<&mut Task>, reader: &mut Reader<'_>) -> Option<()> {
                 if let Some(Spanned { value: CountShape::Each(values), .. }) = outer.valid() {
                     copied += values.iter().map(|value| size_of::<String>() + value.len()).sum::<usize>();
                 }
-                if let Some(outer) = outer.valid().filter(|_| copied > COPIED_BYTES_MAX) {
+                if copied > COPIED_BYTES_MAX
+                    && let Some(outer) = outer.valid()
+                {
                     let error =
                         outer.diagnostic(Code::TooLarge, "the job is too large once its groups are expanded");
                     return reader.reject(error.help("take long lists from an output"));
@@ -147,6 +161,7 @@ fn pass_on_items(tasks: Vec<&mut Task>, reader: &mut Reader<'_>) -> Option<()> {
             }
             _ => {}
         }
+
         if task.boundary() == Some(Boundary::Entry) {
             items.insert(name, task.count.clone());
         }

@@ -25,19 +25,24 @@ pub(crate) struct Conditional {
 /// also depend on its postconditions.
 pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
     let names: Vec<String> = tasks.iter().map(|conditional| conditional.task.name.clone()).collect();
+
     // A group has no volumes or constraints, so the inputs that it waits for are checked where its first task runs.
     let first_members = Vec::from_iter(tasks.iter().map(|Conditional { task, before, .. }| {
-        let prefix = Some(task)
-            .filter(|task| task.is_entry() && before.is_some())
-            .map(|task| format!("{}.", task.name))?;
+        if !task.is_entry() || before.is_none() {
+            return None;
+        }
+
+        let prefix = format!("{}.", task.name);
         let mut all = tasks.iter().map(|other| &other.task);
         all.find(|other| other.name.starts_with(&prefix) && other.executor().is_some()).cloned()
     }));
+
     let mut all: Vec<TaskSpec> = Vec::with_capacity(tasks.len());
     // Two indexes for each task in the source: its new index, and the index that its dependents must wait for
     // (that of its postcondition task, if it has one).
     let mut indexes: Vec<(u16, u16)> = Vec::with_capacity(tasks.len());
     let next_index = |all: &[TaskSpec]| u16::try_from(all.len()).unwrap_or(u16::MAX);
+
     for (Conditional { mut task, before, after }, first_member) in tasks.into_iter().zip(first_members) {
         for earlier in &mut task.after {
             *earlier = indexes[usize::from(*earlier)].1;
@@ -45,6 +50,7 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         if let Count::LengthOf { task: earlier, .. } = &mut task.count {
             *earlier = indexes[usize::from(*earlier)].0;
         }
+
         if let Some(wait) = before {
             let mut ready = TaskSpec::waiting_for(
                 first_member.as_ref().unwrap_or(&task),
@@ -59,29 +65,34 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
             task.after.push(next_index(&all));
             all.push(ready);
         }
+
         let own = next_index(&all);
-        let check = after.map(|wait| {
-            let mut check =
-                TaskSpec::waiting_for(&task, unused_name(&task, &names, "check"), with_default_timeout(wait));
-            check.after = vec![own];
-            check.flow.is_postcondition = true;
-            check.flow.setup = task.flow.setup;
-            check.flow.allow_failure =
-                task.flow.allow_failure.filter(|allowed| *allowed == AllowFailure::Always);
-            if task.count != Count::Single
-                && (task.flow.is_per_item() || !task.flow.skip_exit_codes.is_empty())
-            {
-                // One skipped item must not skip the check.
-                check.trigger = Trigger::NoneFailedMinOneSuccess;
-            }
-            check
-        });
+        let check = after.map(|wait| postcondition_task(&task, own, &names, wait));
+
         all.push(task);
         indexes.push((own, if check.is_some() { next_index(&all) } else { own }));
         all.extend(check);
     }
+
     link_groups(&mut all);
     all
+}
+
+/// Returns the task that waits for the postconditions of `task`, which has this position in the job.
+fn postcondition_task(task: &TaskSpec, position: u16, names: &[String], wait: Wait) -> TaskSpec {
+    let mut check =
+        TaskSpec::waiting_for(task, unused_name(task, names, "check"), with_default_timeout(wait));
+    check.after = vec![position];
+    check.flow.is_postcondition = true;
+    check.flow.setup = task.flow.setup;
+    check.flow.allow_failure = task.flow.allow_failure.filter(|allowed| *allowed == AllowFailure::Always);
+
+    // One skipped item must not skip the check.
+    let can_skip_items = task.flow.is_per_item() || !task.flow.skip_exit_codes.is_empty();
+    if task.count != Count::Single && can_skip_items {
+        check.trigger = Trigger::NoneFailedMinOneSuccess;
+    }
+    check
 }
 
 /// Sets the default timeout for postconditions. They must hold as soon as the task exits, so the timeout
@@ -98,10 +109,12 @@ fn with_default_timeout(wait: Wait) -> Wait {
 
 /// Returns a name for the task that waits for the preconditions or postconditions of `parent`, in the same group.
 fn unused_name(parent: &TaskSpec, names: &[String], purpose: &str) -> String {
+    // Shorten the parent's name to leave room for a hyphen, the purpose and two digits.
     let local = local_name(&parent.name).len();
     let scope = parent.name.len() - local;
     let room = NAME_MAX.min(FULL_NAME_MAX.saturating_sub(scope)).saturating_sub(purpose.len() + 3).max(1);
     let base = &parent.name[..scope + local.min(room)];
+
     let numbers = std::iter::once(String::new()).chain((2..).map(|number: u32| number.to_string()));
     let name = numbers.map(|number| format!("{base}-{purpose}{number}")).find(|name| !names.contains(name));
     name.expect("the sequence of name suffixes is infinite, so one is always unused")
@@ -116,6 +129,7 @@ pub(crate) fn merge_handlers(job: &mut JobFields) {
         (&mut job.on_failure, TaskRole::OnFailure, Trigger::AllDoneMinOneFailed),
         (&mut job.finally, TaskRole::Finally, Trigger::AllDone),
     ];
+
     for (slot, role, trigger) in lists {
         let Slot::Valid(list) = std::mem::replace(slot, Slot::Absent) else { continue };
         let TaskList { tasks: handlers, complete, .. } = list.value;
@@ -127,6 +141,7 @@ pub(crate) fn merge_handlers(job: &mut JobFields) {
                 .map(|name| (name.as_str(), false))
                 .chain(before.iter().map(|name| (name.as_str(), true))),
         );
+
         tasks.value.complete &= complete;
         for mut task in handlers {
             let is_top_level =
@@ -135,6 +150,7 @@ pub(crate) fn merge_handlers(job: &mut JobFields) {
                 let names = before.iter().map(|name| task.with(TaskName(name.clone()))).collect();
                 task.value.after = Slot::Valid(task.with(names));
             }
+
             let follows_earlier_list =
                 task.value.after.value().into_iter().flatten().any(|name: &Spanned<TaskName>| {
                     resolve_name(task.value.full_name(), &name.value.0, |name| is_earlier.get(name))

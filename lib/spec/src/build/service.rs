@@ -42,11 +42,13 @@ impl Services {
         let mut job = JobFields::from_map(&map, reader);
         job.tasks = Slot::Valid(at.with(TaskList { tasks: Vec::new(), roles: Vec::new(), complete: true }));
         job.services = Slot::Valid(at.with(ServiceList(vec![at.with(ServiceEntry::from_map(&map, reader))])));
+
         let fields = ServiceFields::from_map(&map, reader);
         let recycle = fields.recycle.value().map(|recycle| Recycle {
             age: recycle.age.value().map(|age| age.0),
             cron: cron(&recycle.cron, &recycle.timezone, reader),
         });
+
         let document = Some((fields, recycle.unwrap_or_default()));
         let services = Services { document, ..Services::extract(&mut job, reader) };
         Some((job, services))
@@ -58,15 +60,16 @@ impl Services {
         let Slot::Valid(Spanned { value: list, .. }) = &mut job.tasks else { return services };
         list.complete &= !matches!(job.services, Slot::Invalid);
         let Slot::Valid(entries) = mem::replace(&mut job.services, Slot::Absent) else { return services };
-        for Spanned { value: ServiceEntry { task, process }, span, key, path } in
-            entries.value.0.into_iter().rev()
-        {
+
+        for entry in entries.value.0.into_iter().rev() {
+            let Spanned { value: ServiceEntry { task, process }, span, key, path } = entry;
             let name = task.name.value().map(|name| name.0.clone());
             list.complete &= name.is_some();
             services.tasks.extend(name.zip(service_task(&process, reader)));
             list.tasks.insert(0, Spanned { value: task, span, key, path });
             list.roles.push(TaskRole::Main);
         }
+
         for handlers in [&job.on_failure, &job.finally].into_iter().filter_map(Slot::value) {
             services.check_handlers(handlers, reader);
         }
@@ -76,19 +79,19 @@ impl Services {
     /// Rejects an `on_failure` or `finally` task that seems to expect a service to be running.
     fn check_handlers(&self, handlers: &TaskList, reader: &mut Reader<'_>) {
         for Spanned { value: task, .. } in &handlers.tasks {
-            let after = task
-                .after
-                .value()
-                .filter(|_| matches!(task.trigger_rule, Slot::Absent))
-                .into_iter()
-                .flatten();
-            for name in after.filter(|name| self.tasks.contains_key(&name.value.0)) {
+            let has_rule = !matches!(task.trigger_rule, Slot::Absent);
+            for name in task.after.value().into_iter().flatten() {
+                if has_rule || !self.tasks.contains_key(&name.value.0) {
+                    continue;
+                }
+
                 let message =
                     format!("this task would start only after service `{}` has stopped", name.value.0);
                 let help =
                     "to use the service, move the task to `tasks`; to wait for its end, set `trigger_rule`";
                 reader.report(name.diagnostic(Code::IllegalValue, message).help(help));
             }
+
             if let Some(Members::Listed(members)) = task.tasks.value() {
                 self.check_handlers(members, reader);
             }
@@ -104,6 +107,7 @@ impl Services {
                 let port = port_name(metrics.port.value().map(|name| &name.0), &task.ports);
                 task.metrics = Some(MetricsEndpoint { port, path: metrics.path.value()?.0.clone() });
             }
+
             let update = fields.update.value()?;
             let default = UpdatePolicy::default_for(job.tasks.first()?);
             let update = UpdatePolicy {
@@ -113,6 +117,7 @@ impl Services {
                 overlap: update.overlap.value().map_or(default.overlap, |flag| flag.0),
                 auto_revert: update.auto_revert.value().map_or(default.auto_revert, |flag| flag.0),
             };
+
             let leader = fields.leader.value().and_then(leader);
             job.service = Some(Arc::new(ServiceSpec {
                 replicas: fields.replicas.value()?.0.clone(),
@@ -121,6 +126,7 @@ impl Services {
                 leader,
             }));
         }
+
         for task in &mut job.tasks {
             task.service = self.tasks.remove(&task.name).map(Arc::new);
             task.one_per_node |= task.service.is_some() && task.runtime.network == Some(Network::Host);
@@ -141,6 +147,7 @@ fn service_task(fields: &ProcessFields, reader: &mut Reader<'_>) -> Option<Servi
     let ports = fields.ports.value().map(|ports| ports.0.clone()).unwrap_or_default();
     let health = fields.health.value()?;
     let restart = fields.restart.value()?;
+
     Some(ServiceTask {
         health: Health {
             check: health_check(health, &ports, reader)?,
@@ -172,6 +179,7 @@ fn health_check(
     let tcp_port = fields.tcp.value().map(|name| &name.0).filter(|name| *name != "true");
     let port = || port_name(tcp_port.or(fields.port.value().map(|name| &name.0)), ports);
     let notify = fields.notify.valid().filter(|notify| notify.value.0);
+
     if let (Some(watchdog), None) = (fields.watchdog.valid(), notify) {
         let diagnostic = watchdog.diagnostic(Code::IllegalValue, "`watchdog` is part of the `notify` check");
         return reader.reject(diagnostic.help("add `notify: true`"));
@@ -182,6 +190,7 @@ fn health_check(
         let diagnostic = unused.diagnostic(Code::IllegalValue, "`port` has no effect on this check");
         return reader.reject(diagnostic.help("remove it"));
     }
+
     let http_option =
         fields.host.valid().map(|at| at.with("host")).or(fields.status.valid().map(|at| at.with("status")));
     if let (Some(option), Slot::Absent) = (http_option, &fields.http) {
@@ -190,6 +199,7 @@ fn health_check(
             option.diagnostic(Code::IllegalValue, message).help("add a path, as in `http: /healthz`"),
         );
     }
+
     let host = fields.host.value().map(|host| host.0.clone());
     let status = fields.status.value().and_then(|status| status.narrow());
     let watchdog = fields.watchdog.value().map(|period| period.0);
@@ -204,10 +214,9 @@ fn health_check(
         }),
         notify.map(|at| at.with(HealthCheck::Notify { watchdog })),
     ];
-    let implied = fields
-        .port
-        .value()
-        .map_or_else(|| HealthCheck::default_for(ports), |_| HealthCheck::Tcp { port: port() });
+
+    let has_port = fields.port.value().is_some();
+    let implied = if has_port { HealthCheck::Tcp { port: port() } } else { HealthCheck::default_for(ports) };
     Some(only_one(checks, "health check", reader).unwrap_or(implied))
 }
 
@@ -228,12 +237,14 @@ fn only_one<T>(
 
 pub(crate) fn autoscaling(fields: &ReplicasFields, reader: &mut Reader<'_>) -> Option<Autoscaling> {
     let target = fields.target.valid().and_then(|target| scale_target(target, reader));
+
     // Compiling cron expressions is expensive, so the length is checked first.
     if let Some(list) = fields.schedule.valid().filter(|list| list.value.len() > SCALE_WINDOWS_MAX) {
         let diagnostic = list
             .diagnostic(Code::TooLarge, format!("the schedule has more than {SCALE_WINDOWS_MAX} periods"));
         return reader.reject(diagnostic.help("combine them with lists in a cron expression"));
     }
+
     let windows =
         fields.schedule.value().into_iter().flatten().filter_map(|Spanned { value: window, .. }| {
             let cron = cron(&window.cron, &window.timezone, reader)?;
@@ -243,6 +254,7 @@ pub(crate) fn autoscaling(fields: &ReplicasFields, reader: &mut Reader<'_>) -> O
                 min: window.min.value()?.narrow()?,
             })
         });
+
     Some(Autoscaling {
         schedule: windows.collect(),
         min: fields.min.value()?.narrow()?,
@@ -255,12 +267,14 @@ pub(crate) fn autoscaling(fields: &ReplicasFields, reader: &mut Reader<'_>) -> O
 fn scale_target(target: &Spanned<TargetFields>, reader: &mut Reader<'_>) -> Option<ScaleTarget> {
     let TargetFields { cpu, connections, metric, value, incomplete, .. } = &target.value;
     let is_empty = matches!((cpu, connections, metric), (Slot::Absent, Slot::Absent, Slot::Absent));
-    if !incomplete && (is_empty || matches!(metric, Slot::Absent) != matches!(value, Slot::Absent)) {
+    let is_unpaired = matches!(metric, Slot::Absent) != matches!(value, Slot::Absent);
+    if !incomplete && (is_empty || is_unpaired) {
         let diagnostic = target
             .diagnostic(Code::Missing, "`target` needs `cpu`, `connections`, or both `metric` and `value`");
         return reader
             .reject(diagnostic.help("for example { cpu: 70% } or { metric: queue_length, value: 10 }"));
     }
+
     let targets = [
         cpu.valid().map(|at| at.with(ScaleTarget::Cpu(at.value.0))),
         connections.valid().and_then(|at| Some(at.with(ScaleTarget::Connections(at.value.narrow()?)))),
@@ -278,26 +292,32 @@ fn cron(expression: &Slot<FreeText>, timezone: &Slot<FreeText>, reader: &mut Rea
             zone.diagnostic(Code::IllegalValue, "`timezone` applies only to `cron`").help("remove it"),
         );
     }
+
     let expression = expression.valid()?;
     let cron = Cron {
         expression: expression.value.0.clone(),
         timezone: timezone.value().map(|zone| zone.0.clone()).unwrap_or_default(),
     };
+
     // The rules reject an expression that is too long to be worth compiling.
-    if cron.expression.len() <= PATTERN_BYTES_MAX {
-        let when = cron.recurrence();
-        let (severity, findings) =
-            match CompiledSchedule::new(&when, ScheduleOwner { tenant: "", job: "", calendar: None }) {
-                Ok(_) => (Severity::Warning, warnings(&when)),
-                Err(errors) => (Severity::Error, errors),
-            };
-        for finding in findings {
-            let at = timezone.valid().filter(|_| finding.part == Part::TimeZone).unwrap_or(expression);
-            reader.report(Diagnostic {
-                severity,
-                ..at.diagnostic(finding.code, finding.message).maybe_help(finding.help)
-            });
-        }
+    if cron.expression.len() > PATTERN_BYTES_MAX {
+        return Some(cron);
+    }
+
+    let when = cron.recurrence();
+    let owner = ScheduleOwner { tenant: "", job: "", calendar: None };
+    let (severity, findings) = match CompiledSchedule::new(&when, owner) {
+        Ok(_) => (Severity::Warning, warnings(&when)),
+        Err(errors) => (Severity::Error, errors),
+    };
+
+    for finding in findings {
+        let at = match timezone.valid() {
+            Some(zone) if finding.part == Part::TimeZone => zone,
+            _ => expression,
+        };
+        let diagnostic = at.diagnostic(finding.code, finding.message).maybe_help(finding.help);
+        reader.report(Diagnostic { severity, ..diagnostic });
     }
     Some(cron)
 }

@@ -40,6 +40,7 @@ impl Graph {
         let mut after: Vec<Vec<Edge>> =
             list.tasks.iter().map(|task| edges(list, &task.value, &positions, reader)).collect();
         let entries = add_group_edges(list, &mut after);
+
         let order = topological_sort(&after, &entries);
         if order.len() < after.len() {
             let waiting: BTreeSet<usize> = (0..after.len()).filter(|task| !order.contains(task)).collect();
@@ -48,6 +49,7 @@ impl Graph {
             }
             return None;
         }
+
         check_roles(list, &after, reader);
         Some(Graph { after, order, positions })
     }
@@ -92,11 +94,13 @@ fn add_group_edges(list: &TaskList, after: &mut [Vec<Edge>]) -> Vec<Option<usize
     // The entry of each group around the current task, with the members so far.
     let mut open: Vec<(usize, Vec<Edge>)> = Vec::new();
     let mut entries = Vec::with_capacity(list.tasks.len());
+
     for (position, task) in list.tasks.iter().enumerate() {
         let edge = |from| Edge { from, span: task.span };
         let entry = open.last().map(|(entry, _)| *entry);
         entries.push(entry);
         after[position].extend(entry.map(edge));
+
         match task.value.boundary() {
             Some(Boundary::Entry) => {
                 open.push((position, Vec::new()));
@@ -107,6 +111,7 @@ fn add_group_edges(list: &TaskList, after: &mut [Vec<Edge>]) -> Vec<Option<usize
             }
             None => {}
         }
+
         if let Some((_, members)) = open.last_mut() {
             members.push(edge(position));
         }
@@ -127,14 +132,15 @@ fn check_roles(list: &TaskList, after: &[Vec<Edge>], reader: &mut Reader<'_>) {
                 diagnostic.at_path(format!("{}.after", task.path)).help(format!("move it to `{later}`")),
             );
         }
-        let always = task
-            .value
-            .trigger_rule
-            .valid()
-            .filter(|rule| rule.value.0.is_none())
-            .map(|at| at.with("trigger_rule"));
+
+        if role == TaskRole::Main {
+            continue;
+        }
+
+        let always = task.value.trigger_rule.valid().filter(|rule| rule.value.0.is_none());
         let empty = task.value.after.valid().filter(|after| after.value.is_empty() && list.complete);
-        if let Some(field) = always.or(empty.map(|at| at.with("after"))).filter(|_| role != TaskRole::Main) {
+        let culprit = always.map(|at| at.with("trigger_rule")).or(empty.map(|at| at.with("after")));
+        if let Some(field) = culprit {
             let message = format!("{name} is in `{own}`, but would start as soon as the run does");
             reader.report(
                 field.diagnostic(Code::IllegalValue, message).help(format!("remove `{}`", field.value)),
@@ -143,15 +149,21 @@ fn check_roles(list: &TaskList, after: &[Vec<Edge>], reader: &mut Reader<'_>) {
     }
 }
 
+/// Returns the position of each name, and reports duplicates.
 fn positions(list: &TaskList, reader: &mut Reader<'_>) -> BTreeMap<String, usize> {
     let mut positions: BTreeMap<String, usize> = BTreeMap::new();
     for (position, task) in list.tasks.iter().enumerate() {
-        let is_entry = task.value.boundary() == Some(Boundary::Entry);
-        let Some(name) = task.value.name.valid().filter(|_| !is_entry) else { continue };
+        // The name of a group stands for its exit.
+        if task.value.boundary() == Some(Boundary::Entry) {
+            continue;
+        }
+
+        let Some(name) = task.value.name.valid() else { continue };
         let Some(&first) = positions.get(&name.value.0) else {
             positions.insert(name.value.0.clone(), position);
             continue;
         };
+
         let before = list.tasks[first].value.name.valid().map_or(list.tasks[first].span, |name| name.span);
         let text = quote(&name.value.0);
         let first = before.line;
@@ -193,6 +205,7 @@ fn edges(
             None => {}
         }
     }
+
     // With `trigger_rule: always`, the task does not wait for its dependencies.
     let waits = task.trigger_rule.value().is_none_or(|rule| rule.0.is_some());
     if waits { edges } else { Vec::new() }
@@ -209,19 +222,24 @@ fn topological_sort(after: &[Vec<Edge>], entries: &[Option<usize>]) -> Vec<usize
             next[edge.from].push(task);
         }
     }
+
     // The places in `order` of the entries around a task, outermost first, followed by a larger number for the task itself.
     let priority = |task: usize, places: &[usize]| {
         let around = std::iter::successors(entries[task], |entry| entries[*entry]).take(GROUP_DEPTH_MAX);
         let depth = around.clone().count();
         let mut key = [0; GROUP_DEPTH_MAX + 1];
         key[depth] = after.len() + task;
-        (0..depth).rev().zip(around).for_each(|(level, entry)| key[level] = places[entry]);
+        for (level, entry) in (0..depth).rev().zip(around) {
+            key[level] = places[entry];
+        }
         Reverse((key, task))
     };
+
     let mut places = vec![0; after.len()];
     let mut ready: BinaryHeap<_> =
         (0..after.len()).filter(|&task| in_degree[task] == 0).map(|task| priority(task, &places)).collect();
     let mut order = Vec::with_capacity(after.len());
+
     while let Some(Reverse((_, task))) = ready.pop() {
         places[task] = order.len();
         order.push(task);
@@ -251,6 +269,7 @@ fn find_cycles(after: &[Vec<Edge>], waiting: &BTreeSet<usize>) -> Vec<Vec<(usize
             walk.push((task, edge));
             task = edge.from;
         }
+
         if let Some(&begin) = on_walk.get(&task) {
             cycles.push(walk.split_off(begin));
         }
@@ -262,11 +281,13 @@ fn report_cycle(list: &TaskList, cycle: &[(usize, Edge)], reader: &mut Reader<'_
     /// Maximum number of tasks to show in a cycle error. Longer cycles are truncated.
     const SHOWN_MAX: usize = 12;
     let name = |task: usize| list.tasks[task].value.name.value().map_or("?", |name| name.0.as_str());
+
     // The walk followed edges upstream. Display them in execution order, starting with the task that appears
     // first in the source.
     let mut flow: Vec<(usize, Edge)> = cycle.iter().rev().copied().collect();
     let first = (0..flow.len()).min_by_key(|&at| flow[at].1.from).unwrap_or(0);
     flow.rotate_left(first);
+
     let mut names: Vec<&str> = flow.iter().take(SHOWN_MAX).map(|(_, edge)| name(edge.from)).collect();
     if flow.len() > SHOWN_MAX {
         names.push("...");
@@ -276,6 +297,7 @@ fn report_cycle(list: &TaskList, cycle: &[(usize, Edge)], reader: &mut Reader<'_
         [(task, _)] => format!("{} depends on itself", describe_task(&list.tasks[*task].value)),
         _ => format!("dependency cycle between tasks: {}", names.join(" -> ")),
     };
+
     let Some((last, closing)) = flow.last() else { return };
     let mut diagnostic = Diagnostic::new(Code::Cycle, closing.span, message)
         .at_path(format!("{}.after", list.tasks[*last].path))

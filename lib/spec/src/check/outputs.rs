@@ -38,6 +38,7 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
     if output_refs.iter().all(Vec::is_empty) {
         return;
     }
+
     let before = Ancestors::new(graph);
     for (task, output_refs) in output_refs.iter().enumerate() {
         for reference in output_refs {
@@ -48,6 +49,7 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
             } else {
                 graph.resolve(fields, reference.task)
             };
+
             let (reason, help) = match source {
                 None if !list.complete => continue,
                 None => (format!("unknown task {name}"), graph.suggest(fields, reference.task)),
@@ -57,17 +59,14 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
                     Some("use the output of an upstream task".to_owned()),
                 ),
                 Some(other) if before.is_upstream(task, other) => {
-                    (format!("{name} runs after {}", describe_task(&list.tasks[task].value)), None)
+                    (format!("{name} runs after {}", describe_task(fields)), None)
                 }
                 Some(_) => (
                     format!("{name} is not upstream of this task"),
-                    Some(format!(
-                        "add `{}` to `after` in {}",
-                        reference.task,
-                        describe_task(&list.tasks[task].value)
-                    )),
+                    Some(format!("add `{}` to `after` in {}", reference.task, describe_task(fields))),
                 ),
             };
+
             let noun = if reference.variable.contains(".outputs.") { "output " } else { "" };
             let message = format!("cannot use {noun}{} here: {reason}", quote(&reference.variable));
             let span = variable_span(reader, reference.span, &reference.variable);
@@ -113,14 +112,15 @@ impl TaskFields {
         for argument in exec.into_iter().chain(in_container).flat_map(|Command(arguments)| arguments) {
             found.push((&argument.value.0, argument.span, argument.path.as_str()));
         }
-        for argument in
-            self.python.value().and_then(|python| python.fields.args.value()).into_iter().flatten()
-        {
+
+        let python_args = self.python.value().and_then(|python| python.fields.args.value());
+        for argument in python_args.into_iter().flatten() {
             found.push((&argument.value.0, argument.span, argument.path.as_str()));
         }
         if let Some(image) = container.and_then(|container| container.image.valid()) {
             found.push((&image.value.0, image.span, image.path.as_str()));
         }
+
         if let Some(sql) = self.sql.valid() {
             found.extend(
                 sql.value.0.statements.iter().map(|statement| (statement, sql.span, sql.path.as_str())),
@@ -132,9 +132,9 @@ impl TaskFields {
         if let Some(message) = self.approval.value().and_then(|approval| approval.message.valid()) {
             found.push((&message.value.0, message.span, message.path.as_str()));
         }
-        for (_, value) in
-            self.job.value().and_then(|job| job.params.value()).into_iter().flat_map(|params| &params.0)
-        {
+
+        let child_params = self.job.value().and_then(|job| job.params.value());
+        for (_, value) in child_params.into_iter().flat_map(|params| &params.0) {
             found.push((&value.value.0, value.span, value.path.as_str()));
         }
         for (_, value) in self.env.value().into_iter().flat_map(|env| &env.0) {
@@ -160,6 +160,7 @@ fn output_refs(task: &TaskFields, is_inherited: bool) -> Vec<OutputRef<'_>> {
             }
         }
     }
+
     if let Some(condition) = task.condition.valid() {
         found.extend(condition.value.0.sources().map(|task| OutputRef {
             task,
@@ -169,6 +170,7 @@ fn output_refs(task: &TaskFields, is_inherited: bool) -> Vec<OutputRef<'_>> {
             path: &condition.path,
         }));
     }
+
     if let Some(count) = task.count.valid()
         && !is_inherited
         && let CountShape::LengthOf { task, key } = &count.value

@@ -11,6 +11,11 @@ use crate::reader::{Reader, Slot};
 use crate::shape::template::variable_span;
 
 pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
+    check_defaults(job, reader);
+    check_references(job, reader);
+}
+
+fn check_defaults(job: &JobFields, reader: &mut Reader<'_>) {
     let params = job.params.value().map_or(&[][..], |params| &params.0);
     for (name, param) in params {
         let fields = &param.value;
@@ -18,9 +23,12 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
             let trigger =
                 job.schedule.valid().map(|at| at.key).or_else(|| job.after.valid().map(|at| at.key));
             // In a template, each tenant can supply the value.
-            let trigger = trigger.filter(|_| matches!(job.for_each_tenant, Slot::Absent));
-            if let Some(trigger) =
-                trigger.filter(|_| matches!(fields.default, Slot::Absent) && !fields.incomplete)
+            let is_template = !matches!(job.for_each_tenant, Slot::Absent);
+            let is_required = matches!(fields.default, Slot::Absent) && !fields.incomplete;
+
+            if let Some(trigger) = trigger
+                && is_required
+                && !is_template
             {
                 let message =
                     format!("parameter {} needs a default because the job starts automatically", quote(name));
@@ -31,6 +39,7 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
             }
             continue;
         };
+
         let template = &default.value.template;
         let unavailable =
             template.variables().find(|v| v.param().is_some() || matches!(v, Variable::Output { .. }));
@@ -41,6 +50,7 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
                 diagnostic.why("its value is not available when the run starts").at_path(&default.path),
             );
         }
+
         let Some(kind) = fields.kind.value() else { continue };
         if default.value.is_list && !matches!(kind.0, ParamKind::List | ParamKind::Json) {
             let message = format!("a list is not a valid value of type `{}`", kind.0.as_str());
@@ -54,8 +64,13 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
             reader.report(default.diagnostic(Code::IllegalValue, message));
         }
     }
+}
+
+fn check_references(job: &JobFields, reader: &mut Reader<'_>) {
+    let params = job.params.value().map_or(&[][..], |params| &params.0);
     let events_param = (!matches!(job.events, Slot::Absent)).then_some(EVENTS_PARAM);
     let names: Vec<&str> = params.iter().map(|(name, _)| name.as_str()).chain(events_param).collect();
+
     let Some(tasks) = job.tasks.value() else { return };
     for task in &tasks.tasks {
         for (template, span, path) in task.value.templates() {
@@ -64,6 +79,7 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
                 if names.contains(&name) {
                     continue;
                 }
+
                 let text = variable.to_string();
                 let message = format!("undefined variable {}", quote(&text));
                 let diagnostic = Diagnostic::new(Code::Variable, variable_span(reader, span, &text), message);

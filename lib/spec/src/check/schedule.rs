@@ -25,6 +25,7 @@ pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleShape>, reader: 
         }
         return;
     }
+
     if partial.patterns.len().max(partial.except.len()) > PATTERNS_MAX {
         let message = format!("the schedule has more than {PATTERNS_MAX} patterns");
         let diagnostic = Diagnostic::new(Code::TooLarge, schedule.key, message);
@@ -35,9 +36,11 @@ pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleShape>, reader: 
         );
         return;
     }
+
     let name = |slot: &Slot<Name>| slot.value().map(|name| name.0.clone()).unwrap_or_default();
     let tenant = name(&job.tenant);
     let job = name(&job.name);
+
     match CompiledSchedule::new(&partial.when, ScheduleOwner { tenant: &tenant, job: &job, calendar: None }) {
         Ok(_) => {
             for error in warnings(&partial.when) {
@@ -50,14 +53,14 @@ pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleShape>, reader: 
         Err(errors) => {
             // If an invalid pattern was dropped, errors about the schedule as a whole, such as "never fires",
             // may be spurious.
-            let is_certain =
-                |error: &ScheduleDiagnostic| error.part != Part::Whole || partial.has_all_patterns;
-            errors
-                .into_iter()
-                .filter(is_certain)
-                .for_each(|error| reader.report(to_diagnostic(error, schedule, &partial)));
+            for error in errors {
+                if error.part != Part::Whole || partial.has_all_patterns {
+                    reader.report(to_diagnostic(error, schedule, &partial));
+                }
+            }
         }
     }
+
     warn_ignored_fields(&schedule.value.0, reader);
 }
 
@@ -88,7 +91,8 @@ pub(super) fn check_concurrency(job: &JobFields, reader: &mut Reader<'_>) {
         && data::declared(job).is_some();
     let catch_up = job.schedule.value().and_then(|schedule| schedule.0.catch_up.value());
     let error = |message: &str, help: &str| at.diagnostic(Code::IllegalValue, message).help(help);
-    reader.report(match at.value.overlap {
+
+    let diagnostic = match at.value.overlap {
         Some(_) if !has_schedule => {
             error("`overlap` applies only to a schedule", "remove it; other runs always wait for their turn")
         }
@@ -104,11 +108,13 @@ pub(super) fn check_concurrency(job: &JobFields, reader: &mut Reader<'_>) {
             let help = "set `overlap: buffer_all` to run them in order, or set `catch_up: latest`";
             Diagnostic { severity: Severity::Warning, ..error(&message, help) }
         }
-        None if at.value.is_unlimited() && is_input_triggered => {
-            error("a job that its inputs start needs a limit, because any number of windows can be ready", "set a number")
-        }
+        None if at.value.is_unlimited() && is_input_triggered => error(
+            "a job that its inputs start needs a limit, because any number of windows can be ready",
+            "set a number",
+        ),
         Some(_) | None => return,
-    });
+    };
+    reader.report(diagnostic);
 }
 
 /// Warns about fields that have no effect under the selected catch-up policy.

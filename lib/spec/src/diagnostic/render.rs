@@ -44,8 +44,10 @@ impl Diagnostic {
             Severity::Error => RED,
             Severity::Warning => YELLOW,
         };
+
         let head = paint(severity_style, &format!("{}[{}]", self.severity.as_str(), self.code));
         let mut text = format!("{head}: {}\n", paint(BOLD, &escape(&self.message)));
+
         let marks = self.marks(source);
         let width = marks.last().map_or(1, |mark| mark.span.line.to_string().len());
         let location = format!("{}:{}:{}", escape(source.name()), self.span.line, self.span.column);
@@ -54,6 +56,7 @@ impl Diagnostic {
         if !marks.is_empty() {
             push_line(&mut text, &format!("{:width$} {bar}", ""));
         }
+
         let mut shown = 0;
         for mark in &marks {
             let line = mark.span.line;
@@ -66,6 +69,7 @@ impl Diagnostic {
                 push_line(&mut text, &format!("{number} {bar} {}", excerpt.text));
             }
             shown = line;
+
             let sign = if mark.primary { "^" } else { "-" };
             let style = if mark.primary { severity_style } else { BLUE };
             let underline = format!("{} {}", sign.repeat(excerpt.length), escape(mark.label));
@@ -75,6 +79,7 @@ impl Diagnostic {
                 &format!("{:width$} {bar} {:before$}{underline}", "", "", before = excerpt.before),
             );
         }
+
         for why in &self.why {
             push_line(&mut text, &format!("{:width$} {} {}", "", paint(BLUE, "="), escape(why)));
         }
@@ -93,21 +98,25 @@ impl Diagnostic {
         for related in self.related.iter().filter(|related| related.span != self.span) {
             marks.push(Mark { span: related.span, label: &related.label, primary: false });
         }
+
         marks.retain(|mark| source.line(mark.span.line).is_some_and(|line| !line.is_empty()));
         marks.sort_by_key(|mark| mark.span);
         marks
     }
 
+    /// Returns the part of a line to show for a span, with secrets masked.
     fn excerpt(&self, source: &Source, span: Span) -> Excerpt {
         let line = source.line(span.line).unwrap_or("");
         let start = usize::try_from(span.column.saturating_sub(1)).unwrap_or(0);
         let length = usize::try_from(span.length.max(1)).unwrap_or(1);
+
         // Spans are measured in characters, but the excerpt must consist of whole grapheme clusters, so track
         // the character range of each cluster.
         let skipped = start.saturating_sub(EXCERPT_CHARACTERS_MAX);
         let rest = skip_characters(line, skipped);
         let window = &rest[..rest.len() - skip_characters(rest, 2 * EXCERPT_CHARACTERS_MAX).len()];
         let window = &azure::redact(window);
+
         let mut next = skipped;
         let clusters: Vec<_> = window
             .graphemes(true)
@@ -117,6 +126,8 @@ impl Diagnostic {
                 (from..next, cluster)
             })
             .collect();
+
+        // If the line is too long to show whole, start shortly before the span.
         let mut first = 0;
         if truncate(window, EXCERPT_MAX).len() < line.len() {
             let mut context = 0;
@@ -127,12 +138,14 @@ impl Diagnostic {
             });
             first = too_far.map_or(0, |at| at + 1);
         }
+
         let mut excerpt = Excerpt { text: String::new(), before: 0, length: 0 };
         let mut columns = 0;
         if skipped + first > 0 {
             excerpt.text.push('…');
             columns = 1;
         }
+
         for (characters, cluster) in &clusters[first..] {
             if characters.contains(&start) {
                 excerpt.before = columns;
@@ -141,6 +154,7 @@ impl Diagnostic {
                 excerpt.text.push('…');
                 break;
             }
+
             let length_before = excerpt.text.len();
             for (at, c) in characters.clone().zip(cluster.chars()) {
                 let is_hidden = self.hidden.iter().any(|hidden| span_contains(*hidden, span.line, at));
@@ -152,6 +166,7 @@ impl Diagnostic {
                 excerpt.length += added;
             }
         }
+
         if line.chars().count() <= start {
             excerpt.before = columns;
         }

@@ -45,6 +45,7 @@ impl Reader<'_> {
             let help = correction::expand(node, layout);
             return self.reject(self.type_error(node, "a map").why(why).maybe_help(help));
         };
+
         let mut map = CheckedMap {
             fields: BTreeMap::new(),
             rest: Vec::new(),
@@ -197,13 +198,14 @@ impl Reader<'_> {
             .or_else(|| transfer::misplaced_option_hint(&entry.key, layout))
             .or_else(|| misplaced::hint(&entry.key, map, self.path(), layout));
         let suggested = layout.suggest(&entry.key).filter(|name| !map.fields.contains_key(name));
+
         let executors: Vec<&str> = layout.names(Presence::Executor).collect();
-        let is_executor = misuse.is_none()
-            && !executors.is_empty()
-            && match suggested {
-                Some(name) => executors.contains(&name),
-                None => entry.value.get("command").is_some() || entry.value.get("image").is_some(),
-            };
+        let resembles_executor = match suggested {
+            Some(name) => executors.contains(&name),
+            None => entry.value.get("command").is_some() || entry.value.get("image").is_some(),
+        };
+        let is_executor = misuse.is_none() && !executors.is_empty() && resembles_executor;
+
         let context = self.context(layout);
         let diagnostic = if is_executor {
             let message = format!("unknown executor {} in {context}", quote(&entry.key));
@@ -220,6 +222,7 @@ impl Reader<'_> {
                 diagnostic
             }
         };
+
         let help = if entry.key == "<<" {
             Some(
                 "YAML 1.2 does not support merge keys; list the fields explicitly, or reuse a whole \
@@ -230,11 +233,12 @@ impl Reader<'_> {
             misuse
         } else if is_run_limit_in_trigger(&entry.key, layout) {
             Some("set `concurrency: { limit: N, overlap: POLICY }` at the top level of the job".to_owned())
+        } else if is_executor && suggested.is_none() {
+            nearest(&entry.key, executors.iter().copied()).map(did_you_mean)
         } else {
-            suggested
-                .or_else(|| nearest(&entry.key, executors.iter().copied().filter(|_| is_executor)))
-                .map(did_you_mean)
+            suggested.map(did_you_mean)
         };
+
         self.inside(&entry.key, |reader| reader.report(diagnostic.maybe_help(help)));
     }
 

@@ -28,6 +28,7 @@ impl Shape for Location {
             "to" => Transfer::destination_error(&location),
             _ => Transfer::location_error(&location),
         };
+
         let Some(error) = error else { return Some(Location(location)) };
         let message = format!("{} {error}", quote(&location.to_string()));
         reader.reject(reader.invalid_value(node.span, message))
@@ -57,10 +58,12 @@ impl Shape for ConditionShape {
                 error.help("to start at a time, use `schedule.at`; for a file, use `{ exists: PATH }`"),
             );
         }
+
         if !matches!(node.value, tree::Value::Map(_)) {
             let subject = read_location(node, reader)?;
             return validate_condition(node, reader, ConditionKind::Exists, subject, OptionTree::default());
         }
+
         let fields = ConditionFields::read(node, reader)?;
         let subjects = [
             (ConditionKind::Exists, &fields.exists),
@@ -70,6 +73,7 @@ impl Shape for ConditionShape {
             (ConditionKind::Command, &fields.command),
             (ConditionKind::Connection, &fields.connection),
         ];
+
         let mut given = subjects.into_iter().filter(|(_, slot)| !matches!(slot, Slot::Absent));
         let (Some((kind, subject)), None) = (given.next(), given.next()) else {
             if fields.incomplete {
@@ -80,6 +84,7 @@ impl Shape for ConditionShape {
                 reader.invalid_value(node.span, format!("a condition must have exactly one of {words}")),
             );
         };
+
         let settings = [
             ("min_count", fields.min_count.value().map(|count| count.0)),
             ("min_size", fields.min_size.value().map(|size| size.0)),
@@ -89,6 +94,7 @@ impl Shape for ConditionShape {
         ];
         let settings =
             settings.into_iter().filter_map(|(name, value)| Some((name, OptionValue::Number(value?))));
+
         let mut subject = subject.value()?.0.clone();
         if let ConditionKind::Exists | ConditionKind::Absent = kind {
             subject = read_location(node.get(kind.as_str())?, reader)?;
@@ -112,9 +118,10 @@ fn validate_condition(
         let message = format!("{} {error}", quote(&subject.to_string()));
         return reader.reject(reader.invalid_value(node.span, message));
     }
-    if let Some((name, _)) =
-        settings.iter().find(|(name, _)| (*name == "status") != (kind == ConditionKind::Http))
-    {
+
+    // `status` is the only setting of an HTTP condition, and no other condition has it.
+    let applies = |name: &str| (name == "status") == (kind == ConditionKind::Http);
+    if let Some((name, _)) = settings.iter().find(|(name, _)| !applies(name)) {
         let message = format!("{} does not apply to {}", quote(name), quote(kind.as_str()));
         return reader.reject(reader.invalid_value(node.span, message));
     }
@@ -130,6 +137,7 @@ impl Shape for WaitShape {
         if node.get("for").is_some() {
             return wait(&WaitFields::read(node, reader)?).map(WaitShape);
         }
+
         let conditions = match &node.value {
             tree::Value::List(items) if items.is_empty() || items.len() > CONDITIONS_MAX => {
                 let message = format!("expected 1 to {CONDITIONS_MAX} conditions");
@@ -173,6 +181,7 @@ impl Shape for SqlShape {
             statements: fields.run.value()?.0.iter().map(|statement| statement.value.0.clone()).collect(),
             transaction: fields.transaction.value()?.0,
         };
+
         match sql.validation_error() {
             Some(error) => reader.reject(reader.invalid_value(node.span, error)),
             None => Some(SqlShape(sql)),
@@ -194,6 +203,7 @@ impl Shape for RemoteShape {
         if fields.incomplete {
             return None;
         }
+
         let remote = remote(&fields)?;
         if let Some(error) = remote.validation_error() {
             return reader.reject(reader.invalid_value(node.span, error));
@@ -215,6 +225,7 @@ fn remote(fields: &RemoteFields) -> Option<Remote> {
     };
     let every = fields.every.value()?.0;
     let kind = fields.kind.value()?.0;
+
     let settings = [
         ("kind", (kind != Remote::DEFAULT_KIND).then(|| OptionValue::Text(Template::literal(kind)))),
         ("url", one(&fields.url)),

@@ -105,9 +105,12 @@ impl Shape for WindowShape {
         if !matches!(node.value, tree::Value::Map(_)) {
             return Some(WindowShape { size: SizeWord::read(node, reader)?.0, timezone: None });
         }
+
         let fields = WindowFields::read(node, reader)?;
         let size = fields.size.value()?.0;
-        if let Some(zone) = fields.timezone.valid().filter(|_| !size.has_zone()) {
+        if let Some(zone) = fields.timezone.valid()
+            && !size.has_zone()
+        {
             let diagnostic =
                 reader.invalid_value(zone.span, "minute and hour windows always use UTC; remove `timezone`");
             return reader.reject(diagnostic.why(

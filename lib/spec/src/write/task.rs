@@ -42,6 +42,7 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
         role: _,
         count: _,
     } = task;
+
     let StopOptions { signal, scope } = runtime.stop;
     let runs_on_node = task.executor().is_some();
     let (executor, settings) = executor(program, container, members);
@@ -51,6 +52,7 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
         .optional("cpu_max", cpu_max.map(|max| plain(format_args!("{max}m"))))
         .optional("disk_max", disk_max.map(size))
         .optional("processes", processes.map(plain));
+
     Map::new()
         .non_empty("semaphores", permits(semaphores))
         .field(executor, settings)
@@ -104,6 +106,7 @@ fn container_fields(image: &Template, command: &[Template], container: &Containe
         let protocol = if *udp { "/udp" } else { "" };
         (name, quoted(format_args!("{node}{container}{protocol}")))
     });
+
     Map::new()
         .field("image", quoted(image))
         .non_empty("command", list(command, quoted))
@@ -131,6 +134,7 @@ fn python(Python { entry, requirements, dependencies, index, preload }: &Python,
             .optional("username", username.as_ref().map(quoted))
             .optional("password", password)
     });
+
     let (key, value) = entry.field();
     Map::new()
         .field(key, quoted(value))
@@ -162,8 +166,10 @@ fn request(resource: &str, amount: u64) -> (String, Node) {
         CPU if !amount.is_multiple_of(1000) => plain(format_args!("{amount}m")),
         _ => plain(milli(amount)),
     };
+
     let is_plain = resource.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    (if is_plain { resource.to_owned() } else { double_quote(resource) }, amount)
+    let key = if is_plain { resource.to_owned() } else { double_quote(resource) };
+    (key, amount)
 }
 
 fn retry_policy(Retry { max_attempts, initial, factor_milli, max, jitter, on, not_on }: &Retry) -> Map {
@@ -172,6 +178,7 @@ fn retry_policy(Retry { max_attempts, initial, factor_milli, max, jitter, on, no
         .field("factor", plain(milli(u64::from(*factor_milli))))
         .field("max", plain(max))
         .optional("jitter", (*jitter != Millis(0)).then(|| plain(jitter)));
+
     Map::new()
         .field("max_attempts", plain(max_attempts))
         .field("backoff", backoff)

@@ -85,8 +85,12 @@ impl<'a> Endpoint<'a> {
         let (rest, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
         let first = authority.split(',').next().unwrap_or_default();
-        let with_port = first.rsplit_once(':').filter(|_| !first.ends_with(']'));
-        let (host, port) = with_port.map_or((first, None), |(host, port)| (host, Some(port)));
+
+        // The colons of an IPv6 address in brackets do not introduce a port.
+        let (host, port) = match first.rsplit_once(':') {
+            Some((host, port)) if !first.ends_with(']') => (host, Some(port)),
+            _ => (first, None),
+        };
         Endpoint { scheme, authority, host: host.trim_matches(['[', ']']), port, database, options }
     }
 }

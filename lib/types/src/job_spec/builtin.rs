@@ -169,6 +169,7 @@ impl Transfer {
         if self.expands("BERTH_TASK_INDEX") {
             return false;
         }
+
         let expanded = env.iter().filter(|(name, _)| self.expands(name)).map(|(_, value)| value);
         let all = self.templates().chain(expanded);
         let is_per_task = |variable: &Variable| {
@@ -199,19 +200,21 @@ impl Transfer {
 
     /// Returns an error message if the location is not a valid destination.
     pub fn destination_error(location: &Template) -> Option<String> {
-        let is_http = store(location).is_some_and(|(scheme, _)| WEB.contains(&scheme));
-        let web = || is_http.then(|| "is an HTTP URL, which can only be a source".to_owned());
+        if let Some(error) = Transfer::location_error(location) {
+            return Some(error);
+        }
+        if store(location).is_some_and(|(scheme, _)| WEB.contains(&scheme)) {
+            return Some("is an HTTP URL, which can only be a source".to_owned());
+        }
+
         let text = location.to_string();
         let is_relative =
             store(location).is_none() && !text.starts_with(['/', '$']) && !text.starts_with(COMMAND);
-        let ephemeral = || {
-            is_relative.then(|| {
-                "is in the task's working directory, which is deleted with the task: use /PATH, \
-                 ${run.dir}/PATH or az://CONNECTION/CONTAINER/PATH"
-                    .to_owned()
-            })
-        };
-        Transfer::location_error(location).or_else(web).or_else(ephemeral)
+        is_relative.then(|| {
+            "is in the task's working directory, which is deleted with the task: use /PATH, \
+             ${run.dir}/PATH or az://CONNECTION/CONTAINER/PATH"
+                .to_owned()
+        })
     }
 
     /// Returns an error message if the location is invalid.
@@ -222,9 +225,14 @@ impl Transfer {
         }
 
         let hint = "use a local path, az://CONNECTION/CONTAINER/PATH, s3://CONNECTION/BUCKET/PATH, gs://CONNECTION/BUCKET/PATH, sftp://CONNECTION/PATH, hdfs://CONNECTION/PATH, pg://CONNECTION/SCHEMA.TABLE, mysql://CONNECTION/TABLE, mssql://CONNECTION/SCHEMA.TABLE, oracle://CONNECTION/SCHEMA.TABLE, aztable://CONNECTION/TABLE, es://CONNECTION/INDEX, solr://CONNECTION/COLLECTION, mongodb://CONNECTION/COLLECTION, cassandra://CONNECTION/TABLE, kafka://CONNECTION/TOPIC, connector://CONNECTION/TABLE, https://... or pipe:COMMAND";
+        if text.is_empty() || text == COMMAND {
+            return Some(format!("is empty: {hint}"));
+        }
+        if text.starts_with(COMMAND) {
+            return None;
+        }
+
         match store(location) {
-            _ if text.is_empty() || text == COMMAND => Some(format!("is empty: {hint}")),
-            _ if text.starts_with(COMMAND) => None,
             None => {
                 let scheme = text.split(':').next().unwrap_or_default();
                 let has_known_scheme =
@@ -416,7 +424,11 @@ impl TaskSpec {
     pub fn shard_error(&self) -> Option<&'static str> {
         let ProgramSpec::Transfer(transfer) = &self.program else { return None };
         let is_array = !matches!(self.count, Count::Single | Count::Fixed(1));
-        (is_array && transfer.commands().next().is_some() && transfer.is_sharded(&self.env)).then_some(
+        if !is_array || transfer.commands().next().is_none() || !transfer.is_sharded(&self.env) {
+            return None;
+        }
+
+        Some(
             "a `pipe:` command cannot be split among the tasks of an array; remove `count`, or name a \
              per-task variable in the command, as in `pipe:./dump.sh $BERTH_TASK_INDEX`",
         )
@@ -480,12 +492,14 @@ mod tests {
         let transfer = Transfer::new(location("az://lake/raw/${run.date}/"), location("${run.dir}/in"));
         assert_eq!(transfer.connections().collect::<Vec<_>>(), ["lake"]);
         assert!(!transfer.is_fenced() && transfer.is_sharded(&[]));
+
         let own = Transfer { to: location("/x/${task.index}"), ..transfer.clone() };
         let looks_up = Transfer {
             options: test_options(r#"{"rows": {"lookup": [{"from": "pg://crm/regions_${task.index}"}]}}"#),
             ..transfer.clone()
         };
         assert!(!own.is_sharded(&[]) && !looks_up.is_sharded(&[]));
+
         let env = [("FILE".to_owned(), location("${task.value}"))];
         let piped = Transfer { from: location("pipe:cat \"$FILE\""), ..transfer.clone() };
         assert!(transfer.is_sharded(&env) && piped.is_sharded(&[]) && !piped.is_sharded(&env));
@@ -498,9 +512,11 @@ mod tests {
             let to_command = Transfer { to: location(command), ..transfer.clone() };
             assert_eq!(to_command.is_sharded(&env), is_sharded, "{command}");
         }
+
         let both = Transfer::new(location("pipe:ls"), piped.from.clone());
         assert!(!both.is_sharded(&env));
         assert_eq!(looks_up.connections().collect::<Vec<_>>(), ["crm", "lake"]);
+
         for (text, is_valid) in [
             ("/data", true),
             ("${run.dir}/x", true),
@@ -519,6 +535,7 @@ mod tests {
         ] {
             assert_eq!(Transfer::location_error(&location(text)).is_none(), is_valid, "{text}");
         }
+
         for (text, is_valid) in
             [("https://h/x", false), ("lake/raw/x/", false), ("${run.dir}/x", true), ("pipe:cat", true)]
         {

@@ -79,12 +79,15 @@ impl Input {
         let text = self.uri.to_string();
         let is_known =
             text.starts_with('/') || text.starts_with("file://") || self.uri.connection().is_some();
-        let condition = Condition {
+        if !is_known || self.optional {
+            return None;
+        }
+
+        Some(Condition {
             kind: ConditionKind::Exists,
             subject: self.uri.0.clone(),
             settings: OptionTree::default(),
-        };
-        (is_known && !self.optional).then_some(condition)
+        })
     }
 }
 
@@ -139,12 +142,14 @@ impl Uri {
                  are allowed"
             ));
         }
+
         if text.len() > URI_BYTES_MAX || text.contains(char::is_control) {
             return Some(format!("must be a single line of at most {URI_BYTES_MAX} bytes"));
         }
         if let Some(letter) = format::missing_specifier(&self.format("", "")) {
             return Some(format!("has no `%{letter}`, so later time windows would overwrite earlier ones"));
         }
+
         match text.split_once("://") {
             Some((store, _)) if super::builtin::has_connections(store) => Transfer::location_error(&self.0),
             Some((store, _)) if store.chars().all(char::is_alphanumeric) => None,
@@ -197,17 +202,20 @@ impl JobSpec {
                 "the job uses `{used}` but has no time windows; declare `outputs`, or add `window: day`"
             ));
         };
+
         let lists = data.outputs.iter().map(|output| output.readers.len());
         if lists.chain([data.inputs.len(), data.outputs.len()]).any(|length| length > DATA_ITEMS_MAX) {
             return Some(format!(
                 "`inputs`, `outputs` and `readers` are limited to {DATA_ITEMS_MAX} items each"
             ));
         }
+
         let producers = data.inputs.iter().map(|input| &input.from).filter(|name| !name.is_empty());
         let mut tenants = producers.chain(data.outputs.iter().flat_map(|output| &output.readers));
         if !tenants.all(|name| NameKind::Object.is_valid(name)) {
             return Some(format!("a tenant name must have {}", NameKind::Object.rule()));
         }
+
         if let Some((uri, diagnostic)) = data.uris().find_map(|uri| Some((uri, uri.validation_error()?))) {
             return Some(azure::redact(&format!("`{uri}` {diagnostic}")));
         }
@@ -217,20 +225,25 @@ impl JobSpec {
                 param.name
             ));
         }
+
         let bytes = |uri: &Uri, back: u32| {
             let locations = uri.size().map_or(1, |part| data.size.parts(part) * (u64::from(back) + 1));
             locations * (uri.format(&self.tenant, &self.name).len() as u64 + 3)
         };
         let read: u64 = data.inputs.iter().map(|input| bytes(&input.uri, input.lookback)).sum();
-        if read.max(data.outputs.iter().map(|output| bytes(&output.uri, 0)).sum()) > ALL_URIS_BYTES_MAX {
+        let written: u64 = data.outputs.iter().map(|output| bytes(&output.uri, 0)).sum();
+        if read.max(written) > ALL_URIS_BYTES_MAX {
             return Some(format!(
                 "the input or output URIs of one run exceed {ALL_URIS_BYTES_MAX} bytes in total; add an \
             upstream job with smaller time windows"
             ));
         }
-        if let Some(error) = self.unknown_writer_error(data) {
-            return Some(error);
-        }
+
+        self.unknown_writer_error(data).or_else(|| self.partial_transfer_error(data))
+    }
+
+    /// Returns an error message if a transfer's location covers only a part of the job's time window.
+    fn partial_transfer_error(&self, data: &Data) -> Option<String> {
         self.tasks.iter().find_map(|task| {
             let ProgramSpec::Transfer(Transfer { from, to, .. }) = &task.program else { return None };
             let part = [from, to].into_iter().filter_map(|location| Uri(location.clone()).size()).min()?;
@@ -308,6 +321,7 @@ impl Queue {
         // The name of the poison queue is seven characters longer, and Azure allows 63.
         const QUEUE_NAME_MAX: usize = 56;
         const TOPIC_NAME_MAX: usize = 249;
+
         let text = self.location.to_string();
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let name = rest.split_once('/').map_or("", |(_, name)| name);
@@ -363,6 +377,7 @@ impl JobSpec {
         if events.files.is_some() && events.queue.is_some() {
             return Some("`events` cannot have both `files` and `queue`; use two jobs".into());
         }
+
         if events.names.len() > NAMES_MAX || !events.names.iter().all(|name| NameKind::Object.is_valid(name))
         {
             return Some(format!(
@@ -370,6 +385,7 @@ impl JobSpec {
                 NameKind::Object.rule()
             ));
         }
+
         if !self.params.iter().any(|param| param.name == EVENTS_PARAM && param.kind == ParamKind::Text) {
             return Some(format!(
                 "parameter `{EVENTS_PARAM}` receives the run's events and must be of type text"
@@ -381,12 +397,16 @@ impl JobSpec {
                 param.name
             ));
         }
-        let max_len = NAME_MAX - events.polled()?.0.len();
+
+        // The remaining rules concern the poller, which a job with only `names` does not have.
+        let (suffix, _) = events.polled()?;
+        let max_len = NAME_MAX - suffix.len();
         if self.name.len() > max_len {
             return Some(format!(
                 "the name of a job that sets `events.files` or `events.queue` is limited to {max_len} characters"
             ));
         }
+
         let Some(files) = &events.files else { return events.queue.as_ref()?.validation_error() };
         let text = files.to_string();
         if let Some(error) = azure::location_error(&text) {
@@ -396,8 +416,9 @@ impl JobSpec {
         let is_supported = ["/", "file://", "az://", "s3://", "sftp://", "hdfs://"]
             .iter()
             .any(|start| text.starts_with(start));
-        if !is_supported || files.variables().next().is_some() || !(text.ends_with('/') || text.contains('*'))
-        {
+        let is_fixed = files.variables().next().is_none();
+        let is_directory_or_glob = text.ends_with('/') || text.contains('*');
+        if !is_supported || !is_fixed || !is_directory_or_glob {
             return Some(format!(
                 "`{text}` is not a fixed directory: use /PATH/, az://CONNECTION/CONTAINER/PATH/, or \
                  a glob such as /PATH/**/*.csv"
@@ -413,6 +434,7 @@ impl JobSpec {
         let (suffix, condition) = events.polled()?;
         let first = self.tasks.iter().find(|task| task.service.is_none() && task.boundary().is_none())?;
         let wait = Wait { every: events.every, ..Wait::until(vec![condition]) };
+
         Some(JobSpec {
             service: None,
             metadata: Metadata::default(),
@@ -433,8 +455,8 @@ impl JobSpec {
             notify: self.notify.clone(),
             deadline: None,
             upload: None,
-            // Each run continues from the checkpoint of the previous one.
             semaphores: [].into(),
+            // Each run continues from the checkpoint of the previous one.
             concurrency_limit: events.queue.as_ref().map(|_| 1),
         })
     }

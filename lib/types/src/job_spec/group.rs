@@ -66,14 +66,21 @@ pub fn is_full_name(name: &str) -> bool {
 /// Finds the task that `reader` means by `name`: in its own group, or else in the nearest one around it that has such
 /// a task, or else in the job. `find` looks up a full name.
 pub fn resolve_name<T>(reader: &str, name: &str, find: impl Fn(&str) -> Option<T>) -> Option<T> {
-    let mut candidates = scopes_of(reader).map(|scope| format!("{scope}.{name}"));
     let mut means_itself = false;
-    let found = candidates.find_map(|full| {
-        means_itself |= full == reader;
-        if full == reader { None } else { find(&full) }
-    });
-    // A task hides no other one from itself.
-    found.or_else(|| find(name)).or_else(|| means_itself.then(|| find(reader)).flatten())
+    for scope in scopes_of(reader) {
+        let full = format!("{scope}.{name}");
+        if full == reader {
+            means_itself = true;
+        } else if let Some(found) = find(&full) {
+            return Some(found);
+        }
+    }
+
+    // A task that uses its own name means a namesake further out, and itself only if there is none.
+    match find(name) {
+        None if means_itself => find(reader),
+        found => found,
+    }
 }
 
 impl TaskSpec {
@@ -145,14 +152,18 @@ pub fn link_groups(tasks: &mut [TaskSpec]) {
     if groups.is_empty() {
         return;
     }
+
     let mut members: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
     for (position, task) in (0..=u16::MAX).zip(tasks.iter_mut()) {
         let parent = scope_of(&task.name).and_then(|scope| groups.get(scope)).copied();
         task.flow.group = if task.is_exit() { groups.get(&task.name).copied() } else { parent };
-        if let Some(parent) = parent.filter(|_| !task.is_entry()) {
+        if let Some(parent) = parent
+            && !task.is_entry()
+        {
             members.entry(parent.exit).or_default().push(position);
         }
     }
+
     let mapped_entries: Vec<Option<u16>> =
         tasks.iter().map(|task| mapped_entry(task, tasks, &groups)).collect();
     for ((position, task), mapped) in (0..=u16::MAX).zip(tasks).zip(&mapped_entries) {
@@ -161,8 +172,11 @@ pub fn link_groups(tasks: &mut [TaskSpec]) {
             task.after = members.remove(&position).unwrap_or_default();
             task.trigger = Trigger::NoneFailed;
         }
+
         task.after.retain(|at| *at != group.entry);
         task.after.push(group.entry);
+
+        // Within a mapped group, each index waits only for the same index of its upstream tasks.
         let has_same_items =
             |at: &u16| mapped.is_some() && mapped_entries.get(usize::from(*at)) == Some(mapped);
         task.flow.after_each = task.after.iter().copied().filter(has_same_items).collect();

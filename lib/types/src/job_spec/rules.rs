@@ -104,9 +104,11 @@ impl JobSpec {
             upload,
             concurrency_limit,
         } = self;
+
         valid_name("tenant", tenant, NameKind::Object)?;
         valid_name("name", name, NameKind::Object)?;
         check_metadata(metadata)?;
+
         in_range("priority", Some(*priority), limits::PRIORITY)?;
         in_range("concurrency", *concurrency_limit, limits::ACTIVE_RUNS)?;
         duration("timeout", *timeout, limits::TIMEOUT)?;
@@ -114,21 +116,28 @@ impl JobSpec {
         check_permits(semaphores)?;
         duration("cleanup_timeout", *cleanup_timeout, limits::TIMEOUT)?;
         duration("deadline", deadline.map(|deadline| deadline.after), limits::TIMEOUT)?;
+
         let is_upload_name = upload.as_deref().is_none_or(|upload| parse_name(upload).is_some());
         ensure("upload", is_upload_name, "expected a tenant, a dot, and the digest of a manifest")?;
-        schedule.iter().try_for_each(check_schedule)?;
-        after.iter().try_for_each(check_upstream_jobs)?;
+
+        if let Some(schedule) = schedule {
+            check_schedule(schedule)?;
+        }
+        if let Some(after) = after {
+            check_upstream_jobs(after)?;
+        }
+
+        let is_triggered = schedule.is_some() || after.is_some();
         if *depends_on_past {
-            ensure(
-                "depends_on_past",
-                schedule.is_some() || after.is_some(),
-                "requires `schedule` or `after`",
-            )?;
+            ensure("depends_on_past", is_triggered, "requires `schedule` or `after`")?;
             let reason = "cannot be combined with `inputs`, `outputs` or `window`, whose windows are rebuilt in any order";
             ensure("depends_on_past", data.is_none(), reason)?;
         }
-        notify.iter().try_for_each(|channels| check_channels(channels))?;
-        check_params(params, (schedule.is_some() || after.is_some()) && !self.is_template())?;
+
+        if let Some(channels) = notify {
+            check_channels(channels)?;
+        }
+        check_params(params, is_triggered && !self.is_template())?;
 
         ensure("tasks", !tasks.is_empty(), "must not be empty")?;
         at_most("tasks", tasks.len(), TASKS_MAX)?;
@@ -142,8 +151,12 @@ impl JobSpec {
         service::check(self)?;
         check_tenancy(self, tenancy)?;
 
-        data.iter().try_for_each(check_data)?;
-        events.iter().try_for_each(check_events)?;
+        if let Some(data) = data {
+            check_data(data)?;
+        }
+        if let Some(events) = events {
+            check_events(events)?;
+        }
         no_error("outputs", self.data_error())?;
         no_error("events", self.events_error())
     }
@@ -166,6 +179,7 @@ fn check_metadata(Metadata { description, owner, labels }: &Metadata) -> Checked
     at_most("description", description.len(), DESCRIPTION_BYTES_MAX)?;
     at_most("owner", owner.len(), OWNER_BYTES_MAX)?;
     at_most("labels", labels.len(), LABELS_MAX)?;
+
     let invalid = labels.iter().flat_map(|(key, value)| [key, value]).find(|text| !is_label(text));
     no_error(
         "labels",
@@ -188,6 +202,7 @@ fn check_self_deadlock(job: &JobSpec, task: &TaskSpec) -> Checked {
         "semaphores",
         held.map(|name| format!("the run already holds `{name}`; remove it from the task or from the job")),
     )?;
+
     let awaits_itself =
         matches!(task.control(), Some(Control::Await(run)) if run.job == job.name && run.date.is_none());
     ensure(
@@ -224,11 +239,13 @@ fn check_schedule(Schedule { when, overlap: _, catch_up, jitter, count }: &Sched
         at_most(field, patterns.len(), PATTERNS_MAX)?;
         patterns.iter().try_for_each(|pattern| check_pattern(field, pattern))?;
     }
+
     if let Some(rule) = &when.business_days {
         let field = "schedule.business_days";
         rule.calendar.iter().try_for_each(|name| valid_name(field, name, NameKind::Object))?;
         no_error(field, rule.validation_error())?;
     }
+
     at_most("schedule.timezone", when.timezone.len(), ZONE_BYTES_MAX)?;
     in_range("schedule.not_before", when.not_before.map(|at| at.0), limits::TIME)?;
     in_range("schedule.not_after", when.not_after.map(|at| at.0), limits::TIME)?;
@@ -255,9 +272,11 @@ fn check_upstream_jobs(after: &UpstreamJobs) -> Checked {
     at_most("after.jobs", jobs.len(), AFTER_MAX)?;
     jobs.iter().try_for_each(|job| valid_name("after.jobs", job, NameKind::Object))?;
     distinct("after.jobs", jobs)?;
+
     at_most("after.jobs", after.entries().len(), AFTER_MAX)?;
     tasks.values().flatten().try_for_each(|task| valid_task_name("after.jobs", task))?;
     tasks.values().try_for_each(|tasks| distinct("after.jobs", tasks))?;
+
     let awaits_success = tasks.is_empty() || *on == UpstreamResult::Succeeded;
     ensure("after.on", awaits_success, "must be `succeeded` if `after` names a task")?;
     ensure("after.allow_gaps", !allow_gaps || *join == JoinPolicy::Window, "requires `join: window`")
@@ -270,6 +289,7 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
         valid_name("params", name, NameKind::Object)?;
         at_most(format_args!("params.{name}.description"), description.len(), PARAM_BYTES_MAX)?;
         check_options(&format!("params.{name}.options"), *kind, options)?;
+
         let field = format!("params.{name}.default");
         let Some(default) = default else {
             ensure(field, !starts_automatically, "is required because the job starts automatically")?;
@@ -277,6 +297,7 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
         };
         at_most(&field, default.to_string().len(), PARAM_BYTES_MAX)?;
         no_nul(&field, default)?;
+
         let is_unavailable = |used: &&Variable| {
             used.param().is_some() || matches!(used, Variable::Output { .. } | Variable::FailedTasks)
         };
@@ -284,6 +305,7 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
             &field,
             default.variables().find(is_unavailable).map(|used| format!("cannot use `{used}`")),
         )?;
+
         let error = match default.to_literal() {
             Some(value) => param.mismatch(&value).map(|expected| format!("expected {expected}")),
             None => matches!(kind, ParamKind::Choice | ParamKind::List | ParamKind::Json)
@@ -302,8 +324,10 @@ fn check_tenancy(job: &JobSpec, tenancy: &Tenancy) -> Checked {
         }
         Tenancy::Template(children) => &**children,
     };
+
     except.iter().try_for_each(|tenant| valid_name("for_each_tenant.except", tenant, NameKind::Object))?;
     at_most("for_each_tenant.params", params.values().flatten().count(), TENANT_VALUES_MAX)?;
+
     let counts: Vec<&Param> = job.count_params().collect();
     for (tenant, values) in params {
         valid_name("for_each_tenant.params", tenant, NameKind::Object)?;
@@ -322,6 +346,7 @@ fn check_options(field: &str, kind: ParamKind, options: &[String]) -> Checked {
         ParamKind::List => {}
         _ => ensure(field, options.is_empty(), "requires `type: choice` or `type: list`")?,
     }
+
     at_most(field, options.iter().map(String::len).sum(), PARAM_BYTES_MAX)?;
     let are_valid = options.iter().all(|option| !option.is_empty() && !option.contains('\0'));
     ensure(field, are_valid, "values must not be empty or contain a NUL byte")?;
@@ -329,15 +354,23 @@ fn check_options(field: &str, kind: ParamKind, options: &[String]) -> Checked {
 }
 
 fn check_data(data: &Data) -> Checked {
-    at_most("window.timezone", data.timezone.len(), if data.size.has_zone() { ZONE_BYTES_MAX } else { 0 })?;
-    data.inputs
-        .iter()
-        .try_for_each(|input| in_range("inputs.lookback", Some(input.lookback), limits::LOOKBACK))
+    let zone_bytes_max = if data.size.has_zone() { ZONE_BYTES_MAX } else { 0 };
+    at_most("window.timezone", data.timezone.len(), zone_bytes_max)?;
+
+    for input in &data.inputs {
+        in_range("inputs.lookback", Some(input.lookback), limits::LOOKBACK)?;
+    }
+    Ok(())
 }
 
 fn check_events(Events { names: _, files, queue, every, quiet, max_wait, max }: &Events) -> Checked {
-    files.iter().try_for_each(|files| no_nul("events.files", files))?;
-    queue.iter().try_for_each(|queue| no_nul("events.queue", &queue.location))?;
+    if let Some(files) = files {
+        no_nul("events.files", files)?;
+    }
+    if let Some(queue) = queue {
+        no_nul("events.queue", &queue.location)?;
+    }
+
     duration("events.every", *every, limits::EVENT_POLL)?;
     duration("events.quiet", *quiet, limits::EVENT_QUIET)?;
     duration("events.max_wait", *max_wait, limits::EVENT_WAIT)?;
@@ -345,7 +378,7 @@ fn check_events(Events { names: _, files, queue, every, quiet, max_wait, max }: 
 }
 
 fn ensure(field: impl Display, holds: bool, message: impl Display) -> Checked {
-    no_error(field, (!holds).then_some(message))
+    if holds { Ok(()) } else { Err(Violation::new(field, message)) }
 }
 
 fn no_error(field: impl Display, error: Option<impl Display>) -> Checked {

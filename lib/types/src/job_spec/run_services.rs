@@ -35,22 +35,30 @@ pub struct RunServices {
 impl RunServices {
     /// Returns `None` if the job has no run-scoped services.
     pub fn of(spec: &JobSpec) -> Option<RunServices> {
-        let mut services = spec.has_run_services().then(RunServices::default)?;
+        if !spec.has_run_services() {
+            return None;
+        }
+
+        let mut services = RunServices::default();
         for (position, task) in (0u16..).zip(&spec.tasks) {
             let inherit = |sets: &[ServiceSet]| {
-                let upstream = task.after.iter().filter(|_| task.role == TaskRole::Main);
-                upstream.fold(ServiceSet::default(), |all, &at| {
+                if task.role != TaskRole::Main {
+                    return ServiceSet::default();
+                }
+                task.after.iter().fold(ServiceSet::default(), |all, &at| {
                     all | services.only(at) | sets.get(usize::from(at)).copied().unwrap_or_default()
                 })
             };
             let used = inherit(&services.used);
-            let required = inherit(&services.required);
-            services.used.push(used);
-            services.required.push(if task.trigger.forbids_failure() {
-                required
+            let required = if task.trigger.forbids_failure() {
+                inherit(&services.required)
             } else {
                 ServiceSet::default()
-            });
+            };
+
+            services.used.push(used);
+            services.required.push(required);
+
             if task.service.is_some() && services.positions.len() < RUN_SERVICES_MAX {
                 services.positions.push(position);
             } else if used != ServiceSet::default() {
@@ -105,8 +113,9 @@ impl Footprint {
         if task.control().is_some() {
             return Footprint::default();
         }
+
         let needs_all = task.service.is_some() || task.placement.gang;
-        let tasks = task.count.fixed_size().filter(|_| needs_all).unwrap_or(1);
+        let tasks = if needs_all { task.count.fixed_size().unwrap_or(1) } else { 1 };
         let resources =
             task.resources.iter().map(|(name, amount)| (name.clone(), amount.saturating_mul(tasks)));
         Footprint { resources: resources.collect(), burst: task.memory_burst().saturating_mul(tasks), tasks }

@@ -164,7 +164,7 @@ impl Permission {
 
     /// Returns the constraint that a node meets if it grants this permission to a tenant.
     pub fn constraint(&self, tenant: &str) -> Constraint {
-        let port = self.value.clone().filter(|_| self.is_for_port());
+        let port = if self.is_for_port() { self.value.clone() } else { None };
         let values = std::iter::once(tenant.to_owned()).chain(port).collect();
         Constraint { attribute: self.attribute(), op: ConstraintOp::Grants, values }
     }

@@ -160,6 +160,7 @@ impl Template {
         let mut pieces = Vec::new();
         let mut plain = String::new();
         let mut at = 0;
+
         while let Some(found) = text[at..].find('$') {
             let dollar = at + found;
             plain.push_str(&text[at..dollar]);
@@ -172,6 +173,7 @@ impl Template {
                 let name = &text[start..start + length];
                 let variable = Variable::parse(name)
                     .ok_or_else(|| Error::Undefined { at: start, name: name.to_owned() })?;
+
                 if !plain.is_empty() {
                     pieces.push(Piece::Text(std::mem::take(&mut plain)));
                 }
@@ -182,6 +184,7 @@ impl Template {
                 at = dollar + 1;
             }
         }
+
         plain.push_str(&text[at..]);
         if !plain.is_empty() {
             pieces.push(Piece::Text(plain));
@@ -324,9 +327,11 @@ impl Variable {
         if let Some((_, variable)) = PLAIN_VARIABLES.iter().find(|(known, _)| *known == name) {
             return Some(variable.clone());
         }
+
         let word = |text: &str| {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
         };
+
         if let Some(expression) = DateExpression::parse(name) {
             return expression.ok().map(Variable::Date);
         }
@@ -350,6 +355,7 @@ impl Variable {
                 None => word(param).then(|| Variable::Param(param.to_owned())),
             };
         }
+
         let (task, key) = name.strip_prefix("tasks.")?.rsplit_once(".outputs.")?;
         let (key, element) = match key.strip_suffix(']').and_then(|key| key.split_once('[')) {
             Some((key, "index")) => (key, Element::OwnIndex),
@@ -357,11 +363,11 @@ impl Variable {
             Some((key, index)) => (key, Element::At(index.parse().ok()?)),
             None => (key, Element::All),
         };
-        (task.split('.').all(word) && word(key)).then(|| Variable::Output {
-            task: task.to_owned(),
-            key: key.to_owned(),
-            element,
-        })
+
+        if !task.split('.').all(word) || !word(key) {
+            return None;
+        }
+        Some(Variable::Output { task: task.to_owned(), key: key.to_owned(), element })
     }
 }
 

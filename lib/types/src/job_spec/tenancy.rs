@@ -75,9 +75,10 @@ impl JobSpec {
                 param.default = Some(Template::literal(value));
             }
         }
+
         let starts_automatically =
             spec.schedule.is_some() || spec.after.is_some() || spec.data.is_some() || spec.events.is_some();
-        if let Some(Param { name, .. }) = spec.required_param().filter(|_| starts_automatically) {
+        if starts_automatically && let Some(Param { name, .. }) = spec.required_param() {
             return Err(format!(
                 "parameter `{name}` has no value; set `for_each_tenant.params.{child}.{name}`, or give it a default"
             ));

@@ -229,6 +229,7 @@ impl Step {
             let earlier = PreviousTasks { first: self.first_task, opened: self.opened };
             Arc::make_mut(retries.get_or_insert_default()).previous.push(earlier);
         }
+
         Step {
             retries,
             attempts: self.attempts,
@@ -244,7 +245,10 @@ impl Step {
 
     /// Returns the nodes that placement must avoid because they lack the binary or image.
     pub fn excluded_nodes(&self) -> Option<&Arc<Vec<NodeHandle>>> {
-        self.missing_on.as_ref().filter(|_| !self.missing_everywhere)
+        if self.missing_everywhere {
+            return None;
+        }
+        self.missing_on.as_ref()
     }
 
     /// Returns the number of tasks that have a result.
@@ -336,7 +340,10 @@ impl Step {
     /// Reverses [`Step::add_result`].
     pub fn remove_result(&mut self, reason: &EndReason) {
         self.update_counters(reason, |counter| *counter -= 1);
-        self.skip_reason = self.skip_reason.filter(|_| self.skipped > 0);
+
+        if self.skipped == 0 {
+            self.skip_reason = None;
+        }
         if reason.is_failure() && self.failed == self.not_run {
             self.first_failure = (self.failed > 0).then_some(EndReason::UpstreamFailed);
         }
@@ -357,7 +364,11 @@ impl Step {
             EndReason::Rejected(_) => (&mut self.failed, Some(&mut self.rejected)),
             _ => (&mut self.failed, None),
         };
-        std::iter::once(total).chain(part).for_each(update);
+
+        update(total);
+        if let Some(part) = part {
+            update(part);
+        }
     }
 
     /// Returns the state in which the step ends, once all of its tasks have finished.
@@ -396,29 +407,36 @@ impl Step {
 
     /// Tallies the results of the finished tasks. `spec` is the step's own.
     pub fn results(&self, spec: &TaskSpec) -> ResultCounts {
+        if self.is_ended() && self.has_one_result() {
+            return spec.classify(ResultCounts::one(self.single_result()));
+        }
+
         let is_stopped =
             matches!(self.first_failure, Some(EndReason::Cancelled(_) | EndReason::UpstreamFailed));
         let never_placed = if self.is_ended() && is_stopped { self.size - self.opened } else { 0 };
         let not_run = self.failed.min(self.not_run + never_placed);
         let rejected = self.rejected.min(self.failed - not_run);
-        let counts = match (self.state, &self.first_failure) {
-            _ if !(self.is_ended() && self.has_one_result()) => ResultCounts {
-                succeeded: self.succeeded as usize,
-                failed: (self.failed - not_run - rejected) as usize,
-                not_run: not_run as usize,
-                rejected: (rejected + self.not_approved) as usize,
-                skipped: (self.skipped - self.not_approved) as usize,
-            },
-            (StepState::Succeeded, _) => ResultCounts::one(StepResult::Succeeded),
-            (_, Some(EndReason::Cancelled(_) | EndReason::TimedOut | EndReason::Skipped(_))) => {
-                ResultCounts::one(StepResult::NotRun)
-            }
-            (_, Some(failure)) => ResultCounts::one(failure.result()),
-            (_, None) => ResultCounts::one(
-                EndReason::Skipped(self.skip_reason.unwrap_or(SkipReason::Upstream)).result(),
-            ),
-        };
-        spec.classify(counts)
+
+        spec.classify(ResultCounts {
+            succeeded: self.succeeded as usize,
+            failed: (self.failed - not_run - rejected) as usize,
+            not_run: not_run as usize,
+            rejected: (rejected + self.not_approved) as usize,
+            skipped: (self.skipped - self.not_approved) as usize,
+        })
+    }
+
+    /// Returns the result of a finished step that counts as one task.
+    fn single_result(&self) -> StepResult {
+        if self.state == StepState::Succeeded {
+            return StepResult::Succeeded;
+        }
+
+        match &self.first_failure {
+            Some(EndReason::Cancelled(_) | EndReason::TimedOut | EndReason::Skipped(_)) => StepResult::NotRun,
+            Some(failure) => failure.result(),
+            None => EndReason::Skipped(self.skip_reason.unwrap_or(SkipReason::Upstream)).result(),
+        }
     }
 
     /// Returns the step's overall result, or `None` if it has not finished. `spec` is the step's own.

@@ -18,6 +18,7 @@ use crate::v1::transfer_program::Only;
 
 pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec, Error> {
     let templates = |texts: Vec<String>, field| convert_each(texts, field, |text| parse_template(&text, ""));
+
     Ok(match program {
         v1::task_spec::Program::Exec(exec) => {
             ProgramSpec::Exec { command: templates(exec.command, "exec.command")? }
@@ -28,12 +29,7 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
         },
         v1::task_spec::Program::Python(python) => ProgramSpec::Python {
             python: Python {
-                entry: match python.entry {
-                    Some(Entry::Script(path)) => PythonEntry::Script(path),
-                    Some(Entry::Module(name)) => PythonEntry::Module(name),
-                    Some(Entry::Code(text)) => PythonEntry::Code(text),
-                    None => return Err(Error::at("python.entry", ErrorKind::Missing)),
-                },
+                entry: entry_from_proto(python.entry)?,
                 requirements: python.requirements,
                 preload: python.preload,
                 dependencies: python.dependencies,
@@ -105,6 +101,15 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
     })
 }
 
+fn entry_from_proto(entry: Option<Entry>) -> Result<PythonEntry, Error> {
+    match entry {
+        Some(Entry::Script(path)) => Ok(PythonEntry::Script(path)),
+        Some(Entry::Module(name)) => Ok(PythonEntry::Module(name)),
+        Some(Entry::Code(text)) => Ok(PythonEntry::Code(text)),
+        None => Err(Error::at("python.entry", ErrorKind::Missing)),
+    }
+}
+
 fn condition_from_proto(condition: v1::Condition) -> Result<Condition, Error> {
     Ok(Condition {
         kind: ConditionKind::from_proto(condition.kind, "kind")?,
@@ -156,6 +161,7 @@ fn port_to_proto(port: &Port) -> v1::Port {
 pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
     let Container { entrypoint, work_dir, tmpfs, shared_memory, ports, pull_secret } = &task.container;
     let to_strings = |command: &[Template]| command.iter().map(Template::to_string).collect();
+
     match &task.program {
         ProgramSpec::Exec { command } => {
             v1::task_spec::Program::Exec(v1::ExecProgram { command: to_strings(command) })
@@ -164,6 +170,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             v1::task_spec::Program::Container(v1::ContainerProgram {
                 image: image.to_string(),
                 command: to_strings(command),
+                // An empty list means "unset" in protobuf, so one empty word stands for a cleared entrypoint.
                 entrypoint: match entrypoint.as_deref() {
                     None => Vec::new(),
                     Some([]) => vec![String::new()],

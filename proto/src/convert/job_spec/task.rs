@@ -100,6 +100,7 @@ fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
         || Error::at("allow_failure", ErrorKind::Invalid("expected `true`, a number or a percentage"));
     let allow_failure = (!task.allow_failure.is_empty())
         .then(|| AllowFailure::parse(&task.allow_failure).ok_or_else(invalid));
+
     Ok(ControlFlow {
         setup: task.setup,
         fail_fast: task.fail_fast,
@@ -159,29 +160,14 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         allow_failure: task.flow.allow_failure.map(|allowed| allowed.to_string()).unwrap_or_default(),
         skip_exit_codes: task.flow.skip_exit_codes.clone(),
         role: task.role.to_proto(),
-        count: Some(match &task.count {
-            Count::Single => v1::task_spec::Count::Single(v1::Single {}),
-            Count::Fixed(count) => v1::task_spec::Count::Fixed(*count),
-            Count::Param(name) => v1::task_spec::Count::CountParam(name.clone()),
-            Count::Each(values) => v1::task_spec::Count::Each(v1::Values { values: values.clone() }),
-            Count::LengthOf { task, key } => {
-                v1::task_spec::Count::LengthOf(v1::LengthOf { task: u32::from(*task), key: key.clone() })
-            }
-        }),
+        count: Some(count_to_proto(&task.count)),
         program: Some(program::to_proto(task)),
         resources: task.resources.clone(),
         memory_max_bytes: task.memory_max,
         env: program::settings_to_proto(&task.env),
         service: task.service.as_deref().map(service::task_to_proto),
-        retry: (task.service.is_none() || task.retry != Retry::default()).then(|| v1::Retry {
-            max_attempts: Some(task.retry.max_attempts),
-            initial: Some(duration_to_proto(task.retry.initial)),
-            factor_milli: Some(task.retry.factor_milli),
-            max: Some(duration_to_proto(task.retry.max)),
-            jitter: Some(duration_to_proto(task.retry.jitter)),
-            on: task.retry.on.iter().map(FailureKind::to_string).collect(),
-            not_on: task.retry.not_on.iter().map(FailureKind::to_string).collect(),
-        }),
+        retry: (task.service.is_none() || task.retry != Retry::default())
+            .then(|| retry_to_proto(&task.retry)),
         timeout: task.runtime.timeout.map(duration_to_proto),
         stop_grace: Some(duration_to_proto(task.runtime.stop_grace)),
         stop_signal: task.runtime.stop.signal.map_or(0, StopSignal::to_proto),
@@ -245,6 +231,30 @@ fn count_from_proto(count: v1::task_spec::Count) -> Result<Count, Error> {
             Count::LengthOf { task: narrow(task, u16::MAX.into(), "length_of.task")?, key }
         }
     })
+}
+
+fn count_to_proto(count: &Count) -> v1::task_spec::Count {
+    match count {
+        Count::Single => v1::task_spec::Count::Single(v1::Single {}),
+        Count::Fixed(count) => v1::task_spec::Count::Fixed(*count),
+        Count::Param(name) => v1::task_spec::Count::CountParam(name.clone()),
+        Count::Each(values) => v1::task_spec::Count::Each(v1::Values { values: values.clone() }),
+        Count::LengthOf { task, key } => {
+            v1::task_spec::Count::LengthOf(v1::LengthOf { task: u32::from(*task), key: key.clone() })
+        }
+    }
+}
+
+fn retry_to_proto(retry: &Retry) -> v1::Retry {
+    v1::Retry {
+        max_attempts: Some(retry.max_attempts),
+        initial: Some(duration_to_proto(retry.initial)),
+        factor_milli: Some(retry.factor_milli),
+        max: Some(duration_to_proto(retry.max)),
+        jitter: Some(duration_to_proto(retry.jitter)),
+        on: retry.on.iter().map(FailureKind::to_string).collect(),
+        not_on: retry.not_on.iter().map(FailureKind::to_string).collect(),
+    }
 }
 
 fn retry_from_proto(retry: v1::Retry) -> Result<Retry, Error> {

@@ -88,13 +88,16 @@ impl Query {
                 _ => query.clauses.push(clause(alternatives)?),
             }
         }
+
         // Users paste whole messages, so punctuation between words is ignored.
         let had_clauses = !query.clauses.is_empty();
         query.clauses.retain(|clause| !clause.terms.is_empty());
         if had_clauses && query.clauses.is_empty() {
             return Err(Error::NoWords(text.trim().to_owned()));
         }
-        if query.clauses.iter().flat_map(|clause| &clause.terms).flat_map(Term::words).count() > WORDS_MAX {
+
+        let words = query.clauses.iter().flat_map(|clause| &clause.terms).flat_map(Term::words);
+        if words.count() > WORDS_MAX {
             return Err(Error::TooLong);
         }
         if query.time_ms.start > now_ms.saturating_add(CLOCK_SKEW_MS) {
@@ -109,6 +112,7 @@ fn parts(text: &str) -> Result<Vec<&str>, Error> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Error::TooLong);
     }
+
     let mut is_quoted = false;
     let parts = text.split(|ch: char| {
         is_quoted ^= ch == '"';
@@ -120,14 +124,19 @@ fn parts(text: &str) -> Result<Vec<&str>, Error> {
 
 /// Splits a qualified name, as in `job:acme/orders` or `task:load[3]`, into two fields.
 fn qualified_name(part: &str) -> Option<[(Field, &str); 2]> {
-    match part.split_once(':').filter(|_| !part.contains([',', '"']))? {
+    if part.contains([',', '"']) {
+        return None;
+    }
+
+    match part.split_once(':')? {
         ("job", name) => {
-            name.split_once('/').map(|(tenant, job)| [(Field::Tenant, tenant), (Field::Job, job)])
+            let (tenant, job) = name.split_once('/')?;
+            Some([(Field::Tenant, tenant), (Field::Job, job)])
         }
-        ("task", name) => name
-            .strip_suffix(']')?
-            .split_once('[')
-            .map(|(task, index)| [(Field::Task, task), (Field::Index, index)]),
+        ("task", name) => {
+            let (task, index) = name.strip_suffix(']')?.split_once('[')?;
+            Some([(Field::Task, task), (Field::Index, index)])
+        }
         _ => None,
     }
 }
@@ -143,6 +152,7 @@ fn clause(alternatives: &[&str]) -> Result<Clause, Error> {
     if alternatives.windows(2).any(is_group) || alternatives.iter().any(|part| part.starts_with("-(")) {
         return Err(Error::Brackets);
     }
+
     let mut clause = Clause { is_negated: false, terms: Vec::new() };
     for side in alternatives.split(|part| *part == "OR") {
         let [part] = *side else { return Err(Error::Or) };
@@ -166,38 +176,49 @@ fn terms(part: &str) -> Result<Vec<Term>, Error> {
         if matches!(name, "since" | "until") {
             return Err(Error::TimeInClause);
         }
+
         // `error:`, `db:5432` and `https://host` are plain text.
         let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase());
         if is_name && values.starts_with(char::is_alphanumeric) && values.contains(char::is_alphabetic) {
             return Err(Error::UnknownField(name.to_owned()));
         }
     }
+
     if part == "NOT" {
         return Err(Error::Not);
     }
+
     let mut phrase = text::folded(part);
     if phrase == " " {
         return Ok(Vec::new());
     }
+
     let stem = part.trim_end_matches('*');
     if stem.contains('*') && !stem.contains('"') {
         return Err(Error::Star(part.to_owned()));
     }
     if stem.len() < part.len() {
+        // Without its final space, the phrase also matches longer words.
         phrase.pop();
     }
     Ok(vec![Term::Phrase(phrase)])
 }
 
 fn field_term(field: Field, name: &str, value: &str) -> Result<Term, Error> {
+    if value.is_empty() {
+        return Err(Error::NoValue(name.to_owned()));
+    }
+    if value.contains(['/', '[']) {
+        return Err(Error::TwoNames(value.to_owned()));
+    }
+
     let one_of =
         |known: &'static [&'static str]| match known.iter().find(|word| word.eq_ignore_ascii_case(value)) {
             Some(word) => Ok((*word).to_owned()),
             None => Err(Error::UnknownValue { name: name.to_owned(), value: value.to_owned(), known }),
         };
+
     let value = match field {
-        _ if value.is_empty() => return Err(Error::NoValue(name.to_owned())),
-        _ if value.contains(['/', '[']) => return Err(Error::TwoNames(value.to_owned())),
         Field::Kind => one_of(&["log", "event", "error", "audit"])?,
         Field::Level => one_of(&["error", "warn", "info", "debug"])?,
         Field::Stream => one_of(&["stdout", "stderr"])?,

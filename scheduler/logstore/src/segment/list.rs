@@ -5,7 +5,6 @@
 //! 64-bit integers.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -161,11 +160,14 @@ pub(crate) fn rebuild(segment: &[u8]) -> io::Result<(Vec<u8>, ChunkEntry)> {
 /// Lazily iterates over the rows of a chunk list, last row first.
 pub(crate) fn read_reversed(path: &Path) -> io::Result<impl Iterator<Item = Row> + use<>> {
     const BLOCK_BYTES: usize = 512 * ROW_BYTES;
-    let file = File::open(path)?;
+    let file = super::open_file(path)?;
     let length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
     let blocks = (0..length).step_by(BLOCK_BYTES).rev().map_while(move |at| {
         let mut block = vec![0; BLOCK_BYTES.min(length - at)];
-        file.read_exact_at(&mut block, at as u64).ok()?;
+        if let Err(error) = file.read_exact_at(&mut block, at as u64) {
+            tracing::warn!(offset = at, %error, "cannot read a list of log chunks");
+            return None;
+        }
         Some(block.as_chunks().0.iter().rev().map(Row::read).collect::<Vec<Row>>())
     });
     Ok(blocks.flatten())

@@ -26,12 +26,14 @@ pub(super) fn for_capacity(state: &State, handle: StepHandle, survey: &Survey<'_
     if missing == 0 {
         return Vec::new();
     }
+
     let mut advice = from_pools(state, step, missing);
     advice.extend(survey.advice(state, step, !advice.is_empty()));
     // Without an eligible node, a smaller gang would not start either.
     if state.placed_together(step) > 1 && !survey.full.is_empty() {
         advice.extend(for_gang(state, handle, &survey.full, missing));
     }
+
     if advice.is_empty() && state.tables().nodes().is_empty() {
         advice.push("add a node".to_owned());
     }
@@ -39,10 +41,13 @@ pub(super) fn for_capacity(state: &State, handle: StepHandle, survey: &Survey<'_
     advice
 }
 
+/// Says for each autoscaling pool how it could make room for the `missing` tasks.
 fn from_pools(state: &State, step: &Step, missing: u64) -> Vec<String> {
+    // A new node cannot help a task whose files are on an existing one.
     if state.affinities(step).iter().any(|tie| tie.home().is_some()) {
         return Vec::new();
     }
+
     let advice = scaling::offers_for(state, state.step_class(step)).map(|offer| {
         let pool = offer.pool;
         if state.scale_up_error(pool).is_some() {
@@ -70,11 +75,15 @@ fn for_gang(state: &State, handle: StepHandle, nodes: &[NodeHandle], missing: u6
     } else {
         format!("free up or add capacity for {missing} more of the gang's tasks")
     };
+
     let retried = state.run(step.run).times_retried();
     let timeout = Timer::GangTimeout { step: handle, attempts: step.attempts, retried };
-    let end = state.tables().timers().iter().find(|((_, timer), ())| *timer == timeout);
-    let end = end.map(|((at, _), ())| format!("; the task's `gang_timeout` expires at {}", at.rfc3339()));
-    [capacity, format!("lower `count`, or remove `gang` from the spec{}", end.unwrap_or_default())]
+    let deadline = match state.tables().timers().iter().find(|((_, timer), ())| *timer == timeout) {
+        Some(((at, _), ())) => format!("; the task's `gang_timeout` expires at {}", at.rfc3339()),
+        None => String::new(),
+    };
+
+    [capacity, format!("lower `count`, or remove `gang` from the spec{deadline}")]
 }
 
 /// Suggests a guarantee for the step's tenant, if other tenants are using enough capacity above their own
@@ -87,10 +96,13 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
     let mut missing = u64::from(gang_size);
     let mut short = BTreeSet::new();
     let mut nodes = nodes.iter();
+
+    // Find room for every task, and note the resources that would have to be taken from borrowers.
     while missing > 0 {
         let handle = *nodes.next()?;
         let node = state.node(handle);
         let holders = holders(state, &[handle]);
+
         let free = |resource| {
             node.capacity.get(resource).saturating_sub(state.index().used_on(handle).get(resource))
         };
@@ -99,17 +111,21 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
             let above_guarantee = |other| quotas.account(other).own.borrowed(resource);
             borrowers.map(|(other, (_, used))| used.get(resource).min(above_guarantee(*other))).sum()
         };
-        let slots =
-            request.iter().map(|(resource, requested)| (free(resource) + borrowed(resource)) / requested);
-        let slots = slots.fold(missing.min(size::node_fits(&node.facts, state.task_spec(step))), u64::min);
-        short.extend(
-            request
-                .iter()
-                .filter(|(resource, requested)| free(*resource) < requested * slots)
-                .map(|(resource, _)| resource),
-        );
+
+        let mut slots = missing.min(size::node_fits(&node.facts, state.task_spec(step)));
+        for (resource, requested) in request.iter() {
+            slots = slots.min((free(resource) + borrowed(resource)) / requested);
+        }
+
+        for (resource, requested) in request.iter() {
+            if free(resource) < requested * slots {
+                short.insert(resource);
+            }
+        }
         missing -= slots;
     }
+
+    // Leave out the resources of which enough is guaranteed already.
     let balance = &quotas.account(tenant).tree;
     let requested = request.times(gang_size);
     short.retain(|resource| balance.unused(*resource) < requested.get(*resource));
@@ -157,10 +173,12 @@ pub(super) fn is_paused(excess: &Excess<'_>) -> bool {
     excess.rule == Rule::Running && excess.limit == 0
 }
 
+/// Suggests how to get a task within the limit that it exceeds.
 pub(super) fn for_excess(excess: &Excess<'_>) -> String {
     let Excess { tenant, resource, .. } = excess;
     let needed = excess.used.saturating_add(excess.unlent).saturating_add(excess.requested);
     let display = |amount| exact(resource, amount);
+
     let change = match excess.rule {
         Rule::Limit => format!("run `berth tenant apply {tenant} --limit {resource}={}`", display(needed)),
         Rule::Running if is_paused(excess) => format!("run `berth tenant apply {tenant} --max-running none`"),
@@ -171,6 +189,7 @@ pub(super) fn for_excess(excess: &Excess<'_>) -> String {
         ),
         Rule::Lending => "raise the lending limits of other tenants, or add a node".to_owned(),
     };
+
     if excess.requested > excess.limit || excess.used == 0 {
         change
     } else {

@@ -1,3 +1,5 @@
+//! Predicts when the attempts on a disconnected node are rescheduled.
+
 use berth_state::State;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle};
 use berth_types::time::Timestamp;
@@ -18,15 +20,15 @@ pub struct Disconnection {
 pub fn attempt_disconnection(state: &State, handle: AttemptHandle) -> Option<Disconnection> {
     let attempt = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live())?;
     let since = state.tables().nodes().get(attempt.node)?.disconnected_since()?;
+
     // If the node was connected when a maintenance window started, it counts as connected until the window
     // ends.
-    let maintenance = state
-        .tables()
-        .header
-        .maintenance
-        .filter(|maintenance| since >= maintenance.started)
-        .map_or(since, |maintenance| maintenance.until);
-    let reschedule_at = state.abandon_after(attempt).map(|timeout| since.max(maintenance) + timeout);
+    let connected_until = match state.tables().header.maintenance {
+        Some(maintenance) if since >= maintenance.started => since.max(maintenance.until),
+        _ => since,
+    };
+
+    let reschedule_at = state.abandon_after(attempt).map(|timeout| connected_until + timeout);
     Some(Disconnection { node: attempt.node, since, reschedule_at })
 }
 
@@ -36,9 +38,11 @@ pub fn step_disconnection(state: &State, handle: StepHandle) -> Option<Disconnec
     if state.step(handle).live == 0 {
         return None;
     }
+
     let index = state.index();
     let attempts = index.disconnected().iter().flat_map(|node| index.attempts_on(*node));
     let of_step = attempts.filter(|attempt| state.task(state.attempt(*attempt).task).step == handle);
+
     let disconnections = of_step.filter_map(|attempt| attempt_disconnection(state, attempt));
     disconnections.min_by_key(|disconnection| disconnection.reschedule_at.unwrap_or(Timestamp::MAX))
 }

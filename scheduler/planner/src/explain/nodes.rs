@@ -1,3 +1,5 @@
+//! Finds out what keeps a task off each node, and puts that into words.
+
 use std::collections::BTreeMap;
 
 use berth_state::{Affinity, State};
@@ -83,37 +85,53 @@ impl<'a> Survey<'a> {
         let ties = state.affinities(step);
         let mut survey = Survey::default();
         let pinned = state.pinned_node(step.run);
-        for (handle, node) in
-            state.tables().nodes().iter().filter(|(node, _)| pinned.is_none_or(|only| only == *node))
-        {
-            survey.reserved.extend(reserved.includes(handle).then_some(node.name.as_str()));
-            let (blocker, has) = match blocker(state, handle, node, class, &ties, step) {
-                Some(found) => found,
-                None => match reserved.tasks_that_fit(state, step, handle) {
-                    0 => {
-                        survey.backfill_until = survey.backfill_until.max(reserved.usable_until(handle));
-                        (Blocker::Reserved, 0)
-                    }
-                    tasks => {
-                        survey.capacity.get_or_insert((node, 0)).1 += tasks;
-                        survey.full.extend((state.placed_together(step) > 1).then_some(handle));
-                        continue;
-                    }
-                },
-            };
-            survey.full.extend(matches!(blocker, Blocker::Full(_) | Blocker::Reserved).then_some(handle));
-            let entry = survey.blocked.entry(blocker).or_insert(Blocked {
-                count: 0,
-                nearest: 0,
-                example: node,
-                names: Vec::new(),
-            });
-            entry.names.insert(if has > entry.nearest { 0 } else { entry.names.len() }, &node.name);
-            entry.names.truncate(NAMES_MAX);
-            entry.count += 1;
-            entry.nearest = entry.nearest.max(has);
+
+        for (handle, node) in state.tables().nodes().iter() {
+            if pinned.is_some_and(|only| only != handle) {
+                continue;
+            }
+            if reserved.includes(handle) {
+                survey.reserved.push(node.name.as_str());
+            }
+
+            if let Some((blocker, available)) = blocker(state, handle, node, class, &ties, step) {
+                survey.add_blocked(handle, node, blocker, available);
+                continue;
+            }
+
+            let tasks = reserved.tasks_that_fit(state, step, handle);
+            if tasks == 0 {
+                survey.backfill_until = survey.backfill_until.max(reserved.usable_until(handle));
+                survey.add_blocked(handle, node, Blocker::Reserved, 0);
+                continue;
+            }
+
+            let (_, total) = survey.capacity.get_or_insert((node, 0));
+            *total += tasks;
+            if state.placed_together(step) > 1 {
+                survey.full.push(handle);
+            }
         }
         survey
+    }
+
+    /// Adds a node to its blocker's group. `available` is how much it has of the insufficient resource, if there is one.
+    fn add_blocked(&mut self, handle: NodeHandle, node: &'a Node, blocker: Blocker, available: u64) {
+        if matches!(blocker, Blocker::Full(_) | Blocker::Reserved) {
+            self.full.push(handle);
+        }
+
+        let empty = Blocked { count: 0, nearest: 0, example: node, names: Vec::new() };
+        let group = self.blocked.entry(blocker).or_insert(empty);
+        group.count += 1;
+
+        if available > group.nearest {
+            group.nearest = available;
+            group.names.insert(0, &node.name);
+        } else {
+            group.names.push(&node.name);
+        }
+        group.names.truncate(NAMES_MAX);
     }
 
     /// Returns the number of tasks that fit now.
@@ -124,26 +142,37 @@ impl<'a> Survey<'a> {
     /// Suggests how to make nodes eligible, easiest fix first.
     pub(super) fn advice(&self, state: &State, step: &Step, has_pool: bool) -> Vec<String> {
         let class = state.class(state.step_class(step));
+        let mut suggestions = Vec::from_iter(self.timeout_advice(state, step));
+
         if let Some(home) = only_node(state, step)
             && let Some(node) = state.tables().nodes().get(home)
         {
             let is_reserved = self.full.contains(&home) && state.placed_together(step) == 1;
-            let found = blocker(state, home, node, class, &state.affinities(step), step)
-                .or(is_reserved.then_some((Blocker::Reserved, 0)))
-                .filter(|(found, _)| *found != Blocker::FilesElsewhere);
-            let only = |nearest| Blocked { count: 1, nearest, example: node, names: vec![&node.name] };
-            let by_blocker =
-                found.map(|(found, nearest)| self.advice_for(state, found, &only(nearest), step));
-            return self.timeout_advice(state, step).into_iter().chain(by_blocker).collect();
+            let found = blocker(state, home, node, class, &state.affinities(step), step);
+
+            let (cause, nearest) = match found {
+                None if is_reserved => (Blocker::Reserved, 0),
+                None | Some((Blocker::FilesElsewhere, _)) => return suggestions,
+                Some(found) => found,
+            };
+            let only = Blocked { count: 1, nearest, example: node, names: vec![&node.name] };
+            suggestions.push(self.advice_for(state, cause, &only, step));
+            return suggestions;
         }
-        let helpful = self.blocked.iter().rev().filter(|(blocker, _)| {
-            let needs_other_node_type =
-                matches!(blocker, Blocker::NoExecutor | Blocker::Unmet(_) | Blocker::Small(_));
-            let frees_one_slot = matches!(blocker, Blocker::Full(_));
-            !(needs_other_node_type && has_pool || frees_one_slot && state.placed_together(step) > 1)
-        });
-        let by_blocker = helpful.map(|(blocker, nodes)| self.advice_for(state, *blocker, nodes, step));
-        self.timeout_advice(state, step).into_iter().chain(by_blocker).collect()
+
+        for (blocker, nodes) in self.blocked.iter().rev() {
+            let is_helpful = match blocker {
+                // A pool that can add a suitable node has its own advice.
+                Blocker::NoExecutor | Blocker::Unmet(_) | Blocker::Small(_) => !has_pool,
+                // Room for one more task does not start a gang.
+                Blocker::Full(_) => state.placed_together(step) <= 1,
+                _ => true,
+            };
+            if is_helpful {
+                suggestions.push(self.advice_for(state, *blocker, nodes, step));
+            }
+        }
+        suggestions
     }
 
     fn advice_for(&self, state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> String {
@@ -191,6 +220,7 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
             }
         };
     }
+
     let nodes = state.tables().nodes();
     if nodes.is_empty() {
         return "the cluster has no nodes".to_owned();
@@ -198,6 +228,7 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
     if let Some(never) = size::too_large(state, state.task_spec(step)) {
         return format!("never fits: {never}");
     }
+
     let survey = Survey::of(state, step, reserved);
     let gang_size = state.placed_together(step);
     let capacity = survey.capacity();
@@ -207,6 +238,7 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
     if let Some((node, _)) = survey.capacity {
         return format!("node {} has capacity; waiting for a placement pass", node.name);
     }
+
     let parts: Vec<String> = survey.excluded(state, step).into_iter().map(|nodes| nodes.text).collect();
     let surveyed = match state.pinned_node(step.run).and_then(|node| nodes.get(node)) {
         Some(node) => format!("only node {} is eligible (`per_node`)", node.name),
@@ -225,10 +257,9 @@ fn explain_pinned(
 ) -> String {
     let class = state.class(state.step_class(step));
     let ties = &state.affinities(step);
-    let (words, are, were) = match tie.volume {
-        None => (tie.describe(), "are", "were"),
-        Some(_) => (tie.describe(), "is", "was"),
-    };
+    let words = tie.describe();
+    let (are, were) = if tie.volume.is_some() { ("is", "was") } else { ("are", "were") };
+
     let Some(node) = state.tables().nodes().get(home) else {
         let help = tie.volume.map_or_else(String::new, |name| {
             let tenant = &state.tenant(state.tenant_of_step(step)).name;
@@ -236,6 +267,7 @@ fn explain_pinned(
         });
         return format!("its {words} {were} on a node that was removed{help}");
     };
+
     let problem = match blocker(state, home, node, class, ties, step) {
         None | Some((Blocker::Reserved, _)) => match reserved.tasks_that_fit(state, step, home) {
             0 => "is reserved for another task".to_owned(),
@@ -282,6 +314,7 @@ fn explain_pinned(
             format!("is full: {}", portion(state, class, resource, has, "free"))
         }
     };
+
     format!("its {words} {are} on node {}, which {problem}", node.name)
 }
 
@@ -317,6 +350,7 @@ fn blocker(
     if node.unhealthy.is_some() || !node.accepts_assignments() {
         return Some((Blocker::Unhealthy, 0));
     }
+
     match node.facts.executors.get(&class.executor) {
         None => return Some((Blocker::NoExecutor, 0)),
         Some(offer) if !offer.ready => return Some((Blocker::ExecutorDown, 0)),
@@ -326,6 +360,7 @@ fn blocker(
         let position = class.constraints.iter().position(|constraint| constraint == unmet);
         return Some((Blocker::Unmet(position.unwrap_or(0)), 0));
     }
+
     if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&handle)) {
         return Some((Blocker::MissingProgram, 0));
     }
@@ -338,16 +373,20 @@ fn blocker(
     if state.disk_quota_rejection(step, node).is_some() {
         return Some((Blocker::OverDiskQuota, 0));
     }
+
     let used = state.index().used_on(handle);
     let short = |(resource, requested)| {
         let all = node.capacity.get(resource);
         let free = all.saturating_sub(used.get(resource));
-        match (all < requested, free < requested) {
-            (true, _) => Some((Blocker::Small(resource), all)),
-            (false, true) => Some((Blocker::Full(resource), free)),
-            (false, false) => None,
+        if all < requested {
+            Some((Blocker::Small(resource), all))
+        } else if free < requested {
+            Some((Blocker::Full(resource), free))
+        } else {
+            None
         }
     };
+
     // Prefer `Small` to `Full`, because waiting does not help a node that is too small.
     class.resources.iter().filter_map(short).min_by_key(|(blocker, _)| *blocker)
 }
@@ -357,6 +396,7 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
     let count = nodes.count;
     let plural = |one: &'static str, more: &'static str| if count == 1 { one } else { more };
     let portion = |resource, which: &str| portion(state, class, resource, nodes.nearest, which);
+
     match blocker {
         Blocker::OtherTenants => format!("{count} bound to other tenants"),
         Blocker::Lost => format!("{count} lost"),
@@ -400,13 +440,14 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
 
 /// Returns the node to which a step is tied by its files or by name. No change to another node helps such a step.
 fn only_node(state: &State, step: &Step) -> Option<NodeHandle> {
-    let home = state.affinities(step).into_iter().find_map(Affinity::home);
-    home.or_else(|| {
-        let mut constraints = state.class(state.step_class(step)).constraints.iter();
-        let by_name = constraints
-            .find(|constraint| constraint.attribute == "name" && constraint.op == ConstraintOp::Equal)?;
-        state.node_named(by_name.values.first()?)
-    })
+    if let Some(home) = state.affinities(step).into_iter().find_map(Affinity::home) {
+        return Some(home);
+    }
+
+    let mut constraints = state.class(state.step_class(step)).constraints.iter();
+    let by_name = constraints
+        .find(|constraint| constraint.attribute == "name" && constraint.op == ConstraintOp::Equal)?;
+    state.node_named(by_name.values.first()?)
 }
 
 /// Returns true if a node's services alone leave less than `requested` of a resource.
@@ -422,6 +463,7 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> 
     let class = state.class(state.step_class(step));
     let node = nodes.names[0];
     let or_add_node = if only_node(state, step).is_some() { "" } else { ", or add a node" };
+
     match blocker {
         Blocker::OtherTenants => {
             "ask an operator to bind a node to your tenant with `berth node bind`".to_owned()
@@ -475,11 +517,8 @@ fn portion(state: &State, class: &RequestClass, resource: ResourceHandle, has: u
 
 /// Names what `distinct` keeps a step's tasks apart from.
 fn sibling(state: &State, step: &Step) -> &'static str {
-    state
-        .run(step.run)
-        .cause
-        .instance_index()
-        .map_or("another task of the array", |_| "another instance of the service")
+    let is_instance = state.run(step.run).cause.instance_index().is_some();
+    if is_instance { "another instance of the service" } else { "another task of the array" }
 }
 
 fn unhealthy_reason(node: &Node) -> &str {

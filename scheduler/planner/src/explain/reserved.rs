@@ -1,3 +1,5 @@
+//! Accounts for the capacity that looks free but is held for other steps.
+
 use std::collections::BTreeMap;
 
 use berth_state::quota::{Excess, Quota};
@@ -30,16 +32,20 @@ impl ReservedCapacity {
             on_nodes: BTreeMap::new(),
             usable_until: BTreeMap::new(),
         };
-        let nodes = state.tables().nodes().iter().take_while(|_| !reserved.quotas.unlent().is_empty());
-        for (handle, node) in nodes.filter(|(_, node)| node.unschedulable_reason().is_none()) {
-            let mut free = node.capacity.clone();
-            free.saturating_sub(state.index().used_on(handle));
-            reserved.cluster.add(&free);
+
+        // Only lending limits depend on the free capacity.
+        if !reserved.quotas.unlent().is_empty() {
+            let nodes = state.tables().nodes().iter();
+            for (handle, node) in nodes.filter(|(_, node)| node.unschedulable_reason().is_none()) {
+                let mut free = node.capacity.clone();
+                free.saturating_sub(state.index().used_on(handle));
+                reserved.cluster.add(&free);
+            }
         }
 
         let withholding = Withholding::new(state, state.step(handle));
-        for (other, reservation) in state.reservations().into_iter().take_while(|(other, _)| *other != handle)
-        {
+        let earlier = state.reservations().into_iter().take_while(|(other, _)| *other != handle);
+        for (other, reservation) in earlier {
             let step = state.step(other);
             let tasks = reservation.tasks(state.placed_together(step));
             if withholding.holds_quota(reservation) {
@@ -90,6 +96,7 @@ impl ReservedCapacity {
         let mut free = state.node(node).capacity.clone();
         free.saturating_sub(state.index().used_on(node));
         free.saturating_sub(self.on_nodes.get(&node).unwrap_or(&Resources::NONE));
+
         let max_tasks = if state.task_spec(step).one_per_node { 1 } else { step.size.into() };
         state
             .request_of(step)
@@ -105,6 +112,7 @@ pub(super) fn describe(state: &State, reservation: &Reservation) -> Option<Strin
     let first = reservation.nodes.first()?;
     let others = if reservation.nodes.iter().all(|node| node == first) { "" } else { " and others" };
     let location = format!("node {}{others}", state.tables().nodes().get(*first)?.name);
+
     Some(match (reservation.kind, reservation.free_at) {
         (ReservationKind::Preempts, _) => {
             format!("preemption in progress: stopping other tenants' tasks on {location}")

@@ -25,9 +25,9 @@ pub(super) fn node_fits(facts: &NodeFacts, task: &TaskSpec) -> u64 {
 /// maximum size.
 pub(super) fn cluster_fits(state: &State, task: &TaskSpec) -> u64 {
     let present = state.tables().nodes().iter().map(|(_, node)| node_fits(&node.facts, task));
-    present
-        .chain(scaling::offers(state).map(|offer| node_fits(&offer.facts, task) * u64::from(offer.headroom)))
-        .sum()
+    let potential =
+        scaling::offers(state).map(|offer| node_fits(&offer.facts, task) * u64::from(offer.headroom));
+    present.chain(potential).sum()
 }
 
 pub(super) fn any_node(state: &State, matches: impl Fn(&NodeFacts) -> bool) -> bool {
@@ -40,18 +40,22 @@ pub(super) fn too_large(state: &State, task: &TaskSpec) -> Option<String> {
     if any_node(state, |facts| node_fits(facts, task) > 0) {
         return None;
     }
+
     let mut texts = Vec::new();
     for (name, requested) in requests(task) {
         let text = format!("{} {name}", resources::display(name, requested));
         let present = state.tables().nodes().iter().map(|(_, node)| capacity_of(&node.facts, name));
-        match present.chain(scaling::offers(state).map(|offer| capacity_of(&offer.facts, name))).max()? {
-            0 => return Some(format!("it requests {text}, but no node has any")),
-            largest if largest < requested => {
-                let largest = resources::display(name, largest);
-                return Some(format!("it requests {text}, but the largest node has {largest}"));
-            }
-            _ => texts.push(text),
+        let potential = scaling::offers(state).map(|offer| capacity_of(&offer.facts, name));
+        let largest = present.chain(potential).max()?;
+
+        if largest == 0 {
+            return Some(format!("it requests {text}, but no node has any"));
         }
+        if largest < requested {
+            let largest = resources::display(name, largest);
+            return Some(format!("it requests {text}, but the largest node has {largest}"));
+        }
+        texts.push(text);
     }
     Some(format!("no single node has {}", texts.join(" and ")))
 }

@@ -1,3 +1,5 @@
+//! Assembles the explanation that `berth why` shows for a queued step.
+
 use std::collections::BTreeMap;
 
 use berth_state::State;
@@ -26,14 +28,20 @@ pub struct Explanation {
 
 /// Explains a step, or returns `None` if it is not waiting for placement.
 pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
-    let key = state.queue_key(handle).filter(|_| state.permit_wait_reason(state.step(handle)).is_none())?;
+    let key = state.queue_key(handle)?;
     let step = state.step(handle);
+    if state.permit_wait_reason(step).is_some() {
+        return None;
+    }
+
     let reserved = ReservedCapacity::for_step(state, handle);
     let quotas = &state.index().quotas;
     let ahead = state.queue_of(key.tenant).take_while(|other| **other < key);
     let tasks_ahead = ahead.map(|other| u64::from(state.placeable(state.step(other.step)))).sum();
+
     let survey = Survey::of(state, step, &reserved);
     let excluded = survey.excluded(state, step);
+
     if let Some(excess) = reserved.excess(state, step) {
         let descendants = quotas
             .accounts()
@@ -41,11 +49,13 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
         let holders = descendants
             .map(|(tenant, account)| (tenant, (account.own.running, account.own.used.clone())))
             .collect();
-        let capacity_advice = advice::for_capacity(state, handle, &survey).into_iter().take(1);
-        let advice = [advice::for_excess(&excess)]
-            .into_iter()
-            .chain(capacity_advice.map(|text| format!("and also {text}")))
-            .collect();
+
+        // Raising the limit is not enough if the nodes are full too.
+        let mut advice = vec![advice::for_excess(&excess)];
+        if let Some(text) = advice::for_capacity(state, handle, &survey).first() {
+            advice.push(format!("and also {text}"));
+        }
+
         return Some(Explanation {
             tasks_ahead,
             excluded,
@@ -54,6 +64,7 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
             advice,
         });
     }
+
     let holders = holders(state, &survey.full);
     let advice = advice::for_capacity(state, handle, &survey);
     Some(Explanation { tasks_ahead, excluded, holders, withholders: Vec::new(), advice })
@@ -63,6 +74,7 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
 fn withholders(state: &State, tenant: TenantHandle, excess: &Excess<'_>) -> Vec<TenantHandle> {
     let quotas = &state.index().quotas;
     let Some(&resource) = state.index().resources().get(excess.resource) else { return Vec::new() };
+
     let withholding = quotas.accounts().filter(|(other, account)| {
         account.unlendable.get(resource) > account.tree.used.get(resource)
             && quotas.is_within(*other, excess.owner)

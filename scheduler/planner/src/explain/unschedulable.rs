@@ -1,3 +1,5 @@
+//! Checks a submitted spec for tasks that could never be placed, and for names that match no node.
+
 use std::fmt;
 
 use berth_state::State;
@@ -58,10 +60,12 @@ fn no_node(state: &State, task: &TaskSpec) -> Option<Obstacle> {
     if state.tables().nodes().is_empty() {
         return None;
     }
+
     let executor = task.executor()?;
     if !size::any_node(state, |facts| facts.executors.contains_key(&executor)) {
         return Some(Obstacle::Executor(executor));
     }
+
     // Constraints are not checked here, because a matching node may join later.
     size::too_large(state, task).map(Obstacle::Nodes).or_else(|| large_gang(state, task))
 }
@@ -85,32 +89,35 @@ pub fn unknown_names(state: &State, task: &TaskSpec) -> Vec<(&'static str, Strin
     if state.tables().nodes().is_empty() {
         return Vec::new();
     }
-    let pools = task
-        .constraints
-        .iter()
-        .filter(|constraint| {
-            constraint.attribute == POOL_ATTRIBUTE
-                && matches!(constraint.op, ConstraintOp::Equal | ConstraintOp::In)
-        })
-        .flat_map(|constraint| &constraint.values)
-        .filter(|pool| state.pool(pool).is_none() && !size::any_node(state, |facts| facts.pool() == *pool))
-        .map(|pool| ("constraints", format!("pool `{pool}` does not exist")));
-    let attribute = task
-        .placement
-        .spread
-        .iter()
-        .map(|spread| &spread.over)
-        .filter(|over| {
-            !size::any_node(state, |facts| Constraint::value_of(over, "", &facts.attributes).is_some())
-        })
-        .map(|over| ("spread", format!("no node has the attribute `{over}`, so `spread` has no effect")));
+
+    let mut found = Vec::new();
+    for constraint in task.constraints.iter() {
+        let selects_pools = constraint.attribute == POOL_ATTRIBUTE
+            && matches!(constraint.op, ConstraintOp::Equal | ConstraintOp::In);
+        if !selects_pools {
+            continue;
+        }
+
+        for pool in &constraint.values {
+            if state.pool(pool).is_none() && !size::any_node(state, |facts| facts.pool() == pool) {
+                found.push(("constraints", format!("pool `{pool}` does not exist")));
+            }
+        }
+    }
 
     // An unknown pool already explains why no node matches.
-    let mut found: Vec<(&'static str, String)> = pools.collect();
-    if found.is_empty() {
-        found.extend(unmatched_constraints(state, task).map(|message| ("constraints", message)));
+    if found.is_empty()
+        && let Some(message) = unmatched_constraints(state, task)
+    {
+        found.push(("constraints", message));
     }
-    found.extend(attribute);
+
+    if let Some(spread) = &task.placement.spread {
+        let over = &spread.over;
+        if !size::any_node(state, |facts| Constraint::value_of(over, "", &facts.attributes).is_some()) {
+            found.push(("spread", format!("no node has the attribute `{over}`, so `spread` has no effect")));
+        }
+    }
     found
 }
 

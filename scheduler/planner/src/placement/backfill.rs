@@ -47,12 +47,15 @@ pub(super) struct Backfill<'a> {
     /// The blocked steps that have yet to reserve. That is put off until another task fits, so that a pass over a full
     /// cluster stays cheap.
     blocked: Vec<Blocked<'a>>,
+    /// The number of each tenant's groups that this pass has examined.
     examined: BTreeMap<TenantHandle, usize>,
     /// The number of searches that the pass may still make for steps without a recorded reservation.
     searches_left: usize,
     /// The number of tasks with a recorded reservation for which the pass may still look for better nodes.
     movable_tasks: usize,
+    /// The expected wait at which a reservation stalls. Like the following fields, it is computed on first use.
     patience: OnceCell<Millis>,
+    /// What services hold on each node.
     services: OnceCell<BTreeMap<NodeHandle, Resources>>,
     /// The quota usage and capacity of the cluster if only services were running.
     idle: OnceCell<(QuotaTree, Resources)>,
@@ -172,18 +175,18 @@ impl<'a> Backfill<'a> {
     /// release in time need not be withheld.
     pub(super) fn note_backfill(&mut self, pending: &PendingStep<'_>, before: usize) {
         let Some(timeout) = pending.group.timeout else { return };
-        for hold in self.holds.iter_mut().filter(|hold| hold.reservation.free_at >= Some(self.now + timeout))
-        {
+        let ends_by = self.now + timeout;
+
+        for hold in self.holds.iter_mut().filter(|hold| hold.reservation.free_at >= Some(ends_by)) {
             for node in &pending.assigned[before..] {
-                hold.forecast
-                    .withheld
-                    .entry(*node)
-                    .and_modify(|amounts| amounts.saturating_sub(pending.request));
+                if let Some(amounts) = hold.forecast.withheld.get_mut(node) {
+                    amounts.saturating_sub(pending.request);
+                }
             }
         }
     }
 
-    /// Lets the steps keep their turn whose reservations have kept a task off these nodes.
+    /// Notes that a task was kept off `nodes`. The steps whose reservations caused that keep their turn.
     pub(super) fn note_refusal(&mut self, holds: &[usize], nodes: &[Slot]) {
         for at in holds {
             let hold = &mut self.holds[*at];
@@ -194,12 +197,15 @@ impl<'a> Backfill<'a> {
     /// Returns whether a task needs quota that is reserved. The steps that it is reserved for then keep their turn.
     pub(super) fn refuse_quota(&mut self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
         let tenant = pending.group.tenant;
-        let limited = model.quotas.path(tenant).filter(|(_, account)| account.has_limits);
-        let scope = match limited.last() {
+
+        // Find the subtree whose reservations share a limit with this tenant.
+        let scope = if model.quotas.unlendable().is_empty() {
+            let limited = model.quotas.path(tenant).filter(|(_, account)| account.has_limits);
+            let Some((highest, _)) = limited.last() else { return false };
+            Some(highest)
+        } else {
             // Lending limits apply to the whole cluster.
-            _ if !model.quotas.unlendable().is_empty() => None,
-            Some((highest, _)) => Some(highest),
-            None => return false,
+            None
         };
 
         let top = model.quotas.top(tenant);
@@ -216,6 +222,7 @@ impl<'a> Backfill<'a> {
             return false;
         }
 
+        // Check the limits as if those steps were already running.
         let mut quotas = model.quotas.clone();
         for hold in &holds {
             quotas.allocate(hold.group.tenant, hold.group.claim(), hold.group.gang_size);
@@ -235,6 +242,7 @@ impl<'a> Backfill<'a> {
         let holds = || self.holds.iter().filter(|hold| hold.kind == kind);
         let owners = holds().map(|hold| model.state.tenant(hold.group.tenant).name.as_str());
         let counted = holds().filter(|hold| !hold.is_stalled || hold.top_level_tenant == top);
+
         holds().count() < HOLDS_MAX
             && counted.count() < RESERVATIONS_MAX
             && berth_shares::has_room(&model.state.tenant(tenant).name, owners, TENANT_HOLDS_MAX)
@@ -245,6 +253,7 @@ impl<'a> Backfill<'a> {
     fn is_within_bounds(&self, model: &ClusterModel<'_>, group: &Group, eligible: &NodeSet) -> bool {
         let counts =
             |hold: &&Hold<'_>| !hold.is_stalled && (hold.keeps_turn || hold.eligible.intersects(eligible));
+
         let mut reserved = Resources::NONE;
         for hold in self.holds.iter().filter(counts) {
             if hold.group.tenant == group.tenant {
@@ -255,14 +264,19 @@ impl<'a> Backfill<'a> {
             }
         }
 
-        reserved.is_empty()
-            || group.request.times(group.gang_size).iter().all(|(resource, amount)| {
-                reserved.get(resource).saturating_add(amount)
-                    <= model.hosts.total().get(resource) / RESERVED_PARTS
-            })
+        // The first reservation may be of any size.
+        if reserved.is_empty() {
+            return true;
+        }
+
+        group.request.times(group.gang_size).iter().all(|(resource, amount)| {
+            let reservable = model.hosts.total().get(resource) / RESERVED_PARTS;
+            reserved.get(resource).saturating_add(amount) <= reservable
+        })
     }
 
-    /// Returns `None` if waiting for running tasks cannot help the step.
+    /// Makes a reservation for a blocked step. Returns `None` if the pass may make no more for it, or if waiting for running
+    /// tasks cannot help.
     fn hold_for(
         &mut self,
         model: &mut ClusterModel<'a>,
@@ -280,10 +294,9 @@ impl<'a> Backfill<'a> {
 
         let mut eligible = model.eligible(&pending);
         if group.one_per_node {
-            grants
-                .iter()
-                .filter(|grant| grant.step == step)
-                .for_each(|grant| eligible.set(grant.node, false));
+            for grant in grants.iter().filter(|grant| grant.step == step) {
+                eligible.set(grant.node, false);
+            }
         }
         if eligible.is_empty() || !self.is_within_bounds(model, group, &eligible) {
             return None;
@@ -324,6 +337,7 @@ impl<'a> Backfill<'a> {
             hold.keeps_turn || hold.kind == HoldKind::Quota || !hold.eligible.intersects(&eligible)
         });
         let keeps_turn = recorded.is_some() || (is_first && forecast.accumulates);
+
         let nodes = forecast.nodes.iter().map(|node| model.hosts.handle(*node)).collect();
         let reservation =
             Reservation { kind: ReservationKind::Waits, nodes, since, free_at: forecast.free_at };
@@ -365,7 +379,9 @@ impl<'a> Backfill<'a> {
     fn unreserved(&self, nodes: &NodeSet) -> NodeSet {
         let mut nodes = nodes.clone();
         for hold in self.holds.iter().filter(|hold| !hold.is_stalled) {
-            hold.forecast.nodes.iter().for_each(|node| nodes.set(*node, false));
+            for node in &hold.forecast.nodes {
+                nodes.set(*node, false);
+            }
         }
         nodes
     }
@@ -379,12 +395,15 @@ impl<'a> Backfill<'a> {
     ) -> bool {
         let run = model.state.run(pending.step.run);
         let rank = run.queue_rank(model.state.spec(run.spec).priority);
+
         let heads = model.demand.queues()[&pending.group.tenant].heads.iter();
         let mut higher = heads.take_while(|((other, _), _)| *other < rank).take(GROUPS_EXAMINED);
         higher.any(|((_, step), group)| {
             let other = PendingStep::new(model.state, *step, group);
             let eligible = model.eligible(&other);
-            (reserved.is_empty() || reserved.iter().any(|node| eligible.contains(*node)))
+            let competes = reserved.is_empty() || reserved.iter().any(|node| eligible.contains(*node));
+
+            competes
                 && other.remaining >= group.gang_size
                 && model.state.tables().reservations().get(step).is_none()
                 && self.can_ever_start(model, &other, &eligible)
@@ -408,6 +427,7 @@ impl<'a> Backfill<'a> {
             }
             (quotas, model.hosts.schedulable_total())
         });
+
         Quota::of(state, pending.group.tenant)
             .within(unused, cluster)
             .excess(pending.group.claim(), pending.group.gang_size)
@@ -418,12 +438,16 @@ impl<'a> Backfill<'a> {
     fn ever_fits(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
         let services = self.services.get_or_init(|| held_by_services(model.state));
         let max_tasks = if pending.group.one_per_node { 1 } else { pending.group.gang_size };
+
         let slots_on = |node| {
             let mut capacity = model.hosts.node(node).capacity.clone();
             capacity.saturating_sub(services.get(&model.hosts.handle(node)).unwrap_or(&Resources::NONE));
             (1..=max_tasks).take_while(move |tasks| pending.request.times(*tasks).fits_into(&capacity))
         };
-        nodes.iter().flat_map(slots_on).nth(pending.group.gang_size as usize - 1).is_some()
+
+        // Stop counting as soon as the last task has a slot.
+        let last_task = pending.group.gang_size as usize - 1;
+        nodes.iter().flat_map(slots_on).nth(last_task).is_some()
     }
 }
 

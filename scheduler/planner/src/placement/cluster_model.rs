@@ -110,6 +110,7 @@ impl<'a> ClusterModel<'a> {
         let counts = |attempt: &AttemptHandle| {
             !stops_slowly(state, *attempt) || state.tables().preemptions().get(attempt).is_some()
         };
+
         for attempt in state.releasing_attempts().filter(counts).map(|attempt| state.attempt(attempt)) {
             if let Some(node) = hosts.slot(attempt.node) {
                 hosts.release(node, &state.class(attempt.class).resources);
@@ -128,6 +129,7 @@ impl<'a> ClusterModel<'a> {
             (resource, quotas.used().get(resource).saturating_add(hosts.total_free(resource)))
         };
         let cluster = quotas.unlendable().iter().map(size).collect();
+
         ClusterModel {
             state,
             demand,
@@ -179,25 +181,29 @@ impl<'a> ClusterModel<'a> {
     ) -> Vec<Grant> {
         let state = self.state;
         let mut grants = Vec::new();
+
         let kept = state.tables().kept_capacity().iter();
         for (handle, node) in kept.flat_map(|(step, nodes)| nodes.iter().map(move |node| (*step, *node))) {
             let step = state.step(handle);
             let Some(node) = self.hosts.slot(node) else { continue };
             let tenant = state.tenant_of_step(step);
             let claim = state.claim_of(step);
-            if !state.may_restart_on(step, self.hosts.handle(node))
-                || !self.hosts.fits(node, claim.resources)
-                || self.quota(tenant).excess(claim, 1).is_some()
-                || !include(self, tenant, claim.resources)
-            {
+
+            let can_restart = state.may_restart_on(step, self.hosts.handle(node))
+                && self.hosts.fits(node, claim.resources)
+                && self.quota(tenant).excess(claim, 1).is_none();
+            if !can_restart || !include(self, tenant, claim.resources) {
                 continue;
             }
+
             let pending = if grants.len() < max { self.try_pending(handle) } else { None };
             let Some(mut pending) = pending else {
+                // The task cannot start in this pass, but nothing else may take its place.
                 self.hosts.allocate(node, claim.resources);
                 self.quotas.allocate(tenant, claim, 1);
                 continue;
             };
+
             if pending.group.gang_size == 1
                 && let Some(node) = self.node_for_restart(&mut pending, node)
             {
@@ -222,6 +228,7 @@ impl<'a> ClusterModel<'a> {
                 return Some(other);
             }
         }
+
         let nodes = self.hosts.meeting_class(self.state, pending.group.class, [own].into_iter().collect());
         self.eligible_among(pending, nodes).contains(own).then_some(own)
     }
@@ -230,10 +237,10 @@ impl<'a> ClusterModel<'a> {
     fn instances_of(&mut self, pending: &PendingStep<'_>) -> Option<(&mut InstanceNodes, u32)> {
         let job = pending.group.service?;
         let index = self.state.run(pending.step.run).cause.instance_index()?;
-        Some((
-            self.instances.entry(job).or_insert_with(|| InstanceNodes::of(self.state, self.hosts, job)),
-            index,
-        ))
+
+        let instances =
+            self.instances.entry(job).or_insert_with(|| InstanceNodes::of(self.state, self.hosts, job));
+        Some((instances, index))
     }
 
     /// Returns the first limit that the next task or gang would exceed.
@@ -262,6 +269,7 @@ impl<'a> ClusterModel<'a> {
     fn eligible_among(&mut self, pending: &PendingStep<'_>, mut nodes: NodeSet) -> NodeSet {
         let group = pending.group;
         self.hosts.retain_admitting(&mut nodes, self.state, group.tenant);
+
         match self.pin(pending).unwrap_or(&group.affinity).clone() {
             Affinity::Any => {}
             Affinity::Node(node) => nodes.intersect(&self.hosts.slot(node).into_iter().collect()),
@@ -270,6 +278,8 @@ impl<'a> ClusterModel<'a> {
             }
             Affinity::Nowhere => return NodeSet::default(),
         }
+
+        // Without a shared directory, the whole gang has to follow its first task to the same node.
         if pending.leads_gang() {
             let whole = pending.request.times(group.gang_size);
             let fits_gang = |node: &Slot| {
@@ -277,18 +287,24 @@ impl<'a> ClusterModel<'a> {
             };
             nodes = nodes.iter().filter(fits_gang).collect();
         }
+
         let excluded =
             group.excluded.iter().flat_map(|nodes| nodes.iter()).filter_map(|node| self.hosts.slot(*node));
         let over_quota = self
             .hosts
             .over_disk_quota()
             .filter(|slot| self.state.disk_quota_rejection(pending.step, self.hosts.node(*slot)).is_some());
-        let taken = pending.assigned.iter().copied().take_while(|_| pending.group.one_per_node);
-        excluded.chain(over_quota).chain(taken).for_each(|slot| nodes.set(slot, false));
-        if group.one_per_node
-            && let Some((instances, index)) = self.instances_of(pending)
-        {
-            instances.retain_vacant(&mut nodes, index);
+        for slot in excluded.chain(over_quota) {
+            nodes.set(slot, false);
+        }
+
+        if group.one_per_node {
+            for slot in &pending.assigned {
+                nodes.set(*slot, false);
+            }
+            if let Some((instances, index)) = self.instances_of(pending) {
+                instances.retain_vacant(&mut nodes, index);
+            }
         }
         nodes
     }
@@ -296,20 +312,25 @@ impl<'a> ClusterModel<'a> {
     /// Returns whether the step is eligible for fewer nodes than the other steps with the same placement
     /// requirements.
     pub(super) fn is_narrowed(&self, pending: &PendingStep<'_>) -> bool {
-        self.pin(pending).is_some()
-            || (pending.group.one_per_node
-                && (!pending.assigned.is_empty()
-                    || pending.group.gang_size > 1
-                    || pending.group.service.is_some()))
+        let group = pending.group;
+        let has_siblings = !pending.assigned.is_empty() || group.gang_size > 1 || group.service.is_some();
+        self.pin(pending).is_some() || (group.one_per_node && has_siblings)
     }
 
     /// Returns the shared directory that would hold all of the task's files if the task ran on this node.
     fn shared_dir(&self, pending: &PendingStep<'_>, node: Slot) -> Option<&String> {
-        self.hosts.node(node).facts.shared.as_ref().filter(|_| !pending.group.has_volumes)
+        if pending.group.has_volumes {
+            return None;
+        }
+        self.hosts.node(node).facts.shared.as_ref()
     }
 
+    /// Returns the location that this pass has chosen for the run's files, if it restricts the step.
     fn pin(&self, pending: &PendingStep<'_>) -> Option<&Affinity> {
-        self.pins.get(&pending.step.run).filter(|_| pending.pins_run()).map(|(bound, _)| bound)
+        if !pending.pins_run() {
+            return None;
+        }
+        self.pins.get(&pending.step.run).map(|(location, _)| location)
     }
 
     /// Picks the best of these nodes on which the next task fits.
@@ -317,29 +338,33 @@ impl<'a> ClusterModel<'a> {
         if pending.leads_gang() {
             let mut for_all = nodes.clone();
             self.hosts.retain_fitting(&mut for_all, &pending.request.times(pending.group.gang_size));
-            nodes = if for_all.is_empty() { nodes } else { for_all };
+            if !for_all.is_empty() {
+                nodes = for_all;
+            }
         }
+
         self.hosts.retain_fitting(&mut nodes, pending.request);
         if nodes.is_empty() {
             return None;
         }
+
+        // The rest are preferences, strongest first. Each leaves at least one node.
         if let Some(home) = pending.group.draining_home {
             nodes.avoid(&self.hosts.slot(home).into_iter().collect());
         }
-        let spread =
-            pending.group.spreads.then(|| self.state.task_spec(pending.step).placement.spread.as_ref());
-        if let Some(spread) = spread.flatten() {
+        if pending.group.spreads
+            && let Some(spread) = &self.state.task_spec(pending.step).placement.spread
+        {
             let spreader = pending.spreading.take().unwrap_or_else(|| self.spreader(pending, spread));
             pending.spreading.insert(spreader).narrow(&mut nodes);
         }
-        if !self.packs_only
-            && let Some((instances, index)) = self.instances_of(pending)
-        {
-            nodes = instances.least_occupied(&nodes, index);
-        }
         if !self.packs_only {
+            if let Some((instances, index)) = self.instances_of(pending) {
+                nodes = instances.least_occupied(&nodes, index);
+            }
             self.hosts.avoid_idle_instances(&mut nodes);
         }
+
         self.hosts.best(nodes, pending.request)
     }
 
@@ -360,9 +385,10 @@ impl<'a> ClusterModel<'a> {
 
     /// Returns where the task's files would be if it ran on this node.
     fn location_on(&self, pending: &PendingStep<'_>, node: Slot) -> Affinity {
-        self.shared_dir(pending, node)
-            .cloned()
-            .map_or(Affinity::Node(self.hosts.handle(node)), Affinity::Shared)
+        match self.shared_dir(pending, node) {
+            Some(name) => Affinity::Shared(name.clone()),
+            None => Affinity::Node(self.hosts.handle(node)),
+        }
     }
 
     fn spreader(&mut self, pending: &PendingStep<'_>, spread: &Spread) -> Spreader {
@@ -370,6 +396,7 @@ impl<'a> ClusterModel<'a> {
             Some((instances, index)) => instances.others(index).collect(),
             None => pending.assigned.clone(),
         };
+
         let state = self.state;
         let nodes: Vec<_> = slots
             .into_iter()
@@ -387,6 +414,7 @@ impl<'a> ClusterModel<'a> {
         self.hosts.allocate(node, pending.request);
         pending.assigned.push(node);
         pending.remaining -= 1;
+
         if let Some((instances, index)) = self.instances_of(pending) {
             instances.add(index, node);
         }
@@ -406,6 +434,7 @@ impl<'a> ClusterModel<'a> {
                 instances.remove(index, node);
             }
         }
+
         if keep == 0 && self.pins.get(&pending.step.run).is_some_and(|(_, step)| *step == pending.handle) {
             self.pins.remove(&pending.step.run);
         }

@@ -55,10 +55,12 @@ pub(super) fn serve_all<'a>(
     };
     let waiting = cursors.iter().map(|(tenant, cursor)| (*tenant, request(cursor)));
     let mut fair_queue = FairQueue::new(model.state, &model.quotas, model.hosts, waiting);
+
     while let Some(at) = fair_queue.next() {
         let cursor = &mut cursors[at].1;
         let (position, pending) = cursor.first.as_mut().expect("a queued tenant has a pending task");
         let before = pending.assigned.len();
+
         // A task that lacks permits is not demand for nodes, so it must not reserve or preempt anything.
         let result = if model.permits.allows(pending.group) {
             serve(model, *position, pending)
@@ -67,6 +69,7 @@ pub(super) fn serve_all<'a>(
             ServeResult::Blocked
         };
         let assigned = pending.assigned.get(before).copied();
+
         match result {
             ServeResult::Stop => return,
             ServeResult::Blocked if model.is_narrowed(pending) => cursor.skip_step(model),
@@ -77,6 +80,7 @@ pub(super) fn serve_all<'a>(
                 }
             }
         }
+
         fair_queue.advance(&model.quotas, request(cursor));
         if let Some(node) = assigned {
             fair_queue.note_assignment(node);
@@ -92,11 +96,17 @@ pub fn tenant_order(state: &State) -> Vec<TenantHandle> {
         let step = state.step(handle);
         Some(Next { step: handle, request: state.request_of(step), tasks: state.placed_together(step) })
     };
+
     let waiting: Vec<_> = quotas.accounts().map(|(tenant, _)| (tenant, first(tenant))).collect();
     let mut fair_queue = FairQueue::new(state, quotas, &mut Hosts::of(state), waiting.iter().copied());
-    std::iter::from_fn(|| fair_queue.next().inspect(|_| fair_queue.advance(quotas, None)))
-        .map(|at| waiting[at].0)
-        .collect()
+
+    let mut order = Vec::new();
+    while let Some(at) = fair_queue.next() {
+        let (tenant, _) = waiting[at];
+        order.push(tenant);
+        fair_queue.advance(quotas, None);
+    }
+    order
 }
 
 /// A hierarchical priority queue of the tenants with pending tasks. The next tenant is found by following the
@@ -121,6 +131,7 @@ struct Next<'a> {
     tasks: u32,
 }
 
+/// A node of the tenant tree: a tenant with its descendants, or the jobs of a parent tenant itself.
 struct Branch<'a> {
     party: Party,
     weight: u64,
@@ -180,21 +191,24 @@ impl<'a> FairQueue<'a> {
             overdue: BTreeMap::new(),
             lottery_winner: None,
         };
+
         let mut known = BTreeMap::new();
         let mut requests = BTreeMap::new();
         for (tenant_index, (tenant, request)) in waiting.enumerate() {
             let Some(request) = request else { continue };
-            // Its runs are about to be cancelled, and it no longer counts among its parent's children.
+            // A deleted tenant's runs are about to be cancelled, and it no longer counts among its parent's children.
             if state.tenant(tenant).is_deleted() {
                 continue;
             }
             fair_queue.overdue.extend(overdue::steps_of(state, hosts, tenant, request.step));
 
-            let own = quotas.children(tenant).next().map(|_| Party::Own(tenant));
-            let path: Vec<Party> = own
-                .into_iter()
-                .chain(quotas.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor)))
-                .collect();
+            // A parent's own jobs get a leaf, so that they compete with its children.
+            let has_children = quotas.children(tenant).next().is_some();
+            let own = has_children.then_some(Party::Own(tenant));
+            let ancestors = quotas.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor));
+            let path: Vec<Party> = own.into_iter().chain(ancestors).collect();
+
+            // Add the missing branches from the root down.
             let mut parent = None;
             for party in path.into_iter().rev() {
                 let at = *known.entry(party).or_insert_with(|| {
@@ -215,10 +229,14 @@ impl<'a> FairQueue<'a> {
                 });
                 parent = Some(at);
             }
-            requests.extend(parent.map(|leaf| (leaf, request)));
+            if let Some(leaf) = parent {
+                requests.insert(leaf, request);
+            }
         }
 
         fair_queue.compare_rivals(hosts, requests.keys().copied());
+
+        // A branch's key depends on its first child, so the children are sorted first.
         for at in (0..fair_queue.branches.len()).rev() {
             let sort_key = fair_queue.sort_key(quotas, at, requests.get(&at).copied());
             fair_queue.siblings(at).extend(sort_key);
@@ -279,6 +297,7 @@ impl<'a> FairQueue<'a> {
             self.overdue.remove(&served.next.step);
         }
 
+        // Update the keys on the path from the served leaf to the root.
         let mut next = self.leaf();
         while let Some(at) = next {
             let sort_key = self.sort_key(quotas, at, request.take());
@@ -291,10 +310,15 @@ impl<'a> FairQueue<'a> {
         }
     }
 
+    /// Returns the leaf branch whose turn it is.
     fn leaf(&self) -> Option<usize> {
-        let path =
-            std::iter::successors(self.at_root.peek(), |first| self.branches[first.0.branch].children.peek());
-        path.last().map(|first| first.0.branch)
+        let Reverse(first) = self.at_root.peek()?;
+
+        let mut at = first.branch;
+        while let Some(Reverse(child)) = self.branches[at].children.peek() {
+            at = child.branch;
+        }
+        Some(at)
     }
 
     /// Returns a branch's sort key, or `None` if its subtree has no pending request.
@@ -329,11 +353,11 @@ impl<'a> FairQueue<'a> {
         });
 
         let share = Share::dominant(counted, &self.total, weight);
+        let overdue_since = self.overdue_since(&self.branches[at], next.step, balance);
+
         Some(Reverse(SortKey {
             has_to_borrow,
-            overdue_since: self
-                .overdue_since(&self.branches[at], next.step, balance)
-                .unwrap_or(Timestamp::MAX),
+            overdue_since: overdue_since.unwrap_or(Timestamp::MAX),
             lost_lottery: self.lottery_winner.as_ref().is_none_or(|pool| !pool.has_member(at)),
             share,
             loses_ties: !exceeds_fair_share || balance.used == *uncontended,
@@ -343,6 +367,8 @@ impl<'a> FairQueue<'a> {
         }))
     }
 
+    /// Returns since when a step has waited, if it goes first for its age.
+    ///
     /// Age counts only while the party has less than it would get if it shared with just the heaviest of its rivals.
     fn overdue_since(&self, branch: &Branch<'_>, step: StepHandle, balance: &Balance) -> Option<Timestamp> {
         let overdue = self.overdue.get(&step)?;
@@ -360,6 +386,7 @@ impl<'a> FairQueue<'a> {
     }
 }
 
+/// Returns the dominant share of a party's recent usage, as microseconds for which it would have occupied all of `total`.
 fn recent_us(state: &State, party: Party, total: &Resources) -> u64 {
     let shares = state.recent_usage(party).filter_map(|(resource, amount_ms)| {
         amount_ms.saturating_mul(1000).checked_div(total.get(resource).into())
@@ -402,11 +429,8 @@ impl Share {
 
     /// The weighted dominant share of the usage above the guarantee.
     pub(super) fn borrowed(balance: &Balance, total: &Resources, weight: u64) -> Share {
-        Share::dominant(
-            balance.used.iter().map(|(resource, _)| (resource, balance.borrowed(resource))),
-            total,
-            weight,
-        )
+        let amounts = balance.used.iter().map(|(resource, _)| (resource, balance.borrowed(resource)));
+        Share::dominant(amounts, total, weight)
     }
 }
 
@@ -419,6 +443,7 @@ impl Ord for Share {
             return product(self.numerator, other.denominator)
                 .cmp(&product(other.numerator, self.denominator));
         }
+
         match (self.numerator.checked_mul(other.denominator), other.numerator.checked_mul(self.denominator)) {
             (Some(left), Some(right)) => left.cmp(&right),
             _ => compare_large((self.numerator, self.denominator), (other.numerator, other.denominator)),
@@ -493,23 +518,36 @@ impl<'a> QueueCursor<'a> {
     /// Advances to the next step of a different group.
     pub(super) fn skip_group(&mut self, model: &mut ClusterModel<'a>) {
         loop {
-            let successor = self.successors.first_key_value().map(|(position, _)| *position);
-            let head = self.heads.next_if(|(head, _)| successor.is_none_or(|successor| **head < successor));
-            let next =
-                head.map(|(position, group)| (*position, &**group)).or_else(|| self.successors.pop_first());
-            self.first = next.map(|(position, group)| (position, model.pending(position.1, group)));
-            match &self.first {
-                Some((position, pending)) if pending.remaining < pending.group.gang_size => {
-                    self.push_successor(*position, pending.group)
-                }
-                _ => return,
+            let Some((position, group)) = self.pop_next() else {
+                self.first = None;
+                return;
+            };
+
+            let (_, step) = position;
+            let pending = model.pending(step, group);
+            if pending.remaining >= pending.group.gang_size {
+                self.first = Some((position, pending));
+                return;
             }
+
+            // This step has nothing left to place, but the next one of its group may.
+            self.push_successor(position, pending.group);
+        }
+    }
+
+    /// Takes the earliest step from `heads` and `successors`.
+    fn pop_next(&mut self) -> Option<(Position, &'a Group)> {
+        let successor = self.successors.first_key_value().map(|(position, _)| *position);
+        match self.heads.next_if(|(head, _)| successor.is_none_or(|successor| **head < successor)) {
+            Some((position, group)) => Some((*position, &**group)),
+            None => self.successors.pop_first(),
         }
     }
 
     fn push_successor(&mut self, position: Position, group: &'a Group) {
-        let next = self.queue.groups[group].range((Excluded(position), Unbounded)).next();
-        self.successors.extend(next.map(|next| (*next, group)));
+        if let Some(next) = self.queue.groups[group].range((Excluded(position), Unbounded)).next() {
+            self.successors.insert(*next, group);
+        }
     }
 }
 

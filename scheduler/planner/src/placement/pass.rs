@@ -1,3 +1,5 @@
+//! The placement pass: serves the steps that hold capacity or a turn, and then all others in fair-share order.
+
 use std::collections::BTreeSet;
 
 use berth_types::command::TRANSITIONS_MAX;
@@ -60,15 +62,21 @@ impl<'a> Pass<'a> {
 
     /// Places the steps for which attempts were preempted. Until they fit, their capacity is withheld from all others.
     fn serve_preemptors(&mut self, model: &mut ClusterModel<'a>) {
+        // Withhold all of the capacity first, so that no preemptor takes what was freed for another.
         let mut all = Vec::new();
         for (step, reservation, nodes) in reservations(model, ReservationKind::Preempts) {
             let Some(pending) = model.try_pending(step) else { continue };
-            nodes.iter().for_each(|node| model.hosts.allocate(*node, pending.request));
+            for node in &nodes {
+                model.hosts.allocate(*node, pending.request);
+            }
             all.push((pending, reservation, nodes));
         }
 
         for (mut pending, reservation, mut nodes) in all {
-            nodes.iter().for_each(|node| model.hosts.release(*node, pending.request));
+            for node in &nodes {
+                model.hosts.release(*node, pending.request);
+            }
+
             // An earlier reservation may have taken the permits.
             if !model.permits.allows(pending.group) {
                 model.served_early.insert(pending.handle, pending);
@@ -79,16 +87,20 @@ impl<'a> Pass<'a> {
             let mut tasks = reservation.tasks(pending.group.gang_size).min(allowed);
             while tasks > 0 && matches!(self.serve(model, &mut pending, &nodes), ServeResult::Assigned) {
                 tasks = tasks.saturating_sub(pending.group.gang_size);
+
+                // The task uses up one reserved node, even if it was placed elsewhere.
                 if !nodes.is_empty() {
-                    nodes.remove(
-                        nodes.iter().position(|node| Some(node) == pending.assigned.last()).unwrap_or(0),
-                    );
+                    let used = nodes.iter().position(|node| Some(node) == pending.assigned.last());
+                    nodes.remove(used.unwrap_or(0));
                 }
             }
 
+            // Keep the quota and the nodes for the tasks that do not fit yet.
             if tasks > 0 {
                 model.charge(&pending, tasks);
-                nodes.iter().for_each(|node| model.hosts.allocate(*node, pending.request));
+                for node in &nodes {
+                    model.hosts.allocate(*node, pending.request);
+                }
                 pending.remaining = 0;
             }
             model.served_early.insert(pending.handle, pending);
@@ -100,10 +112,10 @@ impl<'a> Pass<'a> {
         let mut waiting = BTreeSet::new();
         for (step, reservation, nodes) in reservations(model, ReservationKind::Waits) {
             let Some(mut pending) = model.try_pending(step) else { continue };
-            if !self.backfill.blocks_higher_priority(model, &pending, &nodes)
-                && !displaces_guaranteed_task(model, &mut pending)
-                && !matches!(self.serve(model, &mut pending, &[]), ServeResult::Assigned)
-            {
+            let yields_turn = self.backfill.blocks_higher_priority(model, &pending, &nodes)
+                || displaces_guaranteed_task(model, &mut pending);
+
+            if !yields_turn && !matches!(self.serve(model, &mut pending, &[]), ServeResult::Assigned) {
                 self.backfill.add_blocked(&pending, Some(reservation));
                 waiting.insert(step);
             }
@@ -121,6 +133,7 @@ impl<'a> Pass<'a> {
     ) -> ServeResult {
         let gang_size = pending.group.gang_size;
         let before = pending.assigned.len();
+
         // A gang may exceed `max`. Otherwise a stream of small tasks could starve it.
         let granted = self.grants.len();
         if granted > 0 && (granted >= self.max || granted + gang_size as usize > TRANSITIONS_MAX) {
@@ -150,11 +163,14 @@ impl<'a> Pass<'a> {
         pending: &mut PendingStep<'a>,
         before: usize,
     ) -> bool {
+        // The blocked steps came first, so they reserve as if this step had not been assigned.
         if self.backfill.has_blocked() {
             let nodes = pending.assigned[before..].to_vec();
             model.unassign(pending, before);
             self.backfill.reserve(model, &self.grants);
-            nodes.into_iter().for_each(|node| model.assign(pending, node));
+            for node in nodes {
+                model.assign(pending, node);
+            }
         }
 
         if self.backfill.refuse_quota(model, pending) {
@@ -168,9 +184,15 @@ impl<'a> Pass<'a> {
         let closed = self.backfill.closed_to(model.state, pending);
         let mut wanted = pending.assigned[before..].to_vec();
         model.unassign(pending, before);
-        self.backfill.withheld(&closed).for_each(|(node, amounts)| model.hosts.allocate(*node, amounts));
+
+        // Try again without the capacity that this step may not use.
+        for (node, amounts) in self.backfill.withheld(&closed) {
+            model.hosts.allocate(*node, amounts);
+        }
         let fits = assign(model, pending, &[]);
-        self.backfill.withheld(&closed).for_each(|(node, amounts)| model.hosts.release(*node, amounts));
+        for (node, amounts) in self.backfill.withheld(&closed) {
+            model.hosts.release(*node, amounts);
+        }
 
         if fits {
             self.backfill.note_backfill(pending, before);
@@ -232,6 +254,7 @@ fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut Pending
     if rivals.is_empty() || !assign(model, pending, &[]) {
         return false;
     }
+
     let displaces = rivals.iter().any(|rival| !fits_somewhere(model, rival));
     model.unassign(pending, before);
     displaces
@@ -255,6 +278,7 @@ fn assign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, preferred
         let eligible = model.eligible(pending);
         let fits = |node: &Slot| eligible.contains(*node) && model.hosts.fits(*node, pending.request);
         let own = preferred.iter().copied().filter(fits).min();
+
         let Some(node) = own.or_else(|| model.choose(pending, eligible)) else {
             model.unassign(pending, before);
             model.hosts.cache_if_unfit(model.state, pending.group.class);

@@ -1,3 +1,5 @@
+//! The entry point of placement: keeps the indexes up to date, and turns the passes' results into commands.
+
 use std::collections::BTreeMap;
 
 use berth_state::State;
@@ -79,7 +81,9 @@ impl Planner {
                 StateEvent::NodeDrainChanged(node) | StateEvent::NodeRemoved(node) => {
                     self.hosts.touch(node);
                     let runs = state.index().runs_on(node).chain(state.runs_held_by_volumes(node));
-                    runs.for_each(|run| self.touch_run(state, run));
+                    for run in runs {
+                        self.touch_run(state, run);
+                    }
                 }
                 // The state no longer shows which runs the volume has tied to the draining node.
                 StateEvent::VolumeRemoved(node)
@@ -133,6 +137,8 @@ impl Planner {
         // A new reservation of hypothetical nodes would hide the demand for them from the autoscaler.
         let searches = if self.packs_only { 0 } else { PLACEMENT_SEARCHES };
         let pass = Pass::run(&mut model, max.min(TRANSITIONS_MAX), Backfill::new(state.time(), searches));
+
+        // A grant names only a step, so choose one of its tasks for each.
         let mut cursors: BTreeMap<StepHandle, TaskCursor> = BTreeMap::new();
         let placements = pass.grants.iter().map(|grant| {
             let step = state.step(grant.step);
@@ -157,8 +163,10 @@ impl Planner {
         // A trial placement pass finds the reservations, so that the two kinds of pass cannot disagree.
         let size = self.min_pass_size();
         let mut model = ClusterModel::new(state, &self.demand, &mut self.hosts);
-        let trial =
-            Pass::run(&mut model, size, Backfill::new(now, PREEMPTION_SEARCHES)).into_trial(&mut model);
+        let pass = Pass::run(&mut model, size, Backfill::new(now, PREEMPTION_SEARCHES));
+        let trial = pass.into_trial(&mut model);
+
+        // Undo the trial's allocations.
         self.hosts.refresh(state);
 
         let mut model = ClusterModel::after_stops(state, &self.demand, &mut self.hosts);
@@ -177,6 +185,7 @@ impl Planner {
         let Some(attempt) = state.tables().attempts().get(attempt) else { return };
         let Some(step) = state.step_of(attempt.task) else { return };
         touch(&mut self.demand, step);
+
         // The attempt's own class may be gone, if it has ended and its run was retried with another spec.
         if self.demand.has_unbound() && state.class(state.step_class(state.step(step))).uses_run_dir {
             self.demand.touch_unbound(state.step(step).run);
@@ -208,6 +217,7 @@ impl TaskCursor {
             self.ready = TaskHandle(task.0 + 1);
             return task;
         }
+
         self.ready = end;
         self.unopened += 1;
         step.task(self.unopened - 1)

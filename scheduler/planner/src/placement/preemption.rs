@@ -6,7 +6,7 @@ mod victims;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::Reserve;
-use berth_types::id::{StepHandle, TenantHandle};
+use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{Reservation, ReservationKind};
 use berth_types::time::{Millis, Timestamp};
 
@@ -28,6 +28,7 @@ pub(super) struct PreemptionState {
     /// skipped so that other steps get a chance.
     skipped: BTreeSet<StepHandle>,
     skipped_until: Timestamp,
+    /// The node at which the next search for victims starts.
     start: Slot,
 }
 
@@ -54,6 +55,7 @@ impl PreemptionPass {
             reserved: NodeSet::default(),
             waits_for: BTreeMap::new(),
         };
+
         pass.check_preemptors(model);
         pass.record_waiting(model, trial);
         // Kept capacity that is borrowed can be reclaimed, like that of a running attempt.
@@ -94,9 +96,8 @@ impl PreemptionPass {
         for waiter in &trial.waiters {
             let Some(key) = state.queue_key(waiter.step) else { continue };
             let recorded = state.tables().reservations().get(&waiter.step);
-            if !kept.insert(waiter.step)
-                || recorded.is_some_and(|recorded| recorded.kind == ReservationKind::Preempts)
-            {
+            let is_preemptor = recorded.is_some_and(|recorded| recorded.kind == ReservationKind::Preempts);
+            if !kept.insert(waiter.step) || is_preemptor {
                 continue;
             }
 
@@ -105,9 +106,8 @@ impl PreemptionPass {
             }
             if recorded.is_some() && !waiter.is_stalled {
                 self.waits_for.insert(key.tenant, (key.rank, key.step));
-                self.reserved.add(
-                    &waiter.reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node)).collect(),
-                );
+                let nodes = waiter.reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node));
+                self.reserved.add(&nodes.collect());
             }
         }
 
@@ -124,38 +124,35 @@ impl PreemptionPass {
         let mut unsuccessful = BTreeSet::new();
         let mut found: Vec<Reserve> = Vec::new();
         let quotas = &model.state.index().quotas;
-        // Under contention, capacity that looks free may be reserved or still in use, so a placement pass
-        // would not assign it.
-        let is_contended = model
-            .state
-            .tables()
-            .reservations()
-            .iter()
-            .any(|(_, reservation)| reservation.kind == ReservationKind::Waits)
-            || !model.state.index().stopping().is_empty()
-            || !model.state.tables().kept_capacity().is_empty();
+        let is_contended = is_contended(model);
         let is_guaranteed = |tenant| quotas.is_guaranteed(tenant);
+
         fair_share::serve_all(model, is_guaranteed, |model, position, pending| {
             if search.is_exhausted() {
                 return ServeResult::Stop;
             }
+
             let own = self.waits_for.get(&pending.group.tenant).copied();
             let is_covered = model.is_covered(pending);
             let is_behind_own = own.is_some_and(|reserved| reserved < position) && !is_covered;
             if is_behind_own || carried.skipped.contains(&pending.handle) {
                 return ServeResult::Blocked;
             }
+
             // A task that fits within a guarantee may take nodes that are reserved for other steps.
             let is_own = own == Some(position);
             let except = if is_covered || is_own { &NO_NODES } else { &self.reserved };
             let has_budget = !search.is_half_used();
             let Some(victims) = search.find_victims(model, pending, except) else {
-                unsuccessful.extend(
-                    (pending.assigned.is_empty() && (has_budget || !search.is_exhausted()))
-                        .then_some(pending.handle),
-                );
+                // A search that began late and ran out of budget proves nothing about the step.
+                let had_fair_chance = has_budget || !search.is_exhausted();
+                if pending.assigned.is_empty() && had_fair_chance {
+                    unsuccessful.insert(pending.handle);
+                }
                 return ServeResult::Blocked;
             };
+
+            // Tasks that fit without victims need a reservation only if a placement pass might not give them the capacity.
             let existing = found.iter().rposition(|change| change.step == pending.handle);
             if existing.is_some() || !victims.is_empty() || (is_covered && is_contended) {
                 let nodes = pending.assigned.iter().map(|node| model.hosts.handle(*node)).collect();
@@ -175,14 +172,21 @@ impl PreemptionPass {
             }
             ServeResult::Assigned
         });
+
         carried.start = search.start;
         if search.is_exhausted() && self.now < carried.skipped_until {
             carried.skipped.extend(unsuccessful);
         } else {
-            (carried.skipped, carried.skipped_until) = (BTreeSet::new(), self.now + SKIPPED_MAX);
+            carried.skipped.clear();
+            carried.skipped_until = self.now + SKIPPED_MAX;
         }
+
         let needed = search.finish(model);
-        found.iter_mut().for_each(|change| change.victims.retain(|(attempt, _)| needed.contains(attempt)));
+        for change in &mut found {
+            change.victims.retain(|(attempt, _)| needed.contains(attempt));
+        }
+
+        // A preemption replaces the waiting reservation that this pass has recorded for the same step.
         self.changes.retain(|change| {
             change.reservation.is_none() || found.iter().all(|other| other.step != change.step)
         });
@@ -194,6 +198,14 @@ impl PreemptionPass {
     }
 }
 
+/// Returns whether capacity that looks free may be reserved or still in use, so that a placement pass would not assign it.
+fn is_contended(model: &ClusterModel<'_>) -> bool {
+    let tables = model.state.tables();
+    let has_waiters =
+        tables.reservations().iter().any(|(_, reservation)| reservation.kind == ReservationKind::Waits);
+    has_waiters || !model.state.index().stopping().is_empty() || !tables.kept_capacity().is_empty()
+}
+
 /// Assigns a step's tasks to the nodes on which an earlier pass preempted attempts for them. Returns false if
 /// the tasks no longer fit there.
 fn reassign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, reservation: &Reservation) -> bool {
@@ -201,15 +213,23 @@ fn reassign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, reserva
     let fits = tasks <= pending.remaining.min(model.permits.tasks_allowed(pending.group))
         && tasks as usize == reservation.nodes.len()
         && model.quota(pending.group.tenant).excess(pending.group.claim(), tasks).is_none()
-        && reservation.nodes.iter().all(|node| {
-            let node = model.hosts.slot(*node).filter(|node| model.eligible(pending).contains(*node));
-            node.inspect(|node| model.assign(pending, *node))
-                .is_some_and(|node| overcommitted_on(model, pending, node).is_empty())
-        });
-    if fits {
-        model.charge(pending, tasks)
-    } else {
-        model.unassign(pending, 0)
+        && reservation.nodes.iter().all(|node| assign_to(model, pending, *node));
+    if !fits {
+        model.unassign(pending, 0);
+        return false;
     }
-    fits
+
+    model.charge(pending, tasks);
+    true
+}
+
+/// Assigns the next task to a node if that is eligible, and returns whether it fits. If not, the caller must unassign it.
+fn assign_to(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, node: NodeHandle) -> bool {
+    let Some(node) = model.hosts.slot(node) else { return false };
+    if !model.eligible(pending).contains(node) {
+        return false;
+    }
+
+    model.assign(pending, node);
+    overcommitted_on(model, pending, node).is_empty()
 }

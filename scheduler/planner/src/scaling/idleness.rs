@@ -1,3 +1,5 @@
+//! Measures how long autoscaled instances have been idle.
+
 use std::collections::BTreeMap;
 
 use berth_state::State;
@@ -29,6 +31,7 @@ impl IdleTracker {
             let handle = state.node_named(name).filter(|node| state.node(*node).state == NodeState::Ready)?;
             let reported = state.node(handle).reported;
             let services = hash_services(state, handle)?;
+
             let previous =
                 self.idle.get(name).filter(|idle| idle.reported == reported || idle.services != services);
             let since = previous.map_or(now, |idle| idle.since.min(now));
@@ -46,11 +49,17 @@ impl IdleTracker {
 /// Hashes the latest attempts of a node's `per_node` instances. Returns `None` if the node has other work.
 fn hash_services(state: &State, node: NodeHandle) -> Option<u128> {
     let live = state.index().attempts_on(node).map(|attempt| state.step_of_attempt(attempt));
-    live.chain(state.keepers_on(node)).try_fold(0, |sum, step| {
+
+    let mut combined = 0;
+    for step in live.chain(state.keepers_on(node)) {
+        // Only the runs of `per_node` services are pinned.
         state.pinned_node(step.run)?;
-        let latest = state.latest_attempt(step, 0);
-        let attempt = latest.map(|attempt| state.attempt(attempt));
-        let health = latest.and_then(|attempt| state.tables().health().get(&attempt));
-        Some(sum ^ attempt.map_or(0, hash::fingerprint) ^ health.map_or(0, hash::fingerprint))
-    })
+
+        let Some(latest) = state.latest_attempt(step, 0) else { continue };
+        combined ^= hash::fingerprint(state.attempt(latest));
+        if let Some(health) = state.tables().health().get(&latest) {
+            combined ^= hash::fingerprint(health);
+        }
+    }
+    Some(combined)
 }

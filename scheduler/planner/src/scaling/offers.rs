@@ -19,9 +19,9 @@ pub(crate) struct PoolCapacity<'a> {
 fn all(state: &State) -> impl Iterator<Item = PoolCapacity<'_>> {
     state.tables().pools().iter().filter_map(|(pool, record)| {
         let scaling = record.spec.scaling.as_ref()?;
-        let headroom =
-            scaling.max.saturating_sub(state.count_instances(pool, |state| state == InstanceState::Up));
-        Some(PoolCapacity { pool, scaling, facts: simulation::expected(record, state.time())?, headroom })
+        let up = state.count_instances(pool, |state| state == InstanceState::Up);
+        let facts = simulation::expected(record, state.time())?;
+        Some(PoolCapacity { pool, scaling, facts, headroom: scaling.max.saturating_sub(up) })
     })
 }
 
@@ -45,14 +45,16 @@ pub(crate) fn offers_for(state: &State, class: ClassHandle) -> impl Iterator<Ite
 pub fn outlook(state: &State, known: &[String], class: ClassHandle) -> Option<String> {
     let mut parts: Vec<String> =
         offers_for(state, class).map(|offer| progress(state, known, &offer)).collect();
+
+    // If no pool can help, say why not.
     if parts.is_empty() {
-        parts.extend(offers(state).filter_map(|PoolCapacity { pool, facts, .. }| {
-            Some(format!(
-                "a new instance in pool `{pool}` would not {}",
-                unmet_requirement(state, class, &facts)?
-            ))
-        }));
+        for PoolCapacity { pool, facts, .. } in offers(state) {
+            if let Some(requirement) = unmet_requirement(state, class, &facts) {
+                parts.push(format!("a new instance in pool `{pool}` would not {requirement}"));
+            }
+        }
     }
+
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
@@ -85,6 +87,7 @@ fn unmet_requirement(state: &State, class: ClassHandle, facts: &NodeFacts) -> Op
     if facts.executors.get(&class.executor).is_none_or(|offer| !offer.ready) {
         return Some(format!("have the {} executor", class.executor.as_str()));
     }
+
     let mut requested =
         class.resources.iter().map(|(resource, amount)| (state.resource_name(resource), amount));
     let (short, _) =

@@ -57,17 +57,20 @@ impl Simulation {
             placed: 0,
             passes_max: PASSES_MAX,
         };
+
         // Simulate bin packing, because a `spread` pool would put a task on every hypothetical node.
         for (name, _) in state.tables().pools().iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
             assume_packing(&mut simulation.copy, name, Packing::BinPack);
         }
         simulation.place();
-        let pending = state
-            .tables()
-            .instances()
-            .iter()
-            .filter(|(_, instance)| instance.state.is_pending() && instance.error.is_none());
-        if pending.filter_map(|(_, instance)| simulation.add_node(&instance.pool)).count() > 0 {
+
+        let mut has_added = false;
+        for (_, instance) in state.tables().instances().iter() {
+            if instance.state.is_pending() && instance.error.is_none() {
+                has_added |= simulation.add_node(&instance.pool).is_some();
+            }
+        }
+        if has_added {
             simulation.place();
         }
         simulation
@@ -136,6 +139,7 @@ impl Simulation {
         let name = format!("{pool} {}", self.copy.tables().header.next.node);
         let registration = Registration { name: name.clone(), journal: JournalId(0), facts };
         simulate(&mut self.copy, Command::RegisterNode(registration), self.now);
+
         let node = self.copy.node_named(&name)?;
         assume_recovered(&mut self.copy, node);
         Some(node)
@@ -145,12 +149,14 @@ impl Simulation {
         if self.is_finished() {
             return;
         }
+
         let mut planner = Planner::packing(&self.copy);
         for _ in 0..self.passes_max {
             let placements = planner.pass(&self.copy, TRANSITIONS_MAX);
             if placements.is_empty() {
                 return;
             }
+
             // A `per_node` instance takes up capacity, but is no reason to have a node.
             for placement in &placements {
                 let run = self.copy.step_of(placement.task).map(|step| self.copy.step(step).run);
@@ -158,6 +164,7 @@ impl Simulation {
                     *self.needed.entry(placement.node).or_default() += 1;
                 }
             }
+
             self.placed += placements.len();
             let applied = simulate(&mut self.copy, Command::Place(placements), self.now);
             planner.observe(&self.copy, &applied.events);

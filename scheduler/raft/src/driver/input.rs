@@ -9,6 +9,7 @@ use crate::entry::EntryId;
 use crate::membership::{Change, MemberId, Membership};
 use crate::storage::snapshots::Manifest;
 
+/// Everything that can happen to a member: time passing, messages, requests, and completed I/O.
 #[derive(Debug)]
 pub enum Input<O> {
     Tick,

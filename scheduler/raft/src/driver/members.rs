@@ -90,15 +90,17 @@ impl<O> Driver<O> {
     }
 
     pub(super) fn on_change(&mut self, request: u64, change: &ChangeRequest) {
-        let outcome = match self.already_applied(change) {
-            Some(id) => Ok(Some(ChangeResult { id, membership: Arc::clone(&self.membership) })),
-            None => self
-                .check_change(change)
-                .and_then(|change| self.propose_change(Some(request), &change))
-                .map(|()| None),
-        };
-        if let Some(result) = outcome.transpose() {
+        if let Some(id) = self.already_applied(change) {
+            let result = Ok(ChangeResult { id, membership: Arc::clone(&self.membership) });
             self.out.responses.push(Response::Change { request, result });
+            return;
+        }
+
+        // A change that has been proposed is answered once it is applied.
+        let proposed =
+            self.check_change(change).and_then(|change| self.propose_change(Some(request), &change));
+        if let Err(error) = proposed {
+            self.out.responses.push(Response::Change { request, result: Err(error) });
         }
     }
 
@@ -108,6 +110,7 @@ impl<O> Driver<O> {
         if !self.is_leader() || self.leader_ready.is_none() {
             return None;
         }
+
         match change {
             ChangeRequest::Add { address } | ChangeRequest::AddStandby { address } => {
                 let standby = matches!(change, ChangeRequest::AddStandby { .. });
@@ -136,6 +139,7 @@ impl<O> Driver<O> {
 
     fn check_change(&self, change: &ChangeRequest) -> Result<Change, ChangeError> {
         self.check_can_change()?;
+
         match change {
             ChangeRequest::Add { address } | ChangeRequest::AddStandby { address } => {
                 let standby = matches!(change, ChangeRequest::AddStandby { .. });
@@ -154,6 +158,7 @@ impl<O> Driver<O> {
                         return Err(ChangeError::NotCaughtUp { id });
                     }
                 }
+
                 // A standby beside the new voters would keep granting their lease during a partition.
                 if !self.membership.standbys().eq(to.iter().copied()) {
                     return Err(ChangeError::NotTheStandbys);
@@ -186,9 +191,11 @@ impl<O> Driver<O> {
     fn propose_change(&mut self, request: Option<u64>, change: &Change) -> Result<(), ChangeError> {
         // Append the queued proposals first, so that they precede the change in the log.
         self.flush_proposals();
+
         let conf_change = change.to_conf_change();
         self.with_raw(|raw| raw.propose_conf_change(Vec::new(), conf_change))
             .map_err(|_| ChangeError::InProgress)?;
+
         let entry = EntryId { term: self.term(), index: self.raw.raft.raft_log.last_index() };
         self.members.pending = Some(Pending { request, entry });
         Ok(())
@@ -200,10 +207,12 @@ impl<O> Driver<O> {
         if accepted {
             let mut membership = Membership::clone(&self.membership);
             assert!(membership.apply(change), "the applier and the driver disagree about {change:?}");
+
             let conf_change = change.to_conf_change();
             let conf_state = self
                 .with_raw(|raw| raw.apply_conf_change(&conf_change))
                 .expect("raft-rs accepts every valid membership change");
+
             let expected = membership.conf_state();
             let sorted = |mut ids: Vec<u64>| {
                 ids.sort_unstable();
@@ -215,12 +224,14 @@ impl<O> Driver<O> {
                 "raft-rs and the log disagree on the membership: {conf_state:?}, {expected:?}"
             );
             self.membership = Arc::new(membership);
+
             // A member can win an election while its demotion is in the log, and raft-rs would let it keep leading.
             if self.is_leader() && matches!(change, Change::Demote { id, .. } if *id == self.member) {
                 let term = self.term();
                 self.with_raw(|raw| raw.raft.become_follower(term, raft::INVALID_ID));
             }
         }
+
         let Some(pending) = self.members.pending.take_if(|pending| pending.entry == entry) else { return };
         let Some(request) = pending.request else { return };
         let id = match change {
@@ -231,6 +242,7 @@ impl<O> Driver<O> {
             | Change::Move { id, .. } => *id,
             Change::SwitchOver { .. } | Change::SetFenceAfter { .. } => self.member,
         };
+
         let result = if accepted {
             Ok(ChangeResult { id, membership: Arc::clone(&self.membership) })
         } else {
@@ -259,15 +271,18 @@ impl<O> Driver<O> {
             self.members.last_step = self.tick;
             return;
         }
+
         let Some(id) = ready.or_else(|| self.voter_to_demote()) else { return };
         if id == self.member {
             // A successor cannot campaign until it has applied the last change. The pause also lets proposals
             // through between transfers that fail.
             if self.tick - self.members.last_step >= self.election_timeout() {
+                // If no successor is ready, a later tick retries.
                 let _ = self.transfer(None);
             }
             return;
         }
+
         // A peer that has responded has completed a handshake, so its incarnation is known.
         let recorded = self.membership.get(id).map_or(0, |member| member.incarnation);
         let incarnation = self.members.incarnations.get(&id).copied().unwrap_or(recorded);
@@ -276,6 +291,7 @@ impl<O> Driver<O> {
         } else {
             Change::Promote { id, incarnation }
         };
+
         // If raft-rs rejects the change, the next tick retries.
         let _ = self.propose_change(None, &change);
     }
@@ -291,12 +307,17 @@ impl<O> Driver<O> {
         let caught_up = waiting.map(|member| member.id).filter(|id| self.is_caught_up(*id));
         let since = |id| self.members.caught_up_since.get(&id).copied().unwrap_or(self.tick);
         self.members.caught_up_since = caught_up.map(|id| (id, since(id))).collect();
+
         let wait = u64::from(self.settings.election_ticks) * 2;
         // A member counts as live for a while after it has died, so require a response after the wait and the last step.
         let Members { caught_up_since, last_contact, last_step, .. } = &self.members;
-        caught_up_since
-            .iter()
-            .find_map(|(id, since)| (*last_contact.get(id)? >= (since + wait).max(*last_step)).then_some(*id))
+        for (id, since) in caught_up_since {
+            let earliest = (since + wait).max(*last_step);
+            if last_contact.get(id).is_some_and(|heard| *heard >= earliest) {
+                return Some(*id);
+            }
+        }
+        None
     }
 
     /// Returns the next standby to lose its vote, if the active site can form a quorum alone. Dead ones go first,
@@ -307,19 +328,25 @@ impl<O> Driver<O> {
         if voting <= membership.active().count() / 2 || !self.members.caught_up_since.is_empty() {
             return None;
         }
+
         let standbys = membership.voters().filter(|id| membership.is_standby(*id));
         standbys.min_by_key(|id| (*id == self.member, self.is_live(*id)))
     }
 
     /// Proposes the address of a member that responds at a different one than the log records.
     pub(super) fn update_addresses(&mut self) {
-        let unconfirmed = self.members.advertised.as_ref().filter(|_| self.membership.members().count() == 1);
+        // A sole member has no peer that could confirm the address that it advertises.
+        let is_alone = self.membership.members().count() == 1;
+        let unconfirmed = if is_alone { self.members.advertised.as_ref() } else { None };
+
         let moved = self.membership.members().find_map(|member| {
             let address = self.members.addresses.get(&member.id).or(unconfirmed)?;
             (*address != member.address && self.is_live(member.id))
                 .then(|| Change::Move { id: member.id, address: address.clone() })
         });
-        if let Some(change) = moved.filter(|_| self.check_can_change().is_ok()) {
+        if let Some(change) = moved
+            && self.check_can_change().is_ok()
+        {
             // If raft-rs rejects the change, the next tick retries.
             let _ = self.propose_change(None, &change);
         }
@@ -330,6 +357,7 @@ impl<O> Driver<O> {
         if !self.tick.is_multiple_of(PEER_UPDATE_TICKS) {
             return;
         }
+
         let mut peers = BTreeMap::new();
         for (&id, progress) in self.raw.raft.prs().iter().filter(|(id, _)| **id != self.member) {
             let matched = progress.matched;
@@ -339,6 +367,7 @@ impl<O> Driver<O> {
             if advances {
                 self.members.last_advance.insert(id, self.tick);
             }
+
             let stalled = self.members.last_advance.get(&id).is_none_or(|at| self.tick - at > STALL_TICKS);
             let live = self.is_live(id);
             peers.insert(id, PeerProgress { matched, live, healthy: live && !stalled });
@@ -364,19 +393,19 @@ impl<O> Driver<O> {
         if !self.is_leader() {
             return None;
         }
+
         let progress = self.raw.raft.prs().iter();
         let live = progress.filter(|(id, _)| **id != self.member && self.is_live(**id));
         live.map(|(_, progress)| progress.matched.max(progress.pending_snapshot)).min()
     }
 
     pub(super) fn is_live(&self, id: MemberId) -> bool {
-        let timeout = self.election_timeout() * 2;
-        id == self.member
-            || self
-                .members
-                .last_contact
-                .get(&id)
-                .is_some_and(|heard| self.tick.saturating_sub(*heard) <= timeout)
+        if id == self.member {
+            return true;
+        }
+
+        let Some(heard) = self.members.last_contact.get(&id) else { return false };
+        self.tick.saturating_sub(*heard) <= self.election_timeout() * 2
     }
 
     fn would_have_quorum_without(&self, id: MemberId) -> bool {

@@ -92,9 +92,11 @@ impl<O: Send + 'static> EventLoop<O> {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+
             if self.stop.is_stopped() {
                 return;
             }
+
             let now = Instant::now();
             if now >= next_tick {
                 let missed = (now - next_tick).as_millis() / self.tick.as_millis();
@@ -106,6 +108,7 @@ impl<O: Send + 'static> EventLoop<O> {
                 // election before reading the messages that its peers sent in the meantime.
                 next_tick = (next_tick + self.tick).max(now);
             }
+
             self.batcher.submit_due(&mut self.driver, now - started);
             let output = self.driver.turn();
             self.dispatch(output);
@@ -162,6 +165,7 @@ impl<O: Send + 'static> EventLoop<O> {
         for message in output.messages {
             self.send(&message);
         }
+
         for batch in output.writes {
             // Never blocks, because the queue is larger than the driver's limit on batches in flight. An
             // error means that the writer has exited and the member is stopping.
@@ -170,6 +174,7 @@ impl<O: Send + 'static> EventLoop<O> {
         for work in output.work {
             let _ = self.apply_queue.send(ApplyInput::Work(work));
         }
+
         if output.snapshot_requested {
             self.snapshot_requested.store(true, Ordering::Relaxed);
         }
@@ -179,6 +184,7 @@ impl<O: Send + 'static> EventLoop<O> {
         if let Some(status) = output.status {
             self.publish(status);
         }
+
         // Respond last, so that callers observe a status that is at least as recent as their response.
         for response in output.responses {
             self.respond(response);
@@ -191,6 +197,7 @@ impl<O: Send + 'static> EventLoop<O> {
         if self.transport.send(to, encode_message(message)) {
             return;
         }
+
         Metrics::add(&self.metrics.messages_dropped, 1);
         self.driver.step(Input::Unreachable { peer: to });
         if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -201,6 +208,7 @@ impl<O: Send + 'static> EventLoop<O> {
     fn fetch(&mut self, fetch: Fetch) {
         let entry = fetch.manifest.header.entry;
         tracing::info!(peer = fetch.from, log.index = entry.index, "fetching a snapshot");
+
         let input_queue = self.input_queue.clone();
         let metrics = Arc::clone(&self.metrics);
         let stop = self.stop.clone();
@@ -222,10 +230,12 @@ impl<O: Send + 'static> EventLoop<O> {
         if before.membership != status.membership {
             self.transport.set_members(&status.membership);
         }
+
         if before.leader != status.leader {
             Metrics::add(&self.metrics.leader_changes, 1);
             tracing::info!(term = status.term, leader = status.leader, role = ?status.role, "leader changed");
         }
+
         let removed = status.removed;
         // The log positions change in almost every turn, so do not wake subscribers for them.
         let changed = before
@@ -234,6 +244,7 @@ impl<O: Send + 'static> EventLoop<O> {
             *published = status;
             changed
         });
+
         if removed {
             self.stop.fail(FatalError::Removed { member: self.member });
         }
@@ -246,16 +257,24 @@ impl<O: Send + 'static> EventLoop<O> {
                 if matches!(result, Err(ProposeError::Busy { .. })) {
                     Metrics::add(&self.metrics.proposals_rejected, 1);
                 }
-                self.pending.proposals.remove(&request).map(|(reply, _)| reply.send(result).ok());
+                if let Some((reply, _permit)) = self.pending.proposals.remove(&request) {
+                    let _ = reply.send(result);
+                }
             }
             Response::Read { request, result } => {
-                self.pending.reads.remove(&request).map(|reply| reply.send(result).ok());
+                if let Some(reply) = self.pending.reads.remove(&request) {
+                    let _ = reply.send(result);
+                }
             }
             Response::Change { request, result } => {
-                self.pending.changes.remove(&request).map(|reply| reply.send(result).ok());
+                if let Some(reply) = self.pending.changes.remove(&request) {
+                    let _ = reply.send(result);
+                }
             }
             Response::Transfer { request, result } => {
-                self.pending.transfers.remove(&request).map(|reply| reply.send(result).ok());
+                if let Some(reply) = self.pending.transfers.remove(&request) {
+                    let _ = reply.send(result);
+                }
             }
         }
     }
@@ -271,6 +290,7 @@ impl<O: Send + 'static> EventLoop<O> {
             &self.metrics.proposals_in_flight,
             count(self.driver.proposals_in_flight() + self.batcher.buffered()),
         );
+
         let unhealthy = status.peers.values().filter(|peer| !peer.healthy).count();
         Metrics::set(&self.metrics.unhealthy_members, count(unhealthy));
         Metrics::set(&self.metrics.unreachable_peers, count(self.transport.unreachable_peers()));

@@ -96,11 +96,12 @@ impl Members {
     fn start_with(&self, member: u64, listener: TcpListener, mode: StartMode) -> Result<Running, StartError> {
         let shutdown = CancellationToken::new();
         let index = usize::try_from(member - 1).unwrap();
+        let listed_peers = if self.lists_peers { 3 } else { 0 };
         let config = Config {
             directory: self.path(member),
             mode,
             address: self.addresses[index].clone(),
-            peers: (1..).zip(self.addresses.iter().take(3).cloned()).filter(|_| self.lists_peers).collect(),
+            peers: (1..).zip(self.addresses.iter().take(listed_peers).cloned()).collect(),
             settings: self.settings.clone(),
             seed: self.starts.fetch_add(1, Ordering::Relaxed),
             runtime: tokio::runtime::Handle::current(),

@@ -18,6 +18,9 @@ use crate::sim::test_machine::TestMachine;
 use crate::storage::recovery::StartMode;
 
 const STEP_MS: u64 = 5;
+const TICK_MS: u64 = 50;
+/// How long a starved member runs in each period of [`Cluster::starved_ms`].
+const SLICE_MS: u64 = 50;
 
 type MessageFilter = Box<dyn Fn(&Message) -> bool>;
 
@@ -124,6 +127,7 @@ impl Cluster {
             checker: InvariantChecker::default(),
             seed,
         };
+
         for id in 1..=members {
             let identity = Identity { cluster: ClusterId(7), member: id, incarnation: id };
             let mode = StartMode::Bootstrap { identity: identity.clone(), membership: membership.clone() };
@@ -151,6 +155,7 @@ impl Cluster {
             self.seed,
         )
         .unwrap();
+
         let machine = Host {
             member: Some(member),
             log,
@@ -176,6 +181,7 @@ impl Cluster {
             let faults = Faults { ignores_fsync: rates.ignores_fsync, ..Faults::default() };
             machine.log.set_faults(faults);
         }
+
         while self.now < until {
             self.now += STEP_MS;
             self.inject_faults(rates);
@@ -221,12 +227,16 @@ impl Cluster {
             }
             return;
         }
-        if (self.now + id * STEP_MS).is_multiple_of(50) {
+
+        // The offsets keep the members from ticking and running in lockstep.
+        if (self.now + id * STEP_MS).is_multiple_of(TICK_MS) {
             self.member(id).step(Input::Tick);
         }
-        if self.starved_ms > 0 && (self.now + id * self.starved_ms / 3) % self.starved_ms >= 50 {
+        if self.starved_ms > 0 && (self.now + id * self.starved_ms / 3) % self.starved_ms >= SLICE_MS {
             return;
         }
+
+        // Deliver the messages that are due.
         for (from, _) in self.links.keys().copied().filter(|(_, to)| *to == id).collect::<Vec<_>>() {
             while let Some((due, _)) = self.links[&(from, id)].front() {
                 if *due > self.now {
@@ -236,6 +246,7 @@ impl Cluster {
                 self.member(id).step(Input::Message(message));
             }
         }
+
         self.member(id).turn().unwrap();
         if let Some(fsync_ms) = self.hosts[&id].fsync_ms {
             self.write_slowly(id, fsync_ms);
@@ -245,6 +256,7 @@ impl Cluster {
                 if self.random_below(200) == 0 { self.random_below(400) } else { self.random_below(10) };
             self.hosts.get_mut(&id).unwrap().disk_free_at = self.now + stall;
         }
+
         let machine = self.hosts.get_mut(&id).unwrap();
         machine.member.as_mut().unwrap().apply(&mut self.checker).unwrap();
         if self.random_below(20) == 0 {
@@ -288,6 +300,7 @@ impl Cluster {
         if self.is_partitioned(id, from) || self.random_below(1_000) < rates.loss {
             return;
         }
+
         let Some(source) = self.hosts.get_mut(&from).and_then(|machine| machine.member.as_mut()) else {
             self.member(id).receive_chunk(entry, number, None).unwrap();
             return;
@@ -302,6 +315,7 @@ impl Cluster {
             let known = *self.checker.leaders.entry(status.term).or_insert(id);
             assert_eq!(known, id, "two leaders in term {}", status.term);
         }
+
         for message in self.member(id).take_messages() {
             let to = message.to;
             let is_lost = self.lost.as_ref().is_some_and(|lost| lost(&message));
@@ -311,11 +325,13 @@ impl Cluster {
                 }
                 continue;
             }
+
             let delay = 1 + self.random_below(20);
             let link = self.links.entry((id, to)).or_default();
             let due = link.back().map_or(0, |(due, _)| *due).max(self.now + delay);
             link.push_back((due, message));
         }
+
         for response in self.member(id).take_responses() {
             match response {
                 Response::Proposal { request, result } => {
@@ -350,6 +366,7 @@ impl Cluster {
         let Some((leader, term)) = self.leader() else { return };
         let request = self.next_request;
         self.next_request += 1;
+
         let length = usize::try_from(self.random_below(200)).unwrap();
         let text = format!("{request}:{}", "x".repeat(length)).into_bytes();
         self.requests.insert(request, text.clone());
@@ -369,6 +386,7 @@ impl Cluster {
         }
         self.run(12_000, &FaultRates::default(), true);
         self.run(3_000, &FaultRates::default(), false);
+
         let (leader, _) = self.leader().expect("the cluster elects a leader again");
         let membership = self.member(leader).status().membership.clone();
         let applied = self.member(leader).applied();
@@ -378,6 +396,7 @@ impl Cluster {
             assert_eq!(own.applied(), applied, "member {} has not caught up", member.id);
             assert_eq!(own.machine().lines, lines, "member {} has a different state", member.id);
         }
+
         let mut by_text = std::collections::BTreeSet::new();
         for line in lines.iter() {
             assert!(by_text.insert(line.clone()), "an entry was applied twice");

@@ -171,16 +171,19 @@ impl LogStore {
             .set_check_integrity_on_open(true)
             .create_with_backend(inner)
             .map_err(|error| Error::new(OPERATION, error))?;
+
         let written = AtomicU64::new(0);
         let peers = Peers::default();
         let compaction = Compaction::default();
         let mut store = Self { database, commit_marker, written, peers, compaction };
+
         let found = store.prepare()?;
         if found < acknowledged {
             return Err(Error::corrupt(format!(
                 "transaction {acknowledged} was acknowledged, but the last readable one is {found}"
             )));
         }
+
         store.written = AtomicU64::new(found);
         store.peers = read::peers(&store.database)?;
         let recovered = read::recover(&store.database)?;
@@ -220,6 +223,7 @@ impl LogStore {
             transaction.open_table(ENTRIES).map_err(|error| Error::new(OPERATION, error))?;
             transaction.open_table(INCARNATIONS).map_err(|error| Error::new(OPERATION, error))?;
             let mut meta = transaction.open_table(META).map_err(|error| Error::new(OPERATION, error))?;
+
             let format = meta.get(FORMAT).map_err(|error| Error::new(OPERATION, error))?;
             let format = format.map(|format| format.value().to_vec());
             match format.as_deref() {
@@ -230,6 +234,7 @@ impl LogStore {
             }
             sequence(&meta, OPERATION)?
         };
+
         transaction.commit().map_err(|error| Error::new(OPERATION, error))?;
         Ok(found)
     }
@@ -253,6 +258,7 @@ impl LogStore {
                 return Err(Error::AlreadyInitialized(owner));
             }
             drop(before);
+
             put(&mut meta, IDENTITY, &identity.encode(), OPERATION)?;
             put(&mut meta, START, &encode_id(start), OPERATION)?;
             put(&mut meta, AWAITING_HANDSHAKE, &encode_ids(awaiting_handshake), OPERATION)?;
@@ -264,6 +270,8 @@ impl LogStore {
     /// directories).
     pub fn record_handshake(&self, member: MemberId) -> Result<(), Error> {
         const OPERATION: &str = "recording a handshake";
+
+        // Most handshakes repeat an earlier one, and need no disk sync.
         {
             let reading = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
             let meta = reading.open_table(META).map_err(|error| Error::new(OPERATION, error))?;
@@ -271,6 +279,7 @@ impl LogStore {
                 return Ok(());
             }
         }
+
         self.transaction(OPERATION, |transaction| {
             let mut meta = transaction.open_table(META).map_err(|error| Error::new(OPERATION, error))?;
             let mut remaining = awaiting_handshake(&meta, OPERATION)?;
@@ -286,6 +295,7 @@ impl LogStore {
         if !batches.iter().any(WriteBatch::has_writes) {
             return Ok(());
         }
+
         self.transaction(OPERATION, |transaction| {
             let mut rows = transaction.open_table(ENTRIES).map_err(|error| Error::new(OPERATION, error))?;
             let mut meta = transaction.open_table(META).map_err(|error| Error::new(OPERATION, error))?;
@@ -293,6 +303,7 @@ impl LogStore {
                 write_batch(&mut rows, &mut meta, batch).map_err(|error| Error::new(OPERATION, error))?;
             }
             self.compaction.advance(&mut rows, &mut meta, batches)?;
+
             match batches.iter().rev().find_map(|batch| batch.hard_state.as_ref()) {
                 Some(state) => {
                     put(&mut meta, HARD_STATE, &with_checksum(encode_hard_state(state)), OPERATION)
@@ -312,6 +323,7 @@ impl LogStore {
         let mut transaction = self.database.begin_write().map_err(|error| Error::new(operation, error))?;
         transaction.set_durability(Durability::Immediate).map_err(|error| Error::new(operation, error))?;
         change(&transaction)?;
+
         let next = {
             let mut meta = transaction.open_table(META).map_err(|error| Error::new(operation, error))?;
             let next = sequence(&meta, operation)? + 1;
@@ -319,6 +331,7 @@ impl LogStore {
             put(&mut meta, PEERS, &self.peers.encode(), operation)?;
             next
         };
+
         transaction.commit().map_err(|error| Error::new(operation, error))?;
         self.commit_marker.record(next).map_err(|error| Error::io(operation, error))?;
         self.written.store(next, Ordering::Release);
@@ -338,6 +351,7 @@ impl LogStore {
         if let Some(known) = known {
             return Ok(known);
         }
+
         self.transaction(OPERATION, |transaction| {
             let mut table =
                 transaction.open_table(INCARNATIONS).map_err(|error| Error::new(OPERATION, error))?;
@@ -357,9 +371,12 @@ fn write_batch(
         rows.retain(|_, _| false)?;
         meta.insert(START, encode_id(start).as_slice())?;
     }
+
     for entry in &batch.entries {
         rows.insert(entry.index, with_checksum(encode_entry(entry)).as_slice())?;
     }
+
+    // Any later entries are from an earlier leader, and conflict with the new ones.
     if let Some(last) = batch.entries.last() {
         rows.retain_in(last.index + 1.., |_, _| false)?;
     }

@@ -116,15 +116,18 @@ impl SnapshotStore {
             .create_with_backend(backend)
             .map_err(|error| Error::new(OPERATION, error))?;
         let store = Self { database, verify: |store, manifest| store.restore::<M>(manifest).map(drop) };
+
         store.transaction(OPERATION, Durability::Immediate, |transaction| {
             let complete = transaction.open_table(COMPLETE).map_err(|error| Error::new(OPERATION, error))?;
             let partial = transaction.open_table(PARTIAL).map_err(|error| Error::new(OPERATION, error))?;
+
             let mut known = Vec::new();
             for table in [&complete, &partial] {
                 for row in table.iter().map_err(|error| Error::new(OPERATION, error))? {
                     known.push(row.map_err(|error| Error::new(OPERATION, error))?.0.value());
                 }
             }
+
             let mut chunks = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
             chunks.retain(|key, _| known.contains(&key.0)).map_err(|error| Error::new(OPERATION, error))
         })?;
@@ -158,6 +161,7 @@ impl SnapshotStore {
                     transaction.open_table(table).map_err(|error| Error::new(OPERATION, error))?;
                 table.retain(|_, _| false).map_err(|error| Error::new(OPERATION, error))?;
             }
+
             let mut chunks = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
             chunks.retain(|_, _| false).map_err(|error| Error::new(OPERATION, error))
         })
@@ -171,6 +175,7 @@ impl SnapshotStore {
             chunks
                 .retain_in((index, 0)..=(index, u32::MAX), |_, _| false)
                 .map_err(|error| Error::new(OPERATION, error))?;
+
             let mut partial =
                 transaction.open_table(PARTIAL).map_err(|error| Error::new(OPERATION, error))?;
             partial.remove(index).map_err(|error| Error::new(OPERATION, error))?;
@@ -187,14 +192,17 @@ impl SnapshotStore {
     ) -> Result<(), Error> {
         const OPERATION: &str = "marking a snapshot complete";
         let index = manifest.header.entry.index;
+
         match (self.verify)(self, manifest) {
             Ok(()) => {}
+            // A failure of the disk says nothing about the snapshot.
             Err(error @ Error::Failed { .. }) => return Err(error),
             Err(error) => {
                 self.drop_chunks(index, Durability::Immediate)?;
                 return Err(Error::Unreadable { index, source: Box::new(error) });
             }
         }
+
         self.transaction(OPERATION, Durability::Immediate, |transaction| {
             check(transaction)?;
             let mut complete =
@@ -203,9 +211,11 @@ impl SnapshotStore {
             complete
                 .insert(index, manifest.encode().as_slice())
                 .map_err(|error| Error::new(OPERATION, error))?;
+
             let mut partial =
                 transaction.open_table(PARTIAL).map_err(|error| Error::new(OPERATION, error))?;
             partial.retain_in(..=index, |_, _| false).map_err(|error| Error::new(OPERATION, error))?;
+
             let mut chunks = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
             chunks.retain_in(..(index, 0), |_, _| false).map_err(|error| Error::new(OPERATION, error))
         })
@@ -219,6 +229,7 @@ impl SnapshotStore {
     ) -> Result<T, Error> {
         let mut transaction = self.database.begin_write().map_err(|error| Error::new(operation, error))?;
         transaction.set_durability(durability).map_err(|error| Error::new(operation, error))?;
+
         let done = change(&transaction)?;
         transaction.commit().map_err(|error| Error::new(operation, error))?;
         Ok(done)

@@ -129,7 +129,10 @@ async fn fetch_chunk(transport: &Transport, fetch: &Fetch, number: u32) -> Optio
                 return Some(StoredChunk { bytes: reply.chunk, crc32c: reply.crc32c });
             }
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => return None,
-            Ok(Err(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
+            Ok(Err(status)) => {
+                tracing::debug!(peer = fetch.from, number, %status, "cannot fetch a snapshot chunk");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
             Err(_) => timeout = (timeout * 2).min(TIMEOUT_MAX),
         }
     }

@@ -42,6 +42,7 @@ impl RouteFeed {
         };
         let mut snapshots = self.0.get_or_init(start).clone();
         snapshots.mark_changed();
+
         let subscriber = Subscriber { node, sent: None };
         let changes = stream::unfold((snapshots, subscriber), |(mut snapshots, mut subscriber)| async move {
             snapshots.changed().await.ok()?;
@@ -59,14 +60,21 @@ async fn publish(log: Log, sender: watch::Sender<Option<Arc<Snapshot>>>) {
     while let Some(view) = next {
         let started = Instant::now();
         let previous = sender.borrow().clone();
+
         // A restored cluster does not know its attempts yet, so the nodes' own routes are better.
         let derive = move || {
-            let snapshot = (!view.state.is_frozen()).then(|| Snapshot::of(&view.state, previous.as_deref()));
-            snapshot.filter(|snapshot| Some(snapshot) != previous.as_deref())
+            if view.state.is_frozen() {
+                return None;
+            }
+
+            let snapshot = Snapshot::of(&view.state, previous.as_deref());
+            let has_changed = Some(&snapshot) != previous.as_deref();
+            has_changed.then_some(snapshot)
         };
         if let Ok(Some(snapshot)) = tokio::task::spawn_blocking(derive).await {
             sender.send_replace(Some(Arc::new(snapshot)));
         }
+
         tokio::time::sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR)).await;
         next = views.changed().await;
     }
@@ -96,16 +104,19 @@ impl Snapshot {
                 let named = route.instance_ips.len();
                 route.targets.retain(|target| target.index.is_some_and(|index| (index as usize) < named));
             }
+
             let key = format!("{}/{:x}/{}", route.tenant, route.run.unwrap_or(0), route.name);
             let route = share(route, previous.and_then(|previous| previous.routes.get(&key)));
             snapshot.routes.insert(key, route);
         }
+
         if !tenants.is_empty() {
             let nodes = state.index().nodes().values().map(|node| state.node(*node));
             let peers =
                 nodes.filter_map(|node| Some((node.name.clone(), render_peer(state, node, &tenants)?)));
             snapshot.peers = share(peers.collect(), previous.map(|previous| &previous.peers));
         }
+
         snapshot
     }
 
@@ -141,6 +152,7 @@ impl Subscriber {
     fn advance(&mut self, latest: Arc<Snapshot>) -> Vec<RouteUpdate> {
         let is_first = self.sent.is_none();
         let sent = self.sent.replace(Arc::clone(&latest)).unwrap_or_default();
+
         let mut updates = Vec::new();
         let mut before = sent.routes_for(&self.node);
         for (key, route) in latest.routes_for(&self.node) {
@@ -149,6 +161,8 @@ impl Subscriber {
                 updates.push(RouteUpdate { routes, more: true, ..RouteUpdate::default() });
             }
         }
+
+        // The last message has the removals and the peers, and completes the update.
         let mut last =
             RouteUpdate { removed_routes: before.into_keys().cloned().collect(), ..RouteUpdate::default() };
         if !Arc::ptr_eq(&sent.peers, &latest.peers) {
@@ -157,6 +171,7 @@ impl Subscriber {
             last.peers.retain(|name, peer| before.remove(name).is_none_or(|old| old != *peer));
             last.removed_peers = before.into_keys().collect();
         }
+
         if is_first || !updates.is_empty() || last != RouteUpdate::default() {
             updates.push(last);
         }
@@ -168,6 +183,7 @@ fn admits(peer: &ProxyPeer, tenant: &str) -> bool {
     peer.tenants.is_empty() || peer.tenants.iter().any(|own| own == tenant)
 }
 
+/// Reuses the previous allocation if the value has not changed.
 fn share<T: PartialEq>(value: T, previous: Option<&Arc<T>>) -> Arc<T> {
     match previous {
         Some(previous) if **previous == value => Arc::clone(previous),
@@ -196,6 +212,7 @@ fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
         ready: target.ready,
         fallback: target.fallback,
     });
+
     Route {
         tenant: state.tenant(route.tenant).name.clone(),
         tenant_id: state.tenant(route.tenant).id.0,
@@ -218,17 +235,26 @@ fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
 /// Returns `None` if the node is revoked, or may run none of the `tenants` that have routes.
 fn render_peer(state: &State, node: &Node, tenants: &BTreeSet<TenantHandle>) -> Option<ProxyPeer> {
     let identity = state.identity(&node.name);
-    let is_bound = !node.facts.tenants.is_empty();
-    let admitted = tenants.iter().take_while(|_| is_bound).filter(|tenant| state.may_run_on(**tenant, node));
-    let tenants: Vec<String> = admitted.map(|tenant| state.tenant(*tenant).name.clone()).collect();
-    if identity.is_some_and(|identity| identity.revoked) || (is_bound && tenants.is_empty()) {
+    if identity.is_some_and(|identity| identity.revoked) {
         return None;
     }
+
+    // An empty list means that the node may run every tenant.
+    let mut names = Vec::new();
+    let is_bound = !node.facts.tenants.is_empty();
+    if is_bound {
+        let admitted = tenants.iter().filter(|tenant| state.may_run_on(**tenant, node));
+        names.extend(admitted.map(|tenant| state.tenant(*tenant).name.clone()));
+        if names.is_empty() {
+            return None;
+        }
+    }
+
     let serial = identity.and_then(|identity| identity.certificate).map(|certificate| certificate.serial);
     Some(ProxyPeer {
         address: node.facts.attributes.get(Discovery::PROXY_ATTRIBUTE).cloned().unwrap_or_default(),
         certificate_join: serial.map_or(0, |serial| serial.join),
-        tenants,
+        tenants: names,
     })
 }
 
@@ -257,6 +283,7 @@ mod tests {
         let first = Arc::new(snapshot(&[("n1", &["a"]), ("n2", &["b"]), ("n3", &["a", "b"]), ("n4", &[])]));
         let mut subscriber = Subscriber { node: "n1".to_owned(), sent: None };
         let updates = subscriber.advance(Arc::clone(&first));
+
         assert_eq!(Vec::from_iter(updates.iter().flat_map(|update| update.routes.keys())), ["a"]);
         assert_eq!(Vec::from_iter(updates[1].peers.keys()), ["n1", "n3", "n4"]);
         assert_eq!(updates[1].peers["n3"].tenants, ["a"]);

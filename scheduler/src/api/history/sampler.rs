@@ -68,6 +68,7 @@ impl Sampler {
         let view = self.log.latest();
         let time = self.log.time().time;
         let reports = if self.log.is_leader() { self.poll(&view.state).await } else { Vec::new() };
+
         let store = self.store.clone();
         spawn_blocking(move || {
             let readings = accept(&view.state, reports);
@@ -86,12 +87,13 @@ impl Sampler {
             if attempts.is_empty() {
                 return (node, Vec::new());
             }
+
             // Progress messages can be large, and are not needed here.
             let usage_only = |measurement| Measurement { progress: None, ..measurement };
-            (
-                node,
-                measure(&self.broker, &state.node(node).name, attempts, usage_only).await.unwrap_or_default(),
-            )
+            let measurements = measure(&self.broker, &state.node(node).name, attempts, usage_only).await;
+
+            // A node that does not respond leaves a gap in the history.
+            (node, measurements.unwrap_or_default())
         });
         polls.buffer_unordered(CONCURRENT_POLLS).collect().await
     }
@@ -116,20 +118,22 @@ fn measurable_attempts(state: &State, node: NodeHandle) -> Vec<u64> {
 fn accept(state: &State, reports: Vec<(NodeHandle, Vec<Measurement>)>) -> Readings {
     let mut readings = Readings::new();
     for (node, measurements) in reports {
-        readings.extend(measurements.into_iter().filter_map(|measurement| {
+        for measurement in measurements {
             let handle = AttemptHandle(measurement.attempt);
-            state
-                .tables()
-                .attempts()
-                .get(handle)
-                .filter(|attempt| attempt.is_live() && attempt.node == node)?;
-            Some((handle, measurement.usage?))
-        }));
+            let Some(attempt) = state.tables().attempts().get(handle) else { continue };
+            let Some(usage) = measurement.usage else { continue };
+
+            if attempt.is_live() && attempt.node == node {
+                readings.insert(handle, usage);
+            }
+        }
     }
+
     readings
 }
 
-fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
+/// Starts a round with the allocations of the tenants, nodes and services that are sampled.
+fn allocations(state: &State) -> Round {
     let index = state.index();
     let mut round = Round::default();
     let mut members: BTreeMap<&str, usize> = BTreeMap::new();
@@ -141,8 +145,10 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
             tenants.push((Owner::Tenant(handle), index.quotas.account(handle).tree.running == 0));
         }
     }
+
     let nodes =
         index.nodes().values().map(|&node| (Owner::Node(node), index.attempts_on(node).next().is_none()));
+
     let mut sampled = BTreeMap::new();
     let services = state.tables().services().iter().filter_map(|(&job, _)| {
         let count: &mut usize = sampled.entry(index.quotas.top(state.job(job).tenant)).or_default();
@@ -150,13 +156,25 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
         (*count <= SERVICES_PER_TENANT_MAX)
             .then(|| (Owner::Service(job), state.instances_of(job).next().is_none()))
     });
+
     for (owner, is_idle) in tenants.into_iter().chain(nodes).chain(services) {
         let sample = round.owners.entry(owner).or_insert(allocation(state, owner));
+        // An idle owner is known to use nothing. The usage of the others is unknown until a reading is added.
         add_measured(sample, [is_idle.then_some(0); 2]);
     }
+
+    round
+}
+
+/// Builds a round of samples, adding each attempt's reading to its tenants, its node and its service.
+fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
+    let index = state.index();
+    let mut round = allocations(state);
+
     for (&handle, reading) in readings {
         let attempt = state.attempt(handle);
         let step = state.step_of_attempt(handle);
+
         // Without an earlier reading, use the average since the attempt started.
         let at_start =
             attempt.started.map(|at| Usage { time: Some(time::timestamp(at.0)), ..Usage::default() });
@@ -165,15 +183,18 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
             let capacity = state.node(attempt.node).facts.capacity.get(resource)?;
             value.filter(|value| value / PLAUSIBLE_FACTOR <= *capacity)
         });
+
         let tenant = state.tenant_of_step(step);
         let mut sample = task_allocation(state.task_spec(step));
         add_measured(&mut sample, measured);
         round.attempts.push((handle, index.quotas.top(tenant), sample));
+
         let tenants = index.quotas.path(tenant).map(|(tenant, _)| Owner::Tenant(tenant));
         for owner in tenants.chain([Owner::Node(attempt.node), Owner::Service(state.run(step.run).job)]) {
             round.owners.entry(owner).and_modify(|sum| add_measured(sum, measured));
         }
     }
+
     round
 }
 
@@ -240,6 +261,7 @@ pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
             }
         })
     });
+
     let instances = service.map(|service| InstanceSample {
         desired: service.desired,
         unavailable: service.desired.saturating_sub(service.ready),
@@ -262,6 +284,7 @@ mod tests {
         let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
         let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
         let state = &cluster.state;
+
         let previous = [(
             attempt,
             Usage {
@@ -283,6 +306,7 @@ mod tests {
                 usage,
                 progress: None,
             });
+
             let round = round(state, &previous, &accept(state, vec![(node, report.into())]));
             let tenant = Owner::Tenant(state.job(state.run(run).job).tenant);
             let [of_node, of_tenant] = [Owner::Node(own), tenant].map(|owner| {
@@ -291,7 +315,11 @@ mod tests {
             assert_eq!(of_node, of_tenant);
             of_node
         };
-        assert_eq!(measured(own, 20_000, 6_000, 77), [Some(500), Some(77)]);
+
+        let half_a_core = 500;
+        assert_eq!(measured(own, 20_000, 6_000, 77), [Some(half_a_core), Some(77)]);
+
+        // Another node's reading, a clock that went back, an overflow, and a counter that went back.
         assert_eq!(measured(other, 20_000, 6_000, 77), [None, None]);
         assert_eq!(measured(own, 5_000, 6_000, u64::MAX), [None, None]);
         assert_eq!(measured(own, 10_000, u64::MAX, 77), [None, Some(77)]);

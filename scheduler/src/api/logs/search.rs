@@ -40,9 +40,12 @@ impl Search for Api {
         let Subsystems { log, task_logs, tasks, .. } = admitted.server;
         let query = Query::parse(&request.query, log.time().time.0);
         let mut query = query.map_err(|error| error_status(ErrorCode::Invalid, error.to_string()))?;
+
         let state = &log.latest().state;
         let caller = admitted.caller_scope().top().and_then(|tenant| state.tenant_named(tenant));
         let queue_key = caller.map(|tenant| state.index().quotas.top(tenant));
+
+        // Restrict the query to what the caller may see.
         if *admitted.scope() != Scope::Everything {
             // The IDs exclude earlier tenants with these names, and the names exclude other clusters' imported logs.
             let ids = admitted.scope().names(state).filter_map(|name| state.tenant_id(name));
@@ -53,6 +56,7 @@ impl Search for Api {
         if !admitted.may(Action::Manage) {
             query.exclude(Field::Kind, Kind::Audit.as_str());
         }
+
         let first = match request.page_token.as_str() {
             "" => None,
             token => Some(LineId::parse(token).ok_or_else(pagination::invalid_token)?),
@@ -60,16 +64,20 @@ impl Search for Api {
         if let Some(first) = first {
             query.time_ms.end = query.time_ms.end.min(first.time_ms.saturating_add(1));
         }
+
         let context = CONTEXT_MAX.min(request.context as usize);
-        let size = pagination::size(request.page_size).min(LINES_MAX / (2 * context + 1));
+        let lines_per_hit = 2 * context + 1;
+        let size = pagination::size(request.page_size).min(LINES_MAX / lines_per_hit);
         let options = RenderOptions {
             size,
             context,
             has_index: task_logs.searcher.has_binary(),
             lag_reason: task_logs.lag_reason(),
         };
+        // One more hit is requested, because it becomes the token of the next page.
         let search_request =
             IndexRequest { query, results: SearchResults::new(size + 1, first), timeout: TIME_LIMIT };
+
         let searcher = Arc::clone(&task_logs.searcher);
         let (sender, found) = oneshot::channel();
         // The search has its own task. If this handler took the index's lock, it would keep it from the others while it
@@ -81,6 +89,7 @@ impl Search for Api {
             // A send error means that the client is gone.
             let _ = sender.send(reply.await);
         });
+
         let busy =
             || error_status(ErrorCode::Overloaded, "this server is busy with other searches; retry later");
         found.await.ok().flatten().map(Response::new).ok_or_else(busy)
@@ -109,11 +118,13 @@ impl RenderOptions {
                 newest: Some(hit(group.newest, &line, query)),
             })
         });
+
         let bars = tally.buckets.iter().map(|(&from_ms, bar)| v1::HistogramBar {
             start_time: Some(time::timestamp(from_ms)),
             lines: bar.lines,
             errors: bar.errors,
         });
+
         let (hits, next) = self.hits(catalog, query, tally);
         v1::FindReply {
             hits,
@@ -139,19 +150,23 @@ impl RenderOptions {
         let mut context = Context::new(catalog, self.context, TIME_LIMIT / 2);
         let mut hits = Vec::new();
         let mut seen = BTreeSet::new();
+
         for &id in tally.hits.iter().rev().take(self.size) {
             // A line is stored twice if the acknowledgment to its node was lost.
             let is_new = |line: &LogLine<'_>| {
                 seen.insert((line.fragment.source.clone(), line.offset, line.text.to_string()))
             };
             let Some(line) = lines.read(id).filter(is_new) else { continue };
+
             let Some(around) = context.of(id.segment, &line) else { return (hits, Some(id)) };
             let [before, after] = around.map(|lines| lines.iter().map(|text| excerpt(text, query)).collect());
             hits.push(v1::Hit { before, after, ..hit(id, &line, query) });
         }
+
         (hits, tally.hits.iter().nth_back(self.size).copied())
     }
 
+    /// Explains why lines may be missing from the results. Empty if they are complete.
     fn partial(&self, tally: &SearchResults) -> String {
         let Some(until) = tally.incomplete_until_ms.map(Timestamp) else {
             return self
@@ -159,6 +174,7 @@ impl RenderOptions {
                 .map(|why| format!("this server {why}, so lines may be missing"))
                 .unwrap_or_default();
         };
+
         let help = if self.has_index {
             "narrow the search with more words, `job:`, `since:` or `until:`"
         } else {
@@ -202,7 +218,7 @@ fn hit(id: LineId, line: &LogLine<'_>, query: &Query) -> v1::Hit {
         attempt,
         node,
         stream: stream.into(),
-        offset: kind.stream().map_or(0, |_| line.offset),
+        offset: if kind.stream().is_some() { line.offset } else { 0 },
         text: excerpt(&line.text, query),
         before: Vec::new(),
         after: Vec::new(),
@@ -214,10 +230,12 @@ fn excerpt(text: &str, query: &Query) -> String {
     if text.len() <= TEXT_BYTES_MAX {
         return text.to_owned();
     }
+
     let folded = text.to_ascii_lowercase();
     let found = query.words().find_map(|word| folded.find(word)).unwrap_or(0);
     let start = text.floor_char_boundary(found.saturating_sub(TEXT_BYTES_MAX / 4));
     let end = text.floor_char_boundary(start + TEXT_BYTES_MAX);
+
     let dots = |is_cut: bool| if is_cut { "..." } else { "" };
     format!("{}{}{}", dots(start > 0), &text[start..end], dots(end < text.len()))
 }

@@ -66,6 +66,7 @@ impl StoredLog {
         let run = state.run(run);
         let record = state.tables().attempts().get(attempt);
         let node = record.and_then(|record| state.tables().nodes().get(record.node));
+
         StoredLog {
             tenant_key: tenant::key_of_job(state, run.job),
             attempt,
@@ -106,6 +107,7 @@ impl StoredLog {
             UnavailableReason::Deleted => "the node has no logs for this attempt".to_owned(),
             UnavailableReason::Compacted => "the run was compacted".to_owned(),
         };
+
         let may_grow = !self.is_finished || (reason == UnavailableReason::Disconnected && self.is_node_ready);
         self.open(catalog, request, &message, may_grow)
     }
@@ -126,6 +128,7 @@ impl StoredLog {
                 let request =
                     v1::ReadLogsRequest { from: Some(From::Offset(offset)), times, ..Default::default() };
                 let until = offset.saturating_add(bytes);
+
                 let found = spawn_blocking(move || StreamCursor {
                     until,
                     ..stored.cursor(&catalog, locator.stream(), &request)
@@ -149,11 +152,10 @@ impl StoredLog {
         let mut cursors =
             Vec::from([LogStream::Stdout, LogStream::Stderr].map(|wire| self.cursor(catalog, wire, request)));
         if cursors.iter().all(|cursor| cursor.stream.is_empty()) {
-            return Err(error_status(
-                ErrorCode::LogsUnavailable,
-                format!("{message}, and no output is stored on the servers"),
-            ));
+            let message = format!("{message}, and no output is stored on the servers");
+            return Err(error_status(ErrorCode::LogsUnavailable, message));
         }
+
         cursors.retain(|cursor| [LogStream::Both, cursor.locator.stream()].contains(&request.stream()));
         let truncated: Vec<&StreamCursor> =
             cursors.iter().filter(|cursor| !cursor.stream.has_ended()).collect();
@@ -164,10 +166,10 @@ impl StoredLog {
             let with_gap = truncated.iter().filter(|cursor| !cursor.stream.is_empty());
             let gaps = with_gap.map(|cursor| cursor.chunk(cursor.stream.end(), Piece::GapBytes(UNKNOWN_GAP)));
             let piece = Some(Piece::End(v1::LogEnd { complete: self.is_finished }));
-            gaps.chain([v1::LogChunk { locator: Some(self.locator.clone()), piece, ..Default::default() }])
-                .map(Ok)
-                .collect()
+            let end = v1::LogChunk { locator: Some(self.locator.clone()), piece, ..Default::default() };
+            gaps.chain([end]).map(Ok).collect()
         };
+
         Ok(stream::iter(cursors).flat_map(StreamCursor::chunks).chain(stream::iter(last)).boxed())
     }
 
@@ -180,6 +182,7 @@ impl StoredLog {
             ..Source::default()
         };
         let stream = Stream::find(catalog, &self.tenant_key, &source, self.run_created_ms);
+
         let next = match request.from {
             None => 0,
             Some(From::Offset(offset)) => offset,
@@ -187,6 +190,7 @@ impl StoredLog {
             Some(From::TailLines(lines)) => stream.tail_lines(lines as usize),
             Some(From::Since(since)) => stream.since(time::timestamp_ms(since)),
         };
+
         StreamCursor {
             until: stream.end(),
             stream,
@@ -211,11 +215,13 @@ impl StreamCursor {
         let mut chunks = Vec::new();
         let mut bytes = 0;
         let until = self.until;
+
         for mut piece in self.stream.after(self.next).take_while(|piece| piece.offset < until) {
             piece.text.truncate(usize::try_from(until - piece.offset).unwrap_or(usize::MAX));
             chunks.extend(self.gap(piece.offset));
             self.next = piece.end();
             bytes += piece.text.len() + size_of::<v1::LogChunk>();
+
             let written_at = self.times.then_some(time::timestamp(piece.time_ms));
             chunks.push(v1::LogChunk {
                 written_at,
@@ -225,6 +231,7 @@ impl StreamCursor {
                 return chunks;
             }
         }
+
         chunks.extend(self.gap(until));
         self.next = self.next.max(until);
         chunks
@@ -288,7 +295,9 @@ mod tests {
             let stored = StoredLog::of_compacted(&run, run.find_attempt(catalog, &request).ok()?);
             stored.cursor(catalog, LogStream::Stdout, &request).step().pop()?.piece
         };
-        assert_eq!(read("load", 0), Some(Piece::Data("load 2".into())));
+
+        let latest_attempt = 0;
+        assert_eq!(read("load", latest_attempt), Some(Piece::Data("load 2".into())));
         assert_eq!(read("load", 1), Some(Piece::Data("load 1".into())));
         assert_eq!(read("load", 3), None);
         assert_eq!(read("", 0), None);

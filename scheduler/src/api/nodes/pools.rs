@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use berth_daemon::tasks::with_causes;
 use berth_proto::convert::pool;
 use berth_proto::v1::pools_server::Pools;
 use berth_proto::v1::{self, ErrorCode};
@@ -76,6 +77,6 @@ async fn check_provider(file: Option<PathBuf>, pool: &mut v1::PoolView) {
     if let Some(scaling) = pool.spec.as_ref().and_then(|spec| spec.scaling.as_ref())
         && let Err(error) = Provider::find(file, &scaling.provider).await
     {
-        pool.error = Some(error);
+        pool.error = Some(with_causes(&error));
     }
 }

@@ -29,6 +29,7 @@ fn awaiting_resume(state: &State) -> Option<Promotion> {
     state.restore().filter(|restore| restore.phase == RestorePhase::Waiting)?.promotion
 }
 
+/// Previews the promotion of this standby, and what resuming would then do.
 pub(super) async fn plan(
     admitted: &Authorized<'_>,
     catch_up: bool,
@@ -43,18 +44,22 @@ pub(super) async fn plan(
     if reply.promoted {
         return Ok(reply);
     }
+
     let unreachable_standbys = check(admitted).await?;
-    let (fence_after, now) = (log.node().status().borrow().membership.fence_after(), log.time().time);
+    let fence_after = log.node().status().borrow().membership.fence_after();
+    let now = log.time().time;
     let forecast = move || {
         let epoch = view.state.tables().header.cluster_epoch + 1;
         let state = view.state.clone().promoted(epoch, fence_after.map(Millis::from));
         resume_plan(&state, now, catch_up, fence_after.map_or(Duration::ZERO, fence_wait))
     };
+
     let stopping = |_| error_status(ErrorCode::NoLeader, "this server is shutting down");
     let plan = spawn_blocking(forecast).await.map_err(stopping)?;
     Ok(v1::PlanPromotionReply { unreachable_standbys, plan, ..reply })
 }
 
+/// Asks this server to restart as the only member of a new epoch, unless it has been promoted already.
 pub(super) async fn start(admitted: &Authorized<'_>, request: v1::PromoteRequest) -> Result<(), Status> {
     let Subsystems { log, promotion, .. } = admitted.server;
     if request.member_id != log.node().identity().member {
@@ -63,12 +68,17 @@ pub(super) async fn start(admitted: &Authorized<'_>, request: v1::PromoteRequest
     if awaiting_resume(&log.latest().state).is_some() {
         return Ok(());
     }
-    if let Some(id) = check(admitted).await?.first().filter(|_| !request.force) {
+
+    let unreachable_standbys = check(admitted).await?;
+    if !request.force
+        && let Some(id) = unreachable_standbys.first()
+    {
         return Err(refuse(&format!(
             "standby {id} does not respond, and may have a longer log or keep the other site serving; start it, or \
              make sure that it stays down and pass --without-unreachable"
         )));
     }
+
     // Without a leader, there can be no audit event until the resume.
     tracing::warn!(by = admitted.subject(), "promoting this standby");
     promotion.cancel();
@@ -81,6 +91,7 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
     let Subsystems { log, keys, .. } = admitted.server;
     let own = log.node().identity().member;
     let membership = log.node().status().borrow().membership.clone();
+
     if !membership.may_take_over(own) {
         return Err(refuse(&format!(
             "server {own} is not a standby, or is still joining; run the command on a standby's host, or use \
@@ -93,6 +104,7 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
              recover` on a standby's host",
         ));
     }
+
     let ends = join_all(log.members().into_iter().map(async |id| (id, log.log_end_of(id).await))).await;
     let (mut site, other_site): (Vec<_>, Vec<_>) =
         ends.into_iter().partition(|(id, _)| membership.is_standby(*id) == membership.is_standby(own));
@@ -101,6 +113,7 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
             "server {id} at the other site still responds; use `berth operator standby switch-over`, or shut it down"
         )));
     }
+
     let responding = site.iter().filter(|(id, end)| end.is_some() && membership.is_voter(*id)).count();
     if responding > membership.voters().count() / 2 {
         return Err(refuse(
@@ -108,6 +121,7 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
              members`, and the guide to standby sites for an interrupted switchover",
         ));
     }
+
     site.retain(|(id, _)| membership.may_take_over(*id));
     // All standbys break ties alike, so concurrent requests cannot promote two of them.
     let longest = site.iter().max_by_key(|(id, end)| (end.map(|end| (end.term, end.index)), Reverse(*id)));
@@ -117,6 +131,7 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
             "standby {id} at {address} is next in line; run the command on its host"
         )));
     }
+
     Ok(site.into_iter().filter(|(_, end)| end.is_none()).map(|(id, _)| id).collect())
 }
 

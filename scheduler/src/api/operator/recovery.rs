@@ -43,11 +43,13 @@ impl Recovery for Api {
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let Subsystems { log, keys, blobs, tasks, .. } = admitted.server;
+
         // Skip the audit event if there is no leader to commit it. The backup must still succeed, because a
         // leaderless cluster is when it is needed most.
         if !request.stale_ok || log.node().status().borrow().leader.is_some() {
             admitted.audit_completed(audit_event("", "save snapshot", "", [])).await;
         }
+
         let view = admitted.read(request.stale_ok).await?;
         let source = backup::Source {
             log: log.clone(),
@@ -55,6 +57,7 @@ impl Recovery for Api {
             keys: keys.clone(),
             stop: tasks.token(),
         };
+
         let (pieces, queue) = mpsc::channel(CHUNK_BUFFER);
         spawn_blocking(move || {
             let send = |data: Vec<u8>| {
@@ -62,13 +65,12 @@ impl Recovery for Api {
                 sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
             };
             if let Err(error) = source.write(&view, request.stale_ok, send) {
+                let status = error_status(ErrorCode::NotReady, format!("cannot save the backup: {error}"));
                 // This fails only if the client has gone away.
-                let _ = pieces.blocking_send(Err(error_status(
-                    ErrorCode::NotReady,
-                    format!("cannot save the backup: {error}"),
-                )));
+                let _ = pieces.blocking_send(Err(status));
             }
         });
+
         Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
     }
 
@@ -80,6 +82,7 @@ impl Recovery for Api {
         let view = admitted.read(false).await?;
         let now = admitted.server.log.time().time;
         let wait = promotion::remaining_wait(admitted.server, &view.state);
+
         let reply =
             spawn_blocking(move || resume_plan(&view.state, now, request.catch_up, wait).unwrap_or_default())
                 .await;
@@ -96,12 +99,10 @@ impl Recovery for Api {
             let message = format!("cannot resume: the former servers may still be serving; retry in {wait}");
             return Err(error_status(ErrorCode::Membership, message));
         }
-        let (index, _) = admitted
-            .write(
-                parse_idempotency_key(&request.idempotency_key)?,
-                Command::Resume { force: request.force, catch_up: request.catch_up },
-            )
-            .await?;
+
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let command = Command::Resume { force: request.force, catch_up: request.catch_up };
+        let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::ResumeReply { index }))
     }
 
@@ -116,6 +117,7 @@ impl Recovery for Api {
             Ok(_) | Err(_) => Err(invalid("fence_after", "must be between 5 seconds and 1 day")),
         };
         let millis = fence_after.map(validate).transpose()?;
+
         admitted.server.change_membership(ChangeRequest::SetFenceAfter { millis }).await?;
         let value = fence_after.map_or_else(|| "off".to_owned(), |duration| duration.to_string());
         admitted.audit_completed(audit_event("", "set fence_after", &value, [])).await;
@@ -146,12 +148,14 @@ impl Recovery for Api {
         let (admitted, v1::TransferLeaderRequest { to }) = self.auth.admit(request, |_| Resource::Cluster)?;
         let Subsystems { log, .. } = admitted.server;
         require_leader(log).await?;
+
         if !log.members().contains(&to) {
             return Err(error_status(ErrorCode::UnknownMember, format!("server {to} not found")));
         }
         if to == log.node().identity().member {
             return Ok(Response::new(v1::TransferLeaderReply {}));
         }
+
         let transfer_error = |reason| {
             error_status(ErrorCode::Membership, format!("server {to} {reason}; see `berth operator members`"))
         };
@@ -164,11 +168,13 @@ impl Recovery for Api {
                 return Err(failed(&log.not_leader().await));
             }
         }
+
         let mut status = log.node().status();
         let is_leader = async { status.wait_for(|status| status.leader == Some(to)).await.is_ok() };
         if tokio::time::timeout(TRANSFER_TIMEOUT, is_leader).await != Ok(true) {
             return Err(transfer_error("has not become the leader yet"));
         }
+
         admitted.audit_completed(audit_event("", "transfer leader", &to.to_string(), [])).await;
         Ok(Response::new(v1::TransferLeaderReply {}))
     }
@@ -191,10 +197,13 @@ pub(super) fn resume_plan(
         catch_up,
     );
     let reported = state.tables().nodes().iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
+
+    // These tokens work again even if they were revoked after the backup, so the operator must review them.
     let is_valid = |token: &&Token| token.created <= restore.as_of && token.expires.is_none_or(|at| at > now);
     let tokens = state.tables().tokens().iter().map(|(_, token)| token).filter(is_valid);
     let mut tokens: Vec<String> = tokens.map(|token| state.token_name(token.tenant, &token.name)).collect();
     tokens.sort();
+
     Some(v1::PlanResumeReply {
         waiting: true,
         as_of: Some(time::timestamp(restore.as_of.0)),

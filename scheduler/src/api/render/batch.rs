@@ -161,7 +161,7 @@ fn with_jobs(
             left_stale,
             estimated_run: Some(time::duration(dataset.cost.duration.0)),
             core_ms: dataset.cost.core_ms.saturating_mul((total - left_stale).into()),
-            note: note.filter(|_| is_open || left_stale > 0).unwrap_or_default(),
+            note: if is_open || left_stale > 0 { note.unwrap_or_default() } else { String::new() },
         });
     }
     let noted = view.jobs.iter().filter(|job| !job.note.is_empty());

@@ -1,3 +1,5 @@
+//! Renders state events for the clients that watch runs.
+
 use berth_proto::time;
 use berth_proto::v1::{self, run_event};
 use berth_state::State;
@@ -16,6 +18,7 @@ pub(in crate::api) fn run_event(
     with_tasks: bool,
 ) -> Option<(RunId, v1::RunEvent)> {
     use run_event::Kind;
+
     let (kind, subject) = match recorded.event {
         StateEvent::RunCreated { run, .. } => (Kind::RunCreated, Subject::Run(run)),
         StateEvent::RunCancelling(run) => (Kind::RunCancelling, Subject::Run(run)),
@@ -54,6 +57,7 @@ pub(in crate::api) fn run_event(
     if !with_tasks && matches!(subject, Subject::Task(_) | Subject::Attempt(_)) {
         return None;
     }
+
     let (id, now) = subject.render(state, kind)?;
     let event = v1::RunEvent {
         id: Some(v1::EventId { index: recorded.id.index, ordinal: recorded.id.ordinal }),
@@ -67,9 +71,11 @@ pub(in crate::api) fn run_event(
 
 /// Returns `None` for a step that no longer exists, and for the entry or the exit of a group.
 fn visible_step(state: &State, handle: StepHandle) -> Option<&Step> {
-    let step =
-        state.tables().steps().get(handle).filter(|step| state.tables().runs().get(step.run).is_some());
-    step.filter(|step| state.task_spec(step).boundary().is_none())
+    let step = state.tables().steps().get(handle)?;
+    let has_run = state.tables().runs().get(step.run).is_some();
+
+    let is_visible = has_run && state.task_spec(step).boundary().is_none();
+    is_visible.then_some(step)
 }
 
 /// The object that an event refers to.
@@ -109,14 +115,10 @@ impl Subject {
             Subject::Task(handle) => {
                 let record = tables.tasks().get(handle)?;
                 let run = visible_step(state, record.step)?.run;
-                Some((
-                    tables.runs().get(run)?.id,
-                    run_event::Now::Task(with_value(
-                        state,
-                        record.step,
-                        task(state, record.step, handle, false)?,
-                    )),
-                ))
+                let id = tables.runs().get(run)?.id;
+
+                let view = task(state, record.step, handle, false)?;
+                Some((id, run_event::Now::Task(with_value(state, record.step, view))))
             }
             Subject::Attempt(handle) => {
                 Subject::Task(tables.attempts().get(handle)?.task).render(state, kind)

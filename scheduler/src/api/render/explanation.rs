@@ -32,6 +32,7 @@ pub(in crate::api) fn why(
 ) -> v1::WhyReply {
     let id = state.run(run).id;
     let tenant = state.job(state.run(run).job).tenant;
+
     let is_related = |(attempt, preemption): &(&AttemptHandle, &Preemption)| {
         preemption.for_run == id
             || steps.binary_search(&state.task(state.attempt(**attempt).task).step).is_ok()
@@ -39,14 +40,21 @@ pub(in crate::api) fn why(
     let mut preempted: Vec<_> = state.tables().preemptions().iter().filter(is_related).collect();
     preempted.sort_by_key(|(_, preemption)| preemption.at);
     let last = &preempted[preempted.len().saturating_sub(PREEMPTIONS_MAX)..];
-    let mut requested = Resources::NONE;
-    steps.iter().for_each(|step| requested.add(state.request_of(state.step(*step))));
 
+    let mut requested = Resources::NONE;
+    for step in &steps {
+        requested.add(state.request_of(state.step(*step)));
+    }
+
+    // List only the steps that wait, and those in the placement queue first.
     steps
         .retain(|step| state.queue_key(*step).is_some() || explain::step_wait_reason(state, *step).is_some());
     steps.sort_by_key(|step| state.queue_key(*step).is_none());
+
     let tenant_order = placement::tenant_order(state);
-    let ahead = &tenant_order[..tenant_order.iter().position(|other| *other == tenant).unwrap_or(0)];
+    let position = tenant_order.iter().position(|other| *other == tenant).unwrap_or(0);
+    let ahead = &tenant_order[..position];
+
     v1::WhyReply {
         steps: steps
             .iter()
@@ -72,10 +80,14 @@ pub(in crate::api) fn plan(
 ) -> v1::PlanReply {
     let record = state.run(run);
     let steps: Vec<StepHandle> = state.task_steps(record).map(|step| record.step(step.position)).collect();
+
     let mut counts = BTreeMap::new();
     for step in &steps {
-        state.nodes_of(state.step(*step)).for_each(|node| *counts.entry((*step, node)).or_insert(0u32) += 1);
+        for node in state.nodes_of(state.step(*step)) {
+            *counts.entry((*step, node)).or_insert(0u32) += 1;
+        }
     }
+
     let placed = counts.iter().take(PLACED_MAX).map(|(&(step, node), &count)| v1::PlannedTasks {
         task: state.task_spec(state.step(step)).name.clone(),
         node: node_name(state, node),
@@ -105,6 +117,7 @@ fn waiting(
         text: reason.to_string(),
         ..Default::default()
     };
+
     let Some(why) = explain::explain_step(state, handle) else { return Some(short) };
     let excluded = why.excluded.into_iter().map(|out| v1::ExcludedNodes {
         text: out.text,
@@ -115,7 +128,10 @@ fn waiting(
         why.withholders.iter().filter_map(|tenant| visible_name(state, scope, *tenant)).take(HOLDERS_MAX);
     let lending = reservers
         .map(|name| format!("raise the `--lending-limit` of tenant {name}, which reserves idle capacity"));
+
     let lacks_nodes = matches!(reason, berth_types::reason::WaitReason::Placement { .. });
+    let pools = if lacks_nodes { scaling::outlook(state, providers, state.step_class(step)) } else { None };
+
     Some(v1::WaitingStep {
         ready: state.placeable(step),
         requests: named_resources(state, state.request_of(step)),
@@ -128,9 +144,7 @@ fn waiting(
         excluded: excluded.collect(),
         holders: holders(state, scope, why.holders),
         advice: why.advice.into_iter().chain(lending).collect(),
-        pools: scaling::outlook(state, providers, state.step_class(step))
-            .filter(|_| lacks_nodes)
-            .unwrap_or_default(),
+        pools: pools.unwrap_or_default(),
         ..short
     })
 }
@@ -142,7 +156,8 @@ fn shares(state: &State, scope: &Scope, tenants: [TenantHandle; 2]) -> Vec<Strin
     let mut listed = BTreeSet::new();
     let largest = |amounts: &Resources| {
         let parts = amounts.iter().filter(|(_, amount)| *amount > 0).filter_map(|(resource, amount)| {
-            Some(((u128::from(amount) * 1000).checked_div(u128::from(total.get(resource)))?, resource))
+            let per_mille = (u128::from(amount) * 1000).checked_div(u128::from(total.get(resource)))?;
+            Some((per_mille, resource))
         });
         match parts.max() {
             Some((part, resource)) => {
@@ -151,6 +166,7 @@ fn shares(state: &State, scope: &Scope, tenants: [TenantHandle; 2]) -> Vec<Strin
             None => "nothing".to_owned(),
         }
     };
+
     let paths = tenants.into_iter().flat_map(|tenant| state.index().quotas.path(tenant));
     let lines = paths.filter(|(tenant, _)| listed.insert(*tenant)).filter_map(|(tenant, account)| {
         let name = visible_name(state, scope, tenant)?;
@@ -176,6 +192,7 @@ fn holders(state: &State, scope: &Scope, all: BTreeMap<TenantHandle, (u64, Resou
         sum.0 += tasks;
         sum.1.add(&used);
     }
+
     let mut holders: Vec<_> = by_name
         .into_iter()
         .map(|(tenant, (tasks, used))| v1::Holder { tenant, tasks, used: named_resources(state, &used) })
@@ -213,18 +230,24 @@ fn preemption(
     let cause = record.cause.to_proto();
     let mut view =
         v1::PreemptionView { node, cause, time: Some(time::timestamp(record.at.0)), ..Default::default() };
+
+    // Each party is named only if the caller may see its tenant.
     if let Some(tenant) = visible_name(state, scope, state.tenant_of_step(step)) {
-        (view.tenant, view.run) = (tenant, state.run(step.run).id.to_string());
-        (view.task, view.index) = (state.task_spec(step).name.clone(), state.task(attempt.task).index);
+        view.tenant = tenant;
+        view.run = state.run(step.run).id.to_string();
+        view.task.clone_from(&state.task_spec(step).name);
+        view.index = state.task(attempt.task).index;
     }
     if let Some(tenant) = visible_name(state, scope, record.for_tenant) {
-        (view.for_tenant, view.for_run) = (tenant, record.for_run.to_string());
+        view.for_tenant = tenant;
+        view.for_run = record.for_run.to_string();
     }
     if let Some(ancestor) = guarantor(state, record, state.tenant_of_step(step))
         .and_then(|ancestor| visible_name(state, scope, ancestor))
     {
         view.guarantor = ancestor;
     }
+
     view
 }
 
@@ -241,5 +264,6 @@ fn guarantor(state: &State, record: &Preemption, victim: TenantHandle) -> Option
 
 /// Returns the tenant's name if it is visible to the caller.
 fn visible_name(state: &State, scope: &Scope, tenant: TenantHandle) -> Option<String> {
-    Some(&state.tenant(tenant).name).filter(|name| scope.includes(name)).cloned()
+    let name = &state.tenant(tenant).name;
+    scope.includes(name).then(|| name.clone())
 }

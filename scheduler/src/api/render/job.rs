@@ -1,3 +1,5 @@
+//! Renders jobs, with their triggers and the outcomes of their schedules.
+
 use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::job_spec;
@@ -28,6 +30,9 @@ pub(in crate::api) fn job(
 ) -> v1::JobView {
     let job = state.job(handle);
     let spec = state.spec(job.spec);
+    // The entries and exits of groups are not tasks to the user.
+    let tasks = spec.tasks.iter().filter(|task| task.boundary().is_none()).count();
+
     v1::JobView {
         tenant: state.tenant(job.tenant).name.clone(),
         name: job.name.clone(),
@@ -56,8 +61,7 @@ pub(in crate::api) fn job(
             path: source.path.clone(),
             sets_tenant: source.sets_tenant,
         }),
-        tasks: u32::try_from(spec.tasks.iter().filter(|task| task.boundary().is_none()).count())
-            .unwrap_or(u32::MAX),
+        tasks: u32::try_from(tasks).unwrap_or(u32::MAX),
         active_runs: state.index().active_runs_of(handle).count() as u64,
         runs: latest_runs(state, handle, runs),
         spec: with_spec.then(|| job_spec::to_proto(&state.spec_of(handle))),
@@ -86,8 +90,10 @@ pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> 
     let (Some(cursor), Some(schedule)) = (job.cursor, &state.spec(job.spec).schedule) else {
         return Vec::new();
     };
+
     let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
     let Ok(plan) = CompiledSchedule::new(&schedule.when, owner) else { return Vec::new() };
+
     let next = |after| plan.next_after(after).map(|next| next.at);
     let left = cursor.remaining.map_or(NEXT_SHOWN, |left| NEXT_SHOWN.min(left as usize));
     std::iter::successors(next(cursor.last), |at| next(*at))
@@ -106,6 +112,7 @@ fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> 
         since: Timestamp(0),
         until: Timestamp::MAX,
     };
+
     let runs = list::runs(state, &filter, Cursor::START);
     pagination::first_page(runs, limit, |(found, _)| found_run(state, *found))
 }
@@ -123,6 +130,7 @@ pub(in crate::api) fn outcomes(state: &State, job: JobHandle, limit: usize) -> V
                 }
                 OutcomeKind::Skipped(reason) => (String::new(), reason.to_proto(), String::new()),
             };
+
             let logical_date = Some(time::timestamp(logical_date.0));
             v1::OutcomeView { logical_date, run, skipped, count: outcome.count, state: run_state }
         })
@@ -133,6 +141,7 @@ pub(in crate::api) fn outcomes(state: &State, job: JobHandle, limit: usize) -> V
 fn state_of(state: &State, id: RunId) -> String {
     let summary = || state.tables().summaries().get(&id).map(|summary| summary.reason.to_string());
     let Some(run) = state.run_with_id(id) else { return summary().unwrap_or_default() };
+
     match &state.run(run).state {
         RunState::Waiting(_) => "waiting".to_owned(),
         RunState::Active => "active".to_owned(),
@@ -147,9 +156,11 @@ fn describe_triggers(state: &State, job: JobHandle) -> String {
     let mut reads =
         state.dataset_of(job).into_iter().flat_map(|dataset| &state.current_revision(dataset).reads);
     let is_linked = reads.any(|read| !read.optional && !read.producers.is_empty());
+
     let schedule = spec.schedule.as_ref().map(|schedule| schedule.when.to_string());
-    let events = spec.events.as_ref().map(|_| "on events".to_owned());
+    let events = spec.events.is_some().then(|| "on events".to_owned());
     let inputs = (is_linked && spec.is_input_triggered()).then(|| "on input changes".to_owned());
+
     let all = [schedule, spec.after.as_ref().map(UpstreamJobs::to_string), events, inputs];
     all.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

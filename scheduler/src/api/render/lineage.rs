@@ -1,3 +1,5 @@
+//! Renders datasets, their time windows and the lineage graph.
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -26,12 +28,14 @@ pub(in crate::api) fn dataset(state: &State, handle: DatasetHandle) -> v1::Datas
     let revision = state.current_revision(handle);
     let materialized = ranges(state.materializations_in(handle).map(|(window, _)| window.number));
     let stale = ranges(state.stale_in(handle, ALL_WINDOWS).map(|window| window.number));
+
     let count = |ranges: &[Range<u32>]| ranges.iter().map(|range| range.end - range.start).sum();
     let zone = if dataset.timezone.is_empty() { String::new() } else { format!(" in {}", dataset.timezone) };
     let input = |read: &DatasetInput| v1::InputView {
         uri: format::to_template(&read.uri),
         producers: read.producers.iter().map(|producer| state.dataset_name(*producer)).collect(),
     };
+
     v1::DatasetView {
         tenant: state.tenant(dataset.tenant).name.clone(),
         job: dataset.name.clone(),
@@ -51,10 +55,8 @@ pub(super) fn window_ranges(
     dataset: DatasetHandle,
     ranges: &[Range<u32>],
 ) -> Vec<v1::WindowRange> {
-    ranges[ranges.len().saturating_sub(RANGES_MAX)..]
-        .iter()
-        .map(|numbers| window_range(state, dataset, numbers))
-        .collect()
+    let most_recent = &ranges[ranges.len().saturating_sub(RANGES_MAX)..];
+    most_recent.iter().map(|numbers| window_range(state, dataset, numbers)).collect()
 }
 
 fn window_range(state: &State, dataset: DatasetHandle, numbers: &Range<u32>) -> v1::WindowRange {
@@ -75,6 +77,8 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
     shown.retain(|vertex, _| is_own(vertex));
     let inputs = graph.edges.iter().filter(|(_, result)| is_own(result));
     shown.extend(inputs.map(|(input, _)| (*input, graph.vertices[input])));
+
+    // Render the closest windows first, so that they get their URIs before the size limit is reached.
     let mut shown: Vec<(Vertex, i32)> = shown.into_iter().collect();
     shown.sort_by_key(|(vertex, depth)| (depth.abs(), *vertex));
     let mut remaining_bytes = URI_BYTES_MAX;
@@ -85,17 +89,20 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
         }
         if is_own(&vertex) && remaining_bytes > 0 {
             add_uris(state, vertex, &mut view);
-            remaining_bytes = remaining_bytes
-                .saturating_sub(view.outputs.iter().chain(&view.external_inputs).map(String::len).sum());
+            let bytes = view.outputs.iter().chain(&view.external_inputs).map(String::len).sum();
+            remaining_bytes = remaining_bytes.saturating_sub(bytes);
         }
         (vertex, view)
     };
     let mut views: Vec<(Vertex, v1::WindowView)> = shown.into_iter().map(view).collect();
     views.sort_by_key(|(vertex, view)| (view.depth, *vertex));
+
+    // Edges refer to windows by their position in the reply.
     let positions: BTreeMap<Vertex, u32> = views.iter().map(|(vertex, _)| *vertex).zip(0..).collect();
     let edge = |(from, to): &(Vertex, Vertex)| {
         Some(v1::Edge { from: *positions.get(from)?, to: *positions.get(to)? })
     };
+
     v1::TraceReply {
         edges: graph.edges.iter().filter(|(_, result)| is_own(result)).filter_map(edge).collect(),
         hidden: u32::try_from(graph.vertices.len() - views.len()).unwrap_or(u32::MAX),
@@ -115,6 +122,7 @@ fn window(state: &State, vertex: Vertex) -> v1::WindowView {
         Some(_) if state.is_stale(window) => v1::WindowState::Stale,
         Some(_) => v1::WindowState::Fresh,
     };
+
     v1::WindowView {
         tenant: state.tenant(dataset.tenant).name.clone(),
         job: dataset.name.clone(),
@@ -134,8 +142,11 @@ fn window(state: &State, vertex: Vertex) -> v1::WindowView {
 }
 
 fn status_reason(state: &State, vertex: Vertex) -> Option<String> {
+    if vertex.is_replaced(state) {
+        return None;
+    }
+
     match vertex.time {
-        _ if vertex.is_replaced(state) => None,
         Some(_) => state.stale_reason(vertex.window),
         None => state.blocker_of_new_run(vertex.window).map(|blocker| blocker.describe(state)),
     }
@@ -144,6 +155,7 @@ fn status_reason(state: &State, vertex: Vertex) -> Option<String> {
 fn add_uris(state: &State, vertex: Vertex, view: &mut v1::WindowView) {
     let window = vertex.window;
     let revision = vertex.revision(state);
+
     let external =
         state.revision(window.dataset, revision).reads.iter().filter(|read| read.producers.is_empty());
     view.external_inputs = external.flat_map(|read| state.uris_read(window, read)).take(URIS_MAX).collect();

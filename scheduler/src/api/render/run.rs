@@ -1,3 +1,5 @@
+//! Renders runs, their summaries and their steps.
+
 use berth_planner::explain;
 use berth_proto::convert::reason;
 use berth_proto::{time, v1};
@@ -27,6 +29,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
     let steps = || state.task_steps(run);
     let sum = |count: fn(&Step) -> u32| steps().map(|step| u64::from(count(step))).sum();
     let sizes = steps().filter_map(|step| known_size(step, &state.task_spec(step).count)).map(u64::from);
+
     let (run_state, end, cancelled_by, ended_ms) = match &run.state {
         RunState::Waiting(_) => (v1::RunState::Waiting, None, String::new(), None),
         RunState::Active => (v1::RunState::Active, None, String::new(), None),
@@ -34,6 +37,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         RunState::Ended { reason, at } => (v1::RunState::Ended, Some(reason), String::new(), Some(at.0)),
     };
     let window = run.target.as_ref().map(|target| target.window);
+
     with_status(v1::RunView {
         id: run.id.to_string(),
         tenant: state.tenant(job.tenant).name.clone(),
@@ -85,6 +89,7 @@ fn describe_failure(state: &State, step: &Step) -> Option<String> {
     if step.state != StepState::Failed || is_consequence || state.is_tolerated(step) {
         return None;
     }
+
     let name = &state.task_spec(step).name;
     Some(match (reason, last_note(state, step)) {
         (EndReason::FailedExit(code), Some(note)) => format!("{name}: {note} (exit code {code})"),
@@ -97,10 +102,12 @@ fn last_note<'a>(state: &'a State, step: &Step) -> Option<&'a str> {
     if step.size == 1 {
         return state.last_note(step);
     }
+
     let failure = step.first_failure.as_ref().filter(|reason| matches!(reason, EndReason::FailedExit(_)))?;
     let task = (0..step.opened.min(FAILURE_SCAN_MAX))
         .filter_map(|index| state.tables().tasks().get(step.task(index)))
         .find(|task| matches!(&task.state, TaskState::Ended(reason) if reason == failure))?;
+
     let progress = state.tables().progress().get(&task.latest_attempt()?)?;
     Some(&*progress.note).filter(|note| !note.is_empty())
 }
@@ -109,6 +116,7 @@ pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::Ru
     let record = state.run(handle);
     let steps = state.task_steps(record).map(|listed| step(state, record.step(listed.position))).collect();
     let pins = state.tables().run_images().get(&handle).into_iter().flat_map(|pins| pins.iter());
+
     v1::RunView {
         steps,
         images: pins.map(|(name, pin)| image(name, pin)).collect(),
@@ -122,15 +130,12 @@ pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::Ru
 /// Returns the downstream jobs, direct or transitive, that are blocked because this run failed.
 fn blocked_jobs(state: &State, handle: RunHandle) -> Vec<String> {
     let run = state.run(handle);
-    match &run.state {
-        RunState::Ended { reason: EndReason::Skipped(SkipReason::AlreadySucceeded), .. } => {
-            return Vec::new();
-        }
-        RunState::Ended { reason, .. } if !reason.is_success() && !run.no_downstream => {}
-        RunState::Ended { .. } | RunState::Active | RunState::Cancelling { .. } | RunState::Waiting(_) => {
-            return Vec::new();
-        }
+    let RunState::Ended { reason, .. } = &run.state else { return Vec::new() };
+    let has_succeeded = reason.is_success() || *reason == EndReason::Skipped(SkipReason::AlreadySucceeded);
+    if has_succeeded || run.no_downstream {
+        return Vec::new();
     }
+
     let mut found: Vec<JobHandle> = Vec::new();
     let mut stack = vec![run.job];
     while let Some(job) = stack.pop() {
@@ -143,6 +148,7 @@ fn blocked_jobs(state: &State, handle: RunHandle) -> Vec<String> {
             }
         }
     }
+
     found.into_iter().map(|job| state.job(job).name.clone()).collect()
 }
 
@@ -194,6 +200,8 @@ fn with_status(run: v1::RunView) -> v1::RunView {
 pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
     let step = state.step(handle);
     let spec = state.task_spec(step);
+    let note = if step.is_ended() { last_note(state, step) } else { None };
+
     v1::StepView {
         name: spec.name.clone(),
         state: step_state(step).into(),
@@ -221,7 +229,7 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
             note: mark.note.clone(),
             time: Some(time::timestamp(mark.at.0)),
         }),
-        note: last_note(state, step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
+        note: note.unwrap_or_default().to_owned(),
         warning: warning(state, step),
     }
 }
@@ -271,15 +279,18 @@ fn left_behind(state: &State, step: &Step) -> Option<String> {
     if !step.is_ended() || state.spec(state.run(step.run).spec).upload.is_none() {
         return None;
     }
+
     let mut lists =
         state.outputs_of(step).filter_map(|outputs| outputs.values(Outputs::LEFT_BEHIND_KEY).last());
     let first = lists.next()?;
+
     // A task can write this output itself.
     let files = &first[..first.floor_char_boundary(LEFT_BEHIND_BYTES_MAX)];
     let others = match lists.count() {
         0 => String::new(),
         count => format!(", as did {} of the array", pluralize(count, "other task")),
     };
+
     Some(format!(
         "left {files} in its working directory{others}; later tasks and runs see only the uploaded files. To share a \
          file within the run, write it to `${{run.dir}}`, which the job passes as an argument; to keep it, \
@@ -310,7 +321,8 @@ fn skipped_tasks(state: &State, step: &Step) -> u32 {
 }
 
 fn skip_cause(state: &State, step: &Step, reason: SkipReason) -> String {
-    if let Some(entry) = state.entry_of(step).filter(|_| reason == SkipReason::Upstream)
+    if reason == SkipReason::Upstream
+        && let Some(entry) = state.entry_of(step)
         && let Some(reason) = entry.skip_reason
     {
         return format!(
@@ -319,6 +331,7 @@ fn skip_cause(state: &State, step: &Step, reason: SkipReason) -> String {
             skip_cause(state, entry, reason)
         );
     }
+
     let spec = state.task_spec(step);
     match (reason, &spec.flow.condition) {
         (SkipReason::Condition, Some(condition)) => {
@@ -344,6 +357,7 @@ pub(in crate::api) fn known_size(step: &Step, count: &Count) -> Option<u32> {
         // of size 0 would have succeeded, so a failed step was opened only if its size is nonzero.
         StepState::Failed => step.size > 0,
     };
+
     match count {
         _ if opened => Some(step.size),
         Count::Single => Some(1),

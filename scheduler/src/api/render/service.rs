@@ -45,6 +45,7 @@ impl<'a> ServiceSnapshot<'a> {
     pub(in crate::api) fn of(state: &'a State, job: JobHandle) -> Option<ServiceSnapshot<'a>> {
         let record = state.service(job)?;
         let spec: &JobSpec = state.spec(state.job(job).spec);
+
         Some(ServiceSnapshot {
             job,
             state,
@@ -59,6 +60,7 @@ impl<'a> ServiceSnapshot<'a> {
     pub(in crate::api) fn summary(&self, awaited_version: Option<u64>) -> v1::ServiceView {
         let job = self.state.job(self.job);
         let rollout = &self.record.rollout;
+
         let leader = self.spec.leader();
         let ports =
             self.task.service.iter().flat_map(|service| &service.ports).map(|port| v1::ServicePortView {
@@ -73,6 +75,7 @@ impl<'a> ServiceSnapshot<'a> {
                     .and_then(|leader| leader.publish_replicas.get(&port.name).copied())
                     .map(u32::from),
             });
+
         let (outcome, failure) = self.outcome(awaited_version);
         v1::ServiceView {
             tenant: self.state.tenant(job.tenant).name.clone(),
@@ -117,9 +120,11 @@ impl<'a> ServiceSnapshot<'a> {
             .range(runs)
             .rev()
             .filter_map(|(_, _, run)| finished_instance(state, *run));
+
         let mut history: Vec<_> = finished.collect();
         history.sort_by_key(|instance| Reverse(time::timestamp_ms(instance.since)));
         history.truncate(HISTORY_MAX);
+
         v1::ServiceView {
             instances: self
                 .status
@@ -145,6 +150,7 @@ impl<'a> ServiceSnapshot<'a> {
                 }
             }
         }
+
         pins.iter().map(|(name, pin)| image(name, pin)).collect()
     }
 
@@ -153,23 +159,30 @@ impl<'a> ServiceSnapshot<'a> {
         let unready = self.status.instances.iter().filter(|instance| !instance.is_ready());
         let mut attempts = unready.flat_map(|instance| self.state.instance_attempts(instance.run));
         let has_failed = attempts.any(|(attempt, _)| has_failed_restricted(self.state, attempt));
+
         has_failed.then(|| format!("a failed instance {}", describe_restrictions(&self.task.security)))
     }
 
     fn leader(&self) -> Option<v1::ServiceLeaderView> {
         let lock = self.spec.leader()?.lock.clone();
         let Leadership { since, elections, .. } = self.record.leadership;
+
         let holder = self.status.instances.iter().find(|instance| instance.leader);
         let instance = holder
             .map(|holder| instance_name(&self.state.job(self.job).name, self.state.run(holder.run).cause));
         let since = (elections > 0).then(|| time::timestamp(since.0));
+
         Some(v1::ServiceLeaderView { lock, instance: instance.unwrap_or_default(), since, elections })
     }
 
     /// Returns the leader's lock if instances are ready, but none holds it.
     fn vacant_lock(&self) -> Option<&str> {
         let is_vacant = self.status.ready > 0 && self.record.leadership.holder.is_none();
-        self.spec.leader().filter(|_| is_vacant).map(|leader| leader.lock.as_str())
+        if !is_vacant {
+            return None;
+        }
+
+        self.spec.leader().map(|leader| leader.lock.as_str())
     }
 
     /// Returns the instance that holds the leader's lock, if it is not ready.
@@ -192,6 +205,7 @@ impl<'a> ServiceSnapshot<'a> {
                 v1::ServiceStatus::Stopping
             };
         }
+
         match self.record.rollout.state {
             RolloutState::Paused => v1::ServiceStatus::Paused,
             _ if self.crash_loop().is_some() => v1::ServiceStatus::Failing,
@@ -213,6 +227,7 @@ impl<'a> ServiceSnapshot<'a> {
     fn outcome(&self, awaited_version: Option<u64>) -> (ServiceOutcome, Option<v1::ServiceFailureView>) {
         let job = self.state.job(self.job);
         let rollout = &self.record.rollout;
+
         // An instance on a lost node may not finish for a long time.
         let is_connected = |node| self.state.node(node).state == NodeState::Ready;
         let is_draining = self
@@ -222,6 +237,8 @@ impl<'a> ServiceSnapshot<'a> {
             .any(|instance| instance.is_draining() && instance.node.is_some_and(is_connected));
         let is_available = self.status.ready + self.status.absent >= self.status.desired
             && (self.status.ready > 0 || self.status.desired == 0);
+
+        // A client that waits for one version gets the outcome of that update, if it has one.
         match (awaited_version, rollout.state) {
             (Some(version), _) if version > job.version => return (ServiceOutcome::Pending, None),
             (Some(version), _) if version < rollout.version || !job.enabled => {
@@ -245,6 +262,7 @@ impl<'a> ServiceSnapshot<'a> {
             }
             _ => {}
         }
+
         match self.crash_loop() {
             Some(failure) => (ServiceOutcome::Failed, Some(failure)),
             None if self.status.at_rest => (ServiceOutcome::Succeeded, None),
@@ -269,6 +287,7 @@ impl<'a> ServiceSnapshot<'a> {
                 && instance.due.is_none()
                 && !matches!(instance.phase, Phase::Ready | Phase::Draining)
         })?;
+
         let last = last_failure(self.state, instance.run)?;
         let name = &self.state.job(self.job).name;
         let reason = format!(
@@ -283,6 +302,7 @@ impl<'a> ServiceSnapshot<'a> {
         let tenant = self.state.job(self.job).tenant;
         let hosts: BTreeSet<_> = self.status.instances.iter().filter_map(|instance| instance.node).collect();
         let hosts = hosts.into_iter().filter_map(|node| self.state.tables().nodes().get(node));
+
         let mut warnings = Vec::new();
         let mut connected = BTreeSet::new();
         for node in hosts.filter(|node| node.state == NodeState::Ready) {
@@ -290,6 +310,7 @@ impl<'a> ServiceSnapshot<'a> {
             let problem = node.unhealthy.as_ref().map(|unhealthy| shorten(unhealthy.text.clone()));
             warnings.extend(problem.map(|problem| format!("node {} is unhealthy: {problem}", node.name)));
         }
+
         for node in self.state.nodes_admitting(tenant).filter(|node| node.state == NodeState::Ready) {
             let listed = |attribute| Discovery::listed(&node.facts.attributes, attribute);
             let peers: Vec<&str> =
@@ -301,6 +322,7 @@ impl<'a> ServiceSnapshot<'a> {
                     peers.join(", ")
                 ));
             }
+
             let is_own = |port: &&str| self.spec.published_ports().any(|(_, own)| port.parse() == Ok(own));
             let saturated = listed(Discovery::SATURATED_ATTRIBUTE).filter(is_own);
             warnings.extend(saturated.map(|port| {
@@ -309,6 +331,7 @@ impl<'a> ServiceSnapshot<'a> {
                     node.name
                 )
             }));
+
             let occupied = listed(Discovery::OCCUPIED_ATTRIBUTE).filter(is_own);
             warnings.extend(occupied.map(|port| {
                 format!(
@@ -317,6 +340,7 @@ impl<'a> ServiceSnapshot<'a> {
                 )
             }));
         }
+
         warnings.truncate(NETWORK_WARNINGS_MAX);
         warnings
     }
@@ -332,10 +356,36 @@ impl<'a> ServiceSnapshot<'a> {
         Some(format!("all instances run on node {node}, although another node has room; {remedy}"))
     }
 
+    /// Warns of secrets that were deleted, or that changed after instances had read them.
+    fn secret_warnings(&self, restart: &str) -> Vec<String> {
+        let tenant = self.state.job(self.job).tenant;
+        let live = self.status.instances.iter().filter_map(|instance| instance.attempt);
+        let placed: Vec<Timestamp> = live.map(|attempt| self.state.attempt(attempt).placed).collect();
+
+        let mut warnings = Vec::new();
+        for name in self.task.secrets().collect::<BTreeSet<_>>() {
+            let Some(secret) = self.state.tables().secrets().get(&(tenant, name.clone())) else {
+                warnings.push(format!("secret `{name}` was deleted, so no instance can start; set it again"));
+                continue;
+            };
+
+            let stale = placed.iter().filter(|placed| **placed < secret.changed).count();
+            if stale > 0 {
+                let instances = pluralize(stale, "instance");
+                warnings.push(format!(
+                    "secret `{name}` changed after {instances} had started; {restart} picks up the new value"
+                ));
+            }
+        }
+
+        warnings
+    }
+
     fn warnings(&self) -> Vec<String> {
         let state = self.state;
         let job = self.state.job(self.job);
         let restart = format!("`berth service restart {}/{}`", state.tenant(job.tenant).name, job.name);
+
         let mut warnings = Vec::from_iter(admission::services::borrowing(
             state,
             job.tenant,
@@ -347,9 +397,11 @@ impl<'a> ServiceSnapshot<'a> {
         let nodes =
             self.status.instances.iter().filter_map(|instance| state.tables().nodes().get(instance.node?));
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
+
         warnings.extend(self.network_warnings());
         warnings.extend(self.shared_node_warning(&restart));
         warnings.extend(self.status.blocked.clone());
+
         warnings.extend(self.unready_leader().map(|leader| {
             format!(
                 "the leader {}-{} is {}, so writes may fail or block",
@@ -367,21 +419,9 @@ impl<'a> ServiceSnapshot<'a> {
                  logs, and that `leader.lock` is the key that the application acquires"
             )
         }));
-        let live = self.status.instances.iter().filter_map(|instance| instance.attempt);
-        let placed: Vec<Timestamp> = live.map(|attempt| state.attempt(attempt).placed).collect();
-        for name in self.task.secrets().collect::<BTreeSet<_>>() {
-            let Some(secret) = state.tables().secrets().get(&(job.tenant, name.clone())) else {
-                warnings.push(format!("secret `{name}` was deleted, so no instance can start; set it again"));
-                continue;
-            };
-            let stale = placed.iter().filter(|placed| **placed < secret.changed).count();
-            if stale > 0 {
-                let instances = pluralize(stale, "instance");
-                warnings.push(format!(
-                    "secret `{name}` changed after {instances} had started; {restart} picks up the new value"
-                ));
-            }
-        }
+
+        warnings.extend(self.secret_warnings(&restart));
+
         if let ProgramSpec::Container { image, .. } = &self.task.program
             && !image.to_string().contains('@')
         {
@@ -390,6 +430,7 @@ impl<'a> ServiceSnapshot<'a> {
             ));
         }
         warnings.extend(self.restrictions());
+
         let lost = self
             .status
             .instances
@@ -402,6 +443,7 @@ impl<'a> ServiceSnapshot<'a> {
                  {node}`, they start elsewhere with empty volumes"
             ));
         }
+
         warnings
     }
 }
@@ -412,6 +454,7 @@ fn instance(state: &State, handle: RunHandle) -> v1::ServiceInstanceView {
     let attempts = || state.instance_attempts(handle).map(|(_, attempt)| attempt);
     let latest = state.instance_attempts(handle).next().map(|(attempt, _)| attempt);
     let (image_digest, runtime) = digest_and_runtime(state, latest);
+
     v1::ServiceInstanceView {
         image_digest,
         runtime,
@@ -431,6 +474,7 @@ fn instance(state: &State, handle: RunHandle) -> v1::ServiceInstanceView {
 fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceInstanceView {
     let view = instance(state, status.run);
     let run = state.run(status.run);
+
     let message = match status.phase {
         Phase::Waiting => {
             let wait = run.step_handles().next().and_then(|step| explain::step_wait_reason(state, step));
@@ -446,10 +490,12 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
         Phase::Ready => describe_hold(state, status),
         Phase::Draining => None,
     };
+
     let replaced = match &run.state {
         RunState::Cancelling { by, .. } => by.clone(),
         _ => status.due.map(|cause| cause.to_string()).unwrap_or_default(),
     };
+
     v1::ServiceInstanceView {
         state: instance_state(status.phase).into(),
         since: Some(time::timestamp(status.since.0)),
@@ -489,6 +535,7 @@ fn describe_hold(state: &State, status: &InstanceStatus) -> Option<String> {
             "apply `update.overlap: false`".to_owned(),
         ),
     };
+
     let cause = status.due?;
     let remedy = match cause {
         ReplaceCause::Drain => {
@@ -496,6 +543,7 @@ fn describe_hold(state: &State, status: &InstanceStatus) -> Option<String> {
         }
         _ => remedy,
     };
+
     Some(format!("its replacement ({cause}) waits because {reason}; to stop it anyway, {remedy}"))
 }
 
@@ -513,14 +561,16 @@ fn finished_instance(state: &State, run: RunHandle) -> Option<v1::ServiceInstanc
 
 fn last_failure(state: &State, run: RunHandle) -> Option<v1::ServiceFailureView> {
     let (attempt, reason) = state.last_instance_failure(run)?;
+    let description = if reason.is_success() {
+        "exited with code 0".to_owned()
+    } else if *reason == EndReason::Fenced {
+        format!("{reason}: killed because it was the leader and its session was not renewed in time")
+    } else {
+        shorten(reason.to_string())
+    };
+
     Some(v1::ServiceFailureView {
-        reason: if reason.is_success() {
-            "exited with code 0".to_owned()
-        } else if *reason == EndReason::Fenced {
-            format!("{reason}: killed because it was the leader and its session was not renewed in time")
-        } else {
-            shorten(reason.to_string())
-        },
+        reason: description,
         run: state.run(run).id.to_string(),
         attempt: Some(state.attempt(attempt).number),
     })
@@ -540,6 +590,7 @@ fn describe_scaling(replicas: &Replicas) -> String {
         Replicas::PerNode => return "one per node".to_owned(),
         Replicas::Auto(scaling) => scaling,
     };
+
     let target = match &scaling.target {
         None => String::new(),
         Some(ScaleTarget::Cpu(percent)) => format!(", at {percent}% CPU"),
@@ -548,6 +599,7 @@ fn describe_scaling(replicas: &Replicas) -> String {
             format!(", at {name} {} each", *value_milli as f64 / 1000.0)
         }
     };
+
     let schedule = if scaling.schedule.is_empty() { "" } else { ", with a schedule" };
     format!("{} to {}{target}{schedule}", scaling.min, scaling.max)
 }

@@ -1,3 +1,5 @@
+//! Renders tasks and their attempts.
+
 use berth_planner::explain::{self, Disconnection};
 use berth_proto::convert::{ProtoEnum, progress, reason};
 use berth_proto::{time, v1};
@@ -24,9 +26,14 @@ pub(in crate::api) fn task(
     if done.is_none() && state.step_of(handle) != Some(step) {
         return None;
     }
+
     let step = state.step(step);
-    let index =
-        u32::try_from(handle.0.checked_sub(step.first_task.0)?).ok().filter(|index| *index < step.size)?;
+    let offset = handle.0.checked_sub(step.first_task.0)?;
+    let index = u32::try_from(offset).ok()?;
+    if index >= step.size {
+        return None;
+    }
+
     let spec = state.task_spec(step);
     let record = state.tables().tasks().get(handle);
     let (task_state, end) = match record.map(|task| &task.state) {
@@ -40,7 +47,8 @@ pub(in crate::api) fn task(
         Some(TaskState::Live) => (live_state(state, record.map(|task| task.latest)), None),
         Some(TaskState::Ended(end)) => (v1::TaskState::Ended, Some(end)),
     };
-    let outputs = state.tables().outputs().get(&handle).filter(|_| with_outputs);
+
+    let outputs = if with_outputs { state.tables().outputs().get(&handle) } else { None };
     Some(v1::TaskView {
         name: spec.name.clone(),
         index,
@@ -108,19 +116,23 @@ fn live_state(state: &State, latest: Option<AttemptHandle>) -> v1::TaskState {
 fn attempts(state: &State, step: &Step, index: u32) -> Vec<v1::AttemptView> {
     let mut views = Vec::new();
     let mut next = state.latest_attempt(step, index);
-    while let Some(attempt) = next.and_then(|handle| state.tables().attempts().get(handle)) {
-        let usage = next.and_then(|handle| state.tables().usages().get(&handle)).copied().unwrap_or_default();
+    while let Some(handle) = next {
+        let tables = state.tables();
+        let Some(attempt) = tables.attempts().get(handle) else { break };
+        let usage = tables.usages().get(&handle).copied().unwrap_or_default();
+        let ports = tables.published().get(&handle);
+        let reported = tables.progress().get(&handle);
+        let preemption = tables.preemptions().get(&handle);
+
         let mut view = attempt_view(state, attempt, usage);
-        let ports = next.and_then(|handle| state.tables().published().get(&handle));
-        let reported = next.and_then(|handle| state.tables().progress().get(&handle));
         view.progress = reported.map(|reported| progress::to_proto(reported));
         view.ports = ports.into_iter().flat_map(|ports| ports.iter()).map(port).collect();
-        let preemption = next.and_then(|handle| state.tables().preemptions().get(&handle));
         view.preemption = preemption.map(|record| record.cause.to_proto()).unwrap_or_default();
         (view.image_digest, view.runtime) = digest_and_runtime(state, next);
         views.push(view);
         next = attempt.previous.get();
     }
+
     let first = state.done_task(step, index);
     views.extend(first.map(|done| first_attempt(state, state.run(step.run), done)));
     views.reverse();
@@ -161,6 +173,7 @@ fn attempt_view(state: &State, attempt: &Attempt, usage: Usage) -> v1::AttemptVi
         AttemptState::Stopping(reason) => (v1::AttemptState::Stopping, Some(reason), None),
         AttemptState::Ended { reason, at } => (v1::AttemptState::Ended, Some(reason), Some(at.0)),
     };
+
     v1::AttemptView {
         number: attempt.number,
         node: node_name(state, attempt.node),

@@ -39,34 +39,44 @@ pub(super) async fn collect(
     vault: Option<Arc<Vault>>,
 ) -> Result<v1::UsageReply, Status> {
     let (mut tasks, next_page_token) = running(state, request, scope)?;
+
     let mut by_node: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for (attempt, task) in tasks.iter().filter(|_| !request.unmeasured) {
-        by_node.entry(task.node.clone()).or_default().push(attempt.0);
+    if !request.unmeasured {
+        for (attempt, task) in &tasks {
+            by_node.entry(task.node.clone()).or_default().push(attempt.0);
+        }
     }
     let queries = by_node.into_iter().map(|(node, attempts)| async {
         let measured = measure(broker, &node, attempts, std::convert::identity).await;
         (node, measured)
     });
+
     let mut disconnected_nodes = Vec::new();
     for (node, measured) in join_all(queries).await {
-        match measured {
-            None => disconnected_nodes.push(node),
-            Some(measured) => {
-                for Measurement { attempt, usage, progress } in measured {
-                    if let Some(task) =
-                        tasks.get_mut(&AttemptHandle(attempt)).filter(|task| task.node == node)
-                    {
-                        (task.usage, task.progress) = (usage, progress);
-                    }
-                }
+        let Some(measured) = measured else {
+            disconnected_nodes.push(node);
+            continue;
+        };
+
+        for Measurement { attempt, usage, progress } in measured {
+            // A node may report only on its own attempts.
+            if let Some(task) = tasks.get_mut(&AttemptHandle(attempt))
+                && task.node == node
+            {
+                task.usage = usage;
+                task.progress = progress;
             }
         }
     }
+
     // Omit tasks that have not started, unless they report progress while being prepared.
     tasks.retain(|_, task| task.started_at.is_some() || task.progress.is_some());
-    if let Some(vault) = vault.filter(|_| tasks.values().any(|task| task.progress.is_some())) {
+    if let Some(vault) = vault
+        && tasks.values().any(|task| task.progress.is_some())
+    {
         mask_progress(state, &vault, &mut tasks);
     }
+
     Ok(v1::UsageReply {
         tasks: tasks.into_values().collect(),
         disconnected_nodes,
@@ -99,6 +109,7 @@ fn running(
             FoundRun::Summary(_) => return Ok((BTreeMap::new(), String::new())),
         }
     };
+
     let first = AttemptHandle(pagination::parse_token(&request.page_token)?.unwrap_or(0));
     let mut live: Vec<_> = state.index().live_attempts().filter(|handle| *handle >= first).collect();
     live.sort_unstable();
@@ -108,14 +119,22 @@ fn running(
         let step = state.step(state.step_of(attempt.task)?);
         let record = state.run(step.run);
         let wanted = only.is_none_or(|only| only == step.run) && can_see_job(scope, state, record.job);
-        let task = wanted.then(|| task(state, attempt, attempt.node))??;
+        if !wanted {
+            return None;
+        }
+
+        let task = task(state, attempt, attempt.node)?;
         let is_match = (request.task.is_empty() || request.task == task.task)
             && request.index.is_none_or(|index| index == task.index)
             && (request.node.is_empty() || request.node == task.node);
-        is_match.then(|| {
-            (handle, v1::TaskUsage { value: state.task_value(step, task.index).unwrap_or_default(), ..task })
-        })
+        if !is_match {
+            return None;
+        }
+
+        let value = state.task_value(step, task.index).unwrap_or_default();
+        Some((handle, v1::TaskUsage { value, ..task }))
     });
+
     let size = if request.page_size == 0 { TASKS_MAX } else { TASKS_MAX.min(request.page_size as usize) };
     let tasks = seen.by_ref().take(size).collect();
     let next_page_token = seen.next().map(|(handle, _)| handle.0.to_string()).unwrap_or_default();
@@ -127,6 +146,7 @@ fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUs
     let run = state.run(step.run);
     let spec = state.task_spec(step);
     let job = state.job(run.job);
+
     Some(v1::TaskUsage {
         run: run.id.to_string(),
         tenant: state.tenant(job.tenant).name.clone(),
@@ -155,6 +175,7 @@ pub(in crate::api) async fn measure(
     let all = async {
         let requested = attempts.len();
         let mut inspection = broker.open(node, Purpose::Measure(Measure { attempts })).await?;
+
         let mut measured = Vec::new();
         while measured.len() < requested
             && let Some(NodeMessage::Measurement(one)) = inspection.next().await
@@ -163,5 +184,6 @@ pub(in crate::api) async fn measure(
         }
         Some(measured)
     };
+
     timeout(MEASURE_TIMEOUT, all).await.ok().flatten()
 }

@@ -134,9 +134,11 @@ impl Secrets for Api {
         let secrets = view.state.tables().secrets().iter().map(|((tenant, name), secret)| {
             (view.state.tenant(*tenant).name.as_str(), name.as_str(), secret)
         });
-        let settings = |tenant: &str, name: &str, secret: &Secret| {
-            let vault = admitted.server.vault.as_ref().filter(|_| name.starts_with(CONNECTION_PREFIX));
-            vault.map(|vault| vault.settings(tenant, name, &secret.ciphertext)).unwrap_or_default()
+        let settings = |tenant: &str, name: &str, secret: &Secret| match &admitted.server.vault {
+            Some(vault) if name.starts_with(CONNECTION_PREFIX) => {
+                vault.settings(tenant, name, &secret.ciphertext)
+            }
+            Some(_) | None => Default::default(),
         };
 
         let (secrets, next_page_token) = pagination::by_tenant_and_name(

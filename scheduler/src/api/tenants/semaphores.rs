@@ -27,6 +27,7 @@ impl Semaphores for Api {
     ) -> Result<Response<v1::SetSemaphoreReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::SetSemaphoreRequest { tenant, name, permits, description, idempotency_key } = request;
+
         let command = Command::SetSemaphore { tenant, name, permits, description };
         let (index, _) = admitted.write(parse_idempotency_key(&idempotency_key)?, command).await?;
         Ok(Response::new(v1::SetSemaphoreReply { index }))
@@ -39,6 +40,7 @@ impl Semaphores for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
+
         let (first_tenant, first_name) = pagination::parse_tenant_and_name(&request.page_token)?;
         let tenants = state
             .index()
@@ -47,22 +49,18 @@ impl Semaphores for Api {
             .filter(|(name, _)| admitted.scope().includes(name));
         let records = tenants.flat_map(|(name, &tenant)| {
             let first = if name == first_tenant { first_name } else { "" };
-            state
-                .tables()
-                .semaphores()
-                .range((tenant, first.to_owned())..)
-                .take_while(move |(key, _)| key.0 == tenant)
+            let from_first = state.tables().semaphores().range((tenant, first.to_owned())..);
+            from_first.take_while(move |(key, _)| key.0 == tenant)
         });
+
         // Counting the waiters scans a tenant's queue, so do it once per tenant.
         let waiters = RefCell::new(BTreeMap::new());
         let waiting = |tenant, name: &str| {
-            waiters
-                .borrow_mut()
-                .entry(tenant)
-                .or_insert_with(|| state.semaphore_waiters(tenant))
-                .get(name)
-                .copied()
+            let mut by_tenant = waiters.borrow_mut();
+            let by_name = by_tenant.entry(tenant).or_insert_with(|| state.semaphore_waiters(tenant));
+            by_name.get(name).copied()
         };
+
         let (semaphores, next_page_token) = pagination::paginate(
             records,
             pagination::size(request.page_size),
@@ -77,6 +75,7 @@ impl Semaphores for Api {
             },
             |((tenant, name), _)| format!("{}/{name}", state.tenant(*tenant).name),
         );
+
         Ok(Response::new(v1::ListSemaphoresReply {
             semaphores,
             next_page_token,
@@ -90,6 +89,7 @@ impl Semaphores for Api {
     ) -> Result<Response<v1::DeleteSemaphoreReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::DeleteSemaphoreRequest { tenant, name, idempotency_key } = request;
+
         let users = users(&admitted.read(false).await?.state, &tenant, &name).join(", ");
         if !users.is_empty() {
             let message = format!(
@@ -97,9 +97,9 @@ impl Semaphores for Api {
             );
             return Err(error_status(ErrorCode::JobBusy, message));
         }
-        let (index, _) = admitted
-            .write(parse_idempotency_key(&idempotency_key)?, Command::DeleteSemaphore { tenant, name })
-            .await?;
+
+        let key = parse_idempotency_key(&idempotency_key)?;
+        let (index, _) = admitted.write(key, Command::DeleteSemaphore { tenant, name }).await?;
         Ok(Response::new(v1::DeleteSemaphoreReply { index }))
     }
 }
@@ -114,6 +114,7 @@ fn holders(state: &State, tenant: TenantHandle, name: &str) -> Vec<v1::Semaphore
             permits,
         }
     };
+
     state.semaphore_holders(tenant, name).take(HOLDERS_MAX).map(render).collect()
 }
 
@@ -125,5 +126,6 @@ fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
         let specs: BTreeSet<_> = of_runs.chain([state.job(*job).spec]).collect();
         specs.into_iter().any(|spec| state.spec(spec).all_semaphores().any(|(used, _)| used == name))
     });
+
     users.map(|job| state.job(job).name.clone()).take(USERS_MAX).collect()
 }

@@ -106,7 +106,8 @@ impl Tokens for Api {
         }
         let command = Command::RevokeToken { tenant, name, keep_created };
         let (index, _) = admitted.write(parse_idempotency_key(&idempotency_key)?, command).await?;
-        let also_revoked = created.into_iter().filter(|_| !keep_created).map(|(_, name)| name).collect();
+        let also_revoked =
+            if keep_created { Vec::new() } else { created.into_iter().map(|(_, name)| name).collect() };
         Ok(Response::new(v1::RevokeTokenReply { index, also_revoked }))
     }
 

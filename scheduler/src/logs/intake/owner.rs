@@ -31,25 +31,33 @@ impl Owner {
     /// node.
     pub(super) fn of(state: &State, node: &str, part: &LogPart) -> Option<Owner> {
         // Look up the attempt by name, because finished array tasks cannot be found by attempt handle.
+        // The name is `<run ID prefix>.<task>.<index>.<attempt number>`, and the task's name may contain dots.
         let (run, rest) = part.name.split_once('.')?;
         let [number, index, task] = rest.rsplitn(3, '.').collect::<Vec<_>>()[..] else { return None };
         let ids: IdPrefix = run.parse().ok()?;
         let index: u32 = index.parse().ok()?;
         let number: u32 = number.parse().ok()?;
+
         state.index().run_ids().range(ids.range()).take(RUNS_MAX).find_map(|(id, &handle)| {
             let run = state.run(handle);
             let tables = state.tables();
             let job = state.job(run.job);
+
             let (position, spec) = state.spec(run.spec).task(task)?;
             let step = tables.steps().get(run.step(position)).filter(|step| index < step.size)?;
             let (attempt, number, placed_on) = state.attempt_numbered(step, index, Some(number))?;
             let is_own = attempt.0 == part.attempt && tables.nodes().get(placed_on)?.name == node;
+            if !is_own {
+                return None;
+            }
+
             let record = tables.attempts().get(attempt);
             let has_failed = record.is_some_and(|attempt| {
                 matches!(attempt.state, AttemptState::Ended { reason: EndReason::FailedExit(_), .. })
             });
             let placed = record.map(|attempt| attempt.placed);
             let placed = placed.or_else(|| Some(state.done_task(step, index)?.time_range(run).0))?;
+
             let source = Source {
                 kind: if part.stream() == LogStream::Stderr { Kind::Stderr } else { Kind::Stdout }.into(),
                 job: job.name.clone(),
@@ -60,7 +68,7 @@ impl Owner {
                 attempt_handle: attempt.0,
                 node: node.to_owned(),
             };
-            is_own.then(|| Owner {
+            Some(Owner {
                 tenant_key: tenant::key_of_job(state, run.job),
                 run: handle,
                 has_failed,

@@ -141,7 +141,8 @@ fn shared_locations(spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
 }
 
 fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
-    let data = spec.data.as_ref().filter(|_| spec.events.is_some())?;
+    let (Some(data), Some(_)) = (&spec.data, &spec.events) else { return None };
+
     let is_shared =
         |input: &&Input| input.lookback > 0 || input.uri.size().is_some_and(|own| own > data.size);
     let uri = &data.inputs.iter().find(is_shared)?.uri;

@@ -68,6 +68,7 @@ pub(super) fn stop_work(cx: &mut Change<'_>, tenant: TenantHandle, mut from: Job
     if is_idle && store::next_work_item(cx.state, tenant).is_none() {
         return cx.arm(cx.now, Timer::EraseTenant(tenant));
     }
+
     runs::abandon_killed_attempts(cx, tenant);
     poll(cx, new_pass(tenant));
 }
@@ -113,9 +114,10 @@ fn new_pass(tenant: TenantHandle) -> Timer {
     Timer::StopTenant { tenant, from: JobHandle(0), is_idle: true }
 }
 
-/// Rounds up, so that one log entry serves all erasures that wait.
+/// Arms a timer for the next multiple of the poll interval, so that one log entry serves all erasures that wait.
 fn poll(cx: &mut Change<'_>, timer: Timer) {
-    cx.arm(Timestamp((cx.now.0 + 1).next_multiple_of(POLL_INTERVAL.0)), timer);
+    let next_poll = Timestamp((cx.now.0 + 1).next_multiple_of(POLL_INTERVAL.0));
+    cx.arm(next_poll, timer);
 }
 
 /// Checks that no erasure is lost, and that nothing is added to a tenant afterwards.

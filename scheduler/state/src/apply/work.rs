@@ -15,11 +15,14 @@ use crate::{lineage, runs, services, store, triggers};
 /// Opens the steps that are ready, and serves the queues in [`Change::queues`] while the budget lasts.
 pub(super) fn process_work_items(cx: &mut Change<'_>) {
     runs::open_steps(cx);
+
     while cx.has_budget() && !cx.queues.is_empty() {
         let queues = mem::take(&mut cx.queues).into_iter().map(|tenant| (Some(tenant), tenant)).collect();
         let unfinished = cx.take_turns(queues, |cx, tenant| serve_queue(cx, *tenant));
         cx.queues.extend(unfinished.into_iter().map(|(_, tenant)| tenant));
     }
+
+    // A timer continues with the items that the budget did not cover.
     if cx.queues.iter().any(|tenant| store::next_work_item(cx.state, *tenant).is_some()) {
         cx.arm(cx.now, Timer::WorkItems);
     }
@@ -38,6 +41,7 @@ pub(crate) fn propagate_results(cx: &mut Change<'_>) {
                 | WorkItem::Retry(_)
         )
     };
+
     for tenant in cx.queues.clone() {
         while cx.has_budget()
             && let Some(item) = store::next_work_item(cx.state, tenant).filter(is_result)
@@ -52,12 +56,14 @@ fn serve_queue(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
     while let Some(item) = store::next_work_item(cx.state, tenant) {
         if must_wait(cx, &item) {
             // Round up, so that all commands within the same second arm the same timer.
-            cx.arm(Timestamp((cx.now.0 + 1).next_multiple_of(1000)), Timer::WorkItems);
+            let next_second = Timestamp((cx.now.0 + 1).next_multiple_of(1000));
+            cx.arm(next_second, Timer::WorkItems);
             return false;
         }
         if !cx.has_budget() {
             return true;
         }
+
         process_work_item(cx, tenant, item);
     }
     false
@@ -99,6 +105,7 @@ fn must_wait(cx: &Change<'_>, item: &WorkItem) -> bool {
 fn process_work_item(cx: &mut Change<'_>, tenant: TenantHandle, item: WorkItem) {
     store::dequeue_work(cx, tenant, &item);
     cx.serving = Some(tenant);
+
     match item {
         WorkItem::Open(step) => runs::open_queued_step(cx, step),
         WorkItem::Release { step, from, until } => runs::release_items(cx, step, from..until),
@@ -140,8 +147,10 @@ fn process_work_item(cx: &mut Change<'_>, tenant: TenantHandle, item: WorkItem) 
         WorkItem::Start(window) => lineage::start_window(cx, window),
         WorkItem::StartQueued(dataset) => lineage::start_queued(cx, dataset),
     }
+
     runs::open_steps(cx);
     cx.serving = None;
+
     // Charge afterwards, so that an item with a position always has the budget to advance it.
     cx.spend_saturating(1);
 }

@@ -35,7 +35,10 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
     if cx.state.tables.removed().get(&registration.journal).is_some() {
         return Err(Rejection::NodeRemoved(registration.name));
     }
+
     registration.facts = cx.state.bound_facts(&registration.name, registration.facts);
+
+    // Reuse the record of the same agent, or else one with this name that has no attempts or files.
     let state = &*cx.state;
     let holder = state.node_named(&registration.name);
     let same_journal = |handle: &NodeHandle| state.node(*handle).journal == registration.journal;
@@ -45,11 +48,13 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
     let returning = state.index.replaced_under(&registration.name).find(same_journal);
     let reused = returning.or_else(|| holder.filter(|node| same_journal(node) || is_empty(node)));
     let replaced = holder.filter(|holder| reused != Some(*holder));
+
     if reused.is_none() && state.tables.nodes().len() as u64 >= NODES_MAX {
         return Err(Rejection::Full { what: "nodes per cluster".into(), limit: NODES_MAX });
     }
     let charged = reused.map_or(0, |node| state.node(node).facts.memory());
     store::check_room_for_nodes(state, registration.facts.memory().saturating_sub(charged))?;
+
     let capacity = intern_resources(cx.state, &registration.facts.capacity);
     let epoch = NodeEpoch(cx.entry.index);
     if let Some(before) = replaced {
@@ -64,6 +69,7 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
         }
         None => add_node(cx, registration, capacity),
     };
+
     cx.emit(StateEvent::NodeRegistered { node, epoch });
     on_instance_registered(cx, node);
     stop_attempts_if_shutting_down(cx, node);
@@ -88,26 +94,31 @@ fn renew_node(cx: &mut Change<'_>, handle: NodeHandle, registration: Registratio
     let now = cx.now;
     let unhealthy = registration.facts.unhealthy.clone();
     let recovery = initial_recovery_state(cx);
+
     let previous = cx.state.node(handle).capacity.clone();
     release_resources(cx.state, &previous);
     if cx.state.node(handle).journal != registration.journal {
         forget_confirmations(cx.state, handle);
     }
+
     let changed = tables::nodes::update(cx.state, handle, |node| {
         let node = Arc::make_mut(node);
         if node.journal != registration.journal {
-            (node.reported, node.recovery) = (0, recovery);
+            node.reported = 0;
+            node.recovery = recovery;
         }
         node.epoch = epoch;
         node.journal = registration.journal;
         node.facts = registration.facts.into();
         node.capacity = capacity;
+
         let since = node.unhealthy.as_ref().map_or(now, |unhealthy| unhealthy.since);
         let unhealthy = unhealthy.map(|text| Unhealthy { text, since });
         let before = std::mem::replace(&mut node.unhealthy, unhealthy);
         before.map(|unhealthy| unhealthy.text)
             != node.unhealthy.as_ref().map(|unhealthy| unhealthy.text.clone())
     });
+
     set_node_state(cx, handle, NodeState::Ready);
     if changed {
         cx.emit(StateEvent::NodeHealthChanged(handle));
@@ -123,6 +134,7 @@ fn initial_recovery_state(cx: &Change<'_>) -> RecoveryState {
 fn add_node(cx: &mut Change<'_>, registration: Registration, capacity: Resources) -> NodeHandle {
     let handle = NodeHandle(cx.state.tables.header.next.node);
     cx.state.tables.header.next.node += 1;
+
     let unhealthy = registration.facts.unhealthy.clone().map(|text| Unhealthy { text, since: cx.now });
     let is_unhealthy = unhealthy.is_some();
     let node = Node {
@@ -137,6 +149,7 @@ fn add_node(cx: &mut Change<'_>, registration: Registration, capacity: Resources
         unhealthy,
         recovery: initial_recovery_state(cx),
     };
+
     tables::nodes::insert(cx.state, handle, Arc::new(node));
     grace::on_node_connected(cx);
     if is_unhealthy {
@@ -168,6 +181,7 @@ pub(crate) fn request_drain(
     {
         hooks::check_drain_can_finish(cx.state, node)?;
     }
+
     drain_node(cx, name, request)
 }
 
@@ -194,6 +208,7 @@ pub(super) fn drain_node(
         cordon: false,
     });
     let deadline = drain.as_ref().and_then(|drain| drain.deadline);
+
     let before = tables::nodes::update(cx.state, handle, |node| {
         std::mem::replace(&mut Arc::make_mut(node).drain, drain)
     });
@@ -201,6 +216,7 @@ pub(super) fn drain_node(
         cx.disarm(at, Timer::DrainDeadline(handle));
     }
     cx.emit(StateEvent::NodeDrainChanged(handle));
+
     if let Some(at) = deadline {
         if at <= cx.now {
             hooks::stop_attempts_on(cx, handle);
@@ -215,13 +231,17 @@ pub(super) fn drain_node(
 pub(crate) fn remove_node(cx: &mut Change<'_>, name: &str) -> Result<Reply, Rejection> {
     let Some(handle) = cx.state.node_named(name) else {
         // A host may have joined without ever registering.
-        let revoked = revoke_certificate(cx, name).then_some(Reply::Done);
-        return revoked.ok_or_else(|| Rejection::UnknownNode(name.to_owned()));
+        if revoke_certificate(cx, name) {
+            return Ok(Reply::Done);
+        }
+        return Err(Rejection::UnknownNode(name.to_owned()));
     };
+
     let node = cx.state.node(handle);
     if node.state == NodeState::Ready && node.drain.is_none() {
         return Err(Rejection::NodeInService(name.to_owned()));
     }
+
     let attempts = cx.state.index.attempts_on(handle).count() as u64;
     if attempts > 0 {
         return Err(Rejection::NodeBusy { node: name.to_owned(), attempts });
@@ -231,6 +251,7 @@ pub(crate) fn remove_node(cx: &mut Change<'_>, name: &str) -> Result<Reply, Reje
         return Err(Rejection::NodeHasFiles { node: name.to_owned(), runs });
     }
     hooks::check_volumes_on(cx, handle, name)?;
+
     revoke_certificate(cx, name);
     deny_node(cx, handle);
     delete_node(cx, handle);
@@ -249,6 +270,7 @@ pub(crate) fn declare_dead(cx: &mut Change<'_>, name: &str) -> Result<Reply, Rej
         revoke_certificate(cx, name);
         dead.push(handle);
     }
+
     for handle in dead {
         deny_node(cx, handle);
         set_node_state(cx, handle, NodeState::Dead);
@@ -265,6 +287,7 @@ pub(crate) fn admit_node(cx: &mut Change<'_>, name: &str) -> Result<Reply, Rejec
         identity.has_left = false;
     })
     .is_some();
+
     // Succeed if the node was already admitted, so that the request is idempotent.
     if allow_journals(cx, name) || has_identity || cx.state.node_named(name).is_some() {
         Ok(Reply::Done)
@@ -290,6 +313,7 @@ fn deny_node(cx: &mut Change<'_>, handle: NodeHandle) {
     let journal = node.journal;
     let removed = RemovedNode { name: node.name.clone(), at: cx.now };
     tables::removed::insert(cx.state, journal, removed);
+
     let table = cx.state.tables.removed();
     if table.len() > cx.state.limits.removed {
         let oldest = table.iter().min_by_key(|(journal, removed)| (removed.at, **journal));

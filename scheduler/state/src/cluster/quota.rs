@@ -71,6 +71,7 @@ impl<'a> Quota<'a> {
             let guarantee = amount(&self.quotas.account(self.tenant).tree.guarantee, self.handle(resource));
             (guarantee.saturating_add(*borrowed), Rule::Borrowing)
         });
+
         limit.into_iter().chain(borrowing).min_by_key(|(max, _)| *max)
     }
 
@@ -94,14 +95,17 @@ impl<'a> Quota<'a> {
         if !has_limits {
             return None;
         }
-        let by_request = claim.resources.iter().find_map(|(resource, requested)| {
+
+        for (resource, requested) in claim.resources.iter() {
             let name = self.state.resource_name(resource);
-            self.check_resource(name, Some(resource), requested.saturating_mul(tasks.into()))
-        });
-        by_request.or_else(|| {
-            let memory_max = amount(claim.resources, self.handle(MEMORY)).saturating_add(claim.burst);
-            self.check_memory_max(memory_max.saturating_mul(tasks.into()))
-        })
+            let total = requested.saturating_mul(tasks.into());
+            if let Some(excess) = self.check_resource(name, Some(resource), total) {
+                return Some(excess);
+            }
+        }
+
+        let memory_max = amount(claim.resources, self.handle(MEMORY)).saturating_add(claim.burst);
+        self.check_memory_max(memory_max.saturating_mul(tasks.into()))
     }
 
     /// Returns every resource of a task that does not fit on top of current usage.
@@ -110,6 +114,7 @@ impl<'a> Quota<'a> {
         let mut excesses: Vec<_> = requests
             .filter_map(|(name, &requested)| self.check_resource(name, self.handle(name), requested))
             .collect();
+
         if excesses.iter().all(|excess| excess.resource != MEMORY) {
             excesses.extend(self.check_memory_max(memory_max(task)));
         }
@@ -124,49 +129,62 @@ impl<'a> Quota<'a> {
     /// Returns a limit that several tasks would exceed together, even if nothing else were running.
     pub(crate) fn cannot_hold(self, footprint: &'a Footprint) -> Option<Excess<'a>> {
         let Footprint { resources, burst, tasks } = footprint;
-        let by_count = self.quotas.path(self.tenant).find_map(|(tenant, _)| {
-            let max = u64::from(self.state.tenant(tenant).policy.running_max?);
+        for (tenant, _) in self.quotas.path(self.tenant) {
+            let Some(max) = self.state.tenant(tenant).policy.running_max.map(u64::from) else { continue };
+
             // A limit of zero only pauses the tenant.
-            (1..*tasks)
-                .contains(&max)
-                .then(|| self.new_excess(Some(tenant), max, Rule::Running, "running tasks", *tasks))
-        });
+            if max > 0 && max < *tasks {
+                return Some(self.new_excess(Some(tenant), max, Rule::Running, "running tasks", *tasks));
+            }
+        }
+
         let memory = resources.get(MEMORY).copied().unwrap_or(0);
-        by_count.or_else(|| self.over_limit(resources, memory.saturating_add(*burst)))
+        self.over_limit(resources, memory.saturating_add(*burst))
     }
 
     fn over_limit(self, requests: &'a NamedResources, memory_max: u64) -> Option<Excess<'a>> {
-        self.quotas.path(self.tenant).find_map(|(tenant, _)| {
-            let by_request = requests.iter().find_map(|(name, &requested)| {
-                let limit = Quota { tenant, ..self }.limit(name).filter(|(max, _)| requested > *max)?;
-                Some(self.new_excess(Some(tenant), limit.0, limit.1, name, requested))
-            });
-            by_request.or_else(|| {
-                let limit = self.memory_max_limit(tenant).filter(|limit| memory_max > *limit)?;
-                Some(self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, memory_max))
-            })
-        })
+        for (tenant, _) in self.quotas.path(self.tenant) {
+            let quota = Quota { tenant, ..self };
+            for (name, &requested) in requests.iter() {
+                if let Some((limit, rule)) = quota.limit(name)
+                    && requested > limit
+                {
+                    return Some(self.new_excess(Some(tenant), limit, rule, name, requested));
+                }
+            }
+
+            if let Some(limit) = self.memory_max_limit(tenant)
+                && memory_max > limit
+            {
+                return Some(self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, memory_max));
+            }
+        }
+        None
     }
 
     /// Checks the memory that the kernel lets tasks use against the limits of the tenant and all its ancestors.
     fn check_memory_max(self, requested: u64) -> Option<Excess<'a>> {
-        self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits).find_map(
-            |(tenant, account)| {
-                let limit = self.memory_max_limit(tenant)?;
-                let burst = u64::try_from(account.tree.burst).unwrap_or(u64::MAX);
-                let used = amount(&account.tree.used, self.handle(MEMORY)).saturating_add(burst);
-                (used.saturating_add(requested) > limit).then(|| Excess {
-                    used,
-                    ..self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, requested)
-                })
-            },
-        )
+        for (tenant, account) in self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits) {
+            let Some(limit) = self.memory_max_limit(tenant) else { continue };
+            let burst = u64::try_from(account.tree.burst).unwrap_or(u64::MAX);
+            let used = amount(&account.tree.used, self.handle(MEMORY)).saturating_add(burst);
+
+            if used.saturating_add(requested) > limit {
+                let excess = self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, requested);
+                return Some(Excess { used, ..excess });
+            }
+        }
+        None
     }
 
     /// Returns a tenant's memory limit, unless an operator has allowed its tasks to use more than they request.
     fn memory_max_limit(self, tenant: TenantHandle) -> Option<u64> {
         let tenant = self.state.tenant(tenant);
-        tenant.limit.get(MEMORY).copied().filter(|_| !tenant.policy.memory_overcommit)
+        if tenant.policy.memory_overcommit {
+            return None;
+        }
+
+        tenant.limit.get(MEMORY).copied()
     }
 
     /// Checks one resource against the limits of the tenant and all its ancestors. The part of a tenant's
@@ -187,6 +205,7 @@ impl<'a> Quota<'a> {
                 ..self.new_excess(owner, limit.0, limit.1, name, requested)
             })
         };
+
         let mut growth = requested;
         for (tenant, account) in self.quotas.path(self.tenant) {
             let [used, unlent, unlendable] =
@@ -195,11 +214,20 @@ impl<'a> Quota<'a> {
             if let Some(excess) = limit.and_then(|limit| check(Some(tenant), limit, used, unlent, growth)) {
                 return Some(excess);
             }
-            growth = growth.saturating_sub(unlendable.saturating_sub(used.saturating_add(unlent)));
+
+            let idle_unlendable = unlendable.saturating_sub(used.saturating_add(unlent));
+            growth = growth.saturating_sub(idle_unlendable);
         }
+
         let [used, unlent, all] =
             [self.quotas.used(), self.quotas.unlent(), self.cluster?].map(|all| amount(all, resource));
-        check(None, (all, Rule::Lending), used, unlent, growth).filter(|_| unlent > 0 && growth > 0)
+
+        // The cluster's capacity is a quota only where lending limits keep a part of it idle.
+        if unlent == 0 || growth == 0 {
+            return None;
+        }
+
+        check(None, (all, Rule::Lending), used, unlent, growth)
     }
 
     fn new_excess(
@@ -246,6 +274,7 @@ impl fmt::Display for Excess<'_> {
         let Excess { tenant, resource, .. } = self;
         let [used, limit, requested, unlent] =
             [self.used, self.limit, self.requested, self.unlent].map(|amount| self.display(amount));
+
         match self.rule {
             Rule::Limit | Rule::Running => write!(f, "tenant {tenant} uses {used} of its {limit} {resource}"),
             Rule::Borrowing => write!(
@@ -255,6 +284,7 @@ impl fmt::Display for Excess<'_> {
             ),
             Rule::Lending => write!(f, "the cluster uses {used} of its {limit} {resource}"),
         }?;
+
         if self.unlent > 0 {
             write!(f, ", and lending limits keep {unlent} idle")?;
         }

@@ -23,7 +23,7 @@ tables! {
     4: tenants: ColdTable<TenantHandle, Tenant> {
         index pub tenants: OrdMap<String, TenantHandle> =
             |&handle, tenant| (!tenant.is_deleted()).then(|| (tenant.name.clone(), handle));
-        /// Also has the deleted tenants whose names are reserved.
+        /// Like `tenants`, but includes the deleted tenants whose names are still reserved.
         index pub tenant_names: OrdMap<String, TenantHandle> =
             |&handle, tenant| tenant.holds_name().then(|| (tenant.name.clone(), handle));
         index pub(crate) deleted_tenants: OrdSet<(String, TenantHandle)> =

@@ -39,40 +39,37 @@ impl Blocker {
                 return "the job was stopped or deleted; run `berth job resume`, or apply a deleted job again".to_owned();
             }
         };
+
         let job = state.dataset_name(input.dataset);
         let window = state.grid(input.dataset).name(&input.numbers());
         let hint = match (rebuilds_of(state, input).next(), state.blocker_of_new_run(input)) {
             (Some((id, _)), _) => format!("repair {id} will rebuild it"),
             (None, Some(_)) => format!("run `berth lineage {job} --window {window}` to see what blocks it"),
-            (None, None) => {
-                let mut numbers = input.numbers();
-                let target = run.and_then(|run| run.target.as_deref());
-                let inputs =
-                    target.into_iter().flat_map(|target| inputs_of(state, target.window, target.revision));
-                for (next, read) in inputs {
-                    if (next.dataset, next.number) == (input.dataset, numbers.end)
-                        && rebuilds_of(state, next).next().is_none()
-                        && matches!(
-                            blocker_at(state, next, read),
-                            Some(Blocker::Missing(_) | Blocker::Stale(_))
-                        )
-                    {
-                        numbers.end += 1;
-                    }
-                }
-                let more = if numbers.len() > 1 {
-                    format!(" and {} more", numbers.len() - 1)
-                } else {
-                    String::new()
-                };
-                format!(
-                    "run `berth repair {job} --window {}` to materialize it{more}",
-                    state.grid(input.dataset).name(&numbers)
-                )
-            }
+            (None, None) => suggest_repair(state, input, run),
         };
         format!("input {job} {window} {what}; {hint}")
     }
+}
+
+/// Suggests a repair of `input`, and of the directly following inputs of `run` that need one too.
+fn suggest_repair(state: &State, input: Window, run: Option<&Run>) -> String {
+    let mut numbers = input.numbers();
+    if let Some(target) = run.and_then(|run| run.target.as_deref()) {
+        for (next, read) in inputs_of(state, target.window, target.revision) {
+            let is_adjacent = next.dataset == input.dataset && next.number == numbers.end;
+            if is_adjacent
+                && rebuilds_of(state, next).next().is_none()
+                && matches!(blocker_at(state, next, read), Some(Blocker::Missing(_) | Blocker::Stale(_)))
+            {
+                numbers.end += 1;
+            }
+        }
+    }
+
+    let job = state.dataset_name(input.dataset);
+    let windows = state.grid(input.dataset).name(&numbers);
+    let more = if numbers.len() > 1 { format!(" and {} more", numbers.len() - 1) } else { String::new() };
+    format!("run `berth repair {job} --window {windows}` to materialize it{more}")
 }
 
 /// Returns the reason a waiting run cannot start, or a finished run cannot be retried.
@@ -97,6 +94,7 @@ pub(super) fn blocker_excluding(
     if !dataset.job.is_some_and(|job| state.job(job).enabled) {
         return Some(Blocker::NoJob);
     }
+
     let other = || runs_for(state, window).next().map(|run| Blocker::Busy(window, state.run(run).id));
     let mut inputs = inputs_of(state, window, dataset.revision).filter(|(input, _)| !is_excluded(*input));
     inputs.find_map(|(input, read)| blocker_at(state, input, read)).or_else(other)
@@ -115,9 +113,16 @@ fn blocker_at(state: &State, input: Window, read: &DatasetInput) -> Option<Block
 
 /// Returns the reason a window cannot be read yet. Dependencies through `inputs` and `after` both use this.
 pub(crate) fn window_blocker(state: &State, window: Window) -> Option<Blocker> {
-    busy(state, window)
-        .or_else(|| state.is_stale(window).then_some(Blocker::Stale(window)))
-        .or_else(|| (!is_materialized(state, window)).then_some(Blocker::Missing(window)))
+    if let Some(blocker) = busy(state, window) {
+        return Some(blocker);
+    }
+    if state.is_stale(window) {
+        return Some(Blocker::Stale(window));
+    }
+    if !is_materialized(state, window) {
+        return Some(Blocker::Missing(window));
+    }
+    None
 }
 
 fn busy(state: &State, window: Window) -> Option<Blocker> {
@@ -128,10 +133,15 @@ fn busy(state: &State, window: Window) -> Option<Blocker> {
 /// not an existence check on one of the run's inputs. The list is empty if a Berth job produced the
 /// input, so that no check is needed.
 pub(crate) fn uris_to_check(state: &State, run: &Run, condition: &Condition) -> Option<Vec<String>> {
-    let target = run.target.as_ref().filter(|_| condition.kind == ConditionKind::Exists)?;
+    if condition.kind != ConditionKind::Exists {
+        return None;
+    }
+
+    let target = run.target.as_ref()?;
     let inputs = &state.spec(run.spec).data.as_ref()?.inputs;
     let position = inputs.iter().position(|input| input.uri.0 == condition.subject)?;
     let read = state.revision(target.window.dataset, target.revision).reads.get(position)?;
+
     let is_satisfied = !read.producers.is_empty() && !read.optional && condition.settings.is_empty();
     Some(if is_satisfied { Vec::new() } else { state.uris_read(target.window, read).collect() })
 }

@@ -61,7 +61,11 @@ fn first_to_recheck(cx: &Change<'_>, dataset: DatasetHandle, numbers: Range<u32>
     let Range { start, end } = Window::range(dataset, numbers.clone());
     let rebuild = cx.state.tables.rebuilds().range((start, 0)..(end, 0)).next();
     let run = cx.state.index.runs_of_window().range((start, RunHandle(0))..(end, RunHandle(0))).next();
-    let stale = cx.state.stale_in(dataset, numbers).next().filter(|_| auto_rebuilds(cx, dataset));
+    let stale = match cx.state.stale_in(dataset, numbers).next() {
+        Some(window) if auto_rebuilds(cx, dataset) => Some(window),
+        Some(_) | None => None,
+    };
+
     [rebuild.map(|(key, _)| key.0), run.map(|key| key.0), stale].into_iter().flatten().min()
 }
 
@@ -157,10 +161,11 @@ fn spend_on_inputs(cx: &mut Change<'_>, window: Window) {
 /// Returns the ID of the repair that supersedes this run. Repairs use the latest job version, so a new run
 /// of an older version must not start on a time window that is being repaired.
 pub(crate) fn superseding_repair(cx: &Change<'_>, run: &Run) -> Option<u64> {
-    let target = run
-        .target
-        .as_ref()
-        .filter(|_| run.retries.is_none() && run.version != cx.state.job(run.job).version)?;
+    let target = run.target.as_ref()?;
+    if run.retries.is_some() || run.version == cx.state.job(run.job).version {
+        return None;
+    }
+
     rebuilds_of(cx.state, target.window).next().map(|(id, _)| id)
 }
 

@@ -91,25 +91,30 @@ pub fn plan_resume(
     {
         simulate(&mut after, command, now);
     }
+
     let mut forecast = Forecast::default();
     for (_, (_, recovered)) in before.tables.recovered().iter() {
         forecast.count(&after, recovered);
     }
+
+    // Do what the leader would do next, until nothing more is due.
     for _ in 0..ROUNDS_MAX {
-        match due::fires(&after, calendar, now, usize::MAX) {
-            fires if !fires.is_empty() => {
-                let applied = simulate(&mut after, Command::Fire(fires.clone()), now);
-                fires.iter().for_each(|fire| forecast.count_skipped(&after, calendar, fire));
-                applied
+        let fires = due::fires(&after, calendar, now, usize::MAX);
+        if !fires.is_empty() {
+            simulate(&mut after, Command::Fire(fires.clone()), now);
+            for fire in &fires {
+                forecast.count_skipped(&after, calendar, fire);
             }
-            _ if !after.index.runs_without_interval().is_empty() => {
-                let intervals = due::intervals(&after, calendar);
-                simulate(&mut after, Command::SetIntervals(intervals), now)
-            }
-            _ if due::advance_needed(&after, now) => simulate(&mut after, Command::Advance, now),
-            _ => break,
-        };
+        } else if !after.index.runs_without_interval().is_empty() {
+            let intervals = due::intervals(&after, calendar);
+            simulate(&mut after, Command::SetIntervals(intervals), now);
+        } else if due::advance_needed(&after, now) {
+            simulate(&mut after, Command::Advance, now);
+        } else {
+            break;
+        }
     }
+
     let active = after.index.active_runs().iter();
     forecast.pending_runs =
         active.filter_map(|(_, run)| pending_run(before, &after, after.run(*run))).collect();
@@ -124,6 +129,7 @@ impl Forecast {
         let job = after.job(fire.job);
         let mut previous = fire.expected;
         let when = after.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
+
         for last in fire.decisions.iter().map(|decision| decision.logical_date) {
             if let Some(outcome) = after.tables.outcomes().get(&(fire.job, last))
                 && outcome.kind == OutcomeKind::Skipped(SkipReason::Promotion)
@@ -152,6 +158,7 @@ impl Forecast {
         let job = after
             .live_tenant_with_id(labels.tenant_id)
             .and_then(|tenant| after.job_named(tenant, &labels.job));
+
         // Ignore jobs that were updated after the backup, because their spec already reflects the operator's
         // intent.
         let old = job
@@ -159,6 +166,7 @@ impl Forecast {
             .filter(|job| after.restore().is_some_and(|restore| job.updated <= restore.as_of));
         let changed =
             old.zip(recovered.origin.as_ref()).is_some_and(|(job, origin)| origin.version > job.version);
+
         let adopted = after.tables.attempts().get(recovered.attempt).is_some();
         let live = recovered.is_live();
         self.running += u64::from(adopted && live);
@@ -166,12 +174,14 @@ impl Forecast {
         if adopted && recovered.is_cancelled() {
             self.cancelled.insert(labels.run);
         }
+
         let cause = recovered.origin.as_ref().map(|origin| origin.cause);
         let backfill = matches!(
             cause,
             Some(RunCause::Backfill { id, .. } | RunCause::Repair { id, .. })
                 if after.tables.batches().get(&id).is_none()
         );
+
         if changed || backfill || !adopted {
             let diverged = self.diverged_jobs.entry((labels.tenant.clone(), labels.job.clone())).or_default();
             diverged.unknown = job.is_none();
@@ -196,6 +206,7 @@ fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
         (count > 0 || step.state == StepState::Waiting).then(|| (after.task_spec(step).name.clone(), count))
     };
     let tasks: Vec<(String, u32)> = after.task_steps(run).filter_map(starting).collect();
+
     // Steps that are still waiting for upstream tasks cannot have started, so they do not count.
     let starts = match run.state {
         RunState::Active => tasks.iter().any(|(_, count)| *count > 0),
@@ -203,6 +214,7 @@ fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
         RunState::Cancelling { runs_finally, .. } => runs_finally && !tasks.is_empty(),
         RunState::Ended { .. } => false,
     };
+
     let job = after.job(run.job);
     let tenant = after.tenant(job.tenant).name.clone();
     let job = job.name.clone();

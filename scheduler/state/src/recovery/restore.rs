@@ -38,6 +38,7 @@ pub(crate) fn resume(cx: &mut Change<'_>, force: bool, catch_up: bool) -> Result
     if cx.state.restore().is_none_or(|restore| restore.phase != RestorePhase::Waiting) {
         return Ok(Reply::Done);
     }
+
     let unreported = cx.state.unreported_nodes().map(|node| node.name.as_str());
     let unreported: Vec<&str> = unreported.take(LISTED_NODES_MAX).collect();
     if !unreported.is_empty() && !force {
@@ -48,6 +49,7 @@ pub(crate) fn resume(cx: &mut Change<'_>, force: bool, catch_up: bool) -> Result
             unreported.join(", ")
         )));
     }
+
     let phase = RestorePhase::Adopting;
     let resumed = Some(cx.now);
     cx.state.tables.header.restore = cx.state.restore().map(|restore| {
@@ -66,12 +68,14 @@ fn enter_phase(cx: &mut Change<'_>, phase: RestorePhase) {
 /// assignments again.
 pub(crate) fn adopt_all(cx: &mut Change<'_>) -> Reply {
     let Some(restore) = cx.state.restore().filter(Restore::is_adopting) else { return Reply::Done };
+
     // Adopting the recovered attempts may end the last live attempt on a replaced or dead node, so arm
     // the timer that removes such nodes.
     let replaced = cx.state.tables.nodes().iter().filter(|(_, node)| !node.owns_name());
     for node in replaced.map(|(handle, _)| handle).collect::<Vec<_>>() {
         cx.arm(restore.as_of, Timer::Evacuate(node));
     }
+
     set_replayed(cx, None);
     while let Some(first) = first_recovered(cx) {
         if !cx.try_spend() {
@@ -85,6 +89,7 @@ pub(crate) fn adopt_all(cx: &mut Change<'_>) -> Reply {
             return Reply::Done;
         }
     }
+
     let nodes = cx.state.tables.nodes().iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
     for node in nodes.map(|(handle, _)| handle).collect::<Vec<_>>() {
         if cx.state.tables.unknown_volumes().get(&node).is_some() && !cx.has_budget() {
@@ -94,6 +99,7 @@ pub(crate) fn adopt_all(cx: &mut Change<'_>) -> Reply {
         cluster::set_recovery_state(cx.state, node, RecoveryState::Adopted);
         cx.emit(StateEvent::NodeHealthChanged(node));
     }
+
     tables::latest_recovered::clear(cx.state);
     enter_phase(cx, RestorePhase::Resumed);
     Reply::Done
@@ -110,13 +116,18 @@ pub(crate) fn replay_conditions(
     results: Vec<ConditionResult>,
 ) -> Reply {
     set_replayed(cx, Some(ReplayedRun { rounds: replayed.rounds.saturating_add(1), ..replayed }));
+
     let now = cx.now;
-    (cx.now, cx.suppress_notifications) = (replayed.at.min(now), replayed.acknowledged);
+    cx.now = replayed.at.min(now);
+    cx.suppress_notifications = replayed.acknowledged;
     cx.is_adopting = true;
+
     let reply = runs::resolve_conditions(cx, results);
     runs::open_steps(cx);
     hooks::propagate_results(cx);
-    (cx.now, cx.suppress_notifications) = (now, false);
+
+    cx.now = now;
+    cx.suppress_notifications = false;
     reply
 }
 
@@ -127,12 +138,14 @@ fn first_recovered(cx: &Change<'_>) -> Option<AttemptHandle> {
 fn adopt_volumes(cx: &mut Change<'_>, restore: &Restore, node: NodeHandle) {
     let dirs = take_unknown_volumes(cx.state, node);
     cx.spend_saturating(dirs.len());
+
     let mut unknown = BTreeMap::new();
     for dir in dirs {
         if adopt_volume(cx, restore, node, &dir, &mut unknown).is_none() {
             unknown.entry(node).or_default().push(dir);
         }
     }
+
     for (home, dirs) in unknown {
         add_unknown_volumes(cx.state, home, dirs);
     }
@@ -148,38 +161,44 @@ fn adopt_volume(
     unknown: &mut BTreeMap<NodeHandle, Vec<String>>,
 ) -> Option<()> {
     let VolumeDir { tenant_id, name, number, .. } = Volume::parse_dir_name(dir)?;
-    let tenant = cx
-        .state
-        .live_tenant_with_id(tenant_id)
-        .filter(|tenant| cx.state.may_run_on(*tenant, cx.state.node(node)))?;
+    let tenant = cx.state.live_tenant_with_id(tenant_id)?;
+    if !cx.state.may_run_on(tenant, cx.state.node(node)) {
+        return None;
+    }
+
     let known = cx.state.volume(tenant, name).map(|volume| volume.number);
     if known == Some(number) {
         return Some(());
     }
+
     store::check_share(cx.state, tenant, SharedResource::Volumes, u64::from(known.is_none())).ok()?;
     // Never replace a volume that tasks may have used since the cluster resumed.
     let is_free = known.is_none_or(|known| known < number && restore.is_frozen());
-    (is_free && restore.lost().contains(&AttemptHandle(number))).then(|| {
-        let owner = cx.state.volume(tenant, name).and_then(|replaced| replaced.owner).or_else(|| {
-            let writer = runs::run_using_volume(cx, tenant, name, node, VolumeMount::is_exclusive)?;
-            writer.cause.instance_index().map(|_| writer.job)
-        });
-        let volume = Volume {
-            files: FileLocation::Node(node),
-            number,
-            created: cx.now,
-            used: true,
-            exists: true,
-            owner,
-            rank: None,
-        };
-        if let Some(replaced) = runs::replace_volume(cx, tenant, name, volume)
-            && let FileLocation::Node(home) = replaced.files
-            && cx.state.tables.nodes().get(home).is_some()
-        {
-            unknown.entry(home).or_default().push(replaced.dir_name(cx.state.tenant(tenant), name));
-        }
-    })
+    if !is_free || !restore.lost().contains(&AttemptHandle(number)) {
+        return None;
+    }
+
+    let owner = cx.state.volume(tenant, name).and_then(|replaced| replaced.owner).or_else(|| {
+        let writer = runs::run_using_volume(cx, tenant, name, node, VolumeMount::is_exclusive)?;
+        writer.cause.instance_index().map(|_| writer.job)
+    });
+    let volume = Volume {
+        files: FileLocation::Node(node),
+        number,
+        created: cx.now,
+        used: true,
+        exists: true,
+        owner,
+        rank: None,
+    };
+
+    if let Some(replaced) = runs::replace_volume(cx, tenant, name, volume)
+        && let FileLocation::Node(home) = replaced.files
+        && cx.state.tables.nodes().get(home).is_some()
+    {
+        unknown.entry(home).or_default().push(replaced.dir_name(cx.state.tenant(tenant), name));
+    }
+    Some(())
 }
 
 fn is_volume_dir(dir: &str) -> bool {
@@ -216,21 +235,27 @@ pub(crate) fn store_recovered_attempts(
 ) -> Result<Reply, Rejection> {
     let RecoveredAttempts { node, epoch, attempts, volumes } = batch;
     let record = cx.state.tables.nodes().get(node).filter(|record| record.epoch == epoch);
-    let are_missing = record.ok_or(Rejection::StaleEpoch)?.recovery == RecoveryState::Missing;
-    let Some(restore) = cx.state.restore().filter(|_| are_missing) else { return Ok(Reply::Done) };
+    if record.ok_or(Rejection::StaleEpoch)?.recovery != RecoveryState::Missing {
+        return Ok(Reply::Done);
+    }
+    let Some(restore) = cx.state.restore() else { return Ok(Reply::Done) };
+
     check_room_for_recovery(cx.state, node)?;
     if volumes.as_ref().is_some_and(|volumes| volumes.len() as u64 > VOLUMES_MAX) {
         return Err(Rejection::Full { what: "volumes per node".into(), limit: VOLUMES_MAX });
     }
+
     for recovered in attempts {
         store_recovered_attempt(cx, &restore, node, recovered);
     }
+
     if let Some(mut volumes) = volumes {
         volumes.retain(|dir| is_volume_dir(dir));
         take_unknown_volumes(cx.state, node);
         add_unknown_volumes(cx.state, node, volumes);
         cluster::set_recovery_state(cx.state, node, RecoveryState::Received);
     }
+
     if restore.phase == RestorePhase::Resumed {
         enter_phase(cx, RestorePhase::AdoptingLate);
     }
@@ -252,25 +277,30 @@ fn store_recovered_attempt(
     if !is_relevant || !may_have_run(cx, node, &recovered) {
         return;
     }
+
     if let Some(user) = recovered.user {
         runs::skip_user_id(cx, user);
     }
+
+    // Only the latest attempt of each task is adopted.
     match record_latest(cx, task_key(&recovered, &labels.task, Some(labels.index)), handle) {
         Some(later) if later > handle => return,
         Some(earlier) => drop(tables::recovered::remove(cx.state, &earlier)),
         None => {}
     }
+
     record_latest(cx, task_key(&recovered, &labels.task, None), handle);
     record_latest(cx, run_key(&recovered), handle);
     if recovered.is_cancelled() {
         record_latest(cx, cancel_key(&recovered), handle);
     }
-    if let Some(origin) =
-        recovered.origin.as_ref().filter(|origin| matches!(origin.cause, RunCause::After(_)))
+    if let Some(origin) = &recovered.origin
+        && matches!(origin.cause, RunCause::After(_))
     {
         record_latest(cx, downstream_key(labels.tenant_id, &labels.job, Some(origin.logical_date)), handle);
         record_latest(cx, downstream_key(labels.tenant_id, &labels.job, None), handle);
     }
+
     insert_recovered(cx.state, node, Arc::new(recovered));
 }
 
@@ -320,9 +350,11 @@ pub(crate) fn downstream_run_recovered(cx: &Change<'_>, job: JobHandle, logical_
     if !cx.state.is_frozen() {
         return false;
     }
+
     let job = cx.state.job(job);
     let key = |logical_date| downstream_key(cx.state.tenant(job.tenant).id, &job.name, logical_date);
     let has_later = pending_recovered(cx, key(None)).is_some();
+
     // If the job was added or changed after the backup, it may not have existed yet when the upstream run
     // finished.
     let is_new = cx.state.restore().is_some_and(|restore| job.updated > restore.as_of);

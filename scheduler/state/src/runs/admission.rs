@@ -90,6 +90,7 @@ impl State {
         if is_redundant(self, run) {
             return Admission::Skip(SkipReason::AlreadySucceeded);
         }
+
         match holds(self, run).next() {
             Some(hold) => Admission::Wait(hold),
             None if is_interval_empty(self, run) => Admission::Skip(SkipReason::Upstream),
@@ -122,8 +123,11 @@ pub(super) fn holds<'a>(state: &'a State, run: &'a Run) -> impl Iterator<Item = 
 
 /// Returns true if the run was requested only to cover its logical date, which has succeeded since.
 fn is_redundant(state: &State, run: &Run) -> bool {
+    if run.retries.is_some() {
+        return false;
+    }
+
     match run.cause {
-        _ if run.retries.is_some() => false,
         RunCause::Schedule { .. } => state.date_status(run.job, run.logical_date) == DateStatus::Succeeded,
         RunCause::After(_) => {
             let outcome = outcome_for(state, run.job, run.logical_date, params_key(state, run));
@@ -187,6 +191,7 @@ fn upstream_hold(state: &State, run: &Run) -> Option<Hold> {
         Some(interval) if interval.overflowed => return Some(Hold::IntervalOverflow),
         Some(_) | None => {}
     }
+
     let is_unmet = |position: &usize| unmet_dates(state, run, after, *position).next().is_some();
     (0..after.jobs.len()).find(is_unmet).map(Hold::Upstream)
 }
@@ -230,11 +235,14 @@ pub(super) fn provides(state: &State, job: JobHandle, date: Timestamp, after: &U
     if !tasks.is_empty() {
         return are_tasks_done(state, job, date, tasks);
     }
-    match window_of(state, job, date).map(|window| hooks::window_blocker(state, window)) {
-        Some(None) => true,
+
+    let has_date_succeeded = || state.date_status(job, date) == DateStatus::Succeeded;
+    let Some(window) = window_of(state, job, date) else { return has_date_succeeded() };
+    match hooks::window_blocker(state, window) {
+        None => true,
         // A window has no record if its run predates the job's data declaration.
-        Some(Some(Blocker::Missing(_))) | None => state.date_status(job, date) == DateStatus::Succeeded,
-        Some(Some(_)) => false,
+        Some(Blocker::Missing(_)) => has_date_succeeded(),
+        Some(_) => false,
     }
 }
 
@@ -250,16 +258,20 @@ fn is_interval_empty(state: &State, run: &Run) -> bool {
     let (Some(after), Some(interval)) = (after, &run.interval) else {
         return false;
     };
-    let tenant = state.job(run.job).tenant;
-    let has_result = |(name, times): (&String, &Vec<Timestamp>)| {
-        state
-            .job_named(tenant, name)
-            .is_some_and(|job| times.iter().any(|time| provides(state, job, *time, after)))
-    };
+
     // A user who asks for a run gets one.
-    run.retries.is_none()
-        && !run.cause.is_explicit()
-        && !after.jobs.iter().zip(&interval.times).any(has_result)
+    if run.retries.is_some() || run.cause.is_explicit() {
+        return false;
+    }
+
+    let tenant = state.job(run.job).tenant;
+    for (name, times) in after.jobs.iter().zip(&interval.times) {
+        let Some(job) = state.job_named(tenant, name) else { continue };
+        if times.iter().any(|time| provides(state, job, *time, after)) {
+            return false;
+        }
+    }
+    true
 }
 
 fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
@@ -279,6 +291,7 @@ fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
     if !covers_date {
         return None;
     }
+
     let other = state.index.running_runs_on(run.job, run.logical_date).next()?;
     Some(Hold::SameDate(state.run(other).id))
 }
@@ -286,16 +299,25 @@ fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
 fn pause_hold(state: &State, run: &Run) -> Option<Hold> {
     // A user can still start a single run of a paused job, for example to test a fix.
     let requested = match (&run.retries, run.cause) {
-        (Some(retries), _) => Some(retries.at).filter(|_| !retries.automatic),
+        (Some(retries), _) if retries.automatic => None,
+        (Some(retries), _) => Some(retries.at),
         (None, RunCause::Manual(_)) => Some(run.created),
         (None, _) => None,
     };
+
     let pause = state.job(run.job).pause.as_ref();
     if pause.is_some_and(|pause| requested.is_none_or(|requested| requested < pause.since)) {
         return Some(Hold::JobPaused);
     }
-    let id = run.cause.batch().filter(|_| requested.is_none())?;
-    (state.tables.batches().get(&id)?.state == BatchState::Paused).then_some(Hold::BatchPaused(id))
+
+    // The pause of a batch does not hold a run that a user has retried.
+    if requested.is_some() {
+        return None;
+    }
+
+    let id = run.cause.batch()?;
+    let batch = state.tables.batches().get(&id)?;
+    (batch.state == BatchState::Paused).then_some(Hold::BatchPaused(id))
 }
 
 fn batch_hold(state: &State, run: &Run) -> Option<Hold> {
@@ -326,7 +348,13 @@ pub(super) fn queue_head<'a>(state: &'a State, run: &Run) -> Option<&'a Run> {
 
 /// Returns the limit that one more run of a job would exceed, if `ahead` queued runs start before it.
 fn limit_reached(state: &State, job: JobHandle, is_batch: bool, ahead: usize) -> Option<Hold> {
-    let limit = run_limit(state, job).filter(|limit| !(limit.is_default && is_batch))?;
+    let limit = run_limit(state, job)?;
+
+    // Batches have their own limit, so the default one neither holds nor counts their runs.
+    if limit.is_default && is_batch {
+        return None;
+    }
+
     let counts = |run: &RunHandle| !(limit.is_default && state.run(*run).cause.root().is_batch());
     let running = state.index.running_runs_of(job).filter(counts).take(limit.runs as usize).count();
     (running + ahead >= limit.runs as usize).then_some(Hold::Concurrency(limit))
@@ -356,8 +384,13 @@ fn admission_cost(state: &State, run: &Run) -> usize {
         .target
         .as_ref()
         .map_or(0, |target| hooks::inputs_of(state, target.window, target.revision).count());
-    let is_limited = run.cause.batch().is_some() || run_limit(state, run.job).is_some();
     let tasks = required_upstream(state, run).and_then(|after| after.tasks.values().map(Vec::len).max());
+    let outcomes = (upstream + times) * tasks.unwrap_or(1);
+
+    let is_limited = run.cause.batch().is_some() || run_limit(state, run.job).is_some();
+    let running = if is_limited { state.index.running_runs_of(run.job).count() } else { 0 };
+
+    // The remaining checks count their own reads, and are called only for that.
     let mut reads = 0;
     if let Some(after) = required_upstream(state, run)
         && !state.spec(run.spec).params.is_empty()
@@ -372,10 +405,8 @@ fn admission_cost(state: &State, run: &Run) -> usize {
     }
     past_hold(state, run, &mut reads);
     hooks::service_rival(state, run, &mut reads);
-    (upstream + times) * tasks.unwrap_or(1)
-        + reads
-        + inputs
-        + if is_limited { state.index.running_runs_of(run.job).count() } else { 0 }
+
+    outcomes + reads + inputs + running
 }
 
 /// Returns an upper bound on the number of reads that `is_busy` needs.

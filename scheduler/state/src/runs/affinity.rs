@@ -44,7 +44,9 @@ impl State {
     pub fn affinities(&self, step: &Step) -> Vec<Affinity<'_>> {
         let run = self.run(step.run);
         let uses_run_dir = self.class(self.step_class(step)).uses_run_dir;
-        let files = run.files.as_ref().filter(|_| uses_run_dir).map(|files| Affinity { files, volume: None });
+        let run_dir = if uses_run_dir { run.files.as_ref() } else { None };
+        let files = run_dir.map(|files| Affinity { files, volume: None });
+
         let tenant = self.job(run.job).tenant;
         let volumes = self.volumes_for(step).filter_map(|(name, is_own)| {
             let key = (tenant, name);

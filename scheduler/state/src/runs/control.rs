@@ -55,30 +55,38 @@ pub fn starts(
     if tenants.is_empty() {
         return Starts::default();
     }
+
     // One task can exceed a share, so no tenant may always go first.
     let first =
         usize::try_from(state.hash() % tenants.len() as u128).expect("the remainder is less than a length");
     tenants.rotate_left(first);
+
+    // Serve one tenant of each tree before the second of any.
     let top_of = |tenant| state.index.quotas.top(tenant);
     let mut tree_sizes: BTreeMap<TenantHandle, u64> = BTreeMap::new();
-    // Serve one tenant of each tree before the second of any.
-    let turn =
-        |tenant| (*tree_sizes.entry(top_of(tenant)).and_modify(|size| *size += 1).or_insert(1), tenant);
-    let mut tenants: Vec<(u64, TenantHandle)> = tenants.into_iter().map(turn).collect();
-    tenants.sort_by_key(|(turn, _)| *turn);
+    let mut turns = Vec::with_capacity(tenants.len());
+    for tenant in tenants {
+        let tree_size = tree_sizes.entry(top_of(tenant)).or_default();
+        *tree_size += 1;
+        turns.push((*tree_size, tenant));
+    }
+    turns.sort_by_key(|(turn, _)| *turn);
+
     let mut starts = Vec::new();
     let mut examined = Vec::new();
     let mut cost = 0;
-    for (_, tenant) in tenants {
+    for (_, tenant) in turns {
         let share = COMMAND_COST_MAX / tree_sizes.len() as u64 / tree_sizes[&top_of(tenant)];
         let limit = COMMAND_COST_MAX.min(cost + share.max(1));
         let (queues, steps) = startable_steps(state, tenant);
         examined.push((tenant, queues as u64));
+
         for (step, index) in steps.flat_map(|step| ready_indexes(state, step).map(move |index| (step, index)))
         {
             if cost >= limit {
                 break;
             }
+
             let (input, work) = assignment::control_input(state, step, index, format_date);
             let input = input.unwrap_or_else(|error| ControlInput::Failed(error.end_reason()));
             cost += TASK_COST + footprint(&input) + work as u64 / WORK_PER_BYTE;
@@ -90,6 +98,7 @@ pub fn starts(
             });
         }
     }
+
     Starts { starts, examined }
 }
 
@@ -99,11 +108,14 @@ fn startable_steps(state: &State, tenant: TenantHandle) -> (usize, impl Iterator
     let queue = state.index.control_queue();
     let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
     let last = QueueKey { tenant, rank: u8::MAX, step: StepHandle(u64::MAX) };
+
+    // Find the first step of each queue, by skipping from one job name to the next.
     let heads = std::iter::successors(queue.range((tenant, String::new(), first)..).next(), |(_, job, _)| {
         queue.range((Excluded((tenant, job.clone(), last)), Unbounded)).next()
     });
     let mut heads: Vec<_> = heads.take_while(|(owner, ..)| *owner == tenant).collect();
     heads.sort_by_key(|(.., key)| *key);
+
     let queues = heads.len();
     let steps = heads.into_iter().flat_map(move |(_, job, head)| {
         queue
@@ -163,11 +175,12 @@ impl State {
             }
             ControlSubject::Child { run, .. } => {
                 let child = self.run(self.run_with_id(*run)?);
-                let hold = matches!(child.state, RunState::Waiting(_))
-                    .then(|| self.run_wait_reason(child))
-                    .flatten();
-                let status =
-                    hold.map_or_else(|| "must finish".to_owned(), |hold| format!("has not started: {hold}"));
+                let is_waiting = matches!(child.state, RunState::Waiting(_));
+                let hold = if is_waiting { self.run_wait_reason(child) } else { None };
+                let status = match hold {
+                    Some(hold) => format!("has not started: {hold}"),
+                    None => "must finish".to_owned(),
+                };
                 Some(WaitReason::ChildRun {
                     what: format!("run {run} of job {} {status}", self.job(child.job).name),
                 })
@@ -183,6 +196,7 @@ fn child_hold(state: &State, tenant: TenantHandle, step: &Step) -> Option<String
     if let Err(rejection) = check_finished_runs(state, tenant) {
         return Some(rejection.to_string());
     }
+
     // Waiting is safe only for a run that can finish without this task.
     state.index.active_runs_of(job).next()?;
     let chain = || with_waiting_ancestors(state, state.run(step.run));
@@ -194,12 +208,15 @@ fn child_hold(state: &State, tenant: TenantHandle, step: &Step) -> Option<String
     if chain().any(|run| run.job == job || holds_semaphore(run)) {
         return None;
     }
+
     // Children leave a quarter of the share for their outputs and descendants, grandchildren an eighth, and so on.
     let share = state.share(tenant, SharedResource::Memory);
     let reserve = chain().fold(share.limit() / 2, |reserve, _| reserve / 2);
-    (share.room <= reserve).then(|| {
-        format!("the tenant is low on state memory, so other runs of job `{name}` must finish first")
-    })
+    if share.room > reserve {
+        return None;
+    }
+
+    Some(format!("the tenant is low on state memory, so other runs of job `{name}` must finish first"))
 }
 
 /// Returns a run, followed by the ancestors that cannot finish before it.

@@ -19,7 +19,11 @@ impl State {
     /// Returns the entry that must succeed before a step starts, or `None` for an exit or a step outside all groups.
     pub fn entry_of(&self, step: &Step) -> Option<&Step> {
         let spec = self.task_spec(step);
-        let group = spec.flow.group.filter(|_| !spec.is_exit())?;
+        if spec.is_exit() {
+            return None;
+        }
+
+        let group = spec.flow.group?;
         self.tables.steps().get(self.run(step.run).step(group.entry))
     }
 
@@ -60,6 +64,7 @@ impl State {
     pub fn last_admitted_item(&self, step: &Step) -> Option<u32> {
         let limit = self.group_limit(step)?;
         let exit = limiting_exit(self, step).filter(|exit| !is_abandoned(exit))?;
+
         let size = if exit.state == StepState::Waiting { u32::MAX } else { exit.size };
         let with_record = self.index.open_tasks_of(exit).map(|task| self.task(task).index);
         with_record.chain(exit.opened..size).nth(limit as usize - 1)
@@ -78,7 +83,7 @@ pub(super) fn own_group(state: &State, step: &Step) -> Option<Group> {
 pub(super) fn exits_of<'a>(state: &'a State, step: &'a Step) -> impl Iterator<Item = &'a Step> {
     let run = state.run(step.run);
     let spec = state.task_spec(step);
-    let own = spec.is_entry().then(|| own_group(state, step)).flatten();
+    let own = if spec.is_entry() { own_group(state, step) } else { None };
     let groups = own.into_iter().chain(state.spec(run.spec).groups_of(spec));
     groups.filter_map(|group| state.tables.steps().get(run.step(group.exit)))
 }
@@ -96,6 +101,7 @@ pub(super) fn group_result(state: &State, exit: &Step, index: Option<u32>) -> En
         // That the group has started is no success of its work.
         let counts = if spec.is_entry() { ResultCounts { succeeded: 0, ..counts } } else { counts };
         all = [all, counts].into_iter().sum();
+
         let blocks = match index {
             Some(index) => has_item_failed(state, member, index) && !item_continues(state, member, index),
             None => member.state == StepState::Failed && !member.tolerated,
@@ -104,10 +110,12 @@ pub(super) fn group_result(state: &State, exit: &Step, index: Option<u32>) -> En
             blocking = [blocking, counts].into_iter().sum();
         }
     }
+
     let task = state.task_spec(exit);
     let name = || task.name.clone().into();
     let approvals = || state.members_of(exit).filter(|member| state.task_spec(member).approval().is_some());
     let has_expired = approvals().any(|approval| has_timed_out_as_skipped(state, approval, index));
+
     // Tolerating a failure must not let the tasks after the group pass an approval that was never given.
     let lacks_approval = task.flow.allow_failure.is_some()
         && (has_expired
@@ -115,12 +123,14 @@ pub(super) fn group_result(state: &State, exit: &Step, index: Option<u32>) -> En
                 Some(index) => state.item_result(approval, index) == Some(StepResult::NotRun),
                 None => approval.results(state.task_spec(approval)).not_run > 0,
             }));
+
     if blocking == ResultCounts::default() {
-        match all.overall() {
-            _ if all.rejected > 0 => EndReason::Skipped(SkipReason::NotApproved),
-            _ if has_expired => EndReason::Skipped(SkipReason::Upstream),
-            StepResult::Skipped => EndReason::Skipped(SkipReason::Upstream),
-            _ => EndReason::Succeeded,
+        if all.rejected > 0 {
+            EndReason::Skipped(SkipReason::NotApproved)
+        } else if has_expired || all.overall() == StepResult::Skipped {
+            EndReason::Skipped(SkipReason::Upstream)
+        } else {
+            EndReason::Succeeded
         }
     } else if all.rejected > 0 || (lacks_approval && all.failed > 0) {
         EndReason::Rejected(name())
@@ -143,6 +153,7 @@ pub(super) fn limiting_exit<'a>(state: &'a State, step: &'a Step) -> Option<&'a 
     if state.task_spec(step).flow.after_each.is_empty() {
         return None;
     }
+
     exits_of(state, step).find(|exit| {
         let spec = state.task_spec(exit);
         spec.flow.fail_fast || spec.placement.max_parallel.is_some()
@@ -164,12 +175,15 @@ pub(super) fn exceeds_failure_limit(state: &State, step: &Step, failed: u32) -> 
 
 /// Returns true if a task must not start, because `fail_fast` has stopped its item before the item's first task started.
 pub(super) fn is_halted(state: &State, step: &Step, index: u32) -> bool {
+    if state.task_spec(step).boundary().is_some() {
+        return false;
+    }
+
     // Only tasks that have run are compacted.
     let has_started = |step: &Step| {
         index < step.opened && state.tables.tasks().get(step.task(index)).is_none_or(|task| task.attempts > 0)
     };
     match limiting_exit(state, step) {
-        _ if state.task_spec(step).boundary().is_some() => false,
         Some(exit) => {
             (has_failed_fast(state, exit) || is_abandoned(exit)) && !state.members_of(exit).any(has_started)
         }

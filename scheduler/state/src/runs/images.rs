@@ -107,11 +107,12 @@ pub(super) fn discard_attempt_image(cx: &mut Change<'_>, run: RunHandle, attempt
     }
 }
 
-/// Replaces a part of what an unfinished run is charged.
+/// Adjusts the memory that an unfinished run and its tenant are charged, after a record has changed its size.
 fn recharge(cx: &mut Change<'_>, run: RunHandle, removed_bytes: u64, added_bytes: u64) {
     let tenant = cx.state.job(cx.state.run(run).job).tenant;
     cx.state.index.charge(tenant, added_bytes);
     cx.state.index.refund(tenant, removed_bytes);
+
     tables::runs::update(cx.state, run, |run| {
         run.output_memory = run.output_memory + added_bytes - removed_bytes
     });

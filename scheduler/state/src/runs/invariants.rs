@@ -29,69 +29,92 @@ use super::results::decide;
 use crate::State;
 use crate::store::{Check, ensure};
 
-fn step_counters_match_tasks(state: &State) -> Check {
-    let mut counts: BTreeMap<StepHandle, [u32; 7]> = BTreeMap::new();
-    let mut causes: BTreeMap<StepHandle, [u32; 3]> = BTreeMap::new();
+/// The number of a step's task records in each state.
+#[derive(Clone, Copy, Default)]
+struct TaskCounts {
+    blocked: u32,
+    ready: u32,
+    live: u32,
+    backoff: u32,
+    succeeded: u32,
+    skipped: u32,
+    failed: u32,
+    // These count some of the failed and skipped tasks again, by cause.
+    not_run: u32,
+    rejected: u32,
+    not_approved: u32,
+}
+
+fn count_tasks(state: &State) -> BTreeMap<StepHandle, TaskCounts> {
+    let mut by_step: BTreeMap<StepHandle, TaskCounts> = BTreeMap::new();
     for (handle, task) in state.tables.tasks().iter() {
         let step = state.tables.steps().get(task.step);
         // Skip tasks from before the step was retried, which the step's counters no longer include.
         if !step.is_some_and(|step| (step.task(0)..step.task(step.size)).contains(&handle)) {
             continue;
         }
-        let [blocked, ready, live, backoff, succeeded, skipped, failed] =
-            counts.entry(task.step).or_default();
-        *match &task.state {
-            TaskState::Ready => ready,
-            TaskState::Blocked(_) => blocked,
-            TaskState::Ended(EndReason::Skipped(_)) => skipped,
-            TaskState::Live => live,
-            TaskState::Backoff { .. } => backoff,
-            TaskState::Ended(reason) if reason.is_success() => succeeded,
-            TaskState::Ended(_) => failed,
-        } += 1;
+
+        let counts = by_step.entry(task.step).or_default();
+        match &task.state {
+            TaskState::Ready => counts.ready += 1,
+            TaskState::Blocked(_) => counts.blocked += 1,
+            TaskState::Live => counts.live += 1,
+            TaskState::Backoff { .. } => counts.backoff += 1,
+            TaskState::Ended(EndReason::Skipped(_)) => counts.skipped += 1,
+            TaskState::Ended(reason) if reason.is_success() => counts.succeeded += 1,
+            TaskState::Ended(_) => counts.failed += 1,
+        }
+
         match task.state {
-            TaskState::Ended(EndReason::UpstreamFailed) => causes.entry(task.step).or_default()[0] += 1,
-            TaskState::Ended(EndReason::Rejected(_)) => causes.entry(task.step).or_default()[1] += 1,
-            TaskState::Ended(EndReason::Skipped(SkipReason::NotApproved)) => {
-                causes.entry(task.step).or_default()[2] += 1
-            }
+            TaskState::Ended(EndReason::UpstreamFailed) => counts.not_run += 1,
+            TaskState::Ended(EndReason::Rejected(_)) => counts.rejected += 1,
+            TaskState::Ended(EndReason::Skipped(SkipReason::NotApproved)) => counts.not_approved += 1,
             _ => {}
         }
     }
+    by_step
+}
+
+fn step_counters_match_tasks(state: &State) -> Check {
+    let by_step = count_tasks(state);
     for (handle, step) in state.tables.steps().iter() {
         // Skip runs that are being compacted, because their records are deleted incrementally.
         if !has_details(state, step.run) {
             continue;
         }
-        let causes = causes.get(&handle).copied().unwrap_or_default();
+
+        let counts = by_step.get(&handle).copied().unwrap_or_default();
+        let causes = [counts.not_run, counts.rejected, counts.not_approved];
         ensure(
             "a step counts why its tasks did not run",
             [step.not_run, step.rejected, step.not_approved] == causes,
             || format!("{handle:?} {step:?} has {causes:?}"),
         )?;
-        let [blocked, ready, live, backoff, succeeded, skipped, failed] =
-            counts.get(&handle).copied().unwrap_or_default();
         ensure(
             "a gang restarts once its tasks are ready",
             !step.restarting || step.live + step.backoff > 0,
             || format!("{handle:?} {step:?}"),
         )?;
-        let done = compacted_tasks(state, step);
-        let succeeded = succeeded + done;
+
+        let TaskCounts { blocked, ready, live, backoff, skipped, failed, .. } = counts;
+        let succeeded = counts.succeeded + compacted_tasks(state, step);
         let unopened = step.size - step.opened;
         let waits = if step.is_ended() { 0 } else { ready + unopened };
         let abandoned = if step.is_ended() { unopened } else { 0 };
+
         let open = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;
         let is_per_item = state.task_spec(step).flow.is_per_item();
         let open = open && (!is_per_item || step.ready() == ready);
         let same = (step.live, step.backoff, step.succeeded, step.failed + step.to_retry())
             == (live, backoff, succeeded, failed + abandoned);
+
         // A cancelled step counts its never-placed tasks as failed right away, even while some attempts are
         // still running.
         let cancelled = step.state == StepState::Open
             && (step.live, step.backoff, step.succeeded, step.failed)
                 == (live, backoff, succeeded, failed + unopened)
             && step.ready() == ready;
+
         ensure(
             "step counters match task states",
             step.skipped == skipped && ((same && open) || cancelled),
@@ -129,6 +152,7 @@ fn only_latest_attempt_is_live(state: &State) -> Check {
         let Some(task) = state.tables.tasks().get(attempt.task) else {
             return ensure("every attempt belongs to a task", false, || format!("{handle:?}"));
         };
+
         let latest = task.latest == handle;
         let should_live = latest && task.state == TaskState::Live;
         ensure(
@@ -170,10 +194,12 @@ fn timed_waits_have_timers(state: &State) -> Check {
             })?;
         }
     }
+
     if let Some((next, run)) = state.next_to_compact() {
         let armed = armed(next, Timer::ExpireDetails);
         ensure("the next run to compact has a timer", armed, || format!("{run:?} {next:?}"))?;
     }
+
     for (handle, job) in state.tables.jobs().iter() {
         if let Some(next) = job.due_at() {
             ensure("a schedule has a timer", armed(next, Timer::Fire(handle)), || format!("{handle:?}"))?;
@@ -197,6 +223,7 @@ fn open_step_counts_match(state: &State) -> Check {
         if !has_details(state, handle) {
             continue;
         }
+
         let open = run.step_handles().filter(|&step| !state.step(step).is_ended()).count();
         let ended = matches!(run.state, RunState::Ended { .. });
         ensure(
@@ -210,22 +237,25 @@ fn open_step_counts_match(state: &State) -> Check {
 
 /// Checks that no wakeup was lost: once all work items are processed, whatever a run is parked for still holds it.
 fn waiting_runs_are_held(state: &State) -> Check {
-    for (handle, run) in state.tables.runs().iter().filter(|_| state.tables.work_items().is_empty()) {
+    if !state.tables.work_items().is_empty() {
+        return Ok(());
+    }
+
+    for (handle, run) in state.tables.runs().iter() {
         let RunState::Waiting(wait) = run.state else { continue };
         let poll = Timer::Postponed(PostponedWork::Dispatch(run.job));
         let is_polled = || state.tables.timers().iter().any(|((_, timer), ())| *timer == poll);
+
+        // Runs with semaphores also wait for the runs ahead of them, which may be held for another reason.
+        let is_behind_held_run = || {
+            let Some(head) = queue_head(state, run) else { return false };
+            let needs_semaphores = [head, run].iter().any(|run| !state.spec(run.spec).semaphores.is_empty());
+            needs_semaphores && holds(state, head).any(|hold| hold.wait() == wait)
+        };
+
         let is_held = match wait {
             RunWait::Until(at) => state.tables.timers().get(&(at, Timer::Start(handle))).is_some(),
-            RunWait::Queued if is_polled() => true,
-            // Runs with semaphores also wait for the runs ahead of them, which may be held for another reason.
-            RunWait::Queued
-                if queue_head(state, run).is_some_and(|head| {
-                    [head, run].iter().any(|run| !state.spec(run.spec).semaphores.is_empty())
-                        && holds(state, head).any(|hold| hold.wait() == wait)
-                }) =>
-            {
-                true
-            }
+            RunWait::Queued if is_polled() || is_behind_held_run() => true,
             _ => holds(state, run).any(|hold| hold.wait() == wait) || state.job(run.job).stopping.is_some(),
         };
         ensure("a waiting run is held", is_held, || format!("{handle:?} {run:?}"))?;
@@ -240,21 +270,25 @@ fn steps_can_progress(state: &State) -> Check {
     let in_progress = |step: &Step| step.live > 0 || step.backoff > 0 || awaits_items(state, step);
     for (handle, step) in state.tables.steps().iter() {
         let Some(run) = state.tables.runs().get(step.run) else { continue };
+
+        // A setup step that is being repeated holds all other steps.
+        if let Some(setup) = run.current_setup()
+            && setup != step.position
+            && !state.step(run.step(setup)).is_ended()
+        {
+            continue;
+        }
+
         let sweeps =
             || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
         let retries =
             || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::RetryStep(handle));
         let opens =
             || state.tables.work_items().get(&(state.job(run.job).tenant, WorkItem::Open(handle))).is_some();
+
         // The `finally` steps of a cancelled run progress like the steps of an active run.
         let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
         let ok = match (step.state, run_state) {
-            _ if run
-                .current_setup()
-                .is_some_and(|at| at != step.position && !state.step(run.step(at)).is_ended()) =>
-            {
-                true
-            }
             (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() + step.blocked > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
@@ -321,6 +355,7 @@ pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
         state.tables.runs().get(run).and_then(|run| Some(run.retries.as_ref()?.count)).unwrap_or_default()
     };
     let is_retried = |run: RunHandle| times(before, run) < times(after, run);
+
     for (handle, attempt) in before.tables.attempts().unshared(after.tables.attempts()) {
         let Some(next) = after.tables.attempts().get(handle) else { continue };
         let stays = matches!(attempt.state, AttemptState::Ended { .. });
@@ -333,6 +368,7 @@ pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
         };
         ensure("attempt transitions are legal", legal, || format!("{handle:?} {attempt:?} {next:?}"))?;
     }
+
     for (handle, run) in before.tables.runs().unshared(after.tables.runs()) {
         let Some(next) = after.tables.runs().get(handle) else { continue };
         let legal = match run.state {
@@ -345,6 +381,7 @@ pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
         };
         ensure("run transitions are legal", legal, || format!("{handle:?} {run:?} {next:?}"))?;
     }
+
     for (handle, step) in before.tables.steps().unshared(after.tables.steps()) {
         let Some(next) = after.tables.steps().get(handle) else { continue };
         let legal = match step.state {
@@ -352,6 +389,7 @@ pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
             StepState::Open => next.state != StepState::Waiting,
             StepState::Succeeded | StepState::Failed | StepState::Skipped => next.state == step.state,
         };
+
         // Compaction deletes a step's tasks before the step itself.
         let is_compacting = after.tables.runs().get(step.run).is_some_and(|run| run.compacting);
         let grows = step.opened <= next.opened || is_compacting;
@@ -359,6 +397,7 @@ pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
             format!("{handle:?} {step:?} {next:?}")
         })?;
     }
+
     for (handle, task) in before.tables.tasks().unshared(after.tables.tasks()) {
         let Some(next) = after.tables.tasks().get(handle) else { continue };
         // The retry may have begun in an earlier command, with a timer still requeuing the failed tasks.

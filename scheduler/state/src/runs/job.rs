@@ -61,6 +61,7 @@ pub(crate) fn submit(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rejec
             check_not_deployed(cx, spec)?;
         }
     }
+
     register(cx, submit)
 }
 
@@ -91,10 +92,12 @@ fn enable_job(cx: &mut Change<'_>, job: JobHandle) -> Result<(), Rejection> {
     check_not_instance(cx.state, job, "resume", "resume the template")?;
     let spec = Arc::new(cx.state.spec_of(job));
     hooks::check_not_poller(cx, &spec)?;
+
     cx.atomically(|cx| {
         update_job(cx, job, &spec, true);
         hooks::sync_event_queue(cx, &spec)
     })?;
+
     hooks::job_resumed(cx, job);
     sync_instances_later(cx, job);
     Ok(())
@@ -104,9 +107,11 @@ fn enable_job(cx: &mut Change<'_>, job: JobHandle) -> Result<(), Rejection> {
 pub(super) fn register(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rejection> {
     let Some(spec) = submit.spec.clone() else { return register_and_start(cx, submit) };
     hooks::check_not_poller(cx, &spec)?;
+
     let register = |cx: &mut Change<'_>| {
         let reply = register_and_start(cx, submit)?;
-        hooks::sync_event_queue(cx, &spec).map(|()| reply)
+        hooks::sync_event_queue(cx, &spec)?;
+        Ok(reply)
     };
     // Errors in the spec's `data` and `events` can only be detected after the job has been added, so be
     // ready to roll back.
@@ -122,43 +127,21 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
                 "the tenant or job name in the spec does not match the request".into(),
             ));
         }
-        check_fits_limit(cx, tenant, spec)?;
-        check_room_for_spec(cx, tenant, spec)?;
-        check_after(cx, tenant, existing, spec)?;
-        hooks::check_service_spec(cx.state, tenant, spec)?;
-        cluster::check_upload(cx.state, spec.template_tenant().unwrap_or(tenant), spec)?;
-        cx.state.check_calendar(tenant, spec)?;
-        check_volumes(cx, tenant, spec)?;
-        if (spec.schedule.is_some() || spec.after.is_some())
-            && !spec.is_template()
-            && let Some(error) = job_spec::params_error(&spec.params, &Values::new())
-        {
-            return Err(Rejection::Invalid(format!(
-                "{error}. This job's runs start automatically, so give the parameter a default instead"
-            )));
-        }
+        check_spec(cx, tenant, existing, spec)?;
     }
+
     if existing.is_none() && submit.spec.is_none() {
         return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
     }
     if submit.start.is_some() {
-        existing.map_or(Ok(()), |job| check_run_capacity(cx, job))?;
-        check_room_for_run(cx.state, tenant, submit.spec.as_deref())?;
-        let registered = || existing.map(|job| cx.state.spec(cx.state.job(job).spec));
-        let spec = submit
-            .spec
-            .as_ref()
-            .or_else(registered)
-            .expect("a request without a spec was checked to name an existing job");
-        if let Some(error) = job_spec::params_error(&spec.params, &submit.params) {
-            return Err(Rejection::Invalid(error));
-        }
-        check_queue_limit(cx, tenant, spec, &submit.params)?;
+        check_start(cx, tenant, existing, &submit)?;
     }
+
     if existing.is_some_and(|job| cx.state.job(job).superseded.len() >= SUPERSEDED_MAX) {
         let message = "replaced schedules that still have pending runs".into();
         return Err(Rejection::Full { what: message, limit: SUPERSEDED_MAX as u64 });
     }
+
     let before = existing.map(|job| current_version(cx.state, job));
     let pinned = submit.spec.is_some();
     let is_apply = pinned && submit.start.is_none();
@@ -171,6 +154,7 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
     if is_apply && cx.state.job(job).draft {
         changed |= activate_draft(cx, job);
     }
+
     if changed {
         hooks::begin_rollout(cx, job, before.as_ref().map(|(_, version)| &*version.spec));
     }
@@ -180,6 +164,7 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
     if let Some(source) = submit.source.take() {
         record_source(cx, job, source);
     }
+
     crash_if_poison(&submit.job);
     if changed {
         sync_instances_later(cx, job);
@@ -187,6 +172,7 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
     if changed || submit.facts.is_some() {
         hooks::declare_data(cx, job, submit.facts.take().unwrap_or_default())?;
     }
+
     let run = submit.start.map(|key| {
         let Submit { params, no_downstream, force: forced, .. } = submit;
         let mut request = dated_request(cx, job, RunCause::Manual(key), submit.as_of);
@@ -199,6 +185,54 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
         hooks::observe_dependencies(cx, job);
     }
     Ok(Reply::Submitted { job, version: cx.state.job(job).version, changed, run })
+}
+
+/// Checks a spec against its tenant's limits, and against the jobs, uploads, calendars and volumes that it names.
+fn check_spec(
+    cx: &Change<'_>,
+    tenant: TenantHandle,
+    existing: Option<JobHandle>,
+    spec: &JobSpec,
+) -> Result<(), Rejection> {
+    check_fits_limit(cx, tenant, spec)?;
+    check_room_for_spec(cx, tenant, spec)?;
+    check_after(cx, tenant, existing, spec)?;
+    hooks::check_service_spec(cx.state, tenant, spec)?;
+    cluster::check_upload(cx.state, spec.template_tenant().unwrap_or(tenant), spec)?;
+    cx.state.check_calendar(tenant, spec)?;
+    check_volumes(cx, tenant, spec)?;
+
+    let starts_automatically = (spec.schedule.is_some() || spec.after.is_some()) && !spec.is_template();
+    if starts_automatically && let Some(error) = job_spec::params_error(&spec.params, &Values::new()) {
+        return Err(Rejection::Invalid(format!(
+            "{error}. This job's runs start automatically, so give the parameter a default instead"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that there is room for the run that a submission starts, and that its parameters are valid.
+fn check_start(
+    cx: &Change<'_>,
+    tenant: TenantHandle,
+    existing: Option<JobHandle>,
+    submit: &Submit,
+) -> Result<(), Rejection> {
+    if let Some(job) = existing {
+        check_run_capacity(cx, job)?;
+    }
+    check_room_for_run(cx.state, tenant, submit.spec.as_deref())?;
+
+    let spec = match (&submit.spec, existing) {
+        (Some(spec), _) => spec,
+        (None, Some(job)) => cx.state.spec(cx.state.job(job).spec),
+        (None, None) => unreachable!("a request without a spec was checked to name an existing job"),
+    };
+    if let Some(error) = job_spec::params_error(&spec.params, &submit.params) {
+        return Err(Rejection::Invalid(error));
+    }
+
+    check_queue_limit(cx, tenant, spec, &submit.params)
 }
 
 /// Records that a draft has been applied, and begins its schedule. Returns true if the job has triggers.
@@ -229,8 +263,11 @@ pub(crate) fn stop_job(cx: &mut Change<'_>, tenant: &str, job: &str) -> Result<R
 }
 
 pub(super) fn stop_with_poller(cx: &mut Change<'_>, job: JobHandle) {
-    for job in [Some(job), hooks::poller_of(cx.state, job)].into_iter().flatten() {
-        disable_job(cx, job);
+    let poller = hooks::poller_of(cx.state, job);
+
+    disable_job(cx, job);
+    if let Some(poller) = poller {
+        disable_job(cx, poller);
     }
 }
 
@@ -241,6 +278,7 @@ pub(crate) fn disable_job(cx: &mut Change<'_>, job: JobHandle) {
         tables::jobs::update(cx.state, job, |job| job.enabled = false);
         cx.emit(StateEvent::JobStopped(job));
     }
+
     hooks::stop_backfills(cx, job);
     let by = cx.actor.clone();
     let until = RunHandle(cx.state.tables.header.next.run);
@@ -259,6 +297,7 @@ pub(crate) fn continue_stopping(cx: &mut Change<'_>, job: JobHandle) {
 fn stop_runs(cx: &mut Change<'_>, handle: JobHandle, stopping: Stopping) {
     let Stopping { by, mut from, until } = stopping;
     let kills = cx.state.tenant(cx.state.job(handle).tenant).is_deleted();
+
     let mut left = None;
     while let Some(run) = cx.state.index.next_active_run(handle, from).filter(|run| *run < until) {
         if !cx.try_spend() {
@@ -266,12 +305,14 @@ fn stop_runs(cx: &mut Change<'_>, handle: JobHandle, stopping: Stopping) {
             cx.arm(cx.now, Timer::StopJob(handle));
             break;
         }
+
         terminate_run(cx, run, &by, Termination::Cancel { skip_finally: kills });
         if kills {
             kill_attempts_of(cx, run);
         }
         from = RunHandle(run.0 + 1);
     }
+
     if cx.state.job(handle).stopping.as_deref() != left.as_ref() {
         tables::jobs::update(cx.state, handle, |job| job.stopping = left.map(Arc::new));
         fill_free_slots(cx, handle);
@@ -282,9 +323,12 @@ fn stop_runs(cx: &mut Change<'_>, handle: JobHandle, stopping: Stopping) {
 fn check_room_for_spec(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
     let state = &*cx.state;
     store::check_share(state, tenant, SharedResource::Classes, new_classes(state, tenant, spec))?;
+
     let is_unchanged = || state.job_named(tenant, &spec.name).is_some_and(|job| state.spec_of(job) == *spec);
-    store::check_share(state, tenant, SharedResource::Memory, SpecRecord::memory_of(spec))
-        .or_else(|rejection| if is_unchanged() { Ok(()) } else { Err(rejection) })
+    match store::check_share(state, tenant, SharedResource::Memory, SpecRecord::memory_of(spec)) {
+        Err(_) if is_unchanged() => Ok(()),
+        checked => checked,
+    }
 }
 
 /// Adds a job. The stored spec omits the tenant and job name, so that jobs can share it.
@@ -297,6 +341,7 @@ fn add_job(
 ) -> JobHandle {
     let handle = JobHandle(cx.state.tables.header.next.job);
     cx.state.tables.header.next.job += 1;
+
     let record = Job {
         tenant,
         name: spec.name.clone(),
@@ -322,9 +367,11 @@ fn add_job(
         suspended_count: None,
         evicted_until: None,
     };
+
     tables::jobs::insert(cx.state, handle, record);
     cx.state.index.charge_job(&cx.state.tables, handle);
     cx.state.index.add_dependencies(tenant, handle, spec);
+
     hooks::begin_schedule(cx, handle, spec.schedule.as_ref(), cx.now);
     cx.emit(StateEvent::JobApplied { job: handle, version: 1 });
     handle
@@ -342,6 +389,7 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     if same_spec && was_enabled == enabled {
         return false;
     }
+
     let tenant = job.tenant;
     let old = Arc::clone(cx.state.spec(before));
     cx.state.index.remove_dependencies(tenant, handle, &old);
@@ -349,6 +397,7 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     if old.after != spec.after {
         hooks::remap_join(cx, handle, old.after.as_ref(), spec.after.as_ref());
     }
+
     cx.state.index.refund_job(&cx.state.tables, handle);
     let after = if same_spec { before } else { replace_spec(cx, before, spec) };
     let now = cx.now;
@@ -361,6 +410,7 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     });
     replace_schedule(cx, handle, old_schedule.as_ref(), spec.schedule.as_ref(), was_enabled);
     cx.state.index.charge_job(&cx.state.tables, handle);
+
     if !was_enabled || old.schedule != spec.schedule || old.after != spec.after {
         hooks::observe_new_triggers(cx, handle);
     }
@@ -383,23 +433,29 @@ fn replace_schedule(
     if was_enabled && same_count && old_when == new_when {
         return;
     }
+
     hooks::end_schedule(cx, handle, old);
     let until = cx.now;
     let is_correction = new.is_some() && !has_used_schedule(cx, handle);
     tables::jobs::update(cx.state, handle, |job| {
-        job.suspended_count = job.suspended_count.filter(|_| same_count);
+        if !same_count {
+            job.suspended_count = None;
+        }
+
         // Neither a schedule that is corrected before its first use nor that of a draft was ever in force.
         if is_correction {
             job.past_schedules.clear();
         } else if old_when.is_some() && old_when != new_when && !job.draft {
             job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
         }
+
         // The first schedule stays, because it also covers the time before the job existed.
         if job.past_schedules.len() > PAST_SCHEDULES_MAX {
             job.past_schedules.remove(1);
             job.past_schedules[1].when = None;
         }
     });
+
     // The schedule of a paused or stopped job begins when the job is resumed.
     if cx.state.job(handle).enabled && cx.state.job(handle).pause.is_none() {
         hooks::begin_schedule(cx, handle, new, cx.now);
@@ -444,5 +500,6 @@ fn check_fits_limit(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpec) -> Re
             });
         }
     }
+
     hooks::check_services_fit(cx.state, tenant, spec)
 }

@@ -251,7 +251,9 @@ pub(super) fn is_readable(state: &State, job: JobHandle, date: Timestamp) -> boo
 pub(crate) fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     let mut found = BTreeSet::new();
     let mut pending = vec![job];
-    while let Some(job) = pending.pop().filter(|_| found.len() < VISITED_JOBS_MAX) {
+    while found.len() < VISITED_JOBS_MAX
+        && let Some(job) = pending.pop()
+    {
         pending.extend(state.downstream_of(job).filter(|downstream| found.insert(*downstream)));
     }
     found

@@ -169,6 +169,7 @@ impl<'a> StepOutput<'a> {
     /// Returns the size of an array that has one task per value.
     pub(crate) fn array_size(self) -> Result<usize, Error> {
         self.check_key()?;
+
         // Other schedulers fan out over JSON lists, so this is far more often an error than a single item.
         if !self.is_array()
             && let Ok(Segment { inline: [only], .. }) = self.of_task(0)
@@ -177,24 +178,20 @@ impl<'a> StepOutput<'a> {
         {
             return Err(Error::JsonList { task: self.name().to_owned(), key: self.key.to_owned() });
         }
+
         Ok(self.lists().map(|(_, segment)| segment.count()).sum())
     }
 
     /// A step may write no output at all, for example on a day with no files to process. However, it is an error if
     /// the step wrote only other keys, because the key is then probably misspelled.
     fn check_key(self) -> Result<(), Error> {
-        if self.lists().next().is_none()
-            && let Some(other) = self
-                .state
-                .outputs_of(self.step)
-                .flat_map(Outputs::keys)
-                .find(|key| *key != Outputs::LEFT_BEHIND_KEY)
-        {
-            let task = self.name().to_owned();
-            let key = self.key.to_owned();
-            return Err(Error::OtherKeys { task, key, other: other.clone() });
+        if self.lists().next().is_some() {
+            return Ok(());
         }
-        Ok(())
+
+        let mut written = self.state.outputs_of(self.step).flat_map(Outputs::keys);
+        let Some(other) = written.find(|key| *key != Outputs::LEFT_BEHIND_KEY) else { return Ok(()) };
+        Err(Error::OtherKeys { task: self.name().to_owned(), key: self.key.to_owned(), other: other.clone() })
     }
 
     /// Returns the selected values in order.
@@ -268,6 +265,7 @@ impl<'a> StepOutput<'a> {
             let count = self.state.index.value_counts().get(ValueBlock { key: *key, size, first });
             usize::try_from(count).unwrap_or(usize::MAX)
         };
+
         let mut task = 0;
         let mut length = 0;
         while task < self.step.size {
@@ -283,6 +281,7 @@ impl<'a> StepOutput<'a> {
             task += size;
             length += values;
         }
+
         Err(Error::NoValue { task: self.name().to_owned(), key: self.key.to_owned(), index, length })
     }
 
@@ -292,6 +291,7 @@ impl<'a> StepOutput<'a> {
             let not_loaded = || Error::NotLoaded { task: self.task_name(task), key: self.key.to_owned(), at };
             return self.loaded.and_then(|loaded| loaded.get(&at)).ok_or_else(not_loaded);
         }
+
         segment.inline.get(value).ok_or_else(|| Error::NoValue {
             task: self.task_name(task),
             key: self.key.to_owned(),
@@ -310,20 +310,21 @@ impl<'a> StepOutput<'a> {
 
     pub(crate) fn of_task(self, index: u32) -> Result<Segment<'a>, Error> {
         // A step that never opened has no task handles of its own.
-        let outputs =
-            self.state.tables().outputs().get(&self.step.task(index)).filter(|_| index < self.step.size);
-        let values = outputs.and_then(|outputs| Segment::of(outputs, self.key));
-        values.ok_or_else(|| {
-            let task = self.task_name(index);
-            let key = self.key.to_owned();
-            if let Some(StepResult::Failed | StepResult::NotRun | StepResult::Rejected) =
-                self.state.item_result(self.step, index)
-            {
-                Error::NotSucceeded { task, key }
-            } else {
-                Error::NotWritten { task, key }
+        if index < self.step.size
+            && let Some(outputs) = self.state.tables().outputs().get(&self.step.task(index))
+            && let Some(segment) = Segment::of(outputs, self.key)
+        {
+            return Ok(segment);
+        }
+
+        let task = self.task_name(index);
+        let key = self.key.to_owned();
+        match self.state.item_result(self.step, index) {
+            Some(StepResult::Failed | StepResult::NotRun | StepResult::Rejected) => {
+                Err(Error::NotSucceeded { task, key })
             }
-        })
+            Some(StepResult::Succeeded | StepResult::Skipped) | None => Err(Error::NotWritten { task, key }),
+        }
     }
 
     fn is_array(self) -> bool {
@@ -359,6 +360,7 @@ impl State {
                 output.value_at(output.position(index).ok()?).ok()?
             }
         };
+
         (value.len() <= NAME_VALUE_BYTES_MAX && !value.contains(char::is_control)).then(|| value.clone())
     }
 
@@ -386,10 +388,14 @@ mod tests {
 
     #[test]
     fn position_matches_a_scan_and_reads_few_outputs() {
+        // A search reads single tasks only within the small block at each of its ends.
+        let reads_max = 2 * 64;
+
         let mut cluster = Cluster::new();
         let run = cluster.run(test_job("j", vec![test_task("list", &[])]));
         let template = cluster.state.step(cluster.step(run, 0)).clone();
         let state = &mut cluster.state;
+
         // The tasks before and after each step write the same key.
         for (task, text) in (0..9_000).zip(["k=a\nk=b", "other=a", "k=", "k=a", "k=a"].into_iter().cycle()) {
             tables::outputs::insert(
@@ -401,6 +407,7 @@ mod tests {
         for task in (0..9_000).step_by(7) {
             tables::outputs::remove(state, &TaskHandle(task));
         }
+
         for (first, size) in [(5, 1), (64, 64), (3_999, 4_400), (0, 8_192)] {
             let mut step = template.clone();
             step.first_task = TaskHandle(first);
@@ -410,11 +417,13 @@ mod tests {
                 .lists()
                 .flat_map(|(task, segment)| (0..segment.count()).map(move |value| Position { task, value }))
                 .collect();
+
             for (index, expected) in (0u32..).zip(&all).step_by(11) {
                 ACCESSES.set(0);
                 assert_eq!(output.position(index), Ok(*expected));
-                assert!(ACCESSES.get() <= 128);
+                assert!(ACCESSES.get() <= reads_max);
             }
+
             let beyond = output.position(u32::try_from(all.len()).unwrap());
             assert!(matches!(beyond, Err(Error::NoValue { length, .. }) if length == all.len()));
         }

@@ -195,7 +195,7 @@ impl State {
     /// [`State::done_task`] to get it.
     pub fn latest_attempt(&self, step: &Step, index: u32) -> Option<AttemptHandle> {
         // A step that never opened has no task handles of its own.
-        let own = self.tables.tasks().get(step.task(index)).filter(|_| index < step.opened);
+        let own = if index < step.opened { self.tables.tasks().get(step.task(index)) } else { None };
         own.and_then(Task::latest_attempt).or_else(|| self.previous_task(step, index)?.latest_attempt())
     }
 
@@ -240,7 +240,11 @@ impl State {
 
     /// Returns the last progress message of a single-task step, if the task has finished.
     pub fn last_note(&self, step: &Step) -> Option<&str> {
-        let attempt = self.latest_attempt(step, 0).filter(|_| step.size == 1)?;
+        if step.size != 1 {
+            return None;
+        }
+
+        let attempt = self.latest_attempt(step, 0)?;
         let progress = self.tables.progress().get(&attempt)?;
         Some(&*progress.note).filter(|note| !note.is_empty())
     }

@@ -19,11 +19,14 @@ pub(super) fn decide(state: &State, step: &Step) -> Option<TriggerDecision> {
     {
         return Some(decision);
     }
+
     let is_settled = |upstream: &Step| upstream.is_settled_for(spec);
     if spec.is_exit() && spec.flow.after_each.is_empty() {
         // An exit has no rule. It gets its result when it opens.
         return (step.waits_for == 0).then_some(TriggerDecision::Start);
-    } else if !spec.flow.after_each.is_empty() {
+    }
+
+    if !spec.flow.after_each.is_empty() {
         let has_opened = |upstream: &Step| {
             is_settled(upstream)
                 || (upstream.state == StepState::Open && spec.flow.follows_items_of(upstream.position))
@@ -41,6 +44,7 @@ pub(super) fn decide(state: &State, step: &Step) -> Option<TriggerDecision> {
             .filter(|upstream| is_settled(upstream) || !spec.trigger.forbids_failure());
         return spec.trigger.decide_early(known.map(|upstream| results_for(state, spec, upstream)).sum());
     }
+
     Some(spec.trigger.decide(upstream_results(state, step)))
 }
 
@@ -105,13 +109,17 @@ pub(super) fn results_for(state: &State, reader: &TaskSpec, step: &Step) -> Resu
         // A later failure of the service stops its users directly.
         return ResultCounts::one(StepResult::Succeeded);
     }
-    if let Some(checked) = checked_step(state, step).filter(|_| step.is_ended() && step.mark.is_none())
+
+    if let Some(checked) = checked_step(state, step)
+        && step.is_ended()
+        && step.mark.is_none()
         && checked.state == StepState::Failed
         && !checked.tolerated
     {
         // The check stands for the task, whose own failure must start a fallback.
         return ResultCounts::one(results_for(state, reader, checked).overall());
     }
+
     if let Some(checked) = checked_step(state, step)
         && checked.tolerated
         && step.first_failure.is_none()
@@ -121,31 +129,16 @@ pub(super) fn results_for(state: &State, reader: &TaskSpec, step: &Step) -> Resu
         // Postconditions that hold do not turn a failure into a success.
         return ResultCounts { skipped: 0, ..results_for(state, reader, checked) };
     }
+
     let spec = state.task_spec(step);
     let mut counts = step.results(spec);
     if spec.is_exit() && counts.overall() != StepResult::Skipped {
         // A group is skipped only if all of its work is, whether that is divided into tasks or into items.
         counts.skipped = 0;
     }
+
     if reader.role == TaskRole::OnFailure && spec.role == TaskRole::Main && spec.service.is_none() {
-        // A failure handler responds to exactly what fails the run, which includes a rejection.
-        // If a group may tolerate the failure, its exit reports it instead.
-        let is_left_to_group = |exit: &Step| {
-            exit.position != step.position && state.task_spec(exit).flow.allow_failure.is_some()
-        };
-        let may_be_tolerated = step.tolerated
-            || (!step.is_ended() && spec.flow.allow_failure.is_some())
-            || exits_of(state, step).any(is_left_to_group);
-        let ResultCounts { succeeded, failed, not_run, rejected, skipped } = counts;
-        if may_be_tolerated || step.first_failure.is_none() {
-            ResultCounts {
-                succeeded,
-                skipped: skipped + failed + not_run + rejected,
-                ..ResultCounts::default()
-            }
-        } else {
-            ResultCounts { failed: failed + rejected, rejected: 0, ..counts }
-        }
+        results_for_failure_handler(state, step, counts)
     } else if spec.service.is_some() && reader.role != TaskRole::Main {
         // The release of a service says nothing about the run's work.
         ResultCounts { succeeded: 0, ..counts }
@@ -154,6 +147,25 @@ pub(super) fn results_for(state: &State, reader: &TaskSpec, step: &Step) -> Resu
     } else {
         counts
     }
+}
+
+/// Adjusts a step's `counts` for an `on_failure` task, which responds to exactly what fails the run. That includes a
+/// rejection, but not a failure that is tolerated.
+fn results_for_failure_handler(state: &State, step: &Step, counts: ResultCounts) -> ResultCounts {
+    // If a group may tolerate the failure, its exit reports it instead.
+    let is_left_to_group =
+        |exit: &Step| exit.position != step.position && state.task_spec(exit).flow.allow_failure.is_some();
+    let may_be_tolerated = step.tolerated
+        || (!step.is_ended() && state.task_spec(step).flow.allow_failure.is_some())
+        || exits_of(state, step).any(is_left_to_group);
+
+    let ResultCounts { succeeded, failed, not_run, rejected, skipped } = counts;
+    if may_be_tolerated || step.first_failure.is_none() {
+        let skipped = skipped + failed + not_run + rejected;
+        return ResultCounts { succeeded, skipped, ..ResultCounts::default() };
+    }
+
+    ResultCounts { failed: failed + rejected, rejected: 0, ..counts }
 }
 
 /// Returns the step whose postconditions a step checks.
@@ -177,13 +189,16 @@ impl State {
         let is_skipped = || {
             index < step.opened && matches!(item_end_reason(self, step, index), Some(EndReason::Skipped(_)))
         };
+
         if step.has_one_result() && !is_skipped() {
             return step.result(spec);
         }
+
         if index >= step.opened {
             // Only a step that was stopped ends without a record for each task.
             return step.is_ended().then_some(StepResult::NotRun);
         }
+
         let reason = item_end_reason(self, step, index)?;
         Some(spec.classify(ResultCounts::one(reason.result())).overall())
     }
@@ -204,9 +219,10 @@ pub(super) fn item_end_reason<'a>(state: &'a State, step: &Step, index: u32) -> 
     // Only successful tasks are compacted.
     let Some(task) = state.tables.tasks().get(step.task(index)) else { return Some(&EndReason::Succeeded) };
     let TaskState::Ended(reason) = &task.state else { return None };
+
     let is_before_retry =
         step.retries.as_ref().is_some_and(|retries| retries.remaining > 0 && index >= retries.from);
-    Some(reason).filter(|reason| !(is_before_retry && reason.is_failure()))
+    if is_before_retry && reason.is_failure() { None } else { Some(reason) }
 }
 
 /// Applies an open step's trigger rule to one item. Returns `None` until all of its upstream tasks have finished.
@@ -216,16 +232,19 @@ pub(super) fn decide_item(state: &State, step: &Step, index: u32) -> Option<Trig
         // The rule was met when the step opened.
         return Some(TriggerDecision::Start);
     }
+
     if spec.is_exit() {
         let has_finished =
             upstream_steps(state, step).all(|member| state.item_result(member, index).is_some());
         return has_finished.then_some(TriggerDecision::Start);
     }
+
     if let Some(entry) = state.entry_of(step)
         && let Some(decision) = closed_gate(state.item_result(entry, index)?)
     {
         return Some(decision);
     }
+
     let results = dependency_steps(state, step).map(|upstream| {
         if !spec.flow.follows_items_of(upstream.position) {
             return upstream.is_settled_for(spec).then(|| results_for(state, spec, upstream));
@@ -242,6 +261,7 @@ pub(super) fn item_continues(state: &State, step: &Step, index: u32) -> bool {
     if step.has_one_result() || index >= step.opened {
         return step.tolerated;
     }
+
     let stopped = TaskState::Ended(EndReason::UpstreamFailed);
     state.task_spec(step).flow.allow_failure == Some(AllowFailure::Always)
         && state.tables.tasks().get(step.task(index)).is_some_and(|task| task.state != stopped)

@@ -45,6 +45,7 @@ pub(crate) fn set_retention(cx: &mut Change<'_>, change: RetentionUpdate) -> Res
             "retention of run details must be at least {DETAILS_RETENTION_MIN}"
         )));
     }
+
     cx.state.tables.header.retention = Some(retention);
     Ok(Reply::Done)
 }
@@ -53,11 +54,15 @@ pub(crate) fn set_retention(cx: &mut Change<'_>, change: RetentionUpdate) -> Res
 /// at the start of the command.
 pub(crate) fn rearm_compaction(cx: &mut Change<'_>, before: Option<Timestamp>) {
     let after = cx.state.next_to_compact().map(|(at, _)| at);
-    if let Some(at) = before.filter(|_| before != after) {
+    if before != after
+        && let Some(at) = before
+    {
         cx.disarm(at, Timer::ExpireDetails);
     }
+
     // The timer may have fired in this command without finishing its work.
-    if let Some(at) = after.filter(|at| cx.state.tables.timers().get(&(*at, Timer::ExpireDetails)).is_none())
+    if let Some(at) = after
+        && cx.state.tables.timers().get(&(at, Timer::ExpireDetails)).is_none()
     {
         cx.arm(at, Timer::ExpireDetails);
     }
@@ -78,9 +83,11 @@ pub(crate) fn compact_expired_runs(cx: &mut Change<'_>) {
 pub(crate) fn compact_run(cx: &mut Change<'_>, handle: RunHandle) {
     let Some(run) = cx.state.tables.runs().get(handle).cloned() else { return };
     let RunState::Ended { reason, at } = run.state.clone() else { return };
+
     if !run.compacting {
         cx.state.index.refund_run(&cx.state.tables, handle);
         tables::runs::update(cx.state, handle, |run| run.compacting = true);
+
         let sum =
             |count: &dyn Fn(&Step) -> u32| cx.state.task_steps(&run).map(|step| u64::from(count(step))).sum();
         let summary = RunSummary {
@@ -98,10 +105,12 @@ pub(crate) fn compact_run(cx: &mut Change<'_>, handle: RunHandle) {
             skipped: sum(&|step| step.skipped),
             tolerated: sum(&|step| cx.state.tolerated_failures(step)),
         };
+
         store_summary(cx, run.id, summary);
         cx.emit(StateEvent::RunCompacted { run: handle, id: run.id });
         spend_on_steps(cx, handle);
     }
+
     for step in run.step_handles().collect::<Vec<_>>().into_iter().rev() {
         if !remove_step(cx, handle, step) {
             cx.arm(cx.now, Timer::CompactRun(handle));
@@ -114,6 +123,7 @@ pub(crate) fn compact_run(cx: &mut Change<'_>, handle: RunHandle) {
             return;
         }
     }
+
     tables::run_images::remove(cx.state, &handle);
     tables::runs::remove(cx.state, handle);
     release_spec(cx.state, run.spec);
@@ -127,6 +137,7 @@ fn remove_step(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle) -> bool 
         if !cx.try_spend() {
             return false;
         }
+
         let task = cx.state.step(handle).task(last);
         let record = tables::tasks::remove(cx.state, task);
         if record.is_none() {
@@ -134,15 +145,18 @@ fn remove_step(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle) -> bool 
                 .expect("every task without a full record has a compact one");
             tables::attempt_images::remove(cx.state, &done.attempt);
         }
+
         let mut attempt = record.and_then(|task| task.latest_attempt());
         while let Some(handle) = attempt {
             attempt = delete_attempt(cx, handle);
         }
+
         tables::outputs::remove(cx.state, &task);
         hooks::delete_crashes(cx, task);
         tables::control_attempts::remove(cx.state, &task);
         tables::steps::update(cx.state, handle, |step| step.opened = last);
     }
+
     tables::steps::remove(cx.state, handle);
     tables::runs::update(cx.state, run, |run| run.steps -= 1);
     cx.spend_on_reads(8);
@@ -174,6 +188,8 @@ fn store_summary(cx: &mut Change<'_>, id: RunId, summary: RunSummary) {
     let ended = summary.ended;
     tables::summaries::insert(cx.state, id, summary);
     cx.arm(ended + SUMMARY_RETENTION, Timer::ExpireRun(id));
+
+    // Enforce the job's limit on summaries first, and then the cluster's.
     let count = cx.state.index.summaries_of(job).count();
     cx.spend_on_reads(count / KEYS_PER_READ);
     let surplus = count.saturating_sub(cx.state.limits.summaries_per_job);
@@ -181,6 +197,7 @@ fn store_summary(cx: &mut Change<'_>, id: RunId, summary: RunSummary) {
     for id in oldest {
         delete_summary(cx, id);
     }
+
     for _ in 0..EVICTIONS_PER_INSERT {
         let Some((_, id)) = cx.state.index.ledger.summaries.victim(store::cache_capacity(cx.state)) else {
             break;
@@ -219,6 +236,7 @@ pub(crate) fn compact_step(cx: &mut Change<'_>, handle: StepHandle, from: u32) {
     if !is_due || record.compacting {
         return;
     }
+
     let mut done = 0;
     for index in from..opened {
         if !cx.try_spend() {
@@ -228,6 +246,7 @@ pub(crate) fn compact_step(cx: &mut Change<'_>, handle: StepHandle, from: u32) {
         let task = cx.state.step(handle).task(index);
         done += u32::from(compact_task(cx, run, task));
     }
+
     tables::steps::update(cx.state, handle, |step| step.done += done);
     recount_details(cx, run);
 }
@@ -235,7 +254,11 @@ pub(crate) fn compact_step(cx: &mut Change<'_>, handle: StepHandle, from: u32) {
 /// Recomputes the size of a finished run's detailed records, unless the run is being compacted.
 pub(super) fn recount_details(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
-    let Some(end) = RunEnd::of(run).filter(|_| !run.compacting) else { return };
+    let Some(end) = RunEnd::of(run) else { return };
+    if run.compacting {
+        return;
+    }
+
     let tenant = cx.state.job(run.job).tenant;
     let bytes = Details::of(&cx.state.tables, run).bytes;
     let index = &mut cx.state.index;
@@ -252,6 +275,7 @@ fn compact_task(cx: &mut Change<'_>, run: RunHandle, handle: TaskHandle) -> bool
     let run = tables.runs().get(run).expect("a step's run exists");
     let record = tables.attempts().get(attempt).expect("a task's latest attempt exists");
     let Some(done) = DoneTask::of(run, task, record, usage) else { return false };
+
     tables::tasks::remove(cx.state, handle);
     tables::attempts::remove(cx.state, attempt);
     tables::usages::remove(cx.state, &attempt);
@@ -266,6 +290,7 @@ pub(super) fn expand_done_task(state: &State, handle: StepHandle, index: u32) ->
     let step = state.step(handle);
     let done = state.done_task(step, index)?;
     let (started, ended) = done.time_range(state.run(step.run));
+
     let task = Task::new(handle, index, TaskState::Ended(EndReason::Succeeded));
     let attempt = Attempt {
         task: step.task(index),
@@ -314,12 +339,14 @@ impl State {
     pub(crate) fn next_to_compact(&self) -> Option<(Timestamp, RunHandle)> {
         let retention = self.retention();
         let held_until = self.tables.header.clock.gap.map_or(Timestamp(0), TimeGap::held_until);
+
         let by_age = [(false, retention.succeeded), (true, retention.failed)];
         let by_age = by_age.into_iter().filter_map(|(failed, duration)| {
             let &(has_failed, ended, run) =
                 self.index.finished_runs().get_next(&(failed, Timestamp(0), RunHandle(0)))?;
             (has_failed == failed).then(|| (held_until.max(ended + duration), run))
         });
+
         let by_size = self.index.ledger.finished.victim(retention.bytes);
         by_age.chain(by_size.map(|(_, ended, run)| (ended + DETAILS_RETENTION_MIN, run))).min()
     }

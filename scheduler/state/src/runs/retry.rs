@@ -55,6 +55,7 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
     if retry.repair.is_some() && cx.state.run(handle).state == RunState::Active {
         return Err(Rejection::RunNotFinished(retry.run));
     }
+
     let mut plan = Plan::new(cx.state, cx.state.run(handle), retry)?;
     if cx.state.spec(plan.spec).data != cx.state.spec(cx.state.run(handle).spec).data {
         return Err(Rejection::SpecDiffers {
@@ -62,10 +63,12 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
             what: "its data declaration has changed".into(),
         });
     }
+
     let run = cx.state.run(handle);
     if retry.current && run.state == RunState::Active && cx.state.tables.run_images().get(&handle).is_some() {
         return Err(plan::reject(run, "it cannot resolve its images again before it has finished"));
     }
+
     if let Some(scope) = retry.repair {
         hooks::repair_after(cx, handle, scope)?;
     }
@@ -74,15 +77,11 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
 
         let mut reads = 0;
         let current = cx.state.spec(plan.spec);
-        plan.kept.extend(kept::newly_kept(
-            cx.state,
-            cx.state.run(handle),
-            current,
-            &plan.actions,
-            &mut reads,
-        ));
+        let newly_kept = kept::newly_kept(cx.state, cx.state.run(handle), current, &plan.actions, &mut reads);
+        plan.kept.extend(newly_kept);
         cx.spend_on_reads(reads);
     }
+
     restart_run(cx, handle, &plan, false);
     Ok(Reply::Done)
 }
@@ -97,6 +96,7 @@ pub(crate) fn retry_downstream(cx: &mut Change<'_>, handle: RunHandle) {
     if record.state == RunState::Active || has_rejection(cx.state, record) {
         return;
     }
+
     let first = cx.state.spec(record.spec).tasks.iter().filter(|task| task.after.is_empty());
     let from = first.map(|task| task.name.clone()).collect();
     let retry = RetryRun { run, from, current: false, downstream: true, repair: None };
@@ -113,11 +113,13 @@ fn retryable_run(cx: &Change<'_>, id: RunId) -> Result<RunHandle, Rejection> {
         let summary = cx.state.tables.summaries().get(&id);
         return Err(summary.map_or(Rejection::UnknownRun(id), |_| Rejection::DetailsExpired(id)));
     };
+
     let run = cx.state.run(handle);
     let has_ended = matches!(run.state, RunState::Ended { .. });
     if !has_ended && !is_steady(cx, run) {
         return Err(Rejection::RunNotFinished(run.id));
     }
+
     let job = cx.state.job(run.job);
     if job.deleted {
         let tenant = cx.state.tenant(job.tenant).name.clone();
@@ -126,6 +128,7 @@ fn retryable_run(cx: &Change<'_>, id: RunId) -> Result<RunHandle, Rejection> {
     if run.retries.as_ref().is_some_and(|retries| retries.count >= RETRIES_MAX) {
         return Err(Rejection::Full { what: "retries per run".into(), limit: RETRIES_MAX.into() });
     }
+
     if !has_ended {
         return Ok(handle);
     }
@@ -148,6 +151,7 @@ fn is_steady(cx: &Change<'_>, run: &Run) -> bool {
         && run.step_handles().all(|step| is_steady(cx.state.step(step)))
 }
 
+/// Carries out a plan: records the retry, discards the planned results, and lets the run continue.
 fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: bool) {
     let run = cx.state.run(handle);
     let is_live = run.state == RunState::Active;
@@ -157,25 +161,31 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
         .map(|(position, action)| (run.step(position), action, plan.waits_for(cx.state, run, position)))
         .collect();
     let reopened = steps.iter().filter(|(step, ..)| cx.state.step(*step).is_ended()).count();
+
     hooks::revoke_unused_successes(cx, handle, |position| {
         plan.actions[usize::from(position)] != StepAction::Keep
     });
+
     cx.state.index.refund_run(&cx.state.tables, handle);
     retain_spec(cx.state, plan.spec);
     release_spec(cx.state, cx.state.run(handle).spec);
+
     let at = cx.now;
     let by = cx.actor.clone();
     tables::runs::update(cx.state, handle, |run| {
         if !is_live {
             run.state.transition_to(RunState::Waiting(RunWait::Queued));
-            (run.started, run.interval) = (None, None);
+            run.started = None;
+            run.interval = None;
             run.retry_pending = false;
         }
-        (run.spec, run.version) = (plan.spec, plan.version);
+        run.spec = plan.spec;
+        run.version = plan.version;
         run.steps_open += u16::try_from(reopened).expect("a run has at most 5,000 steps");
         if plan.directory == DirAction::Replace {
             run.files = None;
         }
+
         let before = run.retries.as_deref();
         run.retries = Some(Arc::new(RunRetries {
             count: before.map_or(0, |before| before.count).saturating_add(1),
@@ -194,10 +204,12 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
         run.outdated &= !plan.from_start;
     });
     cx.state.index.charge_run(&cx.state.tables, handle);
+
     // Downstream runs that have not started yet wait until the run succeeds again.
     if is_outcome(cx, handle) {
         record_run(cx, handle, false);
     }
+
     let run = cx.state.run(handle).clone();
     cx.emit(StateEvent::RunRetried { run: handle, id: run.id });
     cx.spend_saturating(steps.len());
@@ -210,16 +222,9 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
         }
     }
     hooks::track_backfill_run(cx, handle);
+
     if is_live {
-        for (step, action) in (0..run.steps).map(|at| (run.step(at), &plan.actions[usize::from(at)])).rev() {
-            match action {
-                // The timer of a queued gang names the number of retries.
-                StepAction::Keep if cx.state.step(step).ready() > 0 => arm_gang_timeout(cx, step),
-                StepAction::Keep => {}
-                StepAction::Reopen | StepAction::Items(_) => resume_step(cx, step),
-                StepAction::Reset => cx.to_open.push(step),
-            }
-        }
+        resume_live_run(cx, &run, plan);
     } else if steps.is_empty() {
         // A run whose result was only marked has nothing to execute, so it needs no admission.
         start_run(cx, handle);
@@ -228,18 +233,35 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
     }
 }
 
+/// Continues the retried steps of a run that is still in progress, and therefore needs no admission.
+fn resume_live_run(cx: &mut Change<'_>, run: &Run, plan: &Plan) {
+    for position in (0..run.steps).rev() {
+        let step = run.step(position);
+        match &plan.actions[usize::from(position)] {
+            // The timer of a queued gang includes the number of retries, so the gang needs a new one.
+            StepAction::Keep if cx.state.step(step).ready() > 0 => arm_gang_timeout(cx, step),
+            StepAction::Keep => {}
+            StepAction::Reopen | StepAction::Items(_) => resume_step(cx, step),
+            StepAction::Reset => cx.to_open.push(step),
+        }
+    }
+}
+
 /// Lets the finished tasks with these indexes wait again, and reopens their step if it has finished.
 fn repeat_items(cx: &mut Change<'_>, handle: StepHandle, indexes: &BTreeSet<u32>) {
     tables::steps::update(cx.state, handle, |step| {
         step.state = StepState::Open;
         step.tolerated = false;
-        (step.missing_on, step.missing_everywhere) = (None, false);
+        step.missing_on = None;
+        step.missing_everywhere = false;
     });
+
     for index in indexes {
         let task = cx.state.step(handle).task(*index);
         discard_result(cx, handle, *index);
         requeue_task(cx, task);
     }
+
     cx.state.index.requeue(&cx.state.tables, handle);
     cx.spend_saturating(indexes.len());
 }
@@ -264,10 +286,12 @@ fn reopen_step(cx: &mut Change<'_>, handle: StepHandle) {
         let with_record = step.failed - (step.size - step.opened);
         step.state = StepState::Open;
         step.times = StepTimes::default();
-        (step.failed, step.tolerated) = (0, false);
+        step.failed = 0;
+        step.tolerated = false;
         step.blocked = if is_per_item { step.size - step.opened } else { 0 };
         step.first_failure = None;
-        (step.missing_on, step.missing_everywhere) = (None, false);
+        step.missing_on = None;
+        step.missing_everywhere = false;
         step.set_to_retry(with_record, 0);
     });
 }
@@ -311,6 +335,7 @@ fn remove_earlier_outputs(cx: &mut Change<'_>, run: RunHandle, handle: StepHandl
         remove_outputs(cx, run, task);
         has_removed = true;
     }
+
     // The run may have been cancelled and have finished in the meantime.
     if has_removed {
         recount_details(cx, run);
@@ -323,6 +348,7 @@ fn remove_outputs(cx: &mut Change<'_>, run: RunHandle, task: TaskHandle) {
     let record = cx.state.run(run);
     let tenant = cx.state.job(record.job).tenant;
     let has_ended = RunEnd::of(record).is_some();
+
     tables::runs::update(cx.state, run, |run| {
         run.output_bytes = run.output_bytes.saturating_sub(outputs.bytes());
         run.output_memory = run.output_memory.saturating_sub(outputs.memory());
@@ -348,6 +374,7 @@ fn earlier_output(cx: &Change<'_>, handle: StepHandle) -> Option<TaskHandle> {
 pub(super) fn ready_failed_tasks(cx: &mut Change<'_>, handle: StepHandle) -> bool {
     let step = cx.state.step(handle).clone();
     let Some(retries) = step.retries.filter(|retries| retries.remaining > 0) else { return true };
+
     let mut left = retries.remaining;
     let mut index = retries.from;
     while left > 0 {
@@ -360,6 +387,7 @@ pub(super) fn ready_failed_tasks(cx: &mut Change<'_>, handle: StepHandle) -> boo
         if (failure.is_some() || index.is_multiple_of(SCANS_PER_TRANSITION)) && !cx.try_spend() {
             break;
         }
+
         if let Some(reason) = failure {
             tables::steps::update(cx.state, handle, |step| step.remove_retried_failure(&reason));
             requeue_task(cx, task);
@@ -368,6 +396,7 @@ pub(super) fn ready_failed_tasks(cx: &mut Change<'_>, handle: StepHandle) -> boo
         }
         index += 1;
     }
+
     tables::steps::update(cx.state, handle, |step| step.set_to_retry(left, index));
     cx.state.index.requeue(&cx.state.tables, handle);
     left == 0
@@ -386,6 +415,7 @@ fn repeat_item_downstream(cx: &mut Change<'_>, origin: StepHandle, index: u32) {
         if item_end_reason(cx.state, step, index).is_none_or(EndReason::is_failure) {
             continue;
         }
+
         discard_result(cx, handle, index);
         requeue_task(cx, task);
         cx.spend_saturating(1);
@@ -406,15 +436,13 @@ pub(super) fn requeuing_step(cx: &Change<'_>, step: &Step, reads: &mut usize) ->
 fn requeue_task(cx: &mut Change<'_>, handle: TaskHandle) {
     let step = cx.state.task(handle).step;
     let is_per_item = cx.state.task_spec(cx.state.step(step)).flow.is_per_item();
+    let next = if is_per_item { TaskState::Blocked(BlockedOn::Upstream) } else { TaskState::Ready };
     tables::tasks::update(cx.state, handle, |task| {
-        task.state.transition_to(if is_per_item {
-            TaskState::Blocked(BlockedOn::Upstream)
-        } else {
-            TaskState::Ready
-        });
+        task.state.transition_to(next);
         task.uncounted = task.attempts;
         task.reset_uncounted_failures();
     });
+
     if is_per_item {
         tables::steps::update(cx.state, step, |step| step.blocked += 1);
     } else {

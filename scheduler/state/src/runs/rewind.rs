@@ -17,7 +17,9 @@ use crate::store::{Change, Shift};
 pub(crate) fn rearm_run_timeouts(cx: &mut Change<'_>, now: Timestamp) {
     for (_, handle) in cx.state.index.active_runs().clone() {
         let run = cx.state.run(handle);
-        if let Some(at) = times_out_at(cx.state, run).filter(|at| *at > now && run.state == RunState::Active)
+        if let Some(at) = times_out_at(cx.state, run)
+            && at > now
+            && run.state == RunState::Active
         {
             cx.arm(at, Timer::Timeout(handle));
         }
@@ -30,6 +32,7 @@ pub(crate) fn rewind_job(cx: &mut Change<'_>, handle: JobHandle, shift: Shift) {
     let job = cx.state.job(handle);
     let last = shift.to.max(job.evicted_until.unwrap_or_default());
     let count = cx.state.spec(job.spec).schedule.as_ref().and_then(|schedule| schedule.count);
+
     let future = cx.state.tables.outcomes().range((handle, last + Millis(1))..=(handle, Timestamp::MAX));
     let future: Vec<_> = future.map(|((_, date), outcome)| (*date, outcome.clone())).collect();
     let mut passed = 0u32;
@@ -39,6 +42,7 @@ pub(crate) fn rewind_job(cx: &mut Change<'_>, handle: JobHandle, shift: Shift) {
             tables::outcomes::remove(cx.state, &(handle, date));
         }
     }
+
     // The cursor passes these times again, which counts them again.
     let refund = |remaining: Option<u32>| Some(remaining?.saturating_add(passed).min(count?));
     update_schedule(cx, handle, |job| {
@@ -55,11 +59,13 @@ fn rewind_job_times(job: &mut Job, shift: Shift) {
     shift.move_event(&mut job.created);
     shift.move_event(&mut job.updated);
     job.health_date = job.health_date.min(shift.to);
+
     job.superseded.retain(|schedule| schedule.last < shift.to);
     let superseded = job.superseded.iter_mut().map(|schedule| &mut schedule.until);
     for until in superseded.chain(job.past_schedules.iter_mut().map(|schedule| &mut schedule.until)) {
         *until = (*until).min(shift.to);
     }
+
     if let Some(pause) = &mut job.pause {
         shift.move_event(&mut Arc::make_mut(pause).since);
     }
@@ -85,23 +91,30 @@ pub(crate) fn rewind_runs(cx: &mut Change<'_>, shift: Shift) {
             shift.move_event(&mut Arc::make_mut(retries).at);
         }
     });
+
     tables::steps::rewrite(cx.state, |step| {
-        step.times.iter_mut().for_each(|at| shift.move_event(at));
-        step.cleanup_until = step.cleanup_until.map(|due| shift.deadline(due))
+        for at in step.times.iter_mut() {
+            shift.move_event(at);
+        }
+        step.cleanup_until = step.cleanup_until.map(|due| shift.deadline(due));
     });
     tables::tasks::rewrite(cx.state, |task| {
         if let TaskState::Backoff { until } = &mut task.state {
             shift.move_deadline(until);
         }
     });
+
     // An attempt's other times come from its node's clock.
     tables::attempts::rewrite(cx.state, |attempt| shift.move_event(&mut attempt.placed));
     tables::control_attempts::rewrite(cx.state, |attempt| {
         let attempt = Arc::make_mut(attempt);
         attempt.expires = attempt.expires.map(|due| shift.counted_from(attempt.started, due));
         shift.move_event(&mut attempt.started);
-        attempt.ended.iter_mut().for_each(|(_, at)| shift.move_event(at));
+        if let Some((_, at)) = &mut attempt.ended {
+            shift.move_event(at);
+        }
     });
+
     tables::reservations::rewrite(cx.state, |reservation| {
         shift.move_event(&mut reservation.since);
         reservation.free_at = reservation.free_at.map(|due| shift.deadline(due));

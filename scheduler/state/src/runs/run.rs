@@ -106,16 +106,21 @@ pub(crate) fn dated_request(
     cause: RunCause,
     logical_date: Option<Timestamp>,
 ) -> RunRequest {
-    let mut date = logical_date.unwrap_or(cx.now);
+    if let Some(date) = logical_date {
+        return RunRequest::new(cause, date);
+    }
+
     // Downstream jobs run once per logical date, so an ad hoc date must differ from every other one, and from
     // scheduled times, which are whole seconds.
-    if logical_date.is_none() && cx.state.downstream_of(job).next().is_some() {
-        let last = &mut cx.state.tables.header.ad_hoc_date;
-        date = date.max(*last + Millis(1));
-        *last = date + Millis(date.0.is_multiple_of(1000).into());
-        date = *last;
+    let mut date = cx.now;
+    if cx.state.downstream_of(job).next().is_some() {
+        let unused = date.max(cx.state.tables.header.ad_hoc_date + Millis(1));
+        let is_whole_second = unused.0.is_multiple_of(1000);
+        date = if is_whole_second { unused + Millis(1) } else { unused };
+        cx.state.tables.header.ad_hoc_date = date;
     }
-    RunRequest { ad_hoc: logical_date.is_none(), ..RunRequest::new(cause, date) }
+
+    RunRequest { ad_hoc: true, ..RunRequest::new(cause, date) }
 }
 
 /// Creates a run of a job's current version, submits it to admission, and returns its ID. Does nothing if a
@@ -129,13 +134,13 @@ pub(crate) fn request_run(cx: &mut Change<'_>, job: JobHandle, request: RunReque
 /// Like `request_run`, for a run whose ID is already known.
 pub(crate) fn request_run_with_id(cx: &mut Change<'_>, id: RunId, job: JobHandle, request: RunRequest) {
     let record = cx.state.job(job);
-    if let Some(handle) = create_run(cx, id, job, record.spec, record.version, request) {
-        admit(cx, handle);
-        if let RunState::Waiting(_) = cx.state.run(handle).state {
-            record_waiting_run(cx, handle);
-        }
-        hooks::observe_due_run(cx, handle);
+    let Some(handle) = create_run(cx, id, job, record.spec, record.version, request) else { return };
+
+    admit(cx, handle);
+    if let RunState::Waiting(_) = cx.state.run(handle).state {
+        record_waiting_run(cx, handle);
     }
+    hooks::observe_due_run(cx, handle);
 }
 
 /// Creates a waiting run, which the caller must admit or start. Returns `None` if the ID is taken.
@@ -150,14 +155,17 @@ pub(crate) fn create_run(
     if cx.state.has_run(id) {
         return None;
     }
+
     let RunRequest { cause, logical_date, params, upstream, no_downstream, forced, pinned, .. } = request;
     retain_spec(cx.state, spec);
     let tasks = Arc::clone(cx.state.spec(spec));
     let target = hooks::target_window_for(cx, job, &tasks, logical_date);
     let user = allocate_user_id(cx);
+
     let handle = RunHandle(cx.state.tables.header.next.run);
     cx.state.tables.header.next.run += 1;
     let (first_step, steps) = create_steps(cx, handle, &tasks);
+
     let batch_owner = || Some(cx.state.tables.batches().get(&cause.batch()?)?.by.clone());
     let run = Run {
         id,
@@ -193,9 +201,11 @@ pub(crate) fn create_run(
         ad_hoc: request.ad_hoc,
         interval: None,
     };
+
     tables::runs::insert(cx.state, handle, run);
     cx.state.index.charge_run(&cx.state.tables, handle);
     cx.emit(StateEvent::RunCreated { run: handle, id });
+
     arm_queue_timeout(cx, handle);
     hooks::arm_deadline(cx, handle);
     Some(handle)
@@ -214,6 +224,7 @@ pub(super) fn create_steps(cx: &mut Change<'_>, run: RunHandle, spec: &JobSpec) 
     let first = cx.state.tables.header.next.step;
     cx.state.tables.header.next.step += spec.tasks.len() as u64;
     cx.spend_saturating(spec.tasks.len());
+
     for (position, task) in (0u16..).zip(&spec.tasks) {
         let step = Step::new(run, position, count(task.after.len()));
         tables::steps::insert(cx.state, StepHandle(first + u64::from(position)), step);
@@ -273,6 +284,7 @@ pub(crate) fn sweep_step(cx: &mut Change<'_>, handle: StepHandle, reason: &EndRe
         }
         StepState::Open => {}
     }
+
     // Iterate lazily, to avoid visiting tasks that are beyond this Raft log entry's work budget.
     let mut from = step.task(0);
     while let Some(task) = cx.state.index.next_open_task(&step, from) {
@@ -307,6 +319,7 @@ pub(crate) fn sweep_step(cx: &mut Change<'_>, handle: StepHandle, reason: &EndRe
             TaskState::Ended(_) => {}
         }
     }
+
     fail_unopened(cx, handle, reason);
     true
 }
@@ -315,11 +328,13 @@ pub(crate) fn sweep_step(cx: &mut Change<'_>, handle: StepHandle, reason: &EndRe
 fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     // The outcome, the timeouts, the window and the history each scan the steps.
     cx.spend_on_reads(4 * usize::from(cx.state.run(handle).steps));
+
     let run = cx.state.run(handle);
     let job = run.job;
     let id = run.id;
     let logical_date = run.logical_date;
     let reason = outcome_of(cx.state, run, run.step_handles(), cx.now);
+
     let at = cx.now;
     recharge_run(cx, handle, |cx| {
         set_run_state(cx, handle, RunState::Ended { reason: reason.clone(), at });
@@ -327,10 +342,13 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     disarm_timeouts(cx, handle);
     cx.emit(StateEvent::RunEnded { run: handle, id });
     hooks::run_ended(cx, handle, &reason);
+
     // An instance has no result that anything could depend on.
     if cx.state.run(handle).cause.instance_index().is_some() {
         return;
     }
+
+    // Record what has become of the run's logical date.
     match reason {
         EndReason::Succeeded => record_run(cx, handle, true),
         EndReason::Skipped(SkipReason::AlreadySucceeded) if is_outcome(cx, handle) => {
@@ -345,6 +363,8 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
         _ if is_outcome(cx, handle) => record_run(cx, handle, false),
         _ => {}
     }
+
+    // Wake whatever has been waiting for this run.
     wake_siblings(cx, handle);
     wake_successors(cx, job, logical_date);
     if let Some(&task) = cx.state.index.parent_tasks().get(&id) {
@@ -353,6 +373,7 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     let released = cx.state.spec(cx.state.run(handle).spec).semaphores.clone();
     offer_permits_later(cx, cx.state.job(job).tenant, released.into_keys());
     hooks::outcome_recorded(cx, handle, &reason);
+
     schedule_array_compaction(cx, handle);
     if cx.state.tables.runs().get(handle).is_some_and(|run| run.retry_pending) {
         cx.enqueue_work(WorkItem::Retry(handle));
@@ -366,6 +387,7 @@ pub(crate) fn run_id(state: &State, job: JobHandle, cause: RunCause, logical_dat
     hash.update(&state.tenant(record.tenant).id.0.to_le_bytes());
     hash.update(&(record.name.len() as u64).to_le_bytes());
     hash.update(record.name.as_bytes());
+
     match cause {
         // A manual run is identified by its idempotency key alone, so a repeated request maps to the same
         // run.
@@ -392,6 +414,7 @@ pub(crate) fn run_id(state: &State, job: JobHandle, cause: RunCause, logical_dat
             .update(&round.to_le_bytes())
             .update(&logical_date.0.to_le_bytes()),
     };
+
     let digest: [u8; 16] = hash.finalize().as_bytes()[..16].try_into().expect("16 of 32 bytes");
     RunId(u128::from_le_bytes(digest))
 }

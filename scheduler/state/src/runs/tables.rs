@@ -63,7 +63,7 @@ tables! {
             |&handle, run| (!run.compacting).then_some((run.job, run.created, handle));
         /// Finished runs that have not been compacted, by whether they failed and by their end.
         index pub(crate) finished_runs: OrdSet<(bool, Timestamp, RunHandle)> = |&handle, run|
-            RunEnd::of(run).filter(|_| !run.compacting).map(|end| (end.failed, end.at, handle));
+            uncompacted_end(run).map(|end| (end.failed, end.at, handle));
         /// Runs that are being compacted, by job.
         index pub compacting_runs: OrdSet<(JobHandle, RunHandle)> =
             |&handle, run| run.compacting.then_some((run.job, handle));
@@ -78,10 +78,10 @@ tables! {
             |&handle, run| (run.state == RunState::Waiting(RunWait::Interval)).then_some(handle);
         /// Active runs with a node-local run directory, by node.
         index pub runs_on_node: OrdSet<(NodeHandle, RunHandle)> =
-            |&handle, run| home_of(run).filter(|_| is_unfinished(run)).map(|node| (node, handle));
+            |&handle, run| home_of(run).map(|node| (node, handle));
         /// Unfinished runs, by the window that they materialize.
         index pub(crate) runs_of_window: OrdSet<(Window, RunHandle)> = |&handle, run|
-            run.target.as_ref().filter(|_| is_unfinished(run)).map(|target| (target.window, handle));
+            pending_window(run).map(|window| (window, handle));
         /// UIDs allocated to runs that have not been compacted.
         index pub user_ids: OrdSet<u32> = |_, run| run.user;
     },
@@ -169,7 +169,7 @@ tables! {
             |&task, attempt| awaited_date(attempt).map(|(job, date)| (job, date, task));
         /// The live `job` task that waits for each child run.
         index pub(crate) parent_tasks: OrdMap<RunId, TaskHandle> =
-            |&task, attempt| attempt.child().filter(|_| attempt.ended.is_none()).map(|child| (child, task));
+            |&task, attempt| awaited_child(attempt).map(|child| (child, task));
     },
     /// The digests of the images that each run has used. They count toward [`Run::output_memory`].
     200: run_images: ColdTable<RunHandle, Arc<ImagePins>>,
@@ -227,8 +227,24 @@ fn is_in_progress(run: &Run) -> bool {
     matches!(run.state, RunState::Active | RunState::Cancelling { .. })
 }
 
+fn uncompacted_end(run: &Run) -> Option<RunEnd> {
+    if run.compacting { None } else { RunEnd::of(run) }
+}
+
+/// Returns the node that holds the directory of an unfinished run.
 fn home_of(run: &Run) -> Option<NodeHandle> {
-    if let Some(FileLocation::Node(node)) = run.files { Some(node) } else { None }
+    let Some(FileLocation::Node(node)) = run.files else { return None };
+    is_unfinished(run).then_some(node)
+}
+
+/// Returns the window that an unfinished run materializes.
+fn pending_window(run: &Run) -> Option<Window> {
+    let target = run.target.as_ref()?;
+    is_unfinished(run).then_some(target.window)
+}
+
+fn awaited_child(attempt: &ControlAttempt) -> Option<RunId> {
+    if attempt.ended.is_some() { None } else { attempt.child() }
 }
 
 fn awaits_condition(task: &Task) -> bool {

@@ -70,12 +70,16 @@ fn enter(step: &mut Step, state: &TaskState) {
     match state {
         TaskState::Ready => {}
         TaskState::Blocked(_) => step.blocked += 1,
-        TaskState::Live => (step.live, step.attempts) = (step.live + 1, step.attempts + 1),
+        TaskState::Live => {
+            step.live += 1;
+            step.attempts += 1;
+        }
         TaskState::Backoff { .. } => step.backoff += 1,
         TaskState::Ended(reason) => step.add_result(reason),
     }
 }
 
+/// Updates a step's counters for a task that leaves `state`.
 fn leave(step: &mut Step, state: &TaskState) {
     match state {
         TaskState::Ready | TaskState::Ended(_) => {}
@@ -91,6 +95,7 @@ pub(super) fn set_task_state(cx: &mut Change<'_>, handle: TaskHandle, next: Task
         (task.step, task.index, task.state.transition_to(next.clone()))
     });
     recount(cx, step, &before, &next);
+
     if let TaskState::Backoff { until } = before {
         cx.disarm(until, Timer::Retry(handle));
     }
@@ -153,23 +158,29 @@ pub(super) fn enter_attempt(
     recount(cx, step, &TaskState::Ready, &TaskState::Live);
     let tenant = cx.state.tenant_of_step(cx.state.step(step));
     cx.state.index.charge(tenant, ATTEMPT_BYTES);
+
     let existing = cx.state.tables.tasks().get(handle).map(|task| (task.index, task.attempts));
-    if let Some((_, 1..)) = existing {
+    let has_earlier_attempt = existing.is_some_and(|(_, attempts)| attempts > 0);
+    if has_earlier_attempt {
         return tables::tasks::update(cx.state, handle, |task| {
             task.state.transition_to(TaskState::Live);
             task.attempts += 1;
             (task.attempts, Some(std::mem::replace(&mut task.latest, attempt)))
         });
     }
+
     // Attempt numbers continue across retries of the step, because agents identify attempts by number.
     let record = cx.state.step(step);
     let index = existing.map_or(record.opened, |(index, _)| index);
-    let done = u32::from(cx.state.done_task(record, index).is_some());
-    let earlier = cx.state.previous_task(record, index);
-    let (before, previous) = earlier.map_or((done, None), |task| (task.attempts, Some(task.latest)));
+    let compacted_attempts = u32::from(cx.state.done_task(record, index).is_some());
+    let (before, previous) = match cx.state.previous_task(record, index) {
+        Some(earlier) => (earlier.attempts, Some(earlier.latest)),
+        None => (compacted_attempts, None),
+    };
     let attempts = before + 1;
     let task =
         Task { attempts, uncounted: before, latest: attempt, ..Task::new(step, index, TaskState::Live) };
+
     if existing.is_some() {
         tables::tasks::update(cx.state, handle, |record| *record = task);
     } else {
@@ -184,6 +195,7 @@ pub(crate) fn create_task(cx: &mut Change<'_>, task: Task) {
         step.opened += 1;
         step.task(task.index)
     });
+
     let tenant = cx.state.tenant_of_step(cx.state.step(task.step));
     cx.state.index.charge(tenant, TASK_BYTES);
     tables::tasks::insert(cx.state, handle, task);
@@ -221,6 +233,7 @@ fn attempt_started(cx: &mut Change<'_>, handle: AttemptHandle, at: Timestamp) {
         }
         (attempt.node, starts)
     });
+
     if changed {
         use_volumes(cx, handle);
         cx.emit(StateEvent::AttemptStarted { attempt: handle, node });
@@ -234,6 +247,7 @@ pub(super) fn attempt_ended(cx: &mut Change<'_>, handle: AttemptHandle, result: 
     let source = result.source;
     let never_started = matches!(result.reason, EndReason::StartFailed(_)) && result.started.is_none();
     let is_service = cx.state.is_service_attempt(handle);
+
     let (task, reason) = close_attempt(cx, handle, result);
     if is_service && reason != EndReason::Preempted {
         hooks::keep_capacity(cx, cx.state.task(task).step, node);
@@ -243,6 +257,7 @@ pub(super) fn attempt_ended(cx: &mut Change<'_>, handle: AttemptHandle, result: 
     } else {
         use_volumes(cx, handle);
     }
+
     let mut next = next_task_state(cx, task, node, reason, source);
     if is_service
         && !matches!(next, TaskState::Ended(_))
@@ -265,6 +280,7 @@ pub(crate) fn lose_attempt(cx: &mut Change<'_>, handle: AttemptHandle) {
     if is_injected(Bug::UnlockOnAbandon) {
         hooks::end_sessions_of(cx, handle);
     }
+
     let at = metering::end_of_lost_attempt(cx, handle);
     let result = AttemptResult { at, ..AttemptResult::from_reason(EndReason::NodeLost) };
     let service = cx.state.service_of_attempt(handle);
@@ -284,14 +300,17 @@ fn close_attempt(
     tables::published::remove(cx.state, &handle);
     tables::killed::remove(cx.state, &handle);
     hooks::close_service_attempt(cx, handle);
+
     let started = result.started;
     let at = result.at;
     let reason = effective_reason(cx, &attempt, result);
+
     let tenant = tenant_of(&cx.state.tables, attempt.task);
     cx.state.index.release(&cx.state.tables, handle, &attempt, tenant);
     metering::count_contended_usage(cx.state, &attempt, tenant);
     let released = cx.state.task_spec(cx.state.step_of_attempt(handle)).placement.semaphores.clone();
     offer_permits_later(cx, tenant, released.into_keys());
+
     let ended = AttemptState::Ended { reason: reason.clone(), at };
     tables::attempts::update(cx.state, handle, |attempt| {
         attempt.started = attempt.started.or(started);
@@ -337,6 +356,7 @@ fn effective_reason(cx: &mut Change<'_>, attempt: &Attempt, result: AttemptResul
     }
 }
 
+/// Decides what becomes of a task whose attempt has ended: it ends too, is requeued, or backs off.
 fn next_task_state(
     cx: &mut Change<'_>,
     handle: TaskHandle,
@@ -345,13 +365,16 @@ fn next_task_state(
     source: FailureSource,
 ) -> TaskState {
     let step = cx.state.step(cx.state.task(handle).step);
+
     // However its process exits, a run-scoped service succeeds by being released.
     if (step.released || (reason.is_success() && step.was_ready))
         && let Some(cause) = stop_reason(cx, step)
     {
         return TaskState::Ended(cause);
     }
-    if (!reason.is_failure() && cx.state.task_spec(step).service.is_none())
+
+    let is_complete = !reason.is_failure() && cx.state.task_spec(step).service.is_none();
+    if is_complete
         || stop_reason(cx, step).is_some()
         || has_lost_run_dir(cx.state, step)
         || gang::is_incomplete(cx.state, step)
@@ -359,11 +382,13 @@ fn next_task_state(
     {
         return TaskState::Ended(reason);
     }
+
     if let Some(failure) = record_interrupted_start(cx, handle, &reason, source) {
         // Retries would multiply the crashes. A service must outlive a bad node, so it restarts after its backoff.
         let is_service = cx.state.task_spec(cx.state.step(cx.state.task(handle).step)).service.is_some();
         return if is_service { apply_retry_policy(cx, handle, failure) } else { TaskState::Ended(failure) };
     }
+
     match (&reason, source) {
         (EndReason::NodeLost, _) if recent_losses(cx, handle) >= LOSSES_PER_DAY_MAX => {
             TaskState::Ended(reason)
@@ -411,6 +436,7 @@ fn requeue_uncounted(cx: &mut Change<'_>, handle: TaskHandle) -> TaskState {
 
 pub(super) fn apply_retry_policy(cx: &mut Change<'_>, handle: TaskHandle, reason: EndReason) -> TaskState {
     tables::tasks::update(cx.state, handle, Task::reset_uncounted_failures);
+
     let task = cx.state.task(handle);
     let step = cx.state.step(task.step);
     let spec = cx.state.task_spec(step);
@@ -419,18 +445,23 @@ pub(super) fn apply_retry_policy(cx: &mut Change<'_>, handle: TaskHandle, reason
     } else {
         task.attempts - task.uncounted
     };
+
     if let Some(service) = &spec.service {
         return hooks::reschedule_service(cx, handle, service.restart, reason);
     }
+
     let retry = &spec.retry;
-    if counted < retry.max_attempts && retry.includes(&reason) {
-        let salt = task
-            .latest_attempt()
-            .map_or_else(|| hash::checksum(&(handle, counted)), |attempt| hash::checksum(&attempt));
-        TaskState::Backoff { until: cx.now + retry.backoff(counted, salt.below(u64::MAX).into()) }
-    } else {
-        TaskState::Ended(reason)
+    if counted >= retry.max_attempts || !retry.includes(&reason) {
+        return TaskState::Ended(reason);
     }
+
+    // The jitter comes from a hash, because every member must compute the same delay.
+    let salt = match task.latest_attempt() {
+        Some(attempt) => hash::checksum(&attempt),
+        None => hash::checksum(&(handle, counted)),
+    };
+    let delay = retry.backoff(counted, salt.below(u64::MAX).into());
+    TaskState::Backoff { until: cx.now + delay }
 }
 
 /// Counts the task's attempts that were lost with their node in the past day, including the latest one. A
@@ -440,6 +471,7 @@ fn recent_losses(cx: &Change<'_>, handle: TaskHandle) -> usize {
     let run = cx.state.run(cx.state.step(cx.state.task(handle).step).run);
     let since = run.retries.as_ref().map_or(Timestamp(0), |retries| retries.at);
     let mut next = Some(cx.state.task(handle).latest);
+
     while let Some(attempt) = next.and_then(|handle| cx.state.tables.attempts().get(handle)) {
         let AttemptState::Ended { reason, at } = &attempt.state else { break };
         if *at + DAY < cx.now || *at < since || lost == LOSSES_PER_DAY_MAX {
@@ -455,18 +487,21 @@ fn recent_losses(cx: &Change<'_>, handle: TaskHandle) -> usize {
 pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Outputs) -> Result<(), String> {
     let step = cx.state.task(handle).step;
     let run = cx.state.step(step).run;
+
     // The state machine reads a poller's lists, and cannot read blobs.
     if !outputs.large.is_empty()
         && matches!(cx.state.task_spec(cx.state.step(step)).program, ProgramSpec::Wait(_))
     {
         return Err("the output is too large".to_owned());
     }
+
     let total = cx.state.run(run).output_bytes.saturating_add(outputs.bytes());
     if total > RUN_OUTPUT_BYTES_MAX {
         return Err(format!(
             "the run's outputs exceed {RUN_OUTPUT_BYTES_MAX} bytes in total; pass larger values as files with `KEY<PATH`"
         ));
     }
+
     let tenant = tenant_of(&cx.state.tables, handle);
     let memory = outputs.memory();
     // A full share must not undo an approval.
@@ -476,16 +511,23 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
         store::check_share(cx.state, tenant, SharedResource::Memory, memory)
     };
     room.map_err(|error| error.to_string())?;
+
     // A `job` task takes over its child's blobs. A node can name only those that were stored for this run.
     let takes_over = cx.state.task_spec(cx.state.step(step)).child_job().is_some();
     cx.spend_on_reads(outputs.blobs().count());
     for digest in outputs.blobs() {
         let holder = BlobHolder::Run(run);
         let key = (tenant, digest);
-        if !(cx.state.holds_blob(holder, key) || (takes_over && cluster::hold_blob(cx.state, holder, key))) {
+        if cx.state.holds_blob(holder, key) {
+            continue;
+        }
+
+        let is_taken_over = takes_over && cluster::hold_blob(cx.state, holder, key);
+        if !is_taken_over {
             return Err(format!("the servers do not have blob {digest}; retry the task"));
         }
     }
+
     cx.state.index.charge(tenant, memory);
     tables::runs::update(cx.state, run, |run| {
         run.output_bytes = total;
@@ -497,10 +539,10 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
 
 /// Requeues a task whose backoff has ended, unless its restart is held back.
 pub(crate) fn end_backoff(cx: &mut Change<'_>, task: TaskHandle) {
-    if !cx.state.tables.tasks().get(task).is_some_and(|task| matches!(task.state, TaskState::Backoff { .. }))
-    {
+    let Some(Task { state: TaskState::Backoff { .. }, .. }) = cx.state.tables.tasks().get(task) else {
         return;
-    }
+    };
+
     let Some(until) = hooks::restart_hold(cx, task) else { return ready_task(cx, task) };
     tables::tasks::update(cx.state, task, |task| task.state = TaskState::Backoff { until });
     cx.arm(until, Timer::Retry(task));

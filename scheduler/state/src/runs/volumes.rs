@@ -34,7 +34,7 @@ pub(super) fn claim_volumes(
     let mut claims = Vec::new();
     for (mount, name) in mounts.iter().zip(volume_names(cx.state, step)) {
         check_writer(cx, tenant, &name, mount, service.map(|job| cx.state.job(job).name.as_str()))?;
-        let owner = service.filter(|_| mount.is_exclusive());
+        let owner = if mount.is_exclusive() { service } else { None };
         if owner.is_some()
             && cx.state.volume(tenant, &name).is_some_and(|volume| volume.owner.is_none())
             && let Some(Run { id: run, .. }) =

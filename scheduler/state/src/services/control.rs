@@ -32,10 +32,12 @@ pub(crate) fn control_service(
         ServiceAction::Rollback { .. } => "roll back",
     };
     let reject = |cause: &str| Rejection::Invalid(format!("cannot {verb} `{name}`: {cause}"));
+
     let service = cx.state.service(job).ok_or_else(|| reject("it is a job, not a service"))?;
     if !cx.state.job(job).enabled {
         return Err(reject("it is stopped; run `berth service apply` with its file to start it again"));
     }
+
     match action {
         ServiceAction::Scale { replicas } => {
             scale_service(cx, job, replicas).map_err(|cause| reject(&cause))?
@@ -44,6 +46,7 @@ pub(crate) fn control_service(
             if index.is_some_and(|index| runs_of_index(cx.state, job, index).next().is_none()) {
                 return Err(reject("it has no instance with that index; `berth service show` lists them"));
             }
+
             // A single instance keeps the digest, because it would otherwise differ from the others.
             if index.is_none() {
                 expire_images(cx, job);
@@ -56,6 +59,7 @@ pub(crate) fn control_service(
             if service.rollout.promoted && service.rollout.state != RolloutState::Paused {
                 return Err(reject("no update is waiting for a promotion"));
             }
+
             let waiting = service.rollout.version;
             if version.is_some_and(|version| version != waiting) {
                 return Err(reject(&format!(
@@ -67,7 +71,10 @@ pub(crate) fn control_service(
         ServiceAction::Rollback { version } => {
             let (version, spec) =
                 rollback_target(cx, job, service, version).map_err(|cause| reject(&cause))?;
-            spec.tasks[0].replicas_error(service.replicas).map_or(Ok(()), |cause| Err(reject(&cause)))?;
+            if let Some(cause) = spec.tasks[0].replicas_error(service.replicas) {
+                return Err(reject(&cause));
+            }
+
             let reply = submit_again(cx, job, &spec, format!("rollback to version {version}"))?;
             if let Reply::Submitted { changed: true, .. } = reply {
                 promote(cx, job);
@@ -83,9 +90,11 @@ pub(crate) fn decide_services(cx: &mut Change<'_>, decisions: Vec<ServiceDecisio
         if !cx.try_spend() {
             break;
         }
+
         let (ServiceDecision::Scale { job, .. } | ServiceDecision::Recycle { job, .. }) = decision;
         let Some(service) = cx.state.service(job) else { continue };
         let Some(policy) = &cx.state.spec(cx.state.job(job).spec).service else { continue };
+
         match decision {
             ServiceDecision::Scale { from, to, .. }
                 if from == service.replicas && policy.replicas.autoscaling().is_some() =>
@@ -117,7 +126,10 @@ fn scale_service(cx: &mut Change<'_>, job: JobHandle, replicas: u32) -> Result<(
         }
         Some(Replicas::Fixed(_) | Replicas::Auto(_)) | None => {}
     }
-    spec.tasks[0].replicas_error(replicas).map_or(Ok(()), Err)?;
+    if let Some(cause) = spec.tasks[0].replicas_error(replicas) {
+        return Err(cause);
+    }
+
     reserve_addresses(cx.state, job, replicas).map_err(|rejection| rejection.to_string())?;
     set_replicas(cx, job, replicas);
     Ok(())
@@ -127,8 +139,9 @@ fn scale_service(cx: &mut Change<'_>, job: JobHandle, replicas: u32) -> Result<(
 pub(super) fn set_replicas(cx: &mut Change<'_>, job: JobHandle, replicas: u32) {
     let now = cx.now;
     let shrinks = cx.state.service(job).is_some_and(|service| replicas < service.replicas);
-    let survey = shrinks.then(|| Survey::of(cx.state, job, now)).flatten();
+    let survey = if shrinks { Survey::of(cx.state, job, now) } else { None };
     cx.spend_on_reads(survey.as_ref().map_or(0, |survey| survey.reads));
+
     let merit = |instance: &InstanceStatus| {
         let works = instance.is_working() && !instance.stalled;
         (works, instance.leader, instance.is_ready(), !instance.stalled)
@@ -139,6 +152,7 @@ pub(super) fn set_replicas(cx: &mut Change<'_>, job: JobHandle, replicas: u32) {
         {
             service.sort_indexes(|&index| (Reverse(survey.instances_at(index).map(merit).max()), index));
         }
+
         service.replicas = replicas;
         service.scaled = now;
     });
@@ -160,7 +174,9 @@ fn request_restart(
 
 fn promote(cx: &mut Change<'_>, job: JobHandle) {
     update_service(cx, job, |Service { rollout, .. }| {
-        (rollout.state, rollout.promoted, rollout.failure) = (RolloutState::Rolling, true, None);
+        rollout.state = RolloutState::Rolling;
+        rollout.promoted = true;
+        rollout.failure = None;
     });
 }
 
@@ -176,6 +192,7 @@ fn rollback_target(
     let version = version.or(differing.map(|stable| stable.version)).or(service.previous);
     let version =
         version.ok_or("it has no earlier stable version with a different task; apply a spec instead")?;
+
     let spec = match service.stable {
         Some(stable) if stable.version == version => Some(JobSpec::clone(state.spec(stable.spec))),
         Some(_) | None => state.spec_of_version(job, version),
@@ -186,8 +203,11 @@ fn rollback_target(
 /// Rejects the cancellation of an instance, which would bypass the disruption budget. One that is draining
 /// already can be killed.
 pub(crate) fn check_cancellable(cx: &Change<'_>, run: &Run) -> Result<(), Rejection> {
-    let is_wanted = matches!(run.state, RunState::Waiting(_) | RunState::Active);
-    let Some((job, index)) = slot_of(run).filter(|_| is_wanted) else { return Ok(()) };
+    let Some((job, index)) = slot_of(run) else { return Ok(()) };
+    if !matches!(run.state, RunState::Waiting(_) | RunState::Active) {
+        return Ok(());
+    }
+
     let name = &cx.state.job(job).name;
     Err(Rejection::Invalid(format!(
         "cannot cancel run {}: it is an instance of a service; run `berth service restart {name}-{index}` or \

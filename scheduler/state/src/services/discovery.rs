@@ -216,9 +216,10 @@ pub(crate) fn discovery(state: &State, step: &Step, index: u32) -> Option<Discov
     let job = state.job(run.job);
     if state.index.runs_with_services().contains(&step.run) {
         let (task, first) = run_layout(state.spec(run.spec)).nth(usize::from(step.position))?;
-        let address = run_address(first + 1 + index).filter(|_| index < REPLICAS_MAX);
+        let address = if index < REPLICAS_MAX { run_address(first + 1 + index) } else { None };
         return Some(Discovery { run_scoped: true, name: instance_name(&task.name, index, address) });
     }
+
     address_blocks_of(state, job.tenant).next()?;
     let name = run.cause.instance_index().and_then(|index| {
         let blocks = state.tables.address_blocks().get(&(job.tenant, job.name.clone()))?;

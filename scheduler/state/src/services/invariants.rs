@@ -108,7 +108,11 @@ fn idle_services_are_reconciled(state: &State) -> Check {
             .timers()
             .iter()
             .any(|((_, timer), ())| matches!(timer, Timer::PerNodeServices(_) | Timer::Cancel(_)));
-        let Some(survey) = Survey::of(state, job, state.time()).filter(|_| !is_pending) else { continue };
+        if is_pending {
+            continue;
+        }
+
+        let Some(survey) = Survey::of(state, job, state.time()) else { continue };
         let actions = replacement::plan(&survey).actions;
         ensure("an idle service needs no action", actions.is_empty(), || {
             format!("{actions:?} {:?}", survey.instances)

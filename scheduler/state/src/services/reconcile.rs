@@ -62,7 +62,9 @@ pub(crate) fn wake_services(cx: &mut Change<'_>, event: StateEvent) {
             let state = &*cx.state;
             let live = state.index.attempts_on(node).map(|attempt| state.step_of_attempt(attempt).run);
             let jobs: Vec<JobHandle> = live.map(|run| state.run(run).job).collect();
-            jobs.into_iter().for_each(|job| reconcile_later(cx, job));
+            for job in jobs {
+                reconcile_later(cx, job);
+            }
             wake_node_dependent_services_later(cx);
         }
         // A drain may have been waiting for nothing but this run.
@@ -103,6 +105,7 @@ pub(crate) fn wake_node_dependent_services(cx: &mut Change<'_>, from: JobHandle)
         if job != from && !cx.has_budget() {
             return cx.arm(cx.now, Timer::PerNodeServices(job));
         }
+
         let state = &*cx.state;
         let mut reads = 3;
         let mut steps = state
@@ -111,6 +114,7 @@ pub(crate) fn wake_node_dependent_services(cx: &mut Change<'_>, from: JobHandle)
             .map(|(_, run, _)| state.step(state.run(run).first_step));
         let follows_nodes = is_per_node(state.spec(state.job(job).spec)) || steps.any(|step| step.live == 0);
         drop(steps);
+
         cx.spend_on_reads(reads);
         if follows_nodes {
             reconcile_later(cx, job);
@@ -121,6 +125,7 @@ pub(crate) fn wake_node_dependent_services(cx: &mut Change<'_>, from: JobHandle)
 /// Takes a service one step toward its desired state. Each step that changes something queues another.
 pub(crate) fn reconcile_service(cx: &mut Change<'_>, job: JobHandle) {
     let Some(survey) = Survey::of(cx.state, job, cx.now) else { return };
+
     let is_outdated = record_progress(cx, job, &survey) || advance_rollout(cx, job, &survey);
     if is_outdated {
         reconcile_later(cx, job);
@@ -130,6 +135,7 @@ pub(crate) fn reconcile_service(cx: &mut Change<'_>, job: JobHandle) {
         let compaction = compact_finished_instances(cx, job);
         set_service_timer(cx, job, [survey.expires, retry, compaction].into_iter().flatten().min());
     }
+
     // Charge afterwards, so that a large service cannot use up the budget without making progress.
     cx.spend_on_reads(survey.reads);
 }
@@ -142,6 +148,7 @@ fn record_progress(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) -> bool
         if !cx.has_budget() {
             return true;
         }
+
         if let Some((attempt, node)) = instance.attempt.zip(instance.node)
             && instance.is_draining()
             && instance.may_abandon
@@ -156,6 +163,7 @@ fn record_progress(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) -> bool
         }
         changed = true;
     }
+
     if changed {
         cx.emit(StateEvent::ServiceChanged(job));
     }
@@ -183,7 +191,8 @@ fn carry_out(cx: &mut Change<'_>, job: JobHandle, survey: &Survey, action: Actio
             if let Some(new) = create_instance(cx, job, index, survey.slots[&index], None) {
                 runs::admit(cx, new);
                 // Queued tasks must not fill a new node first.
-                if let Some(node) = survey.slots[&index].node.filter(|_| predecessor(cx.state, new).is_none())
+                if let Some(node) = survey.slots[&index].node
+                    && predecessor(cx.state, new).is_none()
                 {
                     keep_capacity(cx, cx.state.run(new).first_step, node);
                 }
@@ -193,6 +202,7 @@ fn carry_out(cx: &mut Change<'_>, job: JobHandle, survey: &Survey, action: Actio
             // A replacement needs room only for a while, and a full share must not block a drain.
             store::check_overdraft(cx.state, tenant)?;
             runs::check_finished_runs(cx.state, tenant)?;
+
             if let Some(new) = create_instance(cx, job, index, survey.slots[&index], replaces_ready_on) {
                 if !overlap {
                     runs::cancel_run(cx, old, cause.as_str());
@@ -202,6 +212,7 @@ fn carry_out(cx: &mut Change<'_>, job: JobHandle, survey: &Survey, action: Actio
         }
         Action::Stop { run, cause } => runs::cancel_run(cx, run, cause.as_str()),
     }
+
     cx.spend_saturating(TRANSITIONS_PER_ACTION);
     reconcile_later(cx, job);
     Ok(())
@@ -217,18 +228,15 @@ fn create_instance(
 ) -> Option<RunHandle> {
     let serial = cx.state.service(job)?.next_serial;
     tables::services::update(cx.state, &job, |service| service.next_serial = serial.wrapping_add(1));
+
     let cause = RunCause::Instance { index, serial };
     let request =
         RunRequest { ad_hoc: true, pinned: true, no_downstream: true, ..RunRequest::new(cause, cx.now) };
     let id = run_id(cx.state, job, cause, cx.now);
     let run = runs::create_run(cx, id, job, slot.release.spec, slot.release.version, request)?;
-    insert_instance_record(
-        cx,
-        job,
-        index,
-        run,
-        ServiceInstance { node: slot.node, replaces_ready_on, ..ServiceInstance::default() },
-    );
+
+    let record = ServiceInstance { node: slot.node, replaces_ready_on, ..ServiceInstance::default() };
+    insert_instance_record(cx, job, index, run, record);
     Some(run)
 }
 
@@ -265,6 +273,7 @@ pub(crate) fn end_instance(cx: &mut Change<'_>, handle: RunHandle) {
     let Some((job, index)) = slot_of(run) else { return };
     tables::service_instances::remove(cx.state, &((job, index), handle));
     reconcile_later(cx, job);
+
     if let Some(successor) = successor(cx.state, handle) {
         admit_instance(cx, successor);
     }
@@ -280,7 +289,7 @@ fn report_crash_loop(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) {
             let is_reported = service.rollout.state == RolloutState::Paused && !instance.outdated;
             let run = cx.state.run(instance.run).id;
             let index = instance.index;
-            let reason = last_exit(cx.state, instance.run).filter(|_| !is_reported);
+            let reason = if is_reported { None } else { last_exit(cx.state, instance.run) };
             reason.map(|reason| NotificationEvent::CrashLoop { run, index, reason: reason.clone() })
         }
         None if service.crash_looping && survey.instances.iter().all(|instance| instance.healthy) => {
@@ -288,6 +297,7 @@ fn report_crash_loop(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) {
         }
         Some(_) | None => return,
     };
+
     update_service(cx, job, |service| service.crash_looping = looping.is_some());
     if let Some(event) = event {
         notifications::notify(cx, job, &event);
@@ -301,6 +311,7 @@ fn compact_finished_instances(cx: &mut Change<'_>, job: JobHandle) -> Option<Tim
     let mut finished: Vec<_> = finished.take(FINISHED_RUNS_MAX + REPLICAS_MAX as usize).collect();
     finished.sort_unstable();
     finished.truncate(finished.len().saturating_sub(FINISHED_RUNS_MAX));
+
     let mut next = None;
     for &(ended, run) in &finished {
         let due = ended + DETAILS_RETENTION_MIN;
@@ -310,6 +321,7 @@ fn compact_finished_instances(cx: &mut Change<'_>, job: JobHandle) -> Option<Tim
         }
         runs::compact_run(cx, run);
     }
+
     cx.spend_on_reads(finished.len());
     next
 }
@@ -341,6 +353,7 @@ pub(crate) fn update_leader(cx: &mut Change<'_>, job: JobHandle) {
     if holder == service.leadership.holder {
         return;
     }
+
     let index =
         holder.and_then(|attempt| state.run(state.step_of_attempt(attempt).run).cause.instance_index());
     tables::services::update(cx.state, &job, |Service { leadership, .. }| {
@@ -348,6 +361,8 @@ pub(crate) fn update_leader(cx: &mut Change<'_>, job: JobHandle) {
         leadership.since = now.max(leadership.since + Millis(1));
         leadership.elections = leadership.elections.saturating_add(holder.is_some().into());
     });
+
+    // The leader's index goes first, so that scaling down keeps it.
     if index.is_some() {
         update_service(cx, job, |service| service.sort_indexes(|other| Some(*other) != index));
     }
@@ -360,8 +375,10 @@ pub(super) fn recover_index_order(cx: &mut Change<'_>, job: JobHandle) -> Vec<u3
         .filter_map(|index| Some((index, runs::swap_volume_rank(cx, job, index, None)?)))
         .collect();
     let count = ranks.last_key_value().map_or(0, |(last, _)| last + 1);
+
     // If the tenant has run out of addresses, the instances still start on their volumes, but lack names of their own.
     let _ = reserve_addresses(cx.state, job, count);
+
     let mut order = Vec::from_iter(0..count);
     order.sort_by_key(|index| ranks.get(index).copied().unwrap_or(u32::MAX));
     order
@@ -375,9 +392,11 @@ pub(crate) fn remove_service(cx: &mut Change<'_>, job: JobHandle) {
         }
         release_service_data(cx, job);
     }
+
     set_service_timer(cx, job, None);
     release_addresses(cx.state, job);
     remove_images(cx, job);
+
     cx.state.index.refund_stable_spec(&cx.state.tables, job);
     if let Some(stable) = tables::services::remove(cx.state, &job).and_then(|service| service.stable) {
         runs::release_spec(cx.state, stable.spec);
@@ -390,6 +409,7 @@ pub(crate) fn discard_instance_volumes(cx: &mut Change<'_>, node: NodeHandle) {
         let mounts = &cx.state.spec(cx.state.run(run).spec).tasks[0].volumes;
         let names: Vec<String> =
             mounts.iter().filter(|mount| !mount.read_only).map(|mount| mount.name_for(index)).collect();
+
         let tenant = cx.state.job(job).tenant;
         for name in names {
             if cx.state.volume(tenant, &name).is_some_and(|volume| volume.files == FileLocation::Node(node)) {
@@ -418,22 +438,25 @@ pub(crate) fn adopt_instance(cx: &mut Change<'_>, handle: RunHandle, node: NodeH
     let job = run.job;
     let id = run.id;
     let unknown_spec = run.version != version;
+
     let spec = cx.state.spec(cx.state.job(job).spec);
     let node = is_per_node(spec).then_some(node);
+
+    // The service may have been scaled up after the backup. `count` is the number of replicas that includes this index.
     let indexes = cx.state.service(job).into_iter().flat_map(Service::all_indexes);
     let count =
         (1..=REPLICAS_MAX).zip(indexes).find(|(_, other)| *other == index).map_or(0, |(count, _)| count);
     let may_grow = node.is_none() && spec.tasks[0].replicas_error(count).is_none();
     let may_grow = may_grow && reserve_addresses(cx.state, job, index + 1).is_ok();
+
     let older: Vec<RunHandle> = runs_of_index(cx.state, job, index).collect();
-    older.into_iter().for_each(|run| runs::cancel_run(cx, run, ReplaceCause::Update.as_str()));
-    insert_instance_record(
-        cx,
-        job,
-        index,
-        handle,
-        ServiceInstance { node, unknown_spec, ..ServiceInstance::default() },
-    );
+    for run in older {
+        runs::cancel_run(cx, run, ReplaceCause::Update.as_str());
+    }
+
+    let record = ServiceInstance { node, unknown_spec, ..ServiceInstance::default() };
+    insert_instance_record(cx, job, index, handle, record);
+
     update_service(cx, job, |service| {
         service.next_serial = service.next_serial.max(serial.wrapping_add(1));
         if may_grow {

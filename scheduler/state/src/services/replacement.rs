@@ -49,6 +49,7 @@ pub(super) fn plan(survey: &Survey) -> Plan {
     let mut plan = Plan::default();
     let missing = survey.slots.keys().filter(|index| survey.instances_at(**index).next().is_none());
     plan.actions.extend(missing.map(|&index| Action::Create { index }));
+
     let (kept, surplus): (Vec<_>, Vec<_>) =
         survey.by_index().partition(|slot| survey.slots.contains_key(&slot[0].index));
     let surplus = surplus.into_iter().flatten().filter(|instance| !instance.is_draining());
@@ -66,6 +67,8 @@ pub(super) fn plan(survey: &Survey) -> Plan {
             _ => {}
         }
     }
+
+    // Broken instances go first, because replacing them disrupts nothing.
     due.sort_by_key(|(cause, instance)| (instance.is_working(), *cause, instance.run));
     let mut is_leader_next = false;
     for (cause, old) in due {
@@ -75,6 +78,7 @@ pub(super) fn plan(survey: &Survey) -> Plan {
                 plan.add(old, Err(budget.turn));
                 continue;
             }
+
             // The successors of broken instances use no budget, but must also show that the version works.
             let is_unproven = |other: &InstanceStatus| {
                 !other.outdated && !other.proven && !other.stalled && !other.is_draining()
@@ -83,8 +87,10 @@ pub(super) fn plan(survey: &Survey) -> Plan {
                 || (cause == ReplaceCause::Update
                     && survey.by_index().any(|slot| !slot[0].stranded && slot.iter().any(is_unproven)));
         }
+
         // Later causes wait with the leader, or they could keep the budget in use forever.
-        plan.add(old, if is_leader_next { Err(budget.turn) } else { budget.begin(old, cause) });
+        let decision = if is_leader_next { Err(budget.turn) } else { budget.begin(old, cause) };
+        plan.add(old, decision);
     }
     plan
 }
@@ -118,9 +124,14 @@ fn is_replacing(slot: &[InstanceStatus]) -> bool {
 
 /// Returns true if an index is down, and no repair is about to change that.
 fn is_stalled(slot: &[InstanceStatus]) -> bool {
+    if slot.iter().any(|instance| instance.healthy) {
+        return false;
+    }
+    if slot.iter().any(|instance| instance.stranded) {
+        return true;
+    }
+
     match slot {
-        _ if slot.iter().any(|instance| instance.healthy) => false,
-        _ if slot.iter().any(|instance| instance.stranded) => true,
         [only] => only.stalled && only.due.is_none(),
         // The old instance will make room for a successor that lacks it.
         _ => slot.last().is_some_and(|new| new.stalled && new.phase != Phase::Waiting),
@@ -148,18 +159,16 @@ struct Budget {
 impl Budget {
     fn of(survey: &Survey, slots: &[&[InstanceStatus]]) -> Budget {
         let count = |test: fn(&[InstanceStatus]) -> bool| slots.iter().filter(|slot| test(slot)).count();
+        let is_leaving =
+            |instance: &InstanceStatus| !instance.stranded && !survey.slots.contains_key(&instance.index);
+        let stalled_replacement =
+            slots.iter().find(|slot| is_replacing(slot) && slot.iter().any(|instance| instance.stalled));
+
         Budget {
             max_parallel: survey.max_parallel,
             has_data: survey.has_data,
-            is_shrinking: survey.has_data
-                && survey
-                    .instances
-                    .iter()
-                    .any(|instance| !instance.stranded && !survey.slots.contains_key(&instance.index)),
-            turn: slots
-                .iter()
-                .find(|slot| is_replacing(slot) && slot.iter().any(|instance| instance.stalled))
-                .map_or(Hold::Turn, |slot| Hold::Stalled(slot[0].index)),
+            is_shrinking: survey.has_data && survey.instances.iter().any(is_leaving),
+            turn: stalled_replacement.map_or(Hold::Turn, |slot| Hold::Stalled(slot[0].index)),
             replacing: count(is_replacing),
             unavailable: survey.slots.len() - count(|slot| slot.iter().any(|instance| instance.healthy)),
             stalled: count(is_stalled),
@@ -181,13 +190,17 @@ impl Budget {
         if !is_repair && !old.may_overlap {
             self.interrupt(old, cause)?;
         }
+
         let replaces_ready_on = if old.is_working() {
             self.replacing = self.replacing_besides(old) + 1;
             old.node
+        } else if old.proven {
+            None
         } else {
             // A series of bad versions must not take down one more index each.
-            old.replaces_ready_on.filter(|_| !old.proven)
+            old.replaces_ready_on
         };
+
         Ok(Action::Replace {
             index: old.index,
             old: old.run,
@@ -206,6 +219,7 @@ impl Budget {
         if others >= self.max_parallel + ignored {
             return Err(Hold::Unavailable(others));
         }
+
         self.unavailable = others + 1;
         self.ready -= usize::from(old.is_ready());
         Ok(())
@@ -219,6 +233,7 @@ impl Budget {
             let keeps_new = old.phase == Phase::Waiting || (old.phase == Phase::Backoff && is_viable);
             return Ok(stop(if keeps_new { old } else { new }, ReplaceCause::Withdrawn));
         };
+
         let is_lost = cause == ReplaceCause::NodeLost;
         if new.healthy || (is_lost && (new.is_ready() || new.lacks_quota)) {
             return Ok(stop(old, cause));
@@ -226,6 +241,7 @@ impl Budget {
         if let Some(cause) = new.due {
             return Ok(stop(new, cause));
         }
+
         if old.is_ready() && new.stalled && new.replaces_ready_on.is_none() {
             // The old instance has recovered during its repair, so its replacement begins again, within the budget.
             return Ok(stop(new, ReplaceCause::Withdrawn));
@@ -233,6 +249,7 @@ impl Budget {
         if is_lost || !new.lacks_capacity {
             return Err(Hold::Turn);
         }
+
         // There is no room for both, so the old instance has to go first.
         if old.is_ready() {
             if self.ready == 1 {

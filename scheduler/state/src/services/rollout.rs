@@ -41,8 +41,10 @@ pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<
     let now = cx.now;
     let spec = Arc::clone(cx.state.spec(current.spec));
     let Some(policy) = &spec.service else { return };
+
     // This cannot fail: the spec has just passed `check_names`, or has had its addresses before.
     let _ = reserve_addresses(cx.state, job, policy.replicas.max());
+
     let rollout = Rollout {
         state: RolloutState::Rolling,
         version: current.version,
@@ -50,6 +52,7 @@ pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<
         promoted: true,
         failure: None,
     };
+
     let Some((service, before)) = cx.state.service(job).zip(before) else {
         let service = Service {
             // Even a service that scales to zero starts once, to show that it works.
@@ -69,16 +72,20 @@ pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<
         inherit_service_data(cx, job);
         return cx.emit(StateEvent::ServiceChanged(job));
     };
+
+    // Canaries are needed only if the spec asks for them, the task is untested, and there are instances to protect.
     let promoted = policy.update.canary == 0
         || service.stable.is_none_or(|stable| has_same_task(cx.state.spec(stable.spec), &spec))
         || (service.rollout.promoted && has_same_task(before, &spec))
         || !cx.state.instances_of(job).any(|(_, run, _)| cx.state.run(run).state == RunState::Active);
+
     let earlier = before.service.as_ref().unwrap_or(policy);
     let keeps_count =
         earlier.replicas == policy.replicas && spec.tasks[0].replicas_error(service.replicas).is_none();
     if !keeps_count {
         set_replicas(cx, job, replicas_under(policy, service.replicas));
     }
+
     update_service(cx, job, |service| {
         service.rollout = Rollout { promoted, ..rollout };
         if earlier.recycle.cron != policy.recycle.cron {
@@ -91,10 +98,12 @@ pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<
 
 /// Moves an update to its next state, and returns true, if its instances have succeeded or failed.
 pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) -> bool {
-    let Some(service) = cx.state.service(job).filter(|_| cx.state.job(job).enabled) else {
+    let Some(service) = cx.state.service(job) else { return false };
+    if !cx.state.job(job).enabled {
         return false;
-    };
+    }
     let Rollout { state, promoted, .. } = service.rollout;
+
     // An index that was broken before, perhaps by its node, says nothing about a version that another index can test.
     let ready = survey.instances.iter().filter(|instance| instance.is_ready()).count();
     let can_test = |other: &InstanceStatus| {
@@ -112,16 +121,16 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
                 && instance.replaces_ready_on.is_none()
                 && (instance.phase != Phase::Waiting || instance.crashes > 0))
     };
-    if matches!(state, RolloutState::Rolling | RolloutState::Canary)
-        && let Some(failure) = survey
-            .instances
-            .iter()
-            .filter(|instance| !is_excused(instance))
-            .find_map(|instance| failure_of(cx, job, instance))
-    {
-        fail_rollout(cx, job, failure);
-        return true;
+
+    if matches!(state, RolloutState::Rolling | RolloutState::Canary) {
+        for instance in survey.instances.iter().filter(|instance| !is_excused(instance)) {
+            if let Some(failure) = failure_of(cx, job, instance) {
+                fail_rollout(cx, job, failure);
+                return true;
+            }
+        }
     }
+
     let is_updated = |index: &u32| {
         let slot = || survey.instances_at(*index);
         slot().all(|instance| !instance.outdated) && slot().any(|instance| instance.healthy)
@@ -132,6 +141,7 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
         targets().all(|index| is_updated(index) || survey.instances_at(*index).any(is_excused))
             && (targets().next().is_none() || targets().any(is_updated))
     };
+
     match state {
         RolloutState::Rolling if !promoted && are_targets_updated() => {
             update_service(cx, job, |service| service.rollout.state = RolloutState::Canary);
@@ -148,10 +158,12 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
 }
 
 fn failure_of(cx: &Change<'_>, job: JobHandle, instance: &InstanceStatus) -> Option<RolloutFailure> {
-    let health = || cx.state.tables.health().get(&instance.attempt?);
-    let problem = if instance.outdated || instance.is_draining() || instance.is_ready() {
+    if instance.outdated || instance.is_draining() || instance.is_ready() {
         return None;
-    } else if instance.crashes >= CRASHES_MAX {
+    }
+
+    let health = || cx.state.tables.health().get(&instance.attempt?);
+    let problem = if instance.crashes >= CRASHES_MAX {
         let exit = last_exit(cx.state, instance.run)?;
         let exit = if exit.is_success() { "exit code 0".to_owned() } else { exit.to_string() };
         format!("exited {} times in a row, most recently with {exit}", instance.crashes)
@@ -165,6 +177,7 @@ fn failure_of(cx: &Change<'_>, job: JobHandle, instance: &InstanceStatus) -> Opt
     } else {
         "could not be placed; add capacity or quota, or set `update.overlap: false`".to_owned()
     };
+
     let reason = format!("{}-{} {problem}", cx.state.job(job).name, instance.index);
     Some(RolloutFailure { run: cx.state.run(instance.run).id, reason })
 }
@@ -177,6 +190,7 @@ fn fail_rollout(cx: &mut Change<'_>, job: JobHandle, mut failure: RolloutFailure
         update_policy(cx, job).auto_revert
             && !has_same_task(cx.state.spec(stable.spec), cx.state.spec(current))
     });
+
     let mut reverted = false;
     if let Some(stable) = target {
         let spec = Arc::clone(cx.state.spec(stable.spec));
@@ -187,16 +201,11 @@ fn fail_rollout(cx: &mut Change<'_>, job: JobHandle, mut failure: RolloutFailure
         }
         cx.actor = actor;
     }
-    notifications::notify(
-        cx,
-        job,
-        &NotificationEvent::UpdateFailed {
-            run: failure.run,
-            version,
-            reason: failure.reason.clone(),
-            reverted,
-        },
-    );
+
+    let reason = failure.reason.clone();
+    let event = NotificationEvent::UpdateFailed { run: failure.run, version, reason, reverted };
+    notifications::notify(cx, job, &event);
+
     let state = if reverted { RolloutState::Reverting } else { RolloutState::Paused };
     let promoted = reverted || rollout.promoted;
     update_service(cx, job, |service| {
@@ -219,6 +228,7 @@ pub(super) fn submit_again(
         name: name.clone(),
         ..with_current_scale(spec, cx.state.spec(job.spec))
     });
+
     let conflict = match spec.service.as_ref().map(|service| &service.replicas) {
         Some(Replicas::Fixed(count)) => spec.tasks[0].replicas_error(*count),
         Some(Replicas::Auto(_)) => spec.validate().err().map(|violation| violation.to_string()),
@@ -227,6 +237,7 @@ pub(super) fn submit_again(
     if let Some(conflict) = conflict {
         return Err(Rejection::Invalid(format!("that version cannot run at the current scale: {conflict}")));
     }
+
     runs::submit(cx, Submit { tenant, job: name, spec: Some(spec), note, ..Submit::default() })
 }
 
@@ -236,13 +247,18 @@ fn finish_rollout(cx: &mut Change<'_>, job: JobHandle, state: RolloutState) {
     let before = cx.state.service(job).and_then(|service| service.stable);
     let replaced =
         before.filter(|before| !has_same_task(cx.state.spec(before.spec), cx.state.spec(current.spec)));
+
     runs::retain_spec(cx.state, current.spec);
     update_service(cx, job, |service| {
         service.stable = Some(current);
         service.previous = replaced.map(|release| release.version).or(service.previous);
-        (service.rollout.state, service.rollout.promoted) = (state, true);
-        service.rollout.failure.take_if(|_| state == RolloutState::Done);
+        service.rollout.state = state;
+        service.rollout.promoted = true;
+        if state == RolloutState::Done {
+            service.rollout.failure = None;
+        }
     });
+
     if let Some(before) = before {
         runs::release_spec(cx.state, before.spec);
     }

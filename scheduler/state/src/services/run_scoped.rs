@@ -51,6 +51,7 @@ pub(crate) fn service_failure(state: &State, run: &Run, step: &Step) -> Option<E
     if required.any(|service| service.was_ready && service.first_failure.is_some()) {
         return Some(EndReason::UpstreamFailed);
     }
+
     let has_failed = step.state == StepState::Open && step.first_failure.is_some();
     (has_failed && state.task_spec(step).service.is_some())
         .then(|| EndReason::Cancelled("the service's failure".into()))
@@ -66,7 +67,10 @@ pub(crate) fn check_services_fit(
     let tasks = (0u16..).zip(&spec.tasks).map(|(at, task)| (task, services.used_by([at])));
     for (task, used) in tasks.filter(|(_, used)| *used != ServiceSet::default()).take(CHECKED_USERS_MAX) {
         let mut needed = Footprint::of(task);
-        services.members(used).for_each(|at| needed.include(&Footprint::of(&spec.tasks[usize::from(at)])));
+        for at in services.members(used) {
+            needed.include(&Footprint::of(&spec.tasks[usize::from(at)]));
+        }
+
         if let Some(excess) = Quota::of(state, tenant).cannot_hold(&needed) {
             return Err(Rejection::Invalid(format!(
                 "task `{}` and the services that it uses need {} {} together, but tenant `{}` is limited to {}; \
@@ -90,6 +94,7 @@ pub(crate) fn service_rival(state: &State, run: &Run, reads: &mut usize) -> Opti
     if run.is_forced_start() || matches!(run.cause, RunCause::Parent { .. }) {
         return None;
     }
+
     let tenant = state.job(run.job).tenant;
     let jobs =
         state.index.jobs().range((tenant, String::new())..).take_while(|((owner, _), _)| *owner == tenant);
@@ -101,6 +106,8 @@ pub(crate) fn service_rival(state: &State, run: &Run, reads: &mut usize) -> Opti
             runs.extend(state.index.running_runs_of(*job).map(|other| state.run(other)));
         }
     }
+
+    // Add up the services of these runs, and find the largest task that uses any of them.
     let mut needed = Footprint::default();
     let mut largest_user = Footprint::default();
     let mut rival = None;
@@ -110,24 +117,31 @@ pub(crate) fn service_rival(state: &State, run: &Run, reads: &mut usize) -> Opti
         let steps =
             services.map_or(&[0][..], RunServices::positions).iter().map(|at| state.step(other.step(*at)));
         *reads += steps.len();
-        for task in steps
-            .filter(|step| !step.is_ended())
-            .map(|step| state.task_spec(step))
-            .filter(|task| task.service.is_some())
-        {
+
+        for step in steps.filter(|step| !step.is_ended()) {
+            let task = state.task_spec(step);
+            if task.service.is_none() {
+                continue;
+            }
+
             *reads += 4 * task.resources.len();
             needed.include(&Footprint::of(task));
             if let Some(services) = services {
                 largest_user.cover(&services.largest_user);
-                rival = rival.or((other.id != run.id).then_some(other.id));
+                if rival.is_none() && other.id != run.id {
+                    rival = Some(other.id);
+                }
             }
         }
     }
+
     needed.include(&largest_user);
     *reads += state.tables.nodes().len();
-    rival.filter(|_| {
-        Quota::of(state, tenant).cannot_hold(&needed).is_some() || exceeds_cluster(state, &needed)
-    })
+
+    let rival = rival?;
+    let lacks_room =
+        Quota::of(state, tenant).cannot_hold(&needed).is_some() || exceeds_cluster(state, &needed);
+    lacks_room.then_some(rival)
 }
 
 /// Returns true if the cluster is too small for a footprint, and has no pool that could grow.

@@ -85,6 +85,7 @@ impl Survey {
             compared: RefCell::default(),
             lacks_nodes: OnceCell::new(),
         };
+
         let mut indexes = surveyor.wanted_indexes();
         let nodes_left_out = indexes.split_off(&REPLICAS_MAX).len();
         let mut indexes = Vec::from_iter(indexes);
@@ -95,12 +96,14 @@ impl Survey {
             .zip(indexes)
             .map(|(position, (index, node))| (index, surveyor.slot(position, index, node)))
             .collect();
+
         let instances = state.instances_of(job).map(|(index, run, record)| {
             let status = surveyor.observe(index, run, record);
             let due = slots.get(&index).and_then(|slot| surveyor.due(&status, record, slot));
             InstanceStatus { due, ..status }
         });
         let instances: Vec<InstanceStatus> = instances.collect();
+
         let reads = surveyor.reads.get() + READS_PER_INSTANCE * (slots.len() + instances.len());
         let has_data = instances
             .iter()
@@ -135,6 +138,20 @@ impl Survey {
     }
 }
 
+/// The order in which indexes are chosen as canaries.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum CanaryRank {
+    /// The index already runs the current version.
+    Current,
+    /// It runs neither the current nor the stable version, like the canary of a superseded update.
+    Superseded,
+    Stable,
+    Leader,
+    /// It waits for a node, so it cannot test a version.
+    Stranded,
+}
+
+/// Builds a [`Survey`], and tracks its cost and its earliest deadline on the way.
 struct Surveyor<'a> {
     state: &'a State,
     job: JobHandle,
@@ -185,6 +202,7 @@ impl Surveyor<'_> {
         if !is_per_node(self.spec) {
             return self.service.indexes().map(|index| (index, None)).collect();
         }
+
         let mut indexes = BTreeMap::new();
         let mut taken = BTreeSet::new();
         let mut placed = BTreeSet::new();
@@ -196,16 +214,19 @@ impl Surveyor<'_> {
                 task_of_instance(state, run).is_some() || state.kept_nodes(run.first_step).contains(node)
             }));
         }
+
+        // A node keeps the index of its instance, and a node without one gets the lowest free index.
         self.charge(READS_PER_NODE * state.tables.nodes().len());
         let mut free = (0..u32::MAX).filter(|index| !taken.contains(index));
-        let nodes = state
-            .tables
-            .nodes()
-            .iter()
-            .filter(|(handle, node)| self.wants_node(*handle, node, placed.contains(handle)));
-        nodes
-            .filter_map(|(node, _)| Some((indexes.get(&node).copied().or_else(|| free.next())?, Some(node))))
-            .collect()
+        let mut wanted = BTreeMap::new();
+        for (handle, node) in state.tables.nodes().iter() {
+            if self.wants_node(handle, node, placed.contains(&handle))
+                && let Some(index) = indexes.get(&handle).copied().or_else(|| free.next())
+            {
+                wanted.insert(index, Some(handle));
+            }
+        }
+        wanted
     }
 
     /// Returns true if a node should have an instance of a `per_node` service.
@@ -249,12 +270,15 @@ impl Surveyor<'_> {
         let state = self.state;
         let is_out =
             |node| state.tables.nodes().get(node).is_none_or(|node| node.unschedulable_reason().is_some());
+
         let affinities = state.affinities(state.step(run.first_step));
         let home = record.node.or_else(|| affinities.iter().find_map(|affinity| affinity.home()));
         if let Some(node) = home {
             return is_out(node) && !state.may_restart_on(state.step(run.first_step), node);
         }
-        if let Some(node) = record.replaces_ready_on.filter(|_| task_of_instance(state, run).is_none())
+
+        if let Some(node) = record.replaces_ready_on
+            && task_of_instance(state, run).is_none()
             && !self.runs_release_on(node, run.spec)
         {
             return self.is_closed(node);
@@ -283,9 +307,7 @@ impl Surveyor<'_> {
         })
     }
 
-    /// Orders indexes for the choice of canaries. A canary stays one, unless it waits for a node. Otherwise the canaries of a
-    /// superseded update are first, and the leader is last but for those that wait for a node.
-    fn canary_rank(&self, index: u32) -> u8 {
+    fn canary_rank(&self, index: u32) -> CanaryRank {
         self.charge(READS_PER_INSTANCE);
         let newest = runs_of_index(self.state, self.job, index).last().map(|run| self.state.run(run));
         let runs = |release: Release| newest.is_some_and(|run| self.has_same_task(run.spec, release.spec));
@@ -293,34 +315,39 @@ impl Surveyor<'_> {
         let has_proven = instances_in(self.state, self.job, index..=index)
             .last()
             .is_some_and(|(.., record)| record.proven);
-        if !(runs(self.current) && has_proven)
-            && instances_in(self.state, self.job, index..=index).any(is_stranded)
-        {
-            4
+        let has_proven_current = runs(self.current) && has_proven;
+
+        if !has_proven_current && instances_in(self.state, self.job, index..=index).any(is_stranded) {
+            CanaryRank::Stranded
         } else if runs(self.current) {
-            0
+            CanaryRank::Current
         } else if self.leader.is_some_and(|leader| leader.cause.instance_index() == Some(index)) {
-            3
+            CanaryRank::Leader
         } else if self.service.stable.is_some_and(runs) {
-            2
+            CanaryRank::Stable
         } else {
-            1
+            CanaryRank::Superseded
         }
     }
 
+    /// Chooses the release for an index. `position` is its place in the order of [`CanaryRank`].
     fn slot(&self, position: u32, index: u32, node: Option<NodeHandle>) -> Slot {
         let rollout = &self.service.rollout;
         let is_paused = rollout.state == RolloutState::Paused;
         if !is_paused && (rollout.promoted || position < self.policy.update.canary) {
             return Slot { release: self.current, node, is_updated: true };
         }
+
         let mut runs = runs_of_index(self.state, self.job, index).map(|run| self.state.run(run));
         let own =
             runs.find(|run| !is_draining(run)).map(|run| Release { version: run.version, spec: run.spec });
+
         // The failed version may have written files that the stable one cannot read.
-        let stable = self.service.stable.filter(|_| !(is_paused && self.spec.tasks[0].writes_volume()));
+        let has_newer_files = is_paused && self.spec.tasks[0].writes_volume();
+        let stable = if has_newer_files { None } else { self.service.stable };
         let stable = stable
             .filter(|stable| self.state.spec(stable.spec).tasks[0].replicas_error(position + 1).is_none());
+
         let earlier = own.or(stable).filter(|release| !self.has_same_task(release.spec, self.current.spec));
         Slot { release: earlier.unwrap_or(self.current), node, is_updated: false }
     }
@@ -344,6 +371,7 @@ impl Surveyor<'_> {
             |duration: Millis| is_unplaced && self.has_passed(observed_since(state, since) + duration);
         let start_timeout =
             spec.tasks[0].service.as_ref().map_or(Millis(0), |service| service.health.start_timeout);
+
         let is_tied = self.is_tied(run, record);
         let has_place = || {
             state.kept_nodes(run.first_step).iter().any(|&node| {
@@ -352,6 +380,7 @@ impl Surveyor<'_> {
         };
         let lacks_room = (has_waited(PLACEMENT_WAIT) && !has_place())
             || (phase == Phase::Waiting && task.is_some_and(|task| self.cannot_restart(task)));
+
         let is_lost = host.is_some_and(|host| host.state != NodeState::Ready);
         let is_cut_off = is_tied
             && host.is_some_and(|host| {
@@ -362,9 +391,11 @@ impl Surveyor<'_> {
         let stranded = (is_lost && (!may_abandon || self.in_maintenance()))
             || is_cut_off
             || (lacks_room && self.waits_for_node(run, record));
+
         let task_handle = task.map(|_| state.step(run.first_step).first_task);
         let crashes = task_handle.map_or(0, |task| state.crashes(task));
         let crashes = if crashes > 0 && is_ready_for(Restart::RESET_AFTER) { 0 } else { crashes };
+
         let overdue = match attempt {
             Some(attempt) if matches!(phase, Phase::Starting | Phase::Unready) => {
                 // Otherwise, an instance whose readiness flaps could hold up an update forever.
@@ -376,11 +407,16 @@ impl Surveyor<'_> {
             }
             Some(_) => false,
             None => {
-                record.replaces_ready_on.is_some() && !stranded && has_waited(CAPACITY_WAIT + start_timeout)
-// While its predecessor serves, it can wait for the missing room.
-&& !(predecessor(state, handle).is_some() && self.lacks_nodes())
+                let is_late = record.replaces_ready_on.is_some()
+                    && !stranded
+                    && has_waited(CAPACITY_WAIT + start_timeout);
+
+                // While its predecessor serves, an instance can wait for a node to return.
+                let may_wait = || predecessor(state, handle).is_some() && self.lacks_nodes();
+                is_late && !may_wait()
             }
         };
+
         let may_share =
             self.policy.update.overlap && may_run_twice && spec.tasks[0].overlap_conflict().is_none();
         let outdated = record.unknown_spec || !self.has_same_task(run.spec, self.current.spec);
@@ -394,6 +430,7 @@ impl Surveyor<'_> {
             && is_failing
             && self.service.stable.is_some_and(|stable| self.has_same_task(run.spec, stable.spec));
         let is_successor = is_unplaced && predecessor(state, handle).is_some();
+
         InstanceStatus {
             run: handle,
             index,
@@ -410,7 +447,7 @@ impl Surveyor<'_> {
             hold: None,
             stranded,
             stalled: is_lost || lacks_room || is_failing || is_slow_repair,
-            replaces_ready_on: record.replaces_ready_on.filter(|_| !fails_anyway),
+            replaces_ready_on: if fails_anyway { None } else { record.replaces_ready_on },
             proven: record.proven,
             overdue,
             may_overlap: may_abandon
@@ -429,6 +466,7 @@ impl Surveyor<'_> {
             Some(Task { state: TaskState::Backoff { .. }, .. }) => return Phase::Backoff,
             Some(_) | None => return Phase::Waiting,
         };
+
         if state.is_ready(attempt) {
             Phase::Ready
         } else if state.node(state.attempt(attempt).node).state != NodeState::Ready {
@@ -450,11 +488,14 @@ impl Surveyor<'_> {
     fn lacks_quota(&self, run: &Run) -> bool {
         let state = self.state;
         self.expire_at(self.now + POLL);
+
         // If no node is connected, the servers are the ones that are cut off, and more quota would not help.
-        state.connected_nodes() > 0
-            && Quota::of(state, state.job(self.job).tenant)
-                .excess(state.claim_of(state.step(run.first_step)), 1)
-                .is_some()
+        if state.connected_nodes() == 0 {
+            return false;
+        }
+
+        let claim = state.claim_of(state.step(run.first_step));
+        Quota::of(state, state.job(self.job).tenant).excess(claim, 1).is_some()
     }
 
     /// Returns why an instance should be replaced.
@@ -473,6 +514,7 @@ impl Surveyor<'_> {
             }
             Phase::Waiting | Phase::Starting | Phase::Ready | Phase::Unready | Phase::Backoff => {}
         }
+
         let host = status.node.map(|node| state.node(node));
         let is_closed = status.node.is_some_and(|node| self.is_closed(node));
         let must_leave = record.node.is_none() && host.is_some_and(|host| host.is_draining());
@@ -480,6 +522,7 @@ impl Surveyor<'_> {
             // A successor could not start, so only a drain justifies stopping the instance.
             return must_leave.then_some(ReplaceCause::Drain);
         }
+
         let health = status.attempt.and_then(|attempt| state.tables.health().get(&attempt));
         let is_old = |age: Millis| self.is_old(run, age);
         let causes = [
@@ -516,10 +559,12 @@ impl Surveyor<'_> {
         let has_aged = |run: &Run| {
             self.has_passed(run.created + age + Millis(age.0 / AGE_JITTER_DIVISOR).jitter(run.id.0))
         };
-        has_aged(run)
-            || self
-                .leader
-                .is_some_and(|leader| run.created < leader.created + Millis(age.0 / 2) && has_aged(leader))
+        if has_aged(run) {
+            return true;
+        }
+
+        let Some(leader) = self.leader else { return false };
+        run.created < leader.created + Millis(age.0 / 2) && has_aged(leader)
     }
 
     fn in_maintenance(&self) -> bool {

@@ -32,6 +32,7 @@ pub(crate) fn add_batch(
     runs::check_runnable(cx.state, job)?;
     let tenant = cx.state.job(job).tenant;
     let job = cx.state.job(job).name.clone();
+
     let limit = match work {
         BatchWork::Backfill(_) => BACKFILLS_MAX,
         BatchWork::Repair(_) => REPAIRS_MAX,
@@ -45,7 +46,9 @@ pub(crate) fn add_batch(
         let what = format!("unfinished {}s per tenant and its group (see `berth batch list`)", work.as_str());
         return Err(Rejection::Full { what, limit: limit as u64 });
     }
+
     evict_old_batches(cx);
+
     cx.state.tables.header.next.batch += 1;
     let id = cx.state.tables.header.next.batch;
     let by = cx.actor.clone();
@@ -66,6 +69,7 @@ pub(crate) fn control_batch(cx: &mut Change<'_>, id: u64, action: BatchAction) -
     let job = batch.backfill().map(|backfill| cx.state.tables.jobs().get(backfill.job));
     let invalid =
         |cause: &str| Err(Rejection::Invalid(format!("cannot {} batch {id}: {cause}", action.as_str())));
+
     match (batch.state, action) {
         (BatchState::Succeeded, _) if action != BatchAction::Cancel || !has_downstream_runs() => {
             return invalid("it has already succeeded");
@@ -112,11 +116,13 @@ pub(crate) fn advance_batch(cx: &mut Change<'_>, id: u64) {
     let Some(batch) = cx.state.tables.batches().get(&id).filter(|batch| batch.ended.is_none()) else {
         return;
     };
+
     let batch = batch.clone();
     let job = cx.state.job_named(batch.tenant, &batch.job);
     if runs::postpone_if_full(cx, batch.tenant, job, PostponedWork::Batch(id)) {
         return;
     }
+
     let state = match &batch.work {
         BatchWork::Backfill(backfill) => advance_backfill(cx, id, &batch, backfill),
         BatchWork::Repair(_) => hooks::advance_repair(cx, id, &batch),
@@ -128,14 +134,18 @@ pub(super) fn set_batch_state(cx: &mut Change<'_>, id: u64, state: BatchState) {
     let Some(before) = cx.state.tables.batches().get(&id).filter(|batch| batch.state != state) else {
         return;
     };
+
     let has_ended = match state {
         BatchState::Succeeded | BatchState::Cancelled => true,
         // A failed repair stays open, because it continues by itself once its failed windows are rebuilt.
         BatchState::Failed => before.backfill().is_some(),
         BatchState::Running | BatchState::Waiting | BatchState::Paused => false,
     };
+
     let batch = Batch { state, ended: has_ended.then_some(cx.now), ..before.clone() };
-    if let Some(repair) = batch.repair().filter(|_| has_ended || state == BatchState::Failed) {
+    if let Some(repair) = batch.repair()
+        && (has_ended || state == BatchState::Failed)
+    {
         hooks::notify_repair_ended(cx, id, state, repair);
     }
     tables::batches::insert(cx.state, id, batch);
@@ -145,8 +155,11 @@ fn wake_runs_of_batch(cx: &mut Change<'_>, id: u64) {
     if let Some(job) = job_of_backfill(cx, id) {
         return runs::wake_runs(cx, job, ALL_DATES, |run| run.cause.batch() == Some(id));
     }
+
     let runs: Vec<RunHandle> = hooks::runs_of_repair(cx.state, id).collect();
-    runs.into_iter().for_each(|run| cx.enqueue_work(WorkItem::Admit(run)));
+    for run in runs {
+        cx.enqueue_work(WorkItem::Admit(run));
+    }
 }
 
 fn cancel_runs_of_batch(cx: &mut Change<'_>, id: u64) {
@@ -158,6 +171,7 @@ fn cancel_runs_of_batch(cx: &mut Change<'_>, id: u64) {
         }
         return;
     }
+
     for run in hooks::runs_of_repair(cx.state, id).collect::<Vec<_>>() {
         let job = cx.state.run(run).job;
         let only = run..RunHandle(run.0 + 1);
@@ -167,7 +181,11 @@ fn cancel_runs_of_batch(cx: &mut Change<'_>, id: u64) {
 
 /// Returns the jobs in which a backfill of this job can have caused runs. There are none if it no longer exists.
 fn jobs_downstream_of(cx: &Change<'_>, job: JobHandle) -> BTreeSet<JobHandle> {
-    cx.state.tables.jobs().get(job).map(|_| runs::descendants(cx.state, job)).unwrap_or_default()
+    if cx.state.tables.jobs().get(job).is_none() {
+        return BTreeSet::new();
+    }
+
+    runs::descendants(cx.state, job)
 }
 
 fn job_of_backfill(cx: &Change<'_>, id: u64) -> Option<JobHandle> {
@@ -182,16 +200,18 @@ fn evict_old_batches(cx: &mut Change<'_>) {
     let finished = || tables.batches().iter().filter(|(_, batch)| batch.ended.is_some());
     let weight =
         |batch: &Batch| BATCH_WEIGHT + batch.backfill().map_or(0, |backfill| backfill.dates.len() as u64);
+
     // This upper bound usually saves counting the windows of each repair.
-    if finished().map(|(_, batch)| weight(batch)).sum::<u64>() + tables.rebuilds().len() as u64
-        <= RETAINED_MAX
-    {
+    let batches_weight: u64 = finished().map(|(_, batch)| weight(batch)).sum();
+    if batches_weight + tables.rebuilds().len() as u64 <= RETAINED_MAX {
         return;
     }
+
     let mut cache = FairCache::default();
     for (&id, batch) in finished() {
         cache.insert(&quotas, Some(batch.tenant), id, weight(batch) + cx.state.rebuilds(id).count() as u64);
     }
+
     while let Some(id) = cache.victim(RETAINED_MAX)
         && let Some(batch) = tables::batches::remove(cx.state, &id)
     {

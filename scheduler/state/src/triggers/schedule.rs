@@ -42,13 +42,15 @@ pub(crate) fn begin_schedule(
     // A template's schedule fires only in its instances, and that of a draft only once it is applied.
     let is_inactive = cx.state.is_template(job) || cx.state.job(job).draft;
     let schedule = if is_inactive { None } else { schedule };
+
     runs::update_schedule(cx, job, |job| {
         job.generation += 1;
         let generation = job.generation;
         let left = job.suspended_count.take();
         job.cursor = schedule.map(|schedule| {
             let left = left.or(schedule.count);
-            Cursor { generation, last, next: Some(last).filter(|_| left != Some(0)), remaining: left }
+            let next = if left == Some(0) { None } else { Some(last) };
+            Cursor { generation, last, next, remaining: left }
         });
     });
 }
@@ -67,16 +69,20 @@ pub(crate) fn fire_all(cx: &mut Change<'_>, fires: Vec<Fire>) -> Reply {
 }
 
 fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
-    let Some(job) = cx.state.tables.jobs().get(fire.job).filter(|_| cx.has_budget()) else {
+    if !cx.has_budget() {
         return false;
-    };
+    }
+
+    let Some(job) = cx.state.tables.jobs().get(fire.job) else { return false };
     if let Some(at) = job.superseded.iter().position(|old| matches_cursor(&fire, old.generation, old.last)) {
         return fire_superseded(cx, fire, at);
     }
+
     let Some(cursor) = job.cursor else { return false };
     if !matches_cursor(&fire, cursor.generation, cursor.last) && !is_injected(Bug::FireWithoutCompare) {
         return false;
     }
+
     let mut last = cursor.last;
     let mut next = fire.next;
     let mut left = cursor.remaining;
@@ -91,6 +97,7 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
             next = Some(if decision.count > 1 { last } else { decision.due() });
             break;
         }
+
         last = decision.logical_date;
         left = left.map(|left| left.saturating_sub(decision.count));
         if let Some(decision) = without_fired(cx, fire.job, decision, before) {
@@ -98,7 +105,12 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
         }
         before = decision.logical_date;
     }
-    let next = next.filter(|_| left != Some(0));
+
+    // The schedule has used up its `count`.
+    if left == Some(0) {
+        next = None;
+    }
+
     runs::update_schedule(cx, fire.job, |job| {
         job.cursor = Some(Cursor { last, next, remaining: left, ..cursor })
     });
@@ -118,6 +130,7 @@ fn without_fired(
     if cx.state.restore().is_none() && cx.state.tables.header.clock.rewound == Millis(0) {
         return Some(decision);
     }
+
     let has_fired = |logical_date| has_fired(cx.state, job, logical_date);
     let earlier = cx.state.tables.outcomes().range((job, before)..(job, decision.logical_date));
     let fired = earlier.filter(|((_, at), _)| *at > before && has_fired(*at)).count();
@@ -139,6 +152,7 @@ fn fire_superseded(cx: &mut Change<'_>, fire: Fire, at: usize) -> bool {
             next = Some(until);
             break;
         }
+
         let before = std::mem::replace(&mut last, logical_date);
         let Some(decision) = without_fired(cx, fire.job, decision, before) else {
             continue;
@@ -147,6 +161,7 @@ fn fire_superseded(cx: &mut Change<'_>, fire: Fire, at: usize) -> bool {
         let skip = if runs { decision.skip } else { Some(SkipReason::Superseded) };
         decide(cx, fire.job, fire.generation, FireDecision { skip, ..decision }, following);
     }
+
     runs::update_schedule(cx, fire.job, |job| match next {
         Some(next) if next <= until => job.superseded[at].last = last,
         _ => drop(job.superseded.remove(at)),
@@ -172,8 +187,13 @@ fn decide(
     let FireDecision { logical_date, skip, count, moved_to } = decision;
     let may_have_fired = cx.state.restore().is_some_and(|restore| restore.skips(decision.due()));
     let skip = if may_have_fired { Some(SkipReason::Promotion) } else { skip };
+
     let request = RunRequest { moved_to, ..RunRequest::new(RunCause::Schedule { generation }, logical_date) };
-    let requested = skip.map_or_else(|| request_scheduled_run(cx, job, request, following), Err);
+    let requested = match skip {
+        Some(reason) => Err(reason),
+        None => request_scheduled_run(cx, job, request, following),
+    };
+
     // A manual run or a backfill may already have a run for this date.
     if let (Err(reason), DateStatus::Missing) = (requested, cx.state.date_status(job, logical_date)) {
         runs::record_skip(cx, job, logical_date, reason, count);
@@ -190,11 +210,13 @@ fn request_scheduled_run(
     runs::check_run_capacity(cx, job).map_err(|_| SkipReason::Full)?;
     let start = request.moved_to.unwrap_or(request.logical_date)
         + jitter_delay(cx, job, request.logical_date, following);
-    let not_before = Some(start).filter(|start| *start > cx.now);
+    let not_before = (start > cx.now).then_some(start);
+
     // Admission skips a date that has succeeded, so no other run has to make way for it.
     if not_before.is_none() && cx.state.date_status(job, request.logical_date) != DateStatus::Succeeded {
         runs::apply_overlap_policy(cx, job, runs::existing_runs(cx).end)?;
     }
+
     runs::request_run(cx, job, RunRequest { not_before, ..request });
     Ok(())
 }
@@ -212,9 +234,11 @@ fn jitter_delay(
     let Some(jitter) = schedule.map(|schedule| schedule.jitter).filter(|jitter| jitter.0 > 0) else {
         return Millis(0);
     };
+
     let longest = following.map_or(jitter, |following| jitter.min(following.since(logical_date)));
     let seed = run_id(cx.state, job, RunCause::Schedule { generation: 0 }, Timestamp(0));
-    Millis(longest.0.saturating_mul(Millis(STEPS - 1).jitter(seed.0).0) / STEPS)
+    let steps = Millis(STEPS - 1).jitter(seed.0).0;
+    Millis(longest.0.saturating_mul(steps) / STEPS)
 }
 
 /// Returns true if a job's schedule has created a run for this time.

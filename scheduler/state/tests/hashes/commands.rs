@@ -1,3 +1,5 @@
+//! Hash examples for commands. Each name identifies an entry of the golden file.
+
 use std::sync::Arc;
 
 use berth_types::blob::Blob;
@@ -22,6 +24,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let limit = [("cpu".into(), 3), ("memory".into(), 4)].into();
     let spec = Some(Arc::new(specs::a_job()));
     let drain = DrainRequest { stop_after: Some(Millis(5)), force: false };
+
     let commands = [
         (
             "apply-tenant",
@@ -139,6 +142,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
             }),
         ),
     ];
+
     for (name, command) in commands {
         hashes.add(&format!("command {name}"), &command);
     }
@@ -154,12 +158,10 @@ fn tenant_with_notifications() -> TenantSpec {
 
 fn deliveries() -> Vec<Delivery> {
     let failed = DeliveryResult::Failed { error: "500".into(), wait: Millis(5) };
-    let results = [DeliveryResult::Delivered, failed];
-    (1..)
-        .map(NotificationHandle)
-        .zip(results)
-        .map(|(notification, result)| Delivery { notification, result })
-        .collect()
+    vec![
+        Delivery { notification: NotificationHandle(1), result: DeliveryResult::Delivered },
+        Delivery { notification: NotificationHandle(2), result: failed },
+    ]
 }
 
 fn placement(number: u64) -> Placement {
@@ -177,6 +179,7 @@ fn a_report() -> NodeReport {
         stopped: true,
         progress: None,
     };
+
     NodeReport {
         node: NodeHandle(1),
         epoch: NodeEpoch(2),

@@ -26,8 +26,14 @@ pub(crate) fn add(hashes: &mut Hashes) {
     commands(hashes);
     windows(hashes);
     batches(hashes);
+    trigger_events(hashes);
+    work_items(hashes);
+}
+
+fn trigger_events(hashes: &mut Hashes) {
     let at = Timestamp(1);
     let job = JobHandle(1);
+
     hashes.add("inbox", &EventQueue { first: 1, first_waiting: 2, next: 3, due: Some(at) });
     hashes.add(
         "trigger-event",
@@ -40,12 +46,18 @@ pub(crate) fn add(hashes: &mut Hashes) {
             run: Some(RunId(2)),
         },
     );
+
     hashes.add_all(
         "data-cause",
         &[RunCause::Inputs { at }, RunCause::Repair { id: 2, at }, RunCause::TriggerEvents { at }],
     );
     hashes.add_all("data-timer", &[Timer::WorkItems, Timer::EventQueue(job)]);
     hashes.add("inputs-wait", &RunWait::Inputs);
+}
+
+fn work_items(hashes: &mut Hashes) {
+    let at = Timestamp(1);
+    let job = JobHandle(1);
     let from = RevisionId { dataset: WINDOW.dataset, number: 2 };
     let wake = WorkItem::Wake { window: WINDOW, starts: true, from };
     let run = RunHandle(1);
@@ -63,6 +75,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         inherits_timezone: true,
     };
     let cancel = |cause| WorkItem::CancelRuns { job, from: run, until: RunHandle(2), cause };
+
     hashes.add_all(
         "work-item",
         &[
@@ -103,6 +116,7 @@ fn specs(hashes: &mut Hashes) {
         rebuilds: true,
     };
     hashes.add_all("data", &Size::ALL.map(data));
+
     let names = vec!["n".into()];
     let files = Some(template);
     hashes.add(
@@ -128,6 +142,7 @@ fn commands(hashes: &mut Hashes) {
         &Command::Repair(RepairRequest { windows, only_stale: true, max_parallel: 2, scope: SCOPE }),
     );
     hashes.add_all("steer", &BatchAction::ALL.map(|action| Command::ControlBatch { id: 1, action }));
+
     hashes.add(
         "emit",
         &Command::Emit(Emit { tenant: "t".into(), name: "n".into(), id: "i".into(), data: "d".into() }),
@@ -136,6 +151,7 @@ fn commands(hashes: &mut Hashes) {
         "data-facts",
         &ResolvedData { offsets: vec![(Timestamp(1), -2)], stores: vec![("c".into(), "s".into())] },
     );
+
     hashes.add_all(
         "data-reply",
         &[
@@ -169,6 +185,7 @@ fn windows(hashes: &mut Hashes) {
             queued: 7,
         },
     );
+
     let reads = vec![DatasetInput {
         uri: "u".into(),
         address: "a".into(),
@@ -179,6 +196,7 @@ fn windows(hashes: &mut Hashes) {
     let writes =
         vec![DatasetOutput { uri: "v".into(), address: "b".into(), readers: vec!["t".into()], shared: true }];
     hashes.add("recipe", &DatasetRevision { reads, writes });
+
     hashes.add("making", &TargetWindow { window: WINDOW, revision: 3, started: Some(begun) });
     hashes.add(
         "made",
@@ -192,8 +210,10 @@ fn windows(hashes: &mut Hashes) {
             data_version: DataVersion::of("more than eight"),
         },
     );
+
     let causes = [StaleCause::Input(WINDOW), StaleCause::Repair(1), StaleCause::Failed];
     hashes.add_all("stale", &causes.map(|cause| Stale { since: begun, cause }));
+
     let event = |trigger| {
         let outputs = vec!["o".into()];
         let what = "w".into();
@@ -227,11 +247,13 @@ fn batches(hashes: &mut Hashes) {
         work: BatchWork::Repair(Repair { dataset: WINDOW.dataset, from: 2, until: 3, scope: SCOPE }),
     };
     hashes.add_all("repair", &[Running, Waiting, Paused, Failed, Succeeded, Cancelled].map(repair));
+
     let dates =
         [DateState::Pending, DateState::Running, DateState::Succeeded, DateState::Skipped, DateState::Failed];
     let dates = Arc::new((1..).map(Timestamp).zip(dates).collect());
     let backfill = Backfill { job: JobHandle(1), dates, round: 2, rerun: true, no_downstream: true };
     hashes.add("backfill-batch", &BatchWork::Backfill(backfill));
+
     let states = [
         RebuildState::Waiting,
         RebuildState::Ready,

@@ -1,3 +1,5 @@
+//! Hash examples for the records of the core tables, and for replies. Each name identifies an entry of the golden file.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -27,20 +29,23 @@ pub(crate) const RUN_ID: RunId = RunId(0x1234_5678_9abc_def0_1122_3344_5566_7788
 pub(crate) const KEY: RequestId = RequestId(0x0fed_cba9_8765_4321_8877_6655_4433_2211);
 
 pub(crate) fn add(hashes: &mut Hashes) {
-    add_work(hashes);
+    add_jobs_and_runs(hashes);
+    add_steps_and_tasks(hashes);
     add_cluster(hashes);
     add_reasons(hashes);
     add_replies(hashes);
     add_tables(hashes);
 }
 
-fn add_work(hashes: &mut Hashes) {
+fn add_jobs_and_runs(hashes: &mut Hashes) {
     hashes.add("spec", &a_spec());
     hashes.add("job", &a_job());
     hashes.add("cursor", &a_cursor());
+
     hashes.add("outcome", &an_outcome());
     let kinds = [OutcomeKind::Run(RUN_ID), OutcomeKind::Skipped(SkipReason::Full)];
     hashes.add_all("outcome-kind", &kinds);
+
     hashes.add("run", &a_run());
     hashes.add("run repeated", &Run { retries: Some(Arc::new(run_retries())), ..a_run() });
     hashes.add_all(
@@ -63,11 +68,14 @@ fn add_work(hashes: &mut Hashes) {
             RootCause::TriggerEvents,
         ],
     );
+
     let until = RunWait::Until(Timestamp(1));
     hashes.add_all("run-wait", &[RunWait::Queued, until, RunWait::Interval, RunWait::Runs, RunWait::Paused]);
+
     let timezone = Some(Arc::new("Europe/Berlin".into()));
     hashes
         .add("latest-join", &LatestJoin { succeeded: 1, logical_date: Timestamp(2), timezone, ad_hoc: true });
+
     let ended = RunState::Ended { reason: EndReason::TimedOut, at: Timestamp(9) };
     hashes.add_all(
         "run-state",
@@ -79,6 +87,9 @@ fn add_work(hashes: &mut Hashes) {
     );
     hashes.add_all("files", &[FileLocation::Node(NodeHandle(4)), FileLocation::Shared("nfs".into())]);
     hashes.add("summary", &a_summary());
+}
+
+fn add_steps_and_tasks(hashes: &mut Hashes) {
     hashes.add("step", &a_step());
     hashes.add("step lacking-everywhere", &Step { missing_everywhere: true, ..a_step() });
     hashes.add("step done", &Step { done: 3, ..a_step() });
@@ -87,6 +98,7 @@ fn add_work(hashes: &mut Hashes) {
     let states =
         [StepState::Waiting, StepState::Open, StepState::Succeeded, StepState::Failed, StepState::Skipped];
     hashes.add_all("step-state", &states);
+
     hashes.add("task", &a_task());
     hashes.add("task after node failures", &Task { node_failures: 1, ..a_task() });
     hashes.add("task after an interrupted start", &Task { interrupted_starts: 1, ..a_task() });
@@ -94,10 +106,12 @@ fn add_work(hashes: &mut Hashes) {
     let backoff = TaskState::Backoff { until: Timestamp(9) };
     let ended = TaskState::Ended(EndReason::Succeeded);
     hashes.add_all("task-state", &[TaskState::Ready, TaskState::Live, backoff, ended]);
+
     hashes.add("attempt", &an_attempt());
     let stopping = AttemptState::Stopping(EndReason::Preempted);
     let ended = AttemptState::Ended { reason: EndReason::Preempted, at: Timestamp(9) };
     hashes.add_all("attempt-state", &[AttemptState::Starting, AttemptState::Running, stopping, ended]);
+
     hashes.add("previous none", &Previous::from(None));
     hashes.add("previous first", &Previous::from(Some(AttemptHandle(0))));
     hashes.add("usage", &a_usage());
@@ -107,6 +121,7 @@ fn add_work(hashes: &mut Hashes) {
 fn add_cluster(hashes: &mut Hashes) {
     hashes.add("tenant", &a_tenant());
     hashes.add("class", &a_class());
+
     hashes.add("node", &a_node());
     hashes.add("facts", &facts());
     hashes.add_all(
@@ -117,9 +132,11 @@ fn add_cluster(hashes: &mut Hashes) {
     let states = [NodeState::Ready, NodeState::Lost { at }, NodeState::Replaced { at }, NodeState::Dead];
     hashes.add_all("node-state", &states);
     hashes.add("drain", &a_drain());
+
     hashes.add_all("timer", &timers());
     hashes.add("timer compact", &Timer::CompactArray { step: StepHandle(1), from: 2 });
     hashes.add("timer forget-details", &Timer::ExpireDetails);
+
     let retention = Some(Retention { succeeded: Millis(1), failed: Millis(2), bytes: 3 });
     hashes.add("header keep", &Header { retention, ..a_header() });
     hashes.add("timer repeat", &Timer::RetryStep(StepHandle(1)));
@@ -138,6 +155,7 @@ fn add_reasons(hashes: &mut Hashes) {
         SkipReason::AlreadySucceeded,
     ];
     hashes.add_all("skipped", &skipped);
+
     let reasons = [
         EndReason::Succeeded,
         EndReason::FailedExit(-1),
@@ -169,6 +187,7 @@ fn add_replies(hashes: &mut Hashes) {
         Reply::Rejected(Rejection::KeyReused),
     ];
     hashes.add_all("reply", &replies);
+
     let [tenant, task, resource] = ["acme", "load", "cpu"].map(str::to_owned);
     let rejections = [
         Rejection::StaleTerm,
@@ -213,6 +232,7 @@ fn add_replies(hashes: &mut Hashes) {
         Rejection::UnknownSecret("db".into()),
     ];
     hashes.add_all("refusal", &rejections);
+
     let rejections = [
         Rejection::RunNotFinished(RUN_ID),
         Rejection::NothingFailed(RUN_ID),
@@ -228,6 +248,7 @@ fn add_replies(hashes: &mut Hashes) {
 fn add_tables(hashes: &mut Hashes) {
     let mut all = Tables::new();
     hashes.0.insert("tables empty".into(), all.hash());
+
     all.header = a_header();
     Fixture(&mut all).resources().insert(ResourceHandle(0), "cpu".into());
     Fixture(&mut all).classes().insert(ClassHandle(1), a_class());
@@ -248,6 +269,7 @@ fn add_tables(hashes: &mut Hashes) {
     }
     Fixture(&mut all).requests().insert(KEY, a_request());
     Fixture(&mut all).removed().insert(JournalId(12), RemovedNode { name: "n1".into(), at: Timestamp(13) });
+
     hashes.0.insert("tables full".into(), all.hash());
 }
 
@@ -569,6 +591,7 @@ fn a_header() -> Header {
     };
     let maintenance =
         Some(MaintenanceWindow { until: Timestamp(2), announced: Timestamp(3), started: Timestamp(1) });
+
     Header {
         restore: None,
         time: Timestamp(1),

@@ -39,6 +39,7 @@ impl Identify for TrustHeaders {
         let role: Role = header("role").ok_or(AuthError::NoToken)?.parse().unwrap();
         let Peer::Remote(caller) = from else { panic!("expected a remote peer: {from:?}") };
         assert!(caller.is_private());
+
         let scope = header("scope").map_or(Scope::Everything, Scope::Tenant);
         Ok(Caller {
             subject: "ann".into(),
@@ -74,11 +75,41 @@ impl Interceptor for TestCaller {
 const OPERATOR: TestCaller = TestCaller { role: "operator", scope: None };
 const ANN: TestCaller = TestCaller { role: "submitter", scope: Some("acme") };
 
+/// Each role, and the actions that it permits.
+const ROLES: [(&str, &[Action]); 6] = [
+    ("viewer", &[Action::Read]),
+    ("submitter", &[Action::Read, Action::Submit]),
+    ("admin", &[Action::Read, Action::Submit, Action::Manage]),
+    (
+        "operator",
+        &[
+            Action::Read,
+            Action::Submit,
+            Action::Manage,
+            Action::Operate,
+            Action::Serve,
+            Action::JoinNode,
+            Action::JoinServer,
+        ],
+    ),
+    ("node", &[Action::Serve, Action::JoinNode]),
+    ("server", &[Action::JoinServer]),
+];
+
 type CallerChannel = InterceptedService<Channel, TestCaller>;
 
 async fn cluster_with_test_auth() -> Cluster {
     let cluster = cluster_for(Arc::new(TrustHeaders)).await;
     wait_for_leader(&cluster).await;
+    cluster
+}
+
+/// Starts a cluster with Ann's tenant `acme`, and the tenant `other`, which she must not see.
+async fn cluster_with_two_tenants() -> Cluster {
+    let cluster = cluster_with_test_auth().await;
+    for tenant in ["acme", "other"] {
+        cluster.add_tenant(tenant).await;
+    }
     cluster
 }
 
@@ -91,6 +122,7 @@ impl Cluster {
     async fn call(&self, caller: TestCaller, method: &str) -> Result<(), Status> {
         let mut client = tonic::client::Grpc::new(self.channel_as(caller));
         client.ready().await.unwrap();
+
         let path = format!("/{method}").parse().unwrap();
         let codec = tonic_prost::ProstCodec::<(), ()>::default();
         let response = client.streaming(Request::new(tokio_stream::iter([()])), path, codec);
@@ -103,7 +135,7 @@ impl Cluster {
         TenantsClient::new(self.channel_as(OPERATOR)).apply(request).await.unwrap();
     }
 
-    /// Starts a run of a tenant's job and returns the run's id.
+    /// Starts a run of a tenant's job and returns the run's ID. `key` makes its idempotency key unique.
     async fn start(&self, caller: TestCaller, tenant: &str, key: u8) -> Result<String, Status> {
         let request = start_request(tenant, tenant, key);
         let submitted = JobsClient::new(self.channel_as(caller)).submit(request).await?;
@@ -319,29 +351,13 @@ async fn every_method_enforces_its_role() {
     let cluster = cluster_with_test_auth().await;
     let actions = BTreeMap::from_iter(METHODS.iter().copied());
     let empty_request_results = empty_request_results();
+
     let mut unexpected = BTreeMap::new();
     for method in all_methods() {
         let method = method.as_str();
-        for (role, allowed) in [
-            ("viewer", &[Action::Read][..]),
-            ("submitter", &[Action::Read, Action::Submit]),
-            ("admin", &[Action::Read, Action::Submit, Action::Manage]),
-            (
-                "operator",
-                &[
-                    Action::Read,
-                    Action::Submit,
-                    Action::Manage,
-                    Action::Operate,
-                    Action::Serve,
-                    Action::JoinNode,
-                    Action::JoinServer,
-                ],
-            ),
-            ("node", &[Action::Serve, Action::JoinNode]),
-            ("server", &[Action::JoinServer]),
-        ] {
+        for (role, allowed) in ROLES {
             let result = cluster.call(TestCaller { role, scope: None }, method).await;
+
             // The handlers of signed webhooks and sign-ins authenticate their callers, so these methods have
             // no entry in `actions` and ignore roles.
             let lacks_role = actions.get(method).is_some_and(|action| !allowed.contains(action));
@@ -352,6 +368,7 @@ async fn every_method_enforces_its_role() {
                 assert_eq!(failure(result), denied(), "{method} for a {role}");
                 continue;
             }
+
             let error = result.err().map(|error| {
                 assert_ne!(error.code(), Code::Unimplemented, "{method} for a {role}: {error}");
                 status::from_status(&error).map_or(ErrorCode::Unspecified, |detail| detail.error())
@@ -372,6 +389,7 @@ async fn rejects_unknown_methods_and_allows_health_and_reflection() {
         assert_eq!(rejected.code(), Code::Unimplemented, "{unknown}: {rejected}");
         assert!(rejected.message().contains(unknown), "expected the middleware's error: {rejected}");
     }
+
     // These methods work without an identified caller.
     let mut health = tonic_health::pb::health_client::HealthClient::new(cluster.channel.clone());
     health.check(tonic_health::pb::HealthCheckRequest::default()).await.unwrap();
@@ -401,10 +419,7 @@ async fn unset_tenant_is_that_of_the_spec_or_else_the_callers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn caller_cannot_see_other_tenants() {
-    let cluster = cluster_with_test_auth().await;
-    for tenant in ["acme", "other"] {
-        cluster.add_tenant(tenant).await;
-    }
+    let cluster = cluster_with_two_tenants().await;
     let own = cluster.start(ANN, "acme", 1).await.unwrap();
     let others = cluster.start(OPERATOR, "other", 2).await.unwrap();
     assert_tenant_isolation(&cluster).await;
@@ -412,22 +427,27 @@ async fn caller_cannot_see_other_tenants() {
     let mut runs = RunsClient::new(cluster.channel_as(ANN));
     let listed = runs.list(v1::ListRunsRequest::default()).await.unwrap().into_inner().runs;
     assert_eq!(listed.iter().map(|run| &run.id).collect::<Vec<_>>(), [&own]);
+
     let all =
         RunsClient::new(cluster.channel_as(OPERATOR)).list(v1::ListRunsRequest::default()).await.unwrap();
     assert_eq!(all.into_inner().runs.len(), 2);
-    let other_tenant = || "other".to_owned();
-    let list = v1::ListRunsRequest { tenant: other_tenant(), ..Default::default() };
+
+    let list = v1::ListRunsRequest { tenant: "other".into(), ..Default::default() };
     assert_eq!(failure(runs.list(list).await), denied());
 
-    for (run, tenant, result) in [(&others, "", no_such_run()), (&others, "other", denied())] {
-        let run = run.clone();
+    // Neither error reveals that the other tenant's run exists.
+    for (tenant, result) in [("", no_such_run()), ("other", denied())] {
+        let run = others.clone();
         let tenant = tenant.to_owned();
         let get = v1::GetRunRequest { run: run.clone(), tenant: tenant.clone(), ..Default::default() };
         assert_eq!(failure(runs.get(get).await), result);
+
         let tasks = v1::ListTasksRequest { run: run.clone(), tenant: tenant.clone(), ..Default::default() };
         assert_eq!(failure(runs.list_tasks(tasks).await), result);
+
         let watch = v1::WatchRunsRequest { run: run.clone(), tenant: tenant.clone(), ..Default::default() };
         assert_eq!(failure(runs.watch(watch).await.map(drop)), result);
+
         let logs = v1::ReadLogsRequest {
             run: run.clone(),
             tenant: tenant.clone(),
@@ -435,24 +455,25 @@ async fn caller_cannot_see_other_tenants() {
             ..Default::default()
         };
         assert_eq!(failure(LogsClient::new(cluster.channel_as(ANN)).read(logs).await.map(drop)), result);
+
         let cancel = v1::CancelRunRequest { run, tenant, ..Default::default() };
         assert_eq!(failure(runs.cancel(cancel).await), result);
     }
+
     assert_own_run_visible(&cluster, &own).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn caller_cannot_inspect_tasks_of_other_tenants() {
-    let cluster = cluster_with_test_auth().await;
-    for tenant in ["acme", "other"] {
-        cluster.add_tenant(tenant).await;
-    }
+    let cluster = cluster_with_two_tenants().await;
     let run = cluster.start(OPERATOR, "other", 1).await.unwrap();
+
     let mut tasks = TasksClient::new(cluster.channel_as(ANN));
     for (tenant, files_result) in [("", no_such_run()), ("other", denied())] {
         let task = Some(v1::TaskRef { run: run.clone(), tenant: tenant.into(), ..Default::default() });
         let files = v1::ReadFilesRequest { task: task.clone(), ..Default::default() };
         assert_eq!(failure(tasks.read_files(files).await.map(drop)), files_result);
+
         let open = v1::ExecOpen { task, command: vec!["true".into()], ..Default::default() };
         let input = v1::ExecInput { message: Some(v1::exec_input::Message::Open(open)) };
         assert_eq!(failure(tasks.exec(tokio_stream::iter([input])).await.map(drop)), no_such_run());
@@ -461,12 +482,10 @@ async fn caller_cannot_inspect_tasks_of_other_tenants() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_secrets_and_audit_events_are_tenant_isolated() {
-    let cluster = cluster_with_test_auth().await;
-    for tenant in ["acme", "other"] {
-        cluster.add_tenant(tenant).await;
-    }
+    let cluster = cluster_with_two_tenants().await;
     cluster.start(OPERATOR, "other", 1).await.unwrap();
     cluster.start(OPERATOR, "acme", 2).await.unwrap();
+
     let admin = TestCaller { role: "admin", scope: Some("acme") };
     let mut audit = AuditClient::new(cluster.channel_as(admin));
     let audit_events =
@@ -475,12 +494,14 @@ async fn tokens_secrets_and_audit_events_are_tenant_isolated() {
         !audit_events.is_empty() && audit_events.iter().all(|audit_event| audit_event.tenant == "acme"),
         "{audit_events:?}"
     );
+
     let mut tokens = TokensClient::new(cluster.channel_as(admin));
     let mut secrets = SecretsClient::new(cluster.channel_as(admin));
     for tenant in ["other", "nowhere"] {
         let name = || tenant.to_owned();
         let list = v1::ListAuditEventsRequest { tenant: name(), ..Default::default() };
         assert_eq!(failure(audit.list(list).await), denied());
+
         let list = v1::ListTokensRequest { tenant: name(), ..Default::default() };
         assert_eq!(failure(tokens.list(list).await), denied());
         let create =
@@ -488,6 +509,7 @@ async fn tokens_secrets_and_audit_events_are_tenant_isolated() {
         assert_eq!(failure(tokens.create(create).await), denied());
         let revoke = v1::RevokeTokenRequest { tenant: name(), name: "x".into(), ..Default::default() };
         assert_eq!(failure(tokens.revoke(revoke).await), denied());
+
         let list = v1::ListSecretsRequest { tenant: name(), ..Default::default() };
         assert_eq!(failure(secrets.list(list).await), denied());
         let set = v1::SetSecretRequest {
@@ -500,6 +522,7 @@ async fn tokens_secrets_and_audit_events_are_tenant_isolated() {
         let delete = v1::DeleteSecretRequest { tenant: name(), name: "x".into(), ..Default::default() };
         assert_eq!(failure(secrets.delete(delete).await), denied());
     }
+
     // Only operators can create cluster-wide tokens.
     let create = v1::CreateTokenRequest { name: "x".into(), role: 1, ..Default::default() };
     assert_eq!(failure(tokens.create(create).await), denied());
@@ -509,11 +532,14 @@ async fn assert_own_run_visible(cluster: &Cluster, own: &str) {
     let mut runs = RunsClient::new(cluster.channel_as(ANN));
     let get = v1::GetRunRequest { run: own.to_owned(), ..Default::default() };
     assert_eq!(runs.get(get).await.unwrap().into_inner().run.unwrap().tenant, "acme");
+
     let tasks = v1::ListTasksRequest { run: own.to_owned(), ..Default::default() };
     assert_eq!(runs.list_tasks(tasks).await.unwrap().into_inner().tasks.len(), 1);
+
     let logs = v1::ReadLogsRequest { run: own.to_owned(), ..Default::default() };
     let unstarted = LogsClient::new(cluster.channel_as(ANN)).read(logs).await.map(drop);
     assert_eq!(failure(unstarted).0, ErrorCode::LogsUnavailable);
+
     let cancel = v1::CancelRunRequest { run: own.to_owned(), ..Default::default() };
     assert_eq!(runs.cancel(cancel).await.unwrap().into_inner().run, own);
 }
@@ -523,10 +549,12 @@ async fn assert_tenant_isolation(cluster: &Cluster) {
     let mut jobs = JobsClient::new(cluster.channel_as(ANN));
     let listed = jobs.list(v1::ListJobsRequest::default()).await.unwrap().into_inner().jobs;
     assert_eq!(listed.iter().map(|job| job.tenant.as_str()).collect::<Vec<_>>(), ["acme"]);
+
     let mut tenants = TenantsClient::new(cluster.channel_as(ANN));
     let all = v1::ListTenantsRequest::default();
     let listed = tenants.list(all).await.unwrap().into_inner().tenants;
     assert_eq!(listed.iter().map(|tenant| tenant.name.as_str()).collect::<Vec<_>>(), ["acme"]);
+
     let get = v1::GetJobRequest { job: "j".into(), ..Default::default() };
     assert_eq!(
         jobs.get(get).await.unwrap().into_inner().job.unwrap().tenant,
@@ -539,20 +567,25 @@ async fn assert_tenant_isolation(cluster: &Cluster) {
         let name = || tenant.to_owned();
         let list = v1::ListJobsRequest { tenant: name(), ..Default::default() };
         assert_eq!(failure(jobs.list(list).await), denied());
+
         let get = v1::GetJobRequest { tenant: name(), job: "j".into(), ..Default::default() };
         let rejected = jobs.get(get).await;
         let expected = format!("tenant `{tenant}` does not exist or is not visible to ann");
         assert_eq!(rejected.as_ref().unwrap_err().message(), expected);
         assert_eq!(failure(rejected), denied());
+
         let stop = v1::StopJobRequest { tenant: name(), job: "j".into(), ..Default::default() };
         assert_eq!(failure(jobs.stop(stop).await), denied());
         let get = v1::GetTenantRequest { name: name(), ..Default::default() };
         assert_eq!(failure(tenants.get(get).await), denied());
+
         let spec = start_request(tenant, tenant, 3).spec;
         let validate = v1::ValidateRequest { spec, ..Default::default() };
         assert_eq!(failure(jobs.validate(validate).await), denied());
         assert_eq!(failure(cluster.start(ANN, tenant, 3).await), denied());
     }
+
+    // A request for the caller's own tenant cannot carry another tenant's spec.
     let smuggled = jobs.submit(start_request("acme", "other", 4)).await;
     assert_eq!(failure(smuggled).0, ErrorCode::Invalid);
 
@@ -564,10 +597,7 @@ async fn assert_tenant_isolation(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_omits_other_tenants() {
-    let cluster = cluster_with_test_auth().await;
-    for tenant in ["acme", "other"] {
-        cluster.add_tenant(tenant).await;
-    }
+    let cluster = cluster_with_two_tenants().await;
     cluster.start(OPERATOR, "other", 1).await.unwrap();
     let first = cluster.start(ANN, "acme", 2).await.unwrap();
     let mut runs = RunsClient::new(cluster.channel_as(ANN));

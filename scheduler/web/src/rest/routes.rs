@@ -41,6 +41,7 @@ const fn route(verb: Method, path: &'static str, method: &'static str) -> Route 
 
 pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/whoami", "Tokens/WhoAmI"),
+    // Jobs
     route(Method::GET, "/v1/jobs", "Jobs/List"),
     route(Method::POST, "/v1/jobs/validate", "Jobs/Validate"),
     route(Method::POST, "/v1/jobs/plan", "Placement/Plan"),
@@ -54,6 +55,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/jobs/{tenant}/{job}/stop", "Jobs/Stop"),
     route(Method::PUT, "/v1/jobs/{tenant}/{job}/pause", "Jobs/Pause"),
     route(Method::GET, "/v1/blobs/{tenant}/{digest}", "Blobs/Read"),
+    // Services
     route(Method::GET, "/v1/services", "Services/List"),
     route(Method::GET, "/v1/services/{tenant}/{name}", "Services/Get"),
     route(Method::GET, "/v1/services/{tenant}/{name}/usage", "History/GetServiceUsage"),
@@ -61,6 +63,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/services/{tenant}/{name}/restart", "Services/Restart"),
     route(Method::POST, "/v1/services/{tenant}/{name}/promote", "Services/Promote"),
     route(Method::POST, "/v1/services/{tenant}/{name}/rollback", "Services/Rollback"),
+    // Runs
     route(Method::GET, "/v1/runs", "Runs/List"),
     route(Method::GET, "/v1/runs/{run}", "Runs/Get"),
     route(Method::GET, "/v1/runs/{run}/tasks", "Runs/ListTasks"),
@@ -71,6 +74,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/runs/{run}/tasks/{task}/mark", "Runs/MarkTask"),
     route(Method::POST, "/v1/runs/{run}/tasks/{task}/approve", "Runs/Approve"),
     route(Method::POST, "/v1/runs/{run}/tasks/{task}/reject", "Runs/Reject"),
+    // Batches, lineage and events
     route(Method::POST, "/v1/jobs/{tenant}/{job}/backfills", "Batches/Backfill"),
     route(Method::GET, "/v1/jobs/{tenant}/{job}/repair", "Batches/PlanRepair"),
     route(Method::POST, "/v1/jobs/{tenant}/{job}/repair", "Batches/Repair"),
@@ -82,6 +86,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/jobs/{tenant}/{job}/accept", "Lineage/Accept"),
     route(Method::POST, "/v1/events/{tenant}/{name}", "Events/Emit"),
     route(Method::GET, "/v1/jobs/{tenant}/{job}/events", "Events/List"),
+    // Search, inspection of tasks, and history
     route(Method::GET, "/v1/search", "Search/Find"),
     Route {
         verb: Method::GET,
@@ -102,6 +107,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/runs/{run}/usage", "History/GetTaskUsage"),
     route(Method::GET, "/v1/nodes/{name}/usage", "History/GetNodeUsage"),
     route(Method::GET, "/v1/tenants/{name}/usage", "History/GetTenantUsage"),
+    // Pools and nodes
     route(Method::GET, "/v1/pools", "Pools/List"),
     route(Method::POST, "/v1/pools", "Pools/Apply"),
     route(Method::GET, "/v1/pools/{name}", "Pools/Get"),
@@ -114,6 +120,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/nodes/{name}/admit", "Nodes/Admit"),
     route(Method::POST, "/v1/nodes/{name}/revoke", "Nodes/Revoke"),
     route(Method::PUT, "/v1/nodes/{name}/binding", "Nodes/Bind"),
+    // Tenants and what they own
     route(Method::GET, "/v1/tenants", "Tenants/List"),
     route(Method::POST, "/v1/tenants", "Tenants/Apply"),
     route(Method::DELETE, "/v1/tenants/{name}", "Tenants/Delete"),
@@ -133,6 +140,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/semaphores", "Semaphores/List"),
     route(Method::PUT, "/v1/semaphores/{tenant}/{name}", "Semaphores/Set"),
     route(Method::DELETE, "/v1/semaphores/{tenant}/{name}", "Semaphores/Delete"),
+    // Credentials
     route(Method::GET, "/v1/secrets", "Secrets/List"),
     route(Method::PUT, "/v1/secrets/{tenant}/{name}", "Secrets/Set"),
     route(Method::DELETE, "/v1/secrets/{tenant}/{name}", "Secrets/Delete"),
@@ -141,10 +149,12 @@ pub(crate) static ROUTES: &[Route] = &[
     Route { verb: Method::POST, path: "/v1/tokens", method: "Tokens/Create", reply: Reply::Token },
     route(Method::GET, "/v1/tokens", "Tokens/List"),
     route(Method::DELETE, "/v1/tokens/{name}", "Tokens/Revoke"),
+    // Notifications
     route(Method::GET, "/v1/notifications", "Notifications/List"),
     route(Method::GET, "/v1/notifications/{id}", "Notifications/Get"),
     route(Method::POST, "/v1/notifications/retry", "Notifications/Retry"),
     route(Method::POST, "/v1/channels/{channel}/test", "Notifications/Test"),
+    // Cluster administration
     route(Method::GET, "/v1/audit", "Audit/List"),
     route(Method::GET, "/v1/status", "Operator/Status"),
     route(Method::GET, "/v1/members", "Operator/Members"),
@@ -210,11 +220,8 @@ mod tests {
         for service in DESCRIPTORS.services().filter(|service| service.package_name() == "berth.v1") {
             for name in service.methods().map(|method| format!("{}/{}", service.name(), method.name())) {
                 let has_route = ROUTES.iter().any(|route| route.method == name);
-                assert_ne!(
-                    has_route,
-                    page.contains(&format!("`{name}`")),
-                    "{name}: see the table in docs/guides/web-ui.md"
-                );
+                let is_grpc_only = page.contains(&format!("`{name}`"));
+                assert_ne!(has_route, is_grpc_only, "{name}: see the table in docs/guides/web-ui.md");
             }
         }
     }

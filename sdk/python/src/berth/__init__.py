@@ -41,8 +41,11 @@ def __getattr__(name):
         raise AttributeError(f"module 'berth' has no attribute {name!r}")
     if _MODULE_OF[name] in _CLIENT_MODULES:
         _find_client(name)
-    __import__(module := f"berth.{_MODULE_OF[name]}")
-    globals()[name] = value = getattr(sys.modules[module], name)
+
+    module = f"berth.{_MODULE_OF[name]}"
+    __import__(module)
+    value = getattr(sys.modules[module], name)
+    globals()[name] = value
     return value
 
 

@@ -20,15 +20,18 @@ async def upload(pool: Pool, tenant: str, files: Upload) -> str:
     blobs = [blobs_pb2.Blob(digest=digest, size=size) for digest, size in files.sizes.items()]
     reserve = blobs_pb2.ReserveBlobsRequest(tenant=tenant, blobs=blobs)
     commit = blobs_pb2.CommitBlobsRequest(tenant=tenant, blobs=blobs, manifest=files.manifest)
+
     missing = await pool.call(stubs.Blobs.Reserve, reserve)
     for _ in range(_ROUNDS_MAX):
         batches = _batches(files, missing.blobs)
         while parts := await asyncio.to_thread(next, batches, None):
             write = blobs_pb2.WriteBlobsRequest(tenant=tenant, parts=parts)
             await pool.call(stubs.Blobs.Write, write)
+
         missing = await pool.call(stubs.Blobs.Commit, commit)
         if not missing.blobs:
             return files.name(tenant)
+
     raise Unavailable("too few servers stayed up during the upload; try again")
 
 
@@ -59,11 +62,14 @@ def _batches(files: Upload, blobs: Iterable[blobs_pb2.Blob]) -> Iterator[list[bl
     parts: list[blobs_pb2.BlobPart] = []
     size = 0
     for blob in blobs:
+        # An empty blob is written as one empty part.
         for offset in range(0, max(blob.size, 1), _BATCH_BYTES_MAX):
             data = files.read(blob.digest, offset, min(blob.size - offset, _BATCH_BYTES_MAX))
             if size + len(data) > _BATCH_BYTES_MAX or len(parts) == _BATCH_PARTS_MAX:
                 yield parts
-                parts, size = [], 0
+                parts = []
+                size = 0
+
             parts.append(blobs_pb2.BlobPart(digest=blob.digest, offset=offset, data=data))
             size += len(data)
     if parts:

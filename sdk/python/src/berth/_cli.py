@@ -39,13 +39,18 @@ def interpreter(file: str, environments: str) -> str:
             return str(directory / ".venv/bin/python")
         if directory == _project.find_top(path):
             break
+
     uv = _dependencies.Uv()
     if not uv.program:
         return sys.executable
+
     # Only the job can tell which directory it uploads, so every path is acceptable for now.
     root = Path("/")
-    declaration = Declaration(_project.ENTRY_POINT, None, _project.manifest(path, project, root))
+    declaration = Declaration(
+        script=_project.ENTRY_POINT, dependencies=_project.manifest(path, project, root)
+    )
     venv = Path(environments, hashlib.sha256(repr(declaration).encode()).hexdigest())
+
     if declaration.dependencies and not venv.exists():
         with tempfile.TemporaryDirectory() as scratch:
             resolver = _dependencies.Resolver(
@@ -61,17 +66,21 @@ def export(file: str) -> dict[str, Any]:
     path = _absolute(file)
     root = _project.find_root(path)
     name = _project.name_of_file(path, root)
+
     os.chdir(root)
     sys.path[:0] = map(str, _project.search_path(path, root))
     _context.defined_jobs = []
+
     found = find_spec(name)
     if not found or found.origin != str(path):
         raise GraphError(f"cannot import {path}: another module is named `{name}`; rename the file")
     __import__(name)
+
     jobs = [job for job in _context.defined_jobs if job._module is vars(sys.modules[name])]
     roots = {job.upload for job in jobs if job.upload} or {root}
     if len(roots) > 1:
         raise GraphError("the jobs of one file must upload the same directory; move one to another file")
+
     return {
         "root": str(roots.pop().resolve()),
         "extra_files": {path: text for job in jobs for path, text in job.extra_files.items()},
@@ -112,9 +121,13 @@ def _absolute(file: str) -> Path:
 
 def main() -> int:
     function: Any = {"interpreter": interpreter, "export": export, "pin": pin}[sys.argv[1]]
-    exchange, directory = Path(sys.argv[2]).absolute(), os.getcwd()
+    exchange = Path(sys.argv[2]).absolute()
+    directory = os.getcwd()
+
+    # The user's module must not see these arguments, nor leave bytecode in the project.
     del sys.argv[1:]
     sys.dont_write_bytecode = True
+
     request = json.loads((exchange / "request.json").read_bytes())
     try:
         reply = {"Ok": function(**request)}
@@ -126,6 +139,7 @@ def main() -> int:
             root = _project.find_root(_absolute(os.path.join(directory, request["file"])))
             print(f"help: {_explain_import(error, root)}", file=sys.stderr)
         return 1
+
     (exchange / "reply.json").write_text(json.dumps(reply), "utf-8")
     return 0
 

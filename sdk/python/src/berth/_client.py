@@ -102,7 +102,8 @@ class AsyncClient:
 
     async def validate(self, spec: Spec | Job) -> None:
         """Raises `Invalid`, listing all errors, if the cluster would reject the spec."""
-        await self._read_upload(spec, await self._parse_and_validate(spec))
+        parsed = await self._parse_and_validate(spec)
+        await self._read_upload(spec, parsed)
 
     async def apply(self, spec: Spec | Job, *, idempotency_key: str | None = None) -> Applied:
         """Registers a job and activates its triggers, without starting a run.
@@ -245,9 +246,11 @@ class AsyncClient:
             finished = await asyncio.wait_for(_runs.wait(self._pool.reconnecting(), _id(run)), timeout)
         except TimeoutError:
             raise TimeoutError(f"run {_id(run)} is still active after {timeout} s") from None
+
         for step in finished.view.steps:
             if step.warning:
                 print(f"warning: `{step.name}` {step.warning}", file=sys.stderr)
+
         is_redundant = finished.view.reason.skip == SKIP_REASON_ALREADY_SUCCEEDED
         if check and finished.status != "succeeded" and not is_redundant:
             raise RunFailed(finished)
@@ -268,6 +271,7 @@ class AsyncClient:
         key = idempotency_key or token_hex(16)
         with _writing(idempotency_key):
             run = await self._start(job, params, None, force, key)
+
         try:
             return await self.wait(run)
         except RunFailed:
@@ -878,6 +882,7 @@ class AsyncClient:
         if isinstance(job, str):
             tenant, name = await self._split_name(job)
             return jobs_pb2.SubmitRequest(tenant=tenant, job=name)
+
         spec = await self._parse_and_validate(job)
         if upload := await self._read_upload(job, spec):
             spec.upload = await _blobs.upload(self._pool, spec.tenant, upload)
@@ -888,6 +893,7 @@ class AsyncClient:
         extra_files.update(await _pins.resolve(self._pool, spec, source.upload))
         if source.upload is None and not extra_files:
             return None
+
         upload = await asyncio.to_thread(_upload.Upload, source.upload, extra_files)
         if upload.description:
             print(upload.description, file=sys.stderr)
@@ -902,14 +908,15 @@ class AsyncClient:
             parsed.report = describe(parsed.violations, spec)
         if not parsed.HasField("spec"):
             raise Invalid(parsed.report, violations=errors_among(parsed.violations))
+
         request = jobs_pb2.ValidateRequest(spec=parsed.spec)
         violations = (await self._pool.call(stubs.Jobs.Validate, request)).violations
         report = describe(violations, spec, [task.name for task in parsed.spec.tasks])
         if any(v.severity == SEVERITY_ERROR for v in violations):
             raise Invalid(report, violations=errors_among(violations))
-        for warning in filter(
-            None, [*(spec.warnings if isinstance(spec, Job) else []), parsed.report, report]
-        ):
+
+        of_code = spec.warnings if isinstance(spec, Job) else []
+        for warning in filter(None, [*of_code, parsed.report, report]):
             warnings.warn_explicit(warning, SpecWarning, spec.name, 0)
         return parsed.spec
 
@@ -928,6 +935,7 @@ def _writing(key: str | None = None) -> Iterator[None]:
             "tasks and the CLI import this module, and each import would repeat this request; "
             "move it under `if __name__ == '__main__':`"
         )
+
     try:
         yield
     except Unavailable as error:

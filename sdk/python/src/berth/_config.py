@@ -21,9 +21,11 @@ class Config:
 def resolve(servers: str | Sequence[str] | None, token: str | None, context: str | None) -> Config:
     """Precedence: arguments, environment variables, the context, and then the local server."""
     servers = servers or os.environ.get("BERTH_SERVER") or []
-    explicit = [server.strip() for server in (servers.split(",") if isinstance(servers, str) else servers)]
+    addresses = servers.split(",") if isinstance(servers, str) else servers
+    explicit = [address.strip() for address in addresses]
     token = token or os.environ.get("BERTH_TOKEN") or None
     context = context or os.environ.get("BERTH_CONTEXT")
+
     saved = _load_context(context) if context or not explicit else {}
     # Send a saved token only to the servers that it was saved for.
     if saved.get("servers") and explicit in ([], saved["servers"]):
@@ -41,10 +43,15 @@ def _load_context(name: str | None) -> dict[str, Any]:
         raise ConfigError(
             f"cannot read {path}: {error}; fix the file, or pass the servers explicitly"
         ) from None
+
     name = name or file.get("current")
-    if name and name not in file.get("context", {}):
+    if not name:
+        return {}
+    if name not in file.get("context", {}):
         raise ConfigError(f"context `{name}` not found; see `berth context list`")
-    return file["context"][name] if name else {}
+
+    context: dict[str, Any] = file["context"][name]
+    return context
 
 
 def _local_server() -> str:
@@ -55,6 +62,7 @@ def _local_server() -> str:
             with suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
                 # Any user can create this directory in /tmp, so check its owner.
                 if os.lstat(directory).st_uid in (0, user):
-                    probe.connect(path := f"{directory}/berth/server.sock")
+                    path = f"{directory}/berth/server.sock"
+                    probe.connect(path)
                     return f"unix:{path}"
     return "127.0.0.1:7070"

@@ -9,7 +9,10 @@ _AIRFLOW_METHODS = {"expand": "map(values)", "partial": "map(values, name=value)
 
 class _Decorated:
     def __init__(self, function, name, fields, sites):
-        self.__wrapped__, self._name, self._fields, self._sites = function, name, fields, sites
+        self.__wrapped__ = function
+        self._name = name
+        self._fields = fields
+        self._sites = sites
         for attribute in ("__module__", "__name__", "__qualname__", "__doc__"):
             setattr(self, attribute, getattr(function, attribute))
 
@@ -39,6 +42,7 @@ class _Decorated:
 
         if graph := _context.recorder():
             return graph.map(self, values, kwargs)
+
         calls = (with_item(self.__wrapped__, value, kwargs) for value in values)
         return [self(*positional, **named) for positional, named in calls]
 
@@ -64,7 +68,8 @@ class _UnrecordedJob:
     """Stands for a job on a node, where only a task that uses the job needs its graph."""
 
     def __init__(self, name, record):
-        self.name, self._record = name, record
+        self.name = name
+        self._record = record
 
     def __call__(self, **params):
         return _context.call_job(self, params)
@@ -82,7 +87,9 @@ def _define_job(function, name, fields, sites):
         return FunctionJob(function, name, fields, sites)
 
     name = name or default_name(function)
-    return _UnrecordedJob(name, record) if _context.call and _context.call.get("job") != name else record()
+    if _context.call and _context.call.get("job") != name:
+        return _UnrecordedJob(name, record)
+    return record()
 
 
 def default_name(function):
@@ -91,6 +98,7 @@ def default_name(function):
 
 def _decorate(wrap, name, fields):
     sites = _context.call_sites([*fields, "name"])
+    # Without parentheses, as in `@berth.task`, the first argument is the function itself.
     if callable(name):
         return wrap(name, None, fields, sites)
     return lambda function: wrap(function, name, fields, sites)

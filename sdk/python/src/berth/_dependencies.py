@@ -46,6 +46,7 @@ _REQUIREMENT = re.compile(r"(?m)^(\w[\w.-]*)(?:\[.*?])?(?:==([^\s;]+)|\s*[<>~!;\
 _INDEX_OPTION = r"(?m)^\s*(?:-[if]\b|--(?:index-url|extra-index-url|find-links|no-index|\w+-binary)).*"
 _DECLARE_INDEX = "name its index in the project, as with `[[tool.uv.index]]`, or in the task's `index`"
 _PIP_VARIABLES = ("INDEX_URL", "EXTRA_INDEX_URL")
+_MESSAGE_CHARS_MAX = 8000
 
 
 class DependencyError(Exception):
@@ -81,24 +82,32 @@ class Uv:
     def __init__(self, program: str | None = None, *, logs: bool = False) -> None:
         # The SDK's own environment may have uv, without being activated.
         search_path = os.pathsep.join([os.environ.get("PATH", ""), os.path.dirname(sys.executable)])
-        self.program, self._logs = program or shutil.which("uv", path=search_path), logs
+        self.program = program or shutil.which("uv", path=search_path)
+        self._logs = logs
         self.environment = {name: value for name, value in os.environ.items() if name != "VIRTUAL_ENV"}
         self.environment["NO_COLOR"] = "1"
 
     def __call__(self, *arguments: object, cwd: Path) -> str:
         if not self.program:
             raise _NoUv("cannot resolve the dependencies: uv is not installed; run `pip install uv`")
-        command, messages = [self.program, *map(str, arguments)], ""
+
+        command = [self.program, *map(str, arguments)]
+        messages = ""
         with tempfile.TemporaryFile("w+", errors="replace") as output:
             streams: Any = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": subprocess.PIPE}
             with subprocess.Popen(command, cwd=cwd, env=self.environment, errors="replace", **streams) as uv:
                 for line in uv.stderr or ():
                     if self._logs:
                         sys.stderr.write(line)
-                    messages = line if re.match("error:|  \u00d7", line) else (messages + line)[-8000:]
+
+                    # Keep only the last error, without the progress messages before it.
+                    starts_error = re.match("error:|  \u00d7", line)
+                    messages = line if starts_error else (messages + line)[-_MESSAGE_CHARS_MAX:]
+
             if uv.returncode == 0:
                 output.seek(0)
                 return output.read()
+
         # uv draws the chain of causes with symbols and box-drawing characters.
         words = re.sub("^error:|[\u00d7\u2500-\u25ff]", "", messages).replace("\n  cause:", ":").split()
         kind = _NoSolution if uv.returncode == 1 else DependencyError
@@ -107,9 +116,11 @@ class Uv:
 
 def find_project(directory: Path, top: Path) -> Path | None:
     """Returns the nearest directory that may declare dependencies, up to `top`."""
-    inside = (path for path in [directory, *directory.parents] if path.is_relative_to(top))
     names = [PYPROJECT, REQUIREMENTS, *_EXPORT_COMMANDS]
-    return next((path for path in inside if any((path / name).is_file() for name in names)), None)
+    for path in [directory, *directory.parents]:
+        if path.is_relative_to(top) and any((path / name).is_file() for name in names):
+            return path
+    return None
 
 
 def workspace_root(project: Path, uv: Uv) -> Path:
@@ -135,6 +146,7 @@ def pin(root: Path | None, declarations: Mapping[str, Declaration]) -> tuple[dic
                 continue
         if pins or root:
             files[path] = pins
+
     return files, sorted(warnings)
 
 
@@ -146,6 +158,7 @@ def _pin(root: Path | None, declaration: Declaration, scratch: Path, warnings: s
     uv = Uv()
     if declaration.index_url:
         uv.environment["UV_DEFAULT_INDEX"] = f"berth={declaration.index_url}"
+
     (scratch / "empty").mkdir()
     resolver = Resolver(root or scratch / "empty", declaration, uv, scratch)
     try:
@@ -153,6 +166,7 @@ def _pin(root: Path | None, declaration: Declaration, scratch: Path, warnings: s
     except _Unpinned:
         resolver.check_workspace_is_uploaded()
         raise
+
     warnings.update(resolver.warnings)
     return pins
 
@@ -160,6 +174,7 @@ def _pin(root: Path | None, declaration: Declaration, scratch: Path, warnings: s
 def _resolve_on_client(resolver: Resolver, declaration: Declaration) -> str:
     if settings := [name for name in declaration.variables if not name.endswith(("_USERNAME", "_PASSWORD"))]:
         raise _Unpinned(f"a task sets {settings[0]}")
+
     try:
         pins = resolver.resolve()
     except _NoUv:
@@ -172,6 +187,7 @@ def _resolve_on_client(resolver: Resolver, declaration: Declaration) -> str:
             raise _Unpinned(f"only tasks have the password of their index ({error})") from None
         hint = "\nIf the packages are on a private index, set UV_DEFAULT_INDEX here as on the nodes."
         raise DependencyError(f"{error}{hint if resolver.has_started else ''}") from None
+
     if re.search(r"https?://([^/\s]+@|\S*\?)", pins):
         raise _Unpinned("the URL of a package has credentials or a query, which viewers could read in pins")
     return pins
@@ -183,8 +199,12 @@ class Resolver:
     def __init__(
         self, root: Path, declaration: Declaration, uv: Uv, scratch: Path, *, is_universal: bool = True
     ) -> None:
-        self._root, self._declaration, self._uv = root.resolve(), declaration, uv
-        self._scratch, self._is_universal = scratch, is_universal
+        self._root = root.resolve()
+        self._declaration = declaration
+        self._uv = uv
+        self._scratch = scratch
+        self._is_universal = is_universal
+
         ships_sdk = (root / ".berth").is_dir() or declaration.script == ".berth/run.py"
         self._excluded = _SDK_NAMES if ships_sdk else ()
         self._python: str | None = None
@@ -196,6 +216,7 @@ class Resolver:
         self._workspace = self._root
         self._hashes: dict[str, str] = {}
         """The SHA-256 of the files that have been downloaded, by URL."""
+
         self.manifest, self._script = self._find_manifest()
         self._directory = (self.manifest or self._root / PYPROJECT).parent
 
@@ -215,6 +236,7 @@ class Resolver:
             self._python = _lookup(_read_toml(self._root / PYPROJECT), "project", "requires-python")
             lines = self._compile([self.manifest] if self.manifest else [])
         self.has_started = False
+
         fields = {
             "requires-python": self._python,
             # Viewers can read pins and inline code, but not uploaded scripts.
@@ -227,8 +249,10 @@ class Resolver:
             self._add_inputs(self.manifest.with_name("uv.toml"))
             fields["declared-in"] = self.manifest.relative_to(self._root).as_posix()
             fields["inputs"] = hashlib.sha256(b"\0".join(self._inputs)).hexdigest()
+
         comments = [f"# {name}: {value}" for name, value in fields.items() if value]
         pins = "".join(f"{line}\n" for line in comments + lines)
+
         # An index can add files, and so hashes, to a version at any time.
         previous = self._declaration.previous
         return previous if _are_same_packages(pins, previous) else pins
@@ -255,12 +279,17 @@ class Resolver:
 
     def _find_manifest(self) -> tuple[Path | None, str | None]:
         """Returns the file that declares the packages and, if it is a script, its metadata."""
-        script, code, explicit = self._declaration[:3]
+        script = self._declaration.script
+        code = self._declaration.code
+        explicit = self._declaration.dependencies
+
         for name in filter(None, [explicit, None if script == ".berth/run.py" else script]):
             if not (self._root / name).is_file():
                 raise DependencyError(f"cannot find `{name}` in {self._root}; check the path")
+
         if explicit and not explicit.endswith(".py"):
             return self._root / explicit, None
+
         path = self._root / (explicit or script or "__main__.py")
         metadata = inline_metadata(_read(path) if explicit or script else code or "")
         if metadata is not None:
@@ -269,52 +298,67 @@ class Resolver:
             raise DependencyError(
                 f"`{explicit}` has no `# /// script` block; add one, or remove `dependencies`"
             )
+
         project = find_project(path.parent, self._root)
-        return project and project / PYPROJECT, None
+        if project is None:
+            return None, None
+        return project / PYPROJECT, None
 
     def _of_script(self, path: Path, metadata: str) -> list[str]:
         document = _parse_toml(path.name, metadata)
         self._python = document.get("requires-python")
         if not document.get("dependencies") and not self._declaration.requirements:
             return []
+
         self._inputs.append(metadata.encode())
         lock = path.with_name(f"{path.name}.lock")
         block = "".join(f"# {line}\n" for line in metadata.splitlines())
         return self._export(path, f"# /// script\n{block}# ///\n", lock)
 
     def _of_project(self, directory: Path) -> list[str]:
-        pyproject, requirements = directory / PYPROJECT, directory / REQUIREMENTS
+        """Resolves a project as uv would or, if it is laid out for pip or another tool, as pip would."""
+        pyproject = directory / PYPROJECT
+        requirements = directory / REQUIREMENTS
         document = _read_toml(pyproject)
-        project, poetry = _lookup(document, "project") or {}, _lookup(document, "tool", "poetry") or {}
+        project = _lookup(document, "project") or {}
+        poetry = _lookup(document, "tool", "poetry") or {}
         self._python = _lookup(project, "requires-python")
         self._add_inputs(pyproject)
-        lists_packages = _lookup(project, "dependencies") or "dependencies" in str(
-            _lookup(project, "dynamic")
-        )
+
+        has_dynamic_dependencies = "dependencies" in str(_lookup(project, "dynamic"))
+        lists_packages = _lookup(project, "dependencies") or has_dynamic_dependencies
         is_package = "build-system" in document and _has_package(directory, project, poetry)
         is_package = is_package or _lookup(document, "tool", "uv", "package") is True
         has_sources = any(_lookup(document, "tool", "uv", key) for key in ("workspace", "sources", "index"))
         declares = lists_packages or has_sources or (project and is_package)
         is_uv_project = declares or _lookup(project, "name")
+
         try:
             workspace = workspace_root(directory, self._uv) if is_uv_project else directory
         except DependencyError:
             # A project that is nothing but a name needs neither uv nor a version.
             if declares or _lookup(document, "tool", "uv") or _is_inside_project(directory):
                 raise
-            is_uv_project, workspace = False, directory
+            is_uv_project = False
+            workspace = directory
         self._workspace = workspace
+
+        # The lock file of another tool is only usable through a requirements file that was exported from it.
         foreign = next((name for name in _EXPORT_COMMANDS if (directory / name).is_file()), None)
         if _lookup(poetry, "dependencies") or _lookup(poetry, "source"):
             foreign = foreign or "poetry.lock"
+
         uses_pip = foreign or (requirements.is_file() and not has_sources and workspace == directory)
-        if is_uv_project and ((declares and (workspace / "uv.lock").is_file()) or not uses_pip):
+        has_uv_lock = declares and (workspace / "uv.lock").is_file()
+        if is_uv_project and (has_uv_lock or not uses_pip):
             if requirements.is_file() and not lists_packages:
                 self.warnings.append(f"{requirements} is not installed; run `uv add -r {REQUIREMENTS}`")
             return self._export(pyproject, _read(pyproject), workspace / "uv.lock")
+
         self.manifest = requirements if requirements.is_file() else None
         if foreign:
             _check_export(directory / foreign, requirements, document)
+
         inputs = [requirements, pyproject] if lists_packages and not foreign else [requirements]
         lines = self._compile(inputs if self.manifest else [])
         own = [self._local(directory, "")] if is_package and (project or poetry) else []
@@ -322,12 +366,15 @@ class Resolver:
 
     def _export(self, manifest: Path, text: str, lock: Path) -> list[str]:
         """Returns what `uv run` would install, without writing to the project."""
-        copy, uv = self._shadow(manifest.parent, lock) / manifest.name, self._uv
+        uv = self._uv
+        copy = self._shadow(manifest.parent, lock) / manifest.name
         copy.unlink(missing_ok=True)
         copy.write_text(text, "utf-8")
+
         is_script = manifest.suffix == ".py"
         target = [f"--script={copy}"] if is_script else []
-        extras, group = self._declaration.requirements, [] if is_script else ["--group=berth-task"]
+        extras = self._declaration.requirements
+        group = [] if is_script else ["--group=berth-task"]
         options = [*(target or ["--no-dev"]), *(f"--prune={name}" for name in self._excluded)]
 
         def export(kept: Sequence[str], *arguments: str) -> list[str]:
@@ -339,6 +386,7 @@ class Resolver:
             hashless = set(lines) & set(_versions(lines))
             if not hashless or not self._is_universal:
                 return lines
+
             resolved = self._scratch / "shadow" / lock.relative_to("/")
             if not resolved.is_file():
                 uv("lock", *target, *constraints, cwd=copy.parent)
@@ -359,6 +407,7 @@ class Resolver:
             copy.write_text(
                 re.sub(r"(?m)^(\[project]|# /// script)", bound, text, count=1) if minor else text, "utf-8"
             )
+
             for name in self._excluded:
                 with suppress(DependencyError):
                     uv("remove", "--frozen", *target, name, cwd=copy.parent)
@@ -366,6 +415,7 @@ class Resolver:
 
         if not lock.is_file():
             return self._search(export_unlocked)
+
         self._add_inputs(lock)
         locked = export([], "--frozen")
         self.has_started = True
@@ -373,16 +423,18 @@ class Resolver:
             export([], "--locked")
         except DependencyError:
             # The lock may only have been made for another index.
-            stale = f"{lock} is out of date; run `uv lock{f' --script {manifest.name}' if is_script else ''}`"
+            script_option = f" --script {manifest.name}" if is_script else ""
+            stale = f"{lock} is out of date; run `uv lock{script_option}`"
             try:
-                is_current = _without_hashes("\n".join(export(_versions(locked)))) == _without_hashes(
-                    "\n".join(locked)
-                )
+                relocked = export(_versions(locked))
             except _NoSolution as error:
                 raise DependencyError(f"{stale} ({error})") from None
+
+            is_current = _without_hashes("\n".join(relocked)) == _without_hashes("\n".join(locked))
             self.has_started = is_current
             if not is_current:
                 raise DependencyError(stale) from None
+
         return export_with_extras(_versions(locked)) if extras else locked
 
     def _index_settings(self, manifest: str) -> str:
@@ -395,30 +447,36 @@ class Resolver:
 
     def _with_hashes(self, line: str, lock: Path, settings: str) -> str:
         """Hashes a package's files, unless nodes know its source. They could take another of that name."""
-        from urllib.request import urlopen
-
         for package in _read_toml(lock).get("package", []):
             source = _lookup(package, "source", "registry")
             if not source or line.split()[0] != f"{package['name']}=={package['version']}":
                 continue
+
             name = source.rstrip("/") if "://" in source else Path(source).name
             if re.search(rf"""['"/]{re.escape(name)}/?['"]""", settings):
                 continue
+
             for file in filter(None, [*package.get("wheels", []), package.get("sdist")]):
                 url = file.get("url") or (lock.parent / source / file["path"]).as_uri()
-                if url not in self._hashes:
-                    digest = hashlib.sha256()
-                    try:
-                        with urlopen(url, timeout=60) as content:
-                            while block := content.read(1 << 20):
-                                digest.update(block)
-                    except OSError as error:
-                        raise DependencyError(
-                            f"cannot hash {package['name']} from {source}: {error}; {_DECLARE_INDEX}"
-                        ) from None
-                    self._hashes[url] = digest.hexdigest()
-                line += f" --hash=sha256:{self._hashes[url]}"
+                try:
+                    line += f" --hash=sha256:{self._hash_of(url)}"
+                except OSError as error:
+                    raise DependencyError(
+                        f"cannot hash {package['name']} from {source}: {error}; {_DECLARE_INDEX}"
+                    ) from None
         return line
+
+    def _hash_of(self, url: str) -> str:
+        """Returns the SHA-256 of a file, which is downloaded only once."""
+        from urllib.request import urlopen
+
+        if url not in self._hashes:
+            digest = hashlib.sha256()
+            with urlopen(url, timeout=60) as content:
+                while block := content.read(1 << 20):
+                    digest.update(block)
+            self._hashes[url] = digest.hexdigest()
+        return self._hashes[url]
 
     def _shadow(self, directory: Path, lock: Path) -> Path:
         """Returns a writable stand-in for a directory, with symlinks to what is in it and around it."""
@@ -438,15 +496,19 @@ class Resolver:
         """Resolves requirements files as pip would."""
         text = "\n".join(_requirements_texts(files[0], set())) if files else ""
         self._inputs.append(text.encode())
-        if not re.search(r"(?m)^\s*[^#\s]", text) and not self._declaration.requirements and not files[1:]:
+        has_only_comments = not re.search(r"(?m)^\s*[^#\s]", text)
+        if has_only_comments and not self._declaration.requirements and len(files) <= 1:
             return []
+
         for name in _PIP_VARIABLES:
             if os.environ.get(f"PIP_{name}") and not re.search(_INDEX_OPTION, text):
                 self._uv.environment.setdefault(f"UV_{name}", os.environ[f"PIP_{name}"])
+
         base = _pip_directory(self._root, files[0]) if files else self._root
-        extras, excludes, kept_file, output = (
-            self._scratch / f"{name}.txt" for name in ("extras", "excludes", "kept", "pins")
-        )
+        extras = self._scratch / "extras.txt"
+        excludes = self._scratch / "excludes.txt"
+        kept_file = self._scratch / "kept.txt"
+        output = self._scratch / "pins.txt"
         extras.write_text("\n".join(self._declaration.requirements))
         excludes.write_text("\n".join(self._excluded))
 
@@ -454,11 +516,13 @@ class Resolver:
             kept_file.write_text("\n".join(kept))
             # uv keeps the hashes that it finds in its output file, so the author's are enforced.
             output.write_text(re.sub(r"(?m)^\s*-(?!-hash).*", "", text) if "--hash" in text else "")
+
             floor = re.search(r"[>~=]=\s*3\.(\d+)", self._python or "")
             lowest = f"3.{minor or (floor[1] if floor else _PYTHON_MINORS[0])}"
             target = [f"--python={self._python or sys.executable}"]
             if self._is_universal:
                 target = ["--universal", f"--python-version={lowest}"]
+
             options = ["--no-header", "--no-annotate", "--generate-hashes", "--no-python-downloads", *target]
             inputs = [*files, extras, f"--constraints={kept_file}", f"--excludes={excludes}"]
             return self._lines(self._uv("pip", "compile", *options, *inputs, f"-o{output}", cwd=base), base)
@@ -472,7 +536,9 @@ class Resolver:
         if self._is_universal and not self._python:
             minors = _PYTHON_MINORS
             self._uv.environment["UV_PYTHON_DOWNLOADS"] = "never"
-        previous, failure = _versions(self._declaration.previous.splitlines()), None
+
+        previous = _versions(self._declaration.previous.splitlines())
+        failure: _NoSolution | None = None
         for kept in [previous, []] if previous else [[]]:
             for minor in minors:
                 try:
@@ -488,6 +554,7 @@ class Resolver:
                 if minor and minor > _PYTHON_MINORS[0]:
                     self._python = f">=3.{minor}"
                 return lines
+
         raise DependencyError(str(failure))
 
     def _lines(self, output: str, base: Path) -> list[str]:
@@ -525,12 +592,8 @@ def header(pins: str) -> dict[str, str]:
     return dict(re.findall(r"(?m)^# ([\w-]+): (.*)", pins))
 
 
-def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> None:
-    """Creates a virtual environment with exactly the pinned packages."""
-    fields = header(pins)
-    lines = [line for line in pins.splitlines() if not line.startswith("#")]
-    # A task that only selects an interpreter sees its packages, like a task without an environment.
-    site = [] if lines else ["--system-site-packages"]
+def _create_venv(root: Path, fields: Mapping[str, str], venv: Path, uv: Uv, *, has_packages: bool) -> None:
+    """Creates an empty virtual environment with the version of Python that the header of the pins names."""
     python = fields.get("requires-python", sys.executable)
     if version := fields.get("python-version"):
         request = ",".join(filter(None, [f"=={version}.*", fields.get("requires-python")]))
@@ -542,18 +605,30 @@ def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> Non
                 "using another version",
                 file=sys.stderr,
             )
+
+    # A task that only selects an interpreter sees its packages, like a task without an environment.
+    site = [] if has_packages else ["--system-site-packages"]
     try:
         uv("venv", "--quiet", "--no-project", "--relocatable", *site, f"--python={python}", venv, cwd=root)
     except DependencyError as error:
         remedy = "if the node lacks that version, run `uv python install` as the agent's user"
         raise DependencyError(f"cannot use Python {python}: {error}; {remedy}") from None
+
+
+def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> None:
+    """Creates a virtual environment with exactly the pinned packages."""
+    fields = header(pins)
+    lines = [line for line in pins.splitlines() if not line.startswith("#")]
+    _create_venv(root, fields, venv, uv, has_packages=bool(lines))
     if not lines:
         return
+
     local = [(root / match[2], match[3] or "") for match in map(_LOCAL.fullmatch, lines) if match]
     if missing := next((path for path, _ in local if not path.exists()), None):
         raise DependencyError(
             f"cannot find {missing.name} among the uploaded files; add it to .berthignore with `!`"
         )
+
     manifest = root / fields.get("declared-in", "")
     projects = {
         path: _read_toml(path)
@@ -579,25 +654,32 @@ def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> Non
         sources = [
             f"-r{path}" for path, project in projects.items() if _lookup(project, "project", "dependencies")
         ]
-        directory, index = manifest.parent if "declared-in" in fields else root, []
+        directory = manifest.parent if "declared-in" in fields else root
+        index: list[str] = []
         if manifest.suffix == ".py":
             # `uv pip` reads settings such as indexes from projects, but not from scripts.
             metadata = json.loads(fields.get("metadata", '""')) or inline_metadata(_read(manifest))
             Path(scratch, PYPROJECT).write_text(metadata or "", "utf-8")
-            sources += [f"--project={scratch}", *([f"-r{manifest}"] if manifest.is_file() else [])]
+            sources.append(f"--project={scratch}")
+            if manifest.is_file():
+                sources.append(f"-r{manifest}")
         elif manifest.name != PYPROJECT and manifest.is_file():
-            directory, sources = _pip_directory(root, manifest), []
+            directory = _pip_directory(root, manifest)
+            sources = []
             index = [
                 _with_absolute_path(line, manifest.parent, directory) for line in index_options(manifest)
             ]
+
         if any(line.startswith("berth==") for line in lines):
             raise DependencyError(
                 "cannot install `berth`: it is an unrelated project; depend on the berth-scheduler wheel"
             )
+
         # Those files also list the SDK and the local packages, which must never come from an index.
         excluded = [_lookup(project, "project", "name") or "" for project in projects.values()]
         excluded += [name for name in _SDK_NAMES if not any(re.match(f"{name}[= ]", line) for line in lines)]
         Path(scratch, "excludes.txt").write_text("\n".join(map(str, excluded)), "utf-8")
+
         if remote := [line for line in lines if not _LOCAL.fullmatch(line)]:
             # The project's `override-dependencies` replace requirements, but not constraints.
             Path(scratch, "constraints.txt").write_text("\n".join(remote), "utf-8")
@@ -610,9 +692,11 @@ def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> Non
                 raise DependencyError(
                     f"this node found another package than was pinned; {_DECLARE_INDEX}: {error}"
                 ) from None
+
         if not (root / ".git").exists() and re.search("setuptools.scm|hatch-vcs", str(projects.values())):
             print("berth: warning: the upload has no Git history, so its version is 0", file=sys.stderr)
             uv.environment["SETUPTOOLS_SCM_PRETEND_VERSION"] = "0"
+
         if local:
             paths = [
                 f"{'-e ' if editable and path.is_dir() else ''}{path.as_uri()}{marker}"
@@ -636,11 +720,15 @@ def _with_absolute_path(option: str, *bases: Path) -> str:
 
 
 def _requirements_texts(path: Path, seen: set[Path]) -> Iterator[str]:
-    if path.resolve() not in seen:
-        seen.add(path.resolve())
-        yield (text := _read(path))
-        for name in re.findall(r"(?m)^\s*(?:-r|--requirement)[ =]*(\S+)", text):
-            yield from _requirements_texts(path.parent / name, seen)
+    """Yields the text of a requirements file, and of each file that it includes."""
+    if path.resolve() in seen:
+        return
+    seen.add(path.resolve())
+
+    text = _read(path)
+    yield text
+    for name in re.findall(r"(?m)^\s*(?:-r|--requirement)[ =]*(\S+)", text):
+        yield from _requirements_texts(path.parent / name, seen)
 
 
 def _pip_directory(root: Path, requirements: Path) -> Path:
@@ -657,17 +745,21 @@ def _check_export(lock: Path, requirements: Path, pyproject: Any) -> None:
     remedy = f"export it in {lock.parent} with `{_EXPORT_COMMANDS[lock.name]}`"
     if lock.name == "requirements.lock":
         remedy += ", or name it in the task's `dependencies`"
+
     if not requirements.is_file():
         raise DependencyError(f"cannot install the versions in {lock.name}; {remedy}")
     if not lock.is_file():
         return
+
     try:
         locked, needed = _read_lock(lock, pyproject)
     except (ValueError, LookupError, TypeError, AttributeError) as error:
         raise DependencyError(f"cannot read {lock}: {error!r}") from None
+
     text = "\n".join(_requirements_texts(requirements, set()))
     exported = {(_normalize(name), version) for name, version in _REQUIREMENT.findall(text)}
     present = {_normalize(name) for name in re.findall(r"(?m)^\w[\w.-]*", text)}
+
     # Some exporters omit the packaging tools.
     missing = needed - present - {*_SDK_NAMES, "pip", "setuptools", "wheel"}
     if names := missing | {name for name, _ in exported - locked}:
@@ -695,6 +787,8 @@ def _read_lock(lock: Path, pyproject: Any) -> tuple[set[tuple[str, str]], set[st
             and _lookup(package, "source", "type") in (None, "legacy")
         }
         needed = set(indexed) if lock.name == "pylock.toml" else set()
+
+        # Follow the unconditional dependencies from the project's own, transitively.
         direct = _lookup(pyproject, "project", "dependencies") or _lookup(
             pyproject, "tool", "poetry", "dependencies"
         )
@@ -704,6 +798,7 @@ def _read_lock(lock: Path, pyproject: Any) -> tuple[set[tuple[str, str]], set[st
             pending = {
                 other for name in pending for other in _unconditional(indexed[name].get("dependencies"))
             }
+
     return {(_normalize(name), version) for name, version in versions}, needed
 
 
@@ -722,6 +817,7 @@ def _has_package(directory: Path, project: Any, poetry: Any) -> bool:
     """Poetry also gives a build backend to projects that it cannot build."""
     if not poetry and not (directory / "poetry.lock").is_file():
         return True
+
     module = _normalize(str(_lookup(project, "name") or _lookup(poetry, "name")))
     exists = any((directory / path).exists() for path in (module, f"{module}.py", f"src/{module}"))
     return _lookup(poetry, "package-mode") is not False and bool(exists or _lookup(poetry, "packages"))
@@ -734,10 +830,16 @@ def _versions(lines: Sequence[str]) -> list[str]:
 
 def _are_same_packages(pins: str, others: str) -> bool:
     """Equal versions are different packages if they have no file in common."""
-    hashes = [[set(line.split(" --hash")[1:]) for line in text.splitlines()] for text in (pins, others)]
-    return _without_hashes(pins) == _without_hashes(others) and all(
-        own == hashes[1][number] or own & hashes[1][number] for number, own in enumerate(hashes[0])
-    )
+    if _without_hashes(pins) != _without_hashes(others):
+        return False
+
+    other_lines = others.splitlines()
+    for number, line in enumerate(pins.splitlines()):
+        hashes = set(line.split(" --hash")[1:])
+        other_hashes = set(other_lines[number].split(" --hash")[1:])
+        if hashes != other_hashes and hashes.isdisjoint(other_hashes):
+            return False
+    return True
 
 
 def _without_hashes(pins: str) -> list[str]:

@@ -95,11 +95,12 @@ class RunFailed(Error):
     def __init__(self, run: Run) -> None:
         from ._views import format_reason
 
-        failed = (step for step in run.view.steps if step.HasField("first_failure"))
-        steps = "".join(
-            f"\n  {step.name}: {format_reason(step.first_failure)}{step.note and ': '}{step.note}"
-            for step in failed
-        )
+        steps = ""
+        for step in run.view.steps:
+            if step.HasField("first_failure"):
+                note = f": {step.note}" if step.note else ""
+                steps += f"\n  {step.name}: {format_reason(step.first_failure)}{note}"
+
         super().__init__(f"run {run.id} of {run.tenant}/{run.job}: {run.reason}{steps}", "E951")
         self.run = run
 

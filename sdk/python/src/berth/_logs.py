@@ -50,7 +50,8 @@ class LineSplitter:
         self._partial = ""
 
     def add(self, data: bytes, *, is_last: bool) -> list[str]:
-        *lines, self._partial = (self._partial + self._decoder.decode(data, is_last)).split("\n")
+        text = self._partial + self._decoder.decode(data, is_last)
+        *lines, self._partial = text.split("\n")
         if self._partial and (is_last or len(self._partial) > _LINE_LENGTH_MAX):
             lines.append(self._partial)
             self._partial = ""
@@ -59,8 +60,12 @@ class LineSplitter:
 
 class LogReader:
     def __init__(self, pool: Pool, run: str, task: str | None, follow: bool) -> None:
-        self._pool, self._run, self._task, self._follow = pool, run, task, follow
+        self._pool = pool
+        self._run = run
+        self._task = task
+        self._follow = follow
         self._lines: asyncio.Queue[LogLine | Exception | None] = asyncio.Queue(_LINES_MAX)
+        """The lines that have been read. The last item is an error, or `None` after a complete read."""
         # Without `follow`, read the attempts sequentially.
         self._slots = asyncio.Semaphore(_ATTEMPTS_MAX if follow else 1)
 
@@ -84,6 +89,7 @@ class LogReader:
                     readers.create_task(self._read_attempt(attempt))
         except ExceptionGroup as errors:
             error = errors
+
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         await self._lines.put(error)
@@ -96,6 +102,7 @@ class LogReader:
             run = await _runs.get(self._pool, self._run)
             # A read that has begun outlasts an outage, even without `follow`.
             self._pool = self._pool.reconnecting()
+
             async for task in _runs.tasks(self._pool, run.id, self._task, with_outputs=False):
                 for attempt in task.attempts:
                     line = LogLine(task.name, task.index if task.array else None, attempt.number, "berth", "")
@@ -103,8 +110,10 @@ class LogReader:
                         seen.add(line)
                         delay_s = _POLL_INTERVAL_S
                         yield line
+
             if run.ended or not self._follow:
                 return
+
             # Poll less often for large runs and for runs in which nothing starts.
             await asyncio.sleep(delay_s * (1 + run.view.tasks // PAGE_SIZE))
             delay_s = min(1.1 * delay_s, _POLL_INTERVAL_MAX_S)
@@ -135,7 +144,9 @@ class LogReader:
             stream=stream,
             follow=self._follow,
         )
-        failures, is_final = 0, not self._follow
+
+        failures = 0
+        is_final = not self._follow
         while True:
             started = monotonic()
             try:
@@ -157,10 +168,12 @@ class LogReader:
                 if is_final:
                     yield b"", str(error)
                     return
+
                 # Nodes need time to find a new leader. A failure after a long read counts as a new outage.
                 failures = 1 if monotonic() - started > self._pool.timeout_s else failures + 1
                 if failures * _POLL_INTERVAL_S > self._pool.timeout_s:
-                    failures, is_final = 0, not (self._follow and await self._is_running(source))
+                    failures = 0
+                    is_final = not (self._follow and await self._is_running(source))
                 await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def _is_running(self, source: LogLine) -> bool:

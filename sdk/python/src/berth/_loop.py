@@ -48,6 +48,7 @@ class LoopThread:
                     while True:
                         await buffer.put(await anext(source))
                 except Exception as error:
+                    # This includes the `StopAsyncIteration` at the end of the source.
                     await buffer.put(error)
 
         async def take() -> list[T | Exception]:
@@ -65,11 +66,14 @@ class LoopThread:
             producer.cancel()
 
     def stop(self) -> None:
-        if self._pid == os.getpid():
-            self._pid = None
-            self._loop.call_soon_threadsafe(self._stopped.set)
-            if threading.current_thread() is not self._thread:
-                self._thread.join()
+        # The loop has been stopped already, or its thread stayed behind in the parent of a fork.
+        if self._pid != os.getpid():
+            return
+
+        self._pid = None
+        self._loop.call_soon_threadsafe(self._stopped.set)
+        if threading.current_thread() is not self._thread:
+            self._thread.join()
 
     def _start(self, work: Callable[[], Awaitable[T]]) -> Future[T]:
         async def run() -> T:

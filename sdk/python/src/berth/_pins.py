@@ -18,18 +18,23 @@ async def resolve(pool: Pool, spec: JobSpec, root: Path | None) -> dict[str, str
     """Returns the pins by their path in the upload."""
     if not (declarations := _declarations(spec)):
         return {}
+
+    # Start from the pins of the registered job, so that applying it again does not upgrade its packages.
     upload = ""
     with suppress(NotFound):
         request = jobs_pb2.GetJobRequest(tenant=spec.tenant, job=spec.name, with_spec=True)
         upload = (await pool.call(stubs.Jobs.Get, request)).job.spec.upload
-    for path, declaration in declarations.items() if upload else ():
-        with suppress(NotFound):
-            previous = await _blobs.read_uploaded_file(pool, upload, path)
-            declarations[path] = declaration._replace(previous=previous.decode())
+    if upload:
+        for path, declaration in declarations.items():
+            with suppress(NotFound):
+                previous = await _blobs.read_uploaded_file(pool, upload, path)
+                declarations[path] = declaration._replace(previous=previous.decode())
+
     try:
         files, messages = await asyncio.to_thread(_dependencies.pin, root, declarations)
     except DependencyError as error:
         raise Invalid(f"cannot apply {spec.name}: {error}") from None
+
     for message in messages:
         warnings.warn_explicit(message, SpecWarning, spec.name, 0)
     return files
@@ -37,11 +42,15 @@ async def resolve(pool: Pool, spec: JobSpec, root: Path | None) -> dict[str, str
 
 def _declarations(spec: JobSpec) -> dict[str, Declaration]:
     found: dict[str, Declaration] = {}
-    for task in (task for task in spec.tasks if task.HasField("python")):
+    for task in spec.tasks:
+        if not task.HasField("python"):
+            continue
+
         python = task.python
         entry = python.WhichOneof("entry") or ""
         parts = [entry, getattr(python, entry), python.dependencies, python.index.url, *python.requirements]
         digest = hashlib.sha256("\0".join(parts).encode()).hexdigest()
+
         declaration = Declaration(
             script=python.script or None,
             code=python.code or None,

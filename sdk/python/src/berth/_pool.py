@@ -59,10 +59,12 @@ class Pool:
         self.timeout_s = timeout_s
         self._token = Token.parse(config.token) if config.token else None
         self._headers = {"authorization": f"Bearer {self._token.secret}"} if self._token else {}
+
         servers = [Server(address, self._token) for address in config.servers]
         self._servers = {server.address: server for server in servers}
         self._configured = list(self._servers)
         self._state = _ConnectionState(servers[0].address)
+
         # A hung server must not use up the whole timeout.
         self._attempt_timeout_s = min(_RESPONSE_TIMEOUT_S, timeout_s / min(len(servers), 3))
         self._reconnects = False
@@ -117,7 +119,9 @@ class Pool:
     ) -> AsyncGenerator[Reply, None]:
         send_once = method in _SENT_ONCE
         attempt_timeout_s = self.timeout_s if send_once else self._attempt_timeout_s
-        address, retry = self._state.preferred, RetryState(self._configured, key, send_once=send_once)
+        address = self._state.preferred
+        retry = RetryState(self._configured, key, send_once=send_once)
+
         # A stream's deadline is reset after each message.
         deadline = monotonic() + self.timeout_s
         can_repeat = True
@@ -149,16 +153,15 @@ class Pool:
                 try:
                     next_attempt = retry.on_failure(address, failure, remaining_s)
                 except Unavailable as outage:
-                    if (
-                        key
-                        or retry.failed_permanently()
-                        or not (self._reconnects and self._state.has_answered)
-                    ):
+                    outlasts_outages = self._reconnects and self._state.has_answered
+                    if key or retry.failed_permanently() or not outlasts_outages:
                         raise
+
                     await self._pause_for(outage)
                     # Hung servers at the start of the list must not use up every deadline.
                     addresses = random.sample(self._configured, len(self._configured))
-                    address, retry = addresses[0], RetryState(addresses, key)
+                    address = addresses[0]
+                    retry = RetryState(addresses, key)
                     deadline = monotonic() + self.timeout_s
                 else:
                     address = next_attempt.address
@@ -174,11 +177,15 @@ class Pool:
         self, address: str, method: Method[Request, Reply], request: Request, limit_s: float, resumable: bool
     ) -> AsyncGenerator[Reply, None]:
         streaming = isinstance(method, StreamingMethod)
-        now, sent = asyncio.get_running_loop().time(), False
-        connect_by, respond_by = now + min(_CONNECT_TIMEOUT_S, limit_s), now + limit_s
+        now = asyncio.get_running_loop().time()
+        connect_by = now + min(_CONNECT_TIMEOUT_S, limit_s)
+        respond_by = now + limit_s
+        sent = False
+
         try:
             async with asyncio.timeout_at(connect_by):
                 channel = await self._server(address).channel()
+
             async with channel.request(
                 f"/berth.v1.{method.name}",
                 Cardinality.UNARY_STREAM,
@@ -193,10 +200,13 @@ class Pool:
                     await call.send_message(request, end=True)
                     await call.recv_initial_metadata()
                     messages = [] if streaming else [message async for message in call]
+
                 self._state.preferred = address
-                self._state.has_answered, self._state.outage_reported = True, False
+                self._state.has_answered = True
+                self._state.outage_reported = False
                 if call.initial_metadata and _EPOCH_HEADER in call.initial_metadata:
                     self._headers[_EPOCH_HEADER] = str(call.initial_metadata[_EPOCH_HEADER])
+
                 while streaming and (message := await self._next(address, call, resumable)):
                     yield message
             for message in messages:

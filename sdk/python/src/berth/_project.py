@@ -107,19 +107,24 @@ def is_installed(file: Path) -> bool:
 
 def locate(module: dict[str, Any], root: Path) -> tuple[str, list[Path]]:
     """Returns a module's name on a node, and the project directories that its import needs."""
-    file, name = file_of(module), module["__name__"]
+    file = file_of(module)
+    name = module["__name__"]
     if not file:
         raise GraphError(
             "nodes import tasks from files; move them out of the notebook or prompt into a module"
         )
+
     if is_installed(file) and not is_installed(root):
         return name, []
     if not file.is_relative_to(root):
         raise GraphError(
             f"{file} is outside the project {root}; move it, or set `upload=` to a common parent"
         )
+
     if name != "__main__":
-        base = file.parents[name.count(".") + (file.stem == "__init__")]
+        # The module was imported from the directory that contains its outermost package.
+        package_depth = name.count(".") + (1 if file.stem == "__init__" else 0)
+        base = file.parents[package_depth]
         if base.is_relative_to(root):
             return name, [base]
     return name_of_file(file, root), [_package_parent(file, root)]

@@ -14,11 +14,15 @@ from .v1.runs_pb2 import STEP_STATE_SKIPPED, STEP_STATE_SUCCEEDED
 
 async def tasks(pool: Pool, run: str, name: str | None) -> list[Task]:
     found = [Task.from_view(view) async for view in _runs.tasks(pool, run, name, with_outputs=True)]
-    if large := [(task, *entry) for task in found for entry in task.view.large_outputs.items()]:
-        tenant = (await _runs.get(pool, run)).tenant
-        for task, key, output in large:
-            text = b"".join([await _blobs.read(pool, tenant, page) for page in output.pages]).decode()
-            task.outputs[key] = text.split("\n")[:-1]
+    large = [(task, key, output) for task in found for key, output in task.view.large_outputs.items()]
+    if not large:
+        return found
+
+    tenant = (await _runs.get(pool, run)).tenant
+    for task, key, output in large:
+        pages = [await _blobs.read(pool, tenant, page) for page in output.pages]
+        # Every value ends with a line break, so the last part is empty.
+        task.outputs[key] = b"".join(pages).decode().split("\n")[:-1]
     return found
 
 
@@ -27,10 +31,12 @@ async def result(pool: Pool, run: Run, name: str, allow_pickle: bool) -> Any:
     step = next((step for step in run.view.steps if step.name == name), None)
     if not step or not (step.tolerated or step.state in (STEP_STATE_SUCCEEDED, STEP_STATE_SKIPPED)):
         raise missing
+
     views = _runs.tasks(pool, run.id, name, with_outputs=True)
     lines = [line async for view in views if RESULT in view.outputs for line in view.outputs[RESULT].values]
     if len(lines) != (step.succeeded if step.array else 1):
         raise missing
+
     try:
         values = [await _decode(pool, run.tenant, line, allow_pickle) for line in lines]
     except CodecError as error:

@@ -81,11 +81,16 @@ class RetryState:
     ) -> NextAttempt:
         """Returns the next attempt, or raises the request's final error."""
         if isinstance(failure, TransportError):
-            reason, sent = str(failure), failure.sent
+            reason = str(failure)
+            sent = failure.sent
         elif failure.status == Status.UNIMPLEMENTED:
-            reason, sent = "unknown method; check that this is a Berth server of the same release", False
+            reason = "unknown method; check that this is a Berth server of the same release"
+            sent = False
         else:
-            reason, sent = failure.message or failure.status.name, failure.details is None
+            reason = failure.message or failure.status.name
+            # Without Berth's details, as from a proxy, nothing says that the request had no effect.
+            sent = failure.details is None
+
         # An attempt that ran out of time is less informative than the previous one.
         if remaining_s > 0 or address not in self._reasons:
             self._reasons[address] = reason
@@ -133,6 +138,8 @@ class RetryState:
         for other in [leader, *self._addresses]:
             if other and other not in self._tried_since_backoff:
                 return NextAttempt(other, 0)
+
+        # Every server has been tried, so wait before the next round.
         self._tried_since_backoff.clear()
         self._backoff_s = min(2 * self._backoff_s, _BACKOFF_MAX_S)
         return NextAttempt(self._addresses[0], random.uniform(self._backoff_s / 2, self._backoff_s))

@@ -45,7 +45,9 @@ async def watch(pool: Pool, run: str) -> AsyncGenerator[Run, None]:
     while not current.ended:
         with suppress(TimeoutError):
             await asyncio.wait_for(_possible_change(pool, current), _POLL_INTERVAL_S)
-        previous, current = current, await get(pool, current.id)
+
+        previous = current
+        current = await get(pool, current.id)
         if current.status != previous.status:
             yield current
 

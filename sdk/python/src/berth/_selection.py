@@ -32,29 +32,36 @@ class Selection:
         berth_rules: _Rules = []
         git_rules: _Rules = []
         if top := next((path for path in [root, *root.parents] if (path / ".git").exists()), None):
-            config = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
-            own = (
-                self._git("config", "--global", "--path", "core.excludesFile").strip()
-                or config / "git/ignore"
-            )
-            excludes = (
-                self._git("rev-parse", "--git-path", "info/exclude").strip() or top / ".git/info/exclude"
-            )
-            git_rules += _read(top, Path(own)) + _read(top, root / excludes)
+            git_rules += self._excludes(top)
             for parent in reversed([path for path in root.parents if path.is_relative_to(top)]):
                 berth_rules += _read(parent, parent / ".berthignore")
                 git_rules += _read(parent, parent / ".gitignore")
+
             tracked = self._git("ls-files", "-z", "--cached", "--ignored", "--exclude-standard").split("\0")
             self._tracked = {path for name in tracked for path in [Path(name), *Path(name).parents]}
+
         selected = set()
         for path in self._visit(root, berth_rules, git_rules, False):
             selected.add(root / path)
             yield path
+
         for link in self._links:
             if (target := (root / link).resolve()) in selected or self._is_tracked_outside(target):
                 yield link
             else:
                 self.left_out.append(link)
+
+    def _excludes(self, top: Path) -> _Rules:
+        """Returns the user's excludes, and then those of the repository whose top directory is `top`."""
+        config = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
+        configured = self._git("config", "--global", "--path", "core.excludesFile").strip()
+        of_user = Path(configured) if configured else config / "git/ignore"
+
+        # In a linked worktree, `.git` is a file, so ask Git where the excludes are.
+        located = self._git("rev-parse", "--git-path", "info/exclude").strip()
+        of_repository = self._root / located if located else top / ".git/info/exclude"
+
+        return _read(top, of_user) + _read(top, of_repository)
 
     def _is_tracked_outside(self, target: Path) -> bool:
         if target.is_relative_to(self._root) or is_env_file(target):
@@ -64,14 +71,19 @@ class Selection:
     def _visit(self, directory: Path, berth: _Rules, git: _Rules, is_in_ignored: bool) -> Iterator[Path]:
         berth = berth + _read(directory, directory / ".berthignore")
         git = git + _read(directory, directory / ".gitignore")
+
         for entry in directory.iterdir():
-            path, is_dir = entry.relative_to(self._root), entry.is_dir() and not entry.is_symlink()
+            path = entry.relative_to(self._root)
+            is_dir = entry.is_dir() and not entry.is_symlink()
             is_ignored = is_in_ignored or bool(_ignores(_matching(git, entry, is_dir)))
+
+            # `explicit` is true if .berthignore excludes the entry, false if it includes it, and else None.
             pattern = _matching(berth, entry, is_dir)
             explicit = _ignores(pattern)
             is_named = pattern is not None and _names(pattern, entry)
             if explicit is not False and _is_generated(entry):
                 continue
+
             is_untracked = is_ignored and path not in self._tracked
             if explicit or (is_env_file(entry) and not is_named) or (explicit is None and is_untracked):
                 self.left_out.append(path)
@@ -86,6 +98,7 @@ class Selection:
                     f"cannot upload {entry}: only symlinks to files are supported; list it in .berthignore"
                 )
             else:
+                # This is a socket, or a dangling symlink such as an editor's lock.
                 self.left_out.append(path)
 
     def _git(self, *arguments: str) -> str:

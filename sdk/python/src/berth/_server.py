@@ -43,10 +43,12 @@ class Server:
         self._ca_fingerprint = token.ca_fingerprint if token and not self.is_socket else None
         self._channel: Channel | None = None
         self._opening = asyncio.Lock()
+
         self._target: dict[str, Any]
         if self.is_socket:
             self._target = {"path": self.address.removeprefix("unix:")}
             return
+
         parts = re.fullmatch(r"(?:([\w.-]+)|\[([\w:.%]+)\]):(\d{1,5})", self.address)
         if not parts or int(parts[3]) > 65535:
             raise ConfigError(f"invalid server address `{address}`: expected HOST:7070 or unix:/PATH")
@@ -57,11 +59,10 @@ class Server:
     async def channel(self) -> Channel:
         async with self._opening:
             if not self._channel:
-                tls = (
-                    await pinned_context(self._ca_fingerprint, **self._target)
-                    if self._ca_fingerprint
-                    else None
-                )
+                tls = None
+                if self._ca_fingerprint:
+                    tls = await pinned_context(self._ca_fingerprint, **self._target)
+
                 self._channel = Channel(
                     **self._target, ssl=tls, config=_SETTINGS, status_details_codec=ErrorDetailCodec()
                 )

@@ -33,7 +33,8 @@ class Spec:
     """
 
     def __init__(self, text: str, name: str = "spec", *, upload: StrPath | None = None) -> None:
-        self.text, self.name = text, name
+        self.text = text
+        self.name = name
         self.upload = None if upload is None else Path(upload).absolute()
 
     def __repr__(self) -> str:
@@ -45,6 +46,7 @@ class Spec:
         text = Path(path).read_text("utf-8")
         if upload is not None:
             return Spec(text, os.fspath(path), upload=upload)
+
         directory = str(Path(path).resolve().parent)
         parts = _SPEC_DIR.split(text)
         if len(parts) > 1 and not re.fullmatch(r"[\w ./+=@~-]+", directory):
@@ -65,6 +67,7 @@ class Job:
         self._source_map = SourceMap(_context.call_sites([*fields, "name"]))
         self.warnings: list[str] = []
         """What is probably a mistake in the job's code. Applying the job reports it."""
+
         if _context.defined_jobs is not None:
             _context.defined_jobs.append(self)
 

@@ -98,6 +98,7 @@ def progress(
     formatted = {name: str(value) for name, value in (metrics or {}).items()}
     report = {"done": done, "total": total, "note": note, "unit": unit, "metrics": formatted or None}
     line = json.dumps({name: value for name, value in report.items() if value is not None}, default=int)
+
     try:
         address = os.environ["BERTH_SOCK"]
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
@@ -113,11 +114,14 @@ def output(**values: object) -> None:
     for key, value in values.items():
         if not re.fullmatch(r"[A-Za-z0-9_-]+", key):
             raise ValueError(f"the key {key!r} may contain only letters, digits, '_' and '-'")
+
         # A single empty value encodes an empty list.
-        for text in map(str, (value or [""]) if isinstance(value, (list, tuple)) else [value]):
+        items = (value or [""]) if isinstance(value, (list, tuple)) else [value]
+        for text in map(str, items):
             if "\n" in text or "\r" in text:
                 raise ValueError(f"the output {key!r} contains a line break; encode it with json.dumps")
             lines.append(f"{key}={text}\n")
+
     if path := os.environ.get("BERTH_OUTPUT"):
         with open(path, "a", encoding="utf-8") as file:
             file.writelines(lines)

@@ -34,13 +34,16 @@ async def pinned_context(ca_fingerprint: str, host: str, port: int) -> ssl.SSLCo
     `ssl` needs the full CA certificate, so an unverified handshake fetches it first. That sends no data.
     """
     unverified = _context()
-    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE
+
     loop = asyncio.get_running_loop()
     transport, _ = await loop.create_connection(
         asyncio.Protocol, host, port, ssl=unverified, server_hostname=SERVER_NAME
     )
     chain = _chain(transport.get_extra_info("ssl_object"))
     transport.abort()
+
     for certificate in chain:
         if hashlib.sha256(certificate).hexdigest()[:32] == ca_fingerprint:
             context = _context()

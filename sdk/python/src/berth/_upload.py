@@ -23,14 +23,18 @@ class Upload:
         """What the directory contributes and what it does not, for the user."""
         self.sizes: dict[str, int] = {}
         self._sources: dict[str, Path | bytes] = {}
+
         try:
             files: dict[str, Path | bytes] = {}
             if directory:
-                sizes = _list(directory, selection := Selection(directory))
+                selection = Selection(directory)
+                sizes = _list(directory, selection)
                 files.update((path.as_posix(), directory / path) for path in sizes)
                 self.description = _describe(directory, sizes, sorted(selection.left_out))
+
             for path, content in (extra_files or {}).items():
                 files[path] = content.encode() if isinstance(content, str) else content
+
             records = "".join(self._record(path, files[path]) for path in sorted(files))
             self.manifest = self._add(f"berth upload 1\n{records}".encode())
         except (OSError, UnicodeError) as error:
@@ -44,12 +48,14 @@ class Upload:
         source = self._sources[digest]
         if isinstance(source, bytes):
             return source[offset : offset + length]
+
         try:
             with source.open("rb") as file:
                 file.seek(offset)
                 data = file.read(length)
         except OSError as error:
             raise Invalid(f"cannot upload {source}: {error}") from error
+
         if len(data) < length:
             raise Invalid(f"cannot upload {source}: it changed during the upload")
         return data
@@ -61,19 +67,25 @@ class Upload:
 
     def _add(self, source: Path | bytes) -> str:
         if isinstance(source, bytes):
-            digest, size = hashlib.sha256(source).hexdigest(), len(source)
+            digest = hashlib.sha256(source).hexdigest()
+            size = len(source)
         else:
             with source.open("rb") as file:
-                digest, size = hashlib.file_digest(file, "sha256").hexdigest(), file.tell()
-        self.sizes[digest], self._sources[digest] = size, source
+                digest = hashlib.file_digest(file, "sha256").hexdigest()
+                size = file.tell()
+
+        self.sizes[digest] = size
+        self._sources[digest] = source
         return digest
 
 
 def _describe(directory: Path, sizes: Mapping[Path, int], left_out: list[Path]) -> str:
-    text = f"upload of {directory}: {len(sizes)} file{'s' * (len(sizes) != 1)}, {sum(sizes.values()):,} bytes"
+    noun = "file" if len(sizes) == 1 else "files"
+    text = f"upload of {directory}: {len(sizes)} {noun}, {sum(sizes.values()):,} bytes"
     if left_out:
-        more = f" and {len(left_out) - _NAMES_SHOWN} more" if left_out[_NAMES_SHOWN:] else ""
+        more = f" and {len(left_out) - _NAMES_SHOWN} more" if len(left_out) > _NAMES_SHOWN else ""
         text += f"; left out: {', '.join(map(str, left_out[:_NAMES_SHOWN]))}{more}"
+
     templates = (".example", ".sample", ".template", ".dist")
     if file := next((path for path in left_out if is_env_file(path) and path.suffix not in templates), None):
         text += f"\nnote: {file} stays on this machine, so tasks do not have its variables; "
@@ -84,11 +96,13 @@ def _describe(directory: Path, sizes: Mapping[Path, int], left_out: list[Path]) 
 def _list(directory: Path, selection: Selection) -> dict[Path, int]:
     """Returns the size of each file. Checks the limits before a huge directory is hashed or sent."""
     files = list(islice(selection, _ENTRIES_MAX + 1))
-    if len(files) + len({parent for path in files for parent in path.parents[:-1]}) > _ENTRIES_MAX:
+    directories = {parent for path in files for parent in path.parents[:-1]}
+    if len(files) + len(directories) > _ENTRIES_MAX:
         raise Invalid(
             f"cannot upload {directory}: it has more than {_ENTRIES_MAX} files and directories; "
             "list some in .berthignore, or put them in an archive"
         )
+
     sizes = {path: (directory / path).stat().st_size for path in files}
     if sum(sizes.values()) > _BYTES_MAX:
         raise Invalid(

@@ -39,7 +39,9 @@ class BerthOperator(BaseOperator):
         # Airflow calls a template field that is callable, as a `Job` is.
         self.job = job.name if isinstance(job, Job) else job
         self._definition = job if isinstance(job, Job) else None
-        self.job_params, self.conn_id, self.force = job_params, conn_id, force
+        self.job_params = job_params
+        self.conn_id = conn_id
+        self.force = force
         self._active: tuple[Client, Callable[[], str]] | None = None
         """The client, and a function that returns the ID of the possibly active run."""
 
@@ -49,6 +51,7 @@ class BerthOperator(BaseOperator):
                 run = self._start(client, context)
                 self.log.info("Started Berth run %s", run)
                 context["ti"].xcom_push("run", run)
+
                 for line in client.logs(run, follow=True):
                     self.log.info("%s", line)
                 finished = client.wait(run, check=False)
@@ -56,6 +59,7 @@ class BerthOperator(BaseOperator):
             finally:
                 # The next try must not overlap with this run.
                 self.on_kill()
+
             if finished.status != "succeeded":
                 raise RunFailed(finished)
             steps = list(finished.view.steps) if self.do_xcom_push else []
@@ -64,7 +68,9 @@ class BerthOperator(BaseOperator):
     def on_kill(self) -> None:
         if not self._active:
             return
-        (client, run), self._active = self._active, None
+
+        client, run = self._active
+        self._active = None
         try:
             client.cancel(run())
             client.wait(run(), timeout=_TIMEOUT_S, check=False)
@@ -75,11 +81,13 @@ class BerthOperator(BaseOperator):
 
     def _start(self, client: Client, context: Context) -> str:
         """If the response is lost, `on_kill` finds the run by repeating the request with the same key."""
-        key, as_of = secrets.token_hex(16), context.get("logical_date")
+        key = secrets.token_hex(16)
+        as_of = context.get("logical_date")
         job = self.job if self._definition is None else self._definition
         run = cache(
             lambda: client.start(job, self.job_params, as_of=as_of, force=self.force, idempotency_key=key)
         )
+
         self._active = client, run
         try:
             return run()
@@ -91,6 +99,7 @@ class BerthOperator(BaseOperator):
     def _connect(self) -> Client:
         if not self.conn_id:
             return Client(timeout=_TIMEOUT_S)
+
         connection = Connection.get(self.conn_id)
         hosts = filter(None, (connection.host or "").split(","))
         servers = [host if ":" in host else f"{host}:{connection.port or 7070}" for host in hosts]

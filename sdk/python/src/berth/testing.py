@@ -29,7 +29,8 @@ class Results(Mapping[str, Any]):
     """The return values of a run's functions by task name. A skipped task is absent."""
 
     def __init__(self, client: berth.Client, run: berth.Run) -> None:
-        self._client, self.run = client, run
+        self._client = client
+        self.run = run
 
     def __getitem__(self, task: str) -> Any:
         try:
@@ -54,12 +55,15 @@ def berth_server(pytestconfig: pytest.Config) -> Iterator[str]:
     search_path = os.pathsep.join([*os.get_exec_path(), os.path.dirname(sys.executable)])
     if not (program := shutil.which(os.environ.get("BERTH_PROGRAM", "berth"), path=search_path)):
         pytest.fail("cannot find the `berth` program; add it to PATH, or set BERTH_PROGRAM", pytrace=False)
+
     # pytest's own directories can be too long for a socket's path.
     with tempfile.TemporaryDirectory(prefix="berth-") as directory:
-        socket, log = Path(directory, "server.sock"), Path(directory, "log")
+        socket = Path(directory, "server.sock")
+        log = Path(directory, "log")
         command = [os.path.abspath(program), "dev", "--listen=127.0.0.1:0", f"--socket={socket}"]
         with log.open("w") as file:
             process = subprocess.Popen(command, cwd=pytestconfig.rootpath, stdout=file, stderr=file)
+
         try:
             deadline = time.monotonic() + _TIMEOUT_S
             while "berth dev is running" not in log.read_text():
@@ -92,10 +96,12 @@ def berth_run(berth_client: berth.Client) -> Callable[..., Results]:
         finished = berth_client.wait(berth_client.start(job, params, force=True), check=False)
         if finished.status in ("succeeded", "skipped"):
             return Results(berth_client, finished)
+
         error = berth.RunFailed(finished)
         for step in finished.view.steps:
             if step.HasField("first_failure"):
-                error.add_note("\n".join(map(str, deque(berth_client.logs(finished, step.name), _LOG_LINES))))
+                last_lines = deque(berth_client.logs(finished, step.name), maxlen=_LOG_LINES)
+                error.add_note("\n".join(map(str, last_lines)))
         raise error
 
     return run

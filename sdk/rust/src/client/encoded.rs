@@ -42,6 +42,7 @@ impl Client {
                 grpc.unary(Request::new(request), path, RawCodec).await
             }
         };
+
         match mode {
             RetryMode::Always => self.read(send).await,
             RetryMode::WithKey(key) => self.write(WriteKey::or_random(key), send).await,

@@ -43,10 +43,15 @@ impl Endpoint {
         let invalid = |reason: &str| Error::Endpoint { endpoint: text.to_owned(), reason: reason.to_owned() };
         let trimmed = text.trim().trim_end_matches('/');
         if let Some(path) = trimmed.strip_prefix(SOCKET_PREFIX) {
-            let address = Address::from_shared(trimmed.to_owned()).ok().filter(|_| path.starts_with('/'));
-            let address = address.ok_or_else(|| invalid("expected an absolute socket path after `unix:`"))?;
+            let invalid_path = || invalid("expected an absolute socket path after `unix:`");
+            if !path.starts_with('/') {
+                return Err(invalid_path());
+            }
+
+            let address = Address::from_shared(trimmed.to_owned()).map_err(|_| invalid_path())?;
             return Endpoint::with_address(trimmed.to_owned(), address, config);
         }
+
         let name = match trimmed.split_once("://") {
             None => trimmed,
             Some(("http", rest)) => rest,
@@ -68,6 +73,7 @@ impl Endpoint {
         if address.uri().path() != "/" || address.uri().query().is_some() {
             return Err(invalid("unexpected path or query after the port"));
         }
+
         Endpoint::with_address(name.to_owned(), address, config)
     }
 
@@ -76,6 +82,7 @@ impl Endpoint {
         let mut bearer =
             Bearer::new(config.token.as_deref()).map_err(|error| token_error(error.to_string()))?;
         bearer.epoch = config.epoch.clone();
+
         let dialer = dialer(config).map_err(token_error)?;
         if matches!(dialer, Dialer::Plain) && config.token.is_some() && !is_same_host(&name, &address) {
             // Without TLS, the token would cross the network in plain text.
@@ -85,6 +92,7 @@ impl Endpoint {
                     .to_owned(),
             ));
         }
+
         let address = address
             .connect_timeout(config.connect_timeout)
             .http2_keep_alive_interval(config.keep_alive)
@@ -115,9 +123,14 @@ impl Endpoint {
         if client.ready().await.is_err() {
             return false;
         }
+
         let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
         let result = client.unary(tonic::Request::new(()), path, ProstCodec::<(), ()>::default()).await;
-        result.err().is_none_or(|status| std::error::Error::source(&status).is_none())
+        match result {
+            Ok(_) => true,
+            // Only a transport error has a source. Any other status was sent by a server.
+            Err(status) => std::error::Error::source(&status).is_none(),
+        }
     }
 
     /// Returns a connection that sends `bearer`, or the configured token by default. Must be called in a
@@ -130,6 +143,7 @@ impl Endpoint {
                 self.address.connect_with_connector_lazy(Connector(self.dialer.clone()))
             }
         };
+
         let channel = self.channel.get_or_init(connect).clone();
         InterceptedService::new(channel, bearer.unwrap_or(&self.bearer).clone())
     }
@@ -155,15 +169,15 @@ fn dialer(config: &Config) -> Result<Dialer, String> {
         return Ok(dialer.clone());
     }
 
-    let ca = config.token.as_deref().and_then(|token| bearer::split_token(token).1);
-    let ca = ca.or(config.ca_fingerprint.as_deref()).map(str::parse::<Fingerprint>).transpose();
-    let ca = ca.map_err(|error| {
+    let pinned_by_token = config.token.as_deref().and_then(|token| bearer::split_token(token).1);
+    let Some(fingerprint) = pinned_by_token.or(config.ca_fingerprint.as_deref()) else {
+        return Ok(Dialer::Plain);
+    };
+
+    let ca = fingerprint.parse::<Fingerprint>().map_err(|error| {
         format!("invalid token: cannot parse the CA fingerprint (the part after the dot): {error}")
     })?;
-    match ca {
-        Some(ca) => Dialer::pinned(ca).map_err(|error| error.to_string()),
-        None => Ok(Dialer::Plain),
-    }
+    Dialer::pinned(ca).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -42,11 +42,13 @@ impl EndpointPool {
             let reason = "no server address is configured".to_owned();
             return Err(Error::Endpoint { endpoint: String::new(), reason });
         }
+
         let configured = config
             .endpoints
             .iter()
-            .map(|e| Endpoint::new(e, &config).map(Arc::new))
+            .map(|address| Endpoint::new(address, &config).map(Arc::new))
             .collect::<Result<_, _>>()?;
+
         Ok(EndpointPool {
             config,
             configured,
@@ -122,12 +124,14 @@ impl EndpointPool {
         let mut probes = FuturesUnordered::new();
         let deadline = sleep(self.config.attempt_timeout);
         tokio::pin!(deadline);
+
         loop {
             if let Some(next) = others.next() {
                 probes.push(async move { (next, next.is_reachable().await) });
             } else if probes.is_empty() {
                 return;
             }
+
             tokio::select! {
                 Some((endpoint, reachable)) = probes.next() => if reachable {
                     if let Some(at) = self.index_of(endpoint) {
@@ -157,15 +161,18 @@ impl EndpointPool {
             // the peer credentials of the Unix socket.
             return None;
         }
+
         let hinted = Endpoint::new(address, &self.config).ok()?;
         let named = |known: &&Arc<Endpoint>| known.name() == hinted.name();
         if let Some(known) = self.configured.iter().find(named) {
             return Some(Arc::clone(known));
         }
+
         let mut learned = self.learned.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = learned.iter().find(named) {
             return Some(Arc::clone(known));
         }
+
         if learned.len() == LEARNED_MAX {
             learned.remove(0);
         }

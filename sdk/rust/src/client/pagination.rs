@@ -27,12 +27,15 @@ impl<T: Send + 'static> Pages<T> {
         A: Future<Output = Result<Page<T>, Error>> + Send + 'static,
     {
         let client = client.clone();
+
+        // The stream's state is the next page token: empty for the first page, and `None` after the last.
         let pages = stream::try_unfold(Some(String::new()), move |token| {
             let page = token.map(|token| fetch(client.clone(), filter.clone(), token));
             async move {
                 let Some(page) = page else { return Ok::<_, Error>(None) };
                 let (items, next) = page.await?;
-                Ok(Some((stream::iter(items).map(Ok), (!next.is_empty()).then_some(next))))
+                let next_token = if next.is_empty() { None } else { Some(next) };
+                Ok(Some((stream::iter(items).map(Ok), next_token)))
             }
         });
         Pages(pages.try_flatten().boxed())

@@ -96,7 +96,8 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
     let failover = |reason, no_leader, maybe_applied| {
         Verdict::Failover(Failover { reason, leader, no_leader, maybe_applied, cause: Cause::Other })
     };
-    Verdict::Rejected(Box::new(match error {
+
+    let rejected = match error {
         ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::StaleTerm => {
             return failover(rejection.message, true, false);
         }
@@ -146,7 +147,8 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         | ErrorCode::RunState
         | ErrorCode::Membership => Error::Conflict(rejection),
         ErrorCode::Internal | ErrorCode::Unspecified => Error::Internal(rejection),
-    }))
+    };
+    Verdict::Rejected(Box::new(rejected))
 }
 
 /// Classifies a status that lacks Berth's error details. Such a status comes from the transport layer or from
@@ -154,10 +156,12 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
 fn classify_bare(status: &Status) -> Verdict {
     let message = status.message().to_owned();
     let rejection = || Rejection { code: String::new(), message: message.clone() };
+
     if let Some((reason, maybe_applied)) = describe_transport_error(status) {
         return Verdict::no_response(reason, maybe_applied);
     }
-    Verdict::Rejected(Box::new(match status.code() {
+
+    let rejected = match status.code() {
         Code::InvalidArgument | Code::OutOfRange => Error::Invalid { message, violations: Vec::new() },
         Code::NotFound => Error::NotFound { what: ObjectKind::Other, rejection: rejection() },
         Code::PermissionDenied | Code::Unauthenticated => Error::Denied(rejection()),
@@ -169,7 +173,8 @@ fn classify_bare(status: &Status) -> Verdict {
             return Verdict::no_response(format!("connection closed before the response: {message}"), true);
         }
         Code::Internal | Code::DataLoss => Error::Internal(rejection()),
-    }))
+    };
+    Verdict::Rejected(Box::new(rejected))
 }
 
 /// Describes a transport error, and returns whether the request may have reached a server. Returns `None` for
@@ -181,6 +186,7 @@ fn describe_transport_error(status: &Status) -> Option<(String, bool)> {
         chain.push(error);
         next = error.source();
     }
+
     let innermost = chain.last()?;
     let io = chain.iter().rev().find_map(|error| error.downcast_ref::<io::Error>());
     Some(match io.map(io::Error::kind) {
@@ -193,6 +199,7 @@ fn describe_transport_error(status: &Status) -> Option<(String, bool)> {
             ("host unreachable".to_owned(), false)
         }
         _ => {
+            // The libraries' remaining errors are told apart by their text.
             let messages: Vec<String> = chain.iter().map(ToString::to_string).collect();
             let all = messages.join(": ");
             if all.contains("dns error") || all.contains("lookup address") {

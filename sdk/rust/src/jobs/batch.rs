@@ -78,7 +78,8 @@ impl Client {
             no_downstream: backfill.no_downstream,
             idempotency_key: key.wire(),
         };
-        view(self.write(key, call!(BatchesClient::backfill, request)).await?)
+        let reply = self.write(key, call!(BatchesClient::backfill, request)).await?;
+        into_batch(reply)
     }
 
     /// Performs a dry run of [`Client::repair`], with the same errors.
@@ -86,7 +87,8 @@ impl Client {
         let Repair { tenant, job, window, only_stale, max_parallel } = repair;
         let stale_ok = self.stale_ok();
         let request = v1::PlanRepairRequest { tenant, job, window, only_stale, max_parallel, stale_ok };
-        view(self.read(call!(BatchesClient::plan_repair, request)).await?)
+        let reply = self.read(call!(BatchesClient::plan_repair, request)).await?;
+        into_batch(reply)
     }
 
     /// Starts a repair, which rebuilds the selected windows and everything downstream of them. Repeating the
@@ -103,7 +105,8 @@ impl Client {
         let Repair { tenant, job, window, only_stale, max_parallel } = repair;
         let request =
             v1::RepairRequest { tenant, job, window, only_stale, max_parallel, idempotency_key: key.wire() };
-        view(self.write(key, call!(BatchesClient::repair, request)).await?)
+        let reply = self.write(key, call!(BatchesClient::repair, request)).await?;
+        into_batch(reply)
     }
 
     /// Returns a batch and its progress.
@@ -112,7 +115,8 @@ impl Client {
     /// Returns [`Error::NotFound`] if the batch does not exist.
     pub async fn batch(&self, id: u64) -> Result<BatchView, Error> {
         let request = v1::GetBatchRequest { id, stale_ok: self.stale_ok() };
-        view(self.read(call!(BatchesClient::get, request)).await?)
+        let reply = self.read(call!(BatchesClient::get, request)).await?;
+        into_batch(reply)
     }
 
     /// Lists batches, newest first, without their notes, dates and jobs.
@@ -140,10 +144,11 @@ impl Client {
     pub async fn control_batch(&self, id: u64, action: BatchAction) -> Result<BatchView, Error> {
         let key = IdempotencyKey::random();
         let request = v1::ControlBatchRequest { id, action: action.into(), idempotency_key: key.wire() };
-        view(self.write(key, call!(BatchesClient::control, request)).await?)
+        let reply = self.write(key, call!(BatchesClient::control, request)).await?;
+        into_batch(reply)
     }
 }
 
-fn view(reply: BatchReply) -> Result<BatchView, Error> {
+fn into_batch(reply: BatchReply) -> Result<BatchView, Error> {
     reply.batch.ok_or(Error::Malformed { what: "the batch" })
 }

@@ -97,9 +97,8 @@ impl Upload {
     /// Returns the `.env` files among those that were left out, except for templates such as `.env.example`.
     pub fn left_out_env_files(&self) -> impl Iterator<Item = &PathBuf> {
         let is_template = |path: &Path| {
-            ["example", "sample", "template", "dist"]
-                .iter()
-                .any(|end| path.extension().is_some_and(|own| own == *end))
+            let extension = path.extension().and_then(|extension| extension.to_str());
+            matches!(extension, Some("example" | "sample" | "template" | "dist"))
         };
         self.left_out.iter().filter(move |path| selection::is_env_file(path) && !is_template(path))
     }
@@ -112,6 +111,7 @@ impl Upload {
         let blob = blobs::hash(&content);
         let replaced = self.entries.insert(path.to_owned(), Entry { executable: false, blob: blob.clone() });
         if let Err(error) = check_limits(Path::new(path), &self.entries) {
+            // Undo the insertion, so that a failed call leaves the upload unchanged.
             match replaced {
                 Some(entry) => self.entries.insert(path.to_owned(), entry),
                 None => self.entries.remove(path),
@@ -149,6 +149,7 @@ impl Client {
         let mut sizes = BTreeMap::from([(manifest.digest.clone(), manifest.size)]);
         sizes.extend(upload.entries.values().map(|entry| (entry.blob.digest.clone(), entry.blob.size)));
 
+        // The manifest is the only blob that is not among the sources.
         let read = |range: &BlobRange| upload.sources.get(&range.digest).unwrap_or(&in_memory).read(range);
         self.store_blobs(tenant, &sizes, &manifest.digest, read).await?;
         Ok(upload.name(tenant))
@@ -181,6 +182,7 @@ fn describe(dir: &Path, path: &Path) -> Result<(String, Entry), Error> {
     let source = dir.join(path);
     let metadata = fs::metadata(&source).map_err(|error| cannot_upload(&source, error))?;
     let path = path.to_str().ok_or_else(|| cannot_upload(&source, "the file name is not valid UTF-8"))?;
+
     let entry = Entry {
         executable: metadata.permissions().mode() & 0o111 != 0,
         blob: Blob { digest: String::new(), size: metadata.len() },

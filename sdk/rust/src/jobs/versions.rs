@@ -43,6 +43,7 @@ impl Client {
         let tenant = tenant.to_owned();
         let job = job.to_owned();
         let request = RollbackJobRequest { tenant, job, version, idempotency_key: key.wire() };
+
         let reply = self.write(key, call!(JobsClient::rollback, request)).await?;
         Ok(Submitted {
             version: reply.version,

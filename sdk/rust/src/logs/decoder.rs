@@ -55,17 +55,20 @@ impl LogDecoder {
             LogStream::Stdout => &mut self.stdout,
             LogStream::Stderr => &mut self.stderr,
         };
+
         let buffered = u64::try_from(tail.len()).unwrap_or(0);
         let mut all = std::mem::take(tail);
-        let text = match bytes {
-            Some(bytes) => {
-                all.extend_from_slice(bytes);
-                *tail = all.split_off(all.len() - incomplete_suffix_len(&all));
-                String::from_utf8_lossy(&all).into_owned()
-            }
-            None => String::from_utf8_lossy(&all).into_owned(),
-        };
-        (!text.is_empty()).then(|| LogText { stream, offset: offset.saturating_sub(buffered), text })
+        if let Some(bytes) = bytes {
+            all.extend_from_slice(bytes);
+            let complete_len = all.len() - incomplete_suffix_len(&all);
+            *tail = all.split_off(complete_len);
+        }
+        if all.is_empty() {
+            return None;
+        }
+
+        let text = String::from_utf8_lossy(&all).into_owned();
+        Some(LogText { stream, offset: offset.saturating_sub(buffered), text })
     }
 }
 

@@ -87,6 +87,7 @@ impl Client {
             standby,
         };
         let reply = self.write(IdempotencyKey::random(), call!(JoinClient::join_server, request)).await?;
+
         let issued = reply.issued.ok_or(Error::Malformed { what: "the certificate" })?;
         let members = reply.members.into_iter().map(|member| (member.id, member.address)).collect();
         Ok((issued, JoinedServer { cluster_id: reply.cluster_id, id: reply.id, members }))
@@ -98,6 +99,7 @@ impl Client {
     /// Returns [`Error::Denied`] unless this client has a server certificate.
     #[doc(hidden)]
     pub async fn server_keys(&self) -> Result<Vec<u8>, Error> {
-        Ok(self.read(call!(JoinClient::server_keys, ServerKeysRequest {})).await?.keyring.to_vec())
+        let reply = self.read(call!(JoinClient::server_keys, ServerKeysRequest {})).await?;
+        Ok(reply.keyring.to_vec())
     }
 }

@@ -22,10 +22,8 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Conflict`] if a server is not responding. It is safe to try again.
     pub async fn rotate_authority(&self) -> Result<String, Error> {
-        Ok(self
-            .send_once(call!(KeysClient::rotate_authority, RotateAuthorityRequest {}))
-            .await?
-            .ca_fingerprint)
+        let reply = self.send_once(call!(KeysClient::rotate_authority, RotateAuthorityRequest {})).await?;
+        Ok(reply.ca_fingerprint)
     }
 
     /// Stops trusting all previous CAs.
@@ -45,6 +43,7 @@ impl Client {
     pub async fn rotate_secrets_key(&self) -> Result<u64, Error> {
         let rotated =
             self.send_once(call!(KeysClient::rotate_secrets_key, RotateSecretsKeyRequest {})).await?;
+
         let mut page_token = String::new();
         loop {
             let request = ReencryptSecretsRequest { page_token };

@@ -60,13 +60,8 @@ impl Client {
     #[doc(hidden)]
     pub async fn read_log_segment(&self, name: &str, offset: u32) -> Result<Vec<Vec<u8>>, Error> {
         let request = ReadSegmentRequest { name: name.to_owned(), offset };
-        Ok(self
-            .read(call!(LogSegmentsClient::read, request))
-            .await?
-            .chunks
-            .into_iter()
-            .map(Into::into)
-            .collect())
+        let reply = self.read(call!(LogSegmentsClient::read, request)).await?;
+        Ok(reply.chunks.into_iter().map(Into::into).collect())
     }
 
     /// Performs a dry run of [`Client::resume`].

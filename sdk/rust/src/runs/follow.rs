@@ -49,6 +49,7 @@ impl Client {
         while let Some(view) = views.next().await {
             last = Some(view?);
         }
+
         let run = last.ok_or(Error::Malformed { what: "the run" })?;
         let reason = run.reason.clone().ok_or(Error::Malformed { what: "the run's result" })?;
         Ok(RunResult { run, reason })
@@ -65,17 +66,16 @@ impl Client {
             view: None,
             ready: VecDeque::new(),
         };
-        RunUpdates(
-            futures_util::stream::unfold(Some(follower), |follower| async {
-                let mut follower = follower?;
-                match follower.next().await {
-                    Ok(Some(view)) => Some((Ok(view), Some(follower))),
-                    Ok(None) => None,
-                    Err(error) => Some((Err(error), None)),
-                }
-            })
-            .boxed(),
-        )
+
+        let updates = futures_util::stream::unfold(Some(follower), |follower| async {
+            let mut follower = follower?;
+            match follower.next().await {
+                Ok(Some(view)) => Some((Ok(view), Some(follower))),
+                Ok(None) => None,
+                Err(error) => Some((Err(error), None)),
+            }
+        });
+        RunUpdates(updates.boxed())
     }
 }
 
@@ -95,13 +95,16 @@ impl RunFollower {
             if let Some(view) = self.ready.pop_front() {
                 return Ok(Some(view));
             }
+
             let Some(watch) = &mut self.watch else {
+                // A run that was fetched and is not being watched has finished.
                 if self.view.is_some() {
                     return Ok(None);
                 }
                 self.start().await?;
                 continue;
             };
+
             match tokio::time::timeout(self.refresh, watch.next()).await {
                 Ok(Some(message)) => self.handle_message(message?).await?,
                 // The watch stream timed out or ended. Fetch the run again, in case the stream missed a
@@ -118,6 +121,7 @@ impl RunFollower {
             let filter = WatchFilter { run: Some(self.run.clone()), ..WatchFilter::default() };
             self.watch = Some(self.client.watch(filter));
         }
+
         self.publish(view);
         Ok(())
     }
@@ -170,6 +174,7 @@ impl RunFollower {
         if view.state() == RunState::Ended {
             self.watch = None;
         }
+
         if self.view.as_ref() != Some(&view) {
             self.view = Some(view.clone());
             self.ready.push_back(view);

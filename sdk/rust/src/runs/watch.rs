@@ -76,16 +76,15 @@ impl Client {
     /// ```
     pub fn watch(&self, filter: WatchFilter) -> RunWatch {
         let watcher = Watcher::new(self.reconnecting(), filter);
-        RunWatch(
-            futures_util::stream::unfold(Some(watcher), |watcher| async {
-                let mut watcher = watcher?;
-                let next = watcher.next().await;
-                // An error ends the stream.
-                let rest = next.is_ok().then_some(watcher);
-                Some((next, rest))
-            })
-            .boxed(),
-        )
+        let messages = futures_util::stream::unfold(Some(watcher), |watcher| async {
+            let mut watcher = watcher?;
+            let next = watcher.next().await;
+
+            // An error ends the stream.
+            let rest = next.is_ok().then_some(watcher);
+            Some((next, rest))
+        });
+        RunWatch(messages.boxed())
     }
 }
 
@@ -185,6 +184,7 @@ impl Outage {
         status: Option<Status>,
     ) -> Result<(), Error> {
         client.endpoints().demote(endpoint);
+
         let mut reason = "the server closed the stream".to_owned();
         if let Some(status) = status {
             match classify(&status) {
@@ -215,7 +215,8 @@ impl Outage {
             self.is_reported = true;
         }
 
-        tokio::time::sleep(backoff.next_delay(IdempotencyKey::random().bytes()[0])).await;
+        let jitter = IdempotencyKey::random().bytes()[0];
+        tokio::time::sleep(backoff.next_delay(jitter)).await;
         self.last_retry = Some(Instant::now());
         Ok(())
     }

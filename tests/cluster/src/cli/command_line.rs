@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::{ports, programs};
+use crate::harness::{exit, ports, programs};
 
 const GOOD: &str = r#"
 apiVersion: berth/v1
@@ -28,12 +28,13 @@ fn exit_code_reflects_run_result() {
         cluster.wait_for_node("a").await?;
 
         // A newcomer's first commands.
-        check_output(&cluster.berth(&["--help"])?, 0, &["Everyday commands:"])?;
+        check_output(&cluster.berth(&["--help"])?, exit::OK, &["Everyday commands:"])?;
         fs::write(cluster.path().join("job.yaml"), cluster.berth(&["job", "example", "command"])?.stdout)?;
-        check_output(&cluster.berth(&["run", "job.yaml"])?, 2, &["berth job run"])?;
-        check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, 0, &["valid"])?;
+        check_output(&cluster.berth(&["run", "job.yaml"])?, exit::USAGE, &["berth job run"])?;
+        check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, exit::OK, &["valid"])?;
 
-        for (file, code, exit, expected) in [("good.yaml", 0, 0, "succeeded"), ("bad.yaml", 3, 20, "failed")]
+        for (file, code, exit, expected) in
+            [("good.yaml", 0, exit::OK, "succeeded"), ("bad.yaml", 3, exit::RUN_FAILED, "failed")]
         {
             fs::write(cluster.path().join(file), GOOD.replace("CODE", &code.to_string()))?;
             let output = cluster.berth(&["job", "run", file, "--wait"])?;
@@ -51,7 +52,7 @@ fn exit_code_reflects_run_result() {
             );
             let run = last["id"].as_str().context("the run has no ID")?.to_owned();
             let logs = cluster.berth(&["logs", &run])?;
-            check_output(&logs, 0, &["out"])?;
+            check_output(&logs, exit::OK, &["out"])?;
         }
         check_json_output(cluster)?;
         check_run_list_filters(cluster)?;
@@ -67,8 +68,8 @@ fn exit_code_reflects_run_result() {
 fn check_cancelled_run_has_cancelled_steps(cluster: &Cluster) -> Result<()> {
     fs::write(cluster.path().join("long.yaml"), GOOD.replace("exit CODE", "sleep 60"))?;
     let run = String::from_utf8(cluster.berth(&["job", "run", "long.yaml"])?.stdout)?;
-    check_output(&cluster.berth(&["run", "cancel", run.trim()])?, 0, &[])?;
-    check_output(&cluster.berth(&["run", "wait", run.trim()])?, 20, &["cancelled"])?;
+    check_output(&cluster.berth(&["run", "cancel", run.trim()])?, exit::OK, &[])?;
+    check_output(&cluster.berth(&["run", "wait", run.trim()])?, exit::RUN_FAILED, &["cancelled"])?;
     let output = cluster.berth(&["run", "show", run.trim(), "-o", "json"])?;
     let shown: Value = serde_json::from_slice(&output.stdout)?;
     ensure!(shown["steps"][0]["state"] == "cancelled", "{shown}");
@@ -90,8 +91,7 @@ fn check_wait_outlasts_lost_cluster(cluster: &mut Cluster) -> Result<()> {
     let mut stderr = Vec::new();
     stderr_reader.read_to_end(&mut stderr)?;
     let output = Output { status: waiting.wait()?, stdout: Vec::new(), stderr };
-    let timed_out = 8;
-    check_output(&output, timed_out, &["lost contact with the cluster"])
+    check_output(&output, exit::TIMED_OUT, &["lost contact with the cluster"])
 }
 
 fn check_json_output(cluster: &Cluster) -> Result<()> {
@@ -109,13 +109,13 @@ fn check_json_output(cluster: &Cluster) -> Result<()> {
     ] {
         let arguments: Vec<&str> = arguments.split(' ').chain(["-o", "json"]).collect();
         let output = cluster.berth(&arguments)?;
-        check_output(&output, 0, &[])?;
+        check_output(&output, exit::OK, &[])?;
         let value: Value =
             serde_json::from_slice(&output.stdout).with_context(|| format!("{arguments:?}"))?;
         ensure!(value.is_object(), "{arguments:?}: {value}");
     }
     let output = cluster.berth(&["run", "show", "000000", "-o", "json"])?;
-    check_output(&output, 4, &[])?;
+    check_output(&output, exit::NOT_FOUND, &[])?;
     let error: Value = serde_json::from_slice(&output.stderr)?;
     ensure!(error["error"]["exit"] == 4, "{error}");
     Ok(())
@@ -132,21 +132,33 @@ fn check_run_list_filters(cluster: &Cluster) -> Result<()> {
     ] {
         let arguments: Vec<&str> = "run list -o json".split(' ').chain(filter.split(' ')).collect();
         let output = cluster.berth(&arguments)?;
-        check_output(&output, 0, &[])?;
+        check_output(&output, exit::OK, &[])?;
         let listed: Value = serde_json::from_slice(&output.stdout)?;
         let runs = listed["runs"].as_array().context("the response has no runs")?.len();
         ensure!(runs == found, "{filter}: {listed}");
     }
     let output = cluster.berth(&["run", "list", "--state", "waiting", "--job", "good"])?;
-    check_output(&output, 0, &["no waiting runs found for job default/good"])
+    check_output(&output, exit::OK, &["no waiting runs found for job default/good"])
 }
 
 fn check_operator_retention(cluster: &Cluster) -> Result<()> {
-    check_output(&cluster.berth(&["operator", "retention"])?, 2, &["--succeeded", "--failed", "--memory"])?;
-    check_output(&cluster.berth(&["operator", "retention", "--succeeded", "1s"])?, 3, &["at least 1m"])?;
-    check_output(&cluster.berth(&["operator", "retention", "--failed", "60d", "--memory", "64Mi"])?, 0, &[])?;
+    check_output(
+        &cluster.berth(&["operator", "retention"])?,
+        exit::USAGE,
+        &["--succeeded", "--failed", "--memory"],
+    )?;
+    check_output(
+        &cluster.berth(&["operator", "retention", "--succeeded", "1s"])?,
+        exit::INVALID_SPEC,
+        &["at least 1m"],
+    )?;
+    check_output(
+        &cluster.berth(&["operator", "retention", "--failed", "60d", "--memory", "64Mi"])?,
+        exit::OK,
+        &[],
+    )?;
     let output = cluster.berth(&["operator", "status"])?;
-    check_output(&output, 0, &["retained for 7d, or 60d for failed runs, up to 64Mi"])
+    check_output(&output, exit::OK, &["retained for 7d, or 60d for failed runs, up to 64Mi"])
 }
 
 fn check_invalid_specs(cluster: &Cluster) -> Result<()> {
@@ -154,12 +166,16 @@ fn check_invalid_specs(cluster: &Cluster) -> Result<()> {
     fs::write(cluster.path().join("wrong.yaml"), text)?;
     for subcommand in ["run", "validate"] {
         let output = cluster.berth(&["job", subcommand, "wrong.yaml"])?;
-        check_output(&output, 3, &["wrong.yaml:3", "wrong.yaml:9", "resorces", "resources", "Jop", "^"])?;
+        check_output(
+            &output,
+            exit::INVALID_SPEC,
+            &["wrong.yaml:3", "wrong.yaml:9", "resorces", "resources", "Jop", "^"],
+        )?;
     }
     // The CLI cannot detect an unknown tenant locally, so this error comes from the cluster.
     fs::write(cluster.path().join("nobody.yaml"), GOOD.replace("tenant: default", "tenant: nobody"))?;
     let output = cluster.berth(&["job", "run", "nobody.yaml"])?;
-    check_output(&output, 4, &["nobody"])
+    check_output(&output, exit::NOT_FOUND, &["nobody"])
 }
 
 fn check_directory_is_applied_atomically(cluster: &Cluster) -> Result<()> {
@@ -173,38 +189,58 @@ fn check_directory_is_applied_atomically(cluster: &Cluster) -> Result<()> {
     fs::write(jobs.join("wrong.yaml"), spec("wrong").replace("resources", "resorces"))?;
     check_output(
         &cluster.berth(&["job", "validate", "jobs"])?,
-        3,
+        exit::INVALID_SPEC,
         &["a.yaml: valid", "resorces", "1 of 3 specs"],
     )?;
-    check_output(&cluster.berth(&["job", "apply", "jobs"])?, 3, &["resorces", "none were applied"])?;
-    check_output(&cluster.berth(&["job", "show", "source"])?, 4, &[])?;
+    check_output(
+        &cluster.berth(&["job", "apply", "jobs"])?,
+        exit::INVALID_SPEC,
+        &["resorces", "none were applied"],
+    )?;
+    check_output(&cluster.berth(&["job", "show", "source"])?, exit::NOT_FOUND, &[])?;
 
     fs::remove_file(jobs.join("wrong.yaml"))?;
     check_output(
         &cluster.berth(&["job", "apply", "jobs", "--plan"])?,
-        10,
+        exit::HAS_CHANGES,
         &["default/report: would be created"],
     )?;
     let applied = cluster.berth(&["job", "apply", "jobs"])?;
-    check_output(&applied, 0, &["default/source: registered, version 1\ndefault/report: registered"])?;
+    check_output(&applied, exit::OK, &["default/source: registered, version 1\ndefault/report: registered"])?;
     fs::write(jobs.join("more/b.yml"), spec("source").replace("100m", "200m"))?;
     let plan = cluster.berth(&["job", "apply", "jobs", "--plan"])?;
-    check_output(&plan, 10, &["default/report: unchanged", "~ tasks.work.resources.cpu: 100m -> 200m"])
+    check_output(
+        &plan,
+        exit::HAS_CHANGES,
+        &["default/report: unchanged", "~ tasks.work.resources.cpu: 100m -> 200m"],
+    )
 }
 
 fn check_deleted_job_retains_runs(cluster: &Cluster) -> Result<()> {
     fs::write(cluster.path().join("gone.yaml"), GOOD.replace("good", "gone").replace("CODE", "0"))?;
-    check_output(&cluster.berth(&["job", "run", "gone.yaml", "--wait"])?, 0, &[])?;
+    check_output(&cluster.berth(&["job", "run", "gone.yaml", "--wait"])?, exit::OK, &[])?;
     check_output(
         &cluster.berth(&["run", "show", "gone", "--tasks", "--tenant", "default"])?,
-        0,
+        exit::OK,
         &["work  succeeded"],
     )?;
-    check_output(&cluster.berth(&["run", "cancel", "gone", "good"])?, 0, &["already finished: succeeded"])?;
-    check_output(&cluster.berth(&["job", "delete", "gone"])?, 0, &["berth run list --job default/gone"])?;
-    check_output(&cluster.berth(&["run", "list", "--job", "gone"])?, 0, &["default/gone"])?;
-    check_output(&cluster.berth(&["run", "list", "--job", "gone", "--until", "1d"])?, 0, &["no runs found"])?;
-    check_output(&cluster.berth(&["run", "list", "--job", "never"])?, 4, &["never"])
+    check_output(
+        &cluster.berth(&["run", "cancel", "gone", "good"])?,
+        exit::OK,
+        &["already finished: succeeded"],
+    )?;
+    check_output(
+        &cluster.berth(&["job", "delete", "gone"])?,
+        exit::OK,
+        &["berth run list --job default/gone"],
+    )?;
+    check_output(&cluster.berth(&["run", "list", "--job", "gone"])?, exit::OK, &["default/gone"])?;
+    check_output(
+        &cluster.berth(&["run", "list", "--job", "gone", "--until", "1d"])?,
+        exit::OK,
+        &["no runs found"],
+    )?;
+    check_output(&cluster.berth(&["run", "list", "--job", "never"])?, exit::NOT_FOUND, &["never"])
 }
 
 #[test]
@@ -213,7 +249,7 @@ fn unreachable_error_lists_each_server() {
         let unreachable = [ports::free().to_string(), ports::free().to_string()];
         let arguments = ["node", "list", "--request-timeout", "500ms", "--server", &unreachable.join(",")];
         let output = cluster.berth(&arguments)?;
-        check_output(&output, 7, &["E901", &unreachable[0], &unreachable[1], "refused"])?;
+        check_output(&output, exit::UNAVAILABLE, &["E901", &unreachable[0], &unreachable[1], "refused"])?;
 
         // One reachable server is enough.
         let output = cluster.berth(&[
@@ -222,7 +258,7 @@ fn unreachable_error_lists_each_server() {
             "--server",
             &format!("{},{}", unreachable[0], cluster.endpoints()),
         ])?;
-        check_output(&output, 0, &[])
+        check_output(&output, exit::OK, &[])
     });
 }
 
@@ -240,23 +276,31 @@ fn daemons_reject_unsafe_configuration() {
         let owner = |daemon: &Option<crate::harness::daemon::Daemon>| {
             daemon.as_ref().map_or(0, |d| d.pid()).to_string()
         };
-        check_output(&second, 1, &["in use by process", &owner(&cluster.servers[0].daemon), &server])?;
+        check_output(
+            &second,
+            exit::ERROR,
+            &["in use by process", &owner(&cluster.servers[0].daemon), &server],
+        )?;
         let second = berth(&["agent", "--data-dir", &agent, "--metrics-listen", any])?;
-        check_output(&second, 1, &["in use by process", &owner(&cluster.agents[0].daemon), &agent])?;
+        check_output(
+            &second,
+            exit::ERROR,
+            &["in use by process", &owner(&cluster.agents[0].daemon), &agent],
+        )?;
 
         let new = cluster.path().join("new").display().to_string();
         // A cluster started from a member list has no TLS.
         let members = "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3";
         let listen = ["--listen", "0.0.0.0:0", "--peer-listen", any, "--member", members];
         let open = berth(&[&["server", "--data-dir", &new][..], &listen].concat())?;
-        check_output(&open, 3, &["--insecure", "0.0.0.0:0"])?;
+        check_output(&open, exit::INVALID_SPEC, &["--insecure", "0.0.0.0:0"])?;
         let open = berth(&["agent", "--data-dir", &new, "--metrics-listen", "0.0.0.0:0"])?;
-        check_output(&open, 3, &["metrics_public", "0.0.0.0:0"])?;
+        check_output(&open, exit::INVALID_SPEC, &["metrics_public", "0.0.0.0:0"])?;
 
         let file = cluster.path().join("berth.toml");
         fs::write(&file, "[server]\nlisten = \"127.0.0.1:0\"\ndata_dri = \"/nowhere\"\n")?;
         let unknown = berth(&["server", "--config", &file.display().to_string()])?;
-        check_output(&unknown, 3, &["data_dri", "data_dir", "berth.toml"])?;
+        check_output(&unknown, exit::INVALID_SPEC, &["data_dri", "data_dir", "berth.toml"])?;
         ensure!(
             !cluster.path().join("new").exists(),
             "the daemon created its directory despite the invalid configuration"

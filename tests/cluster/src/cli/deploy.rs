@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::exit;
 
 const FLOWS: &str = r#"
 import berth
@@ -55,7 +56,7 @@ fn git(dir: &Path, line: &str) -> Result<String> {
 }
 
 fn check_jobs(cluster: &Cluster, tenant: &str, expected: &[&str]) -> Result<()> {
-    let list: Value = serde_json::from_slice(&berth(cluster, "job list -o json", 0, &[])?)?;
+    let list: Value = serde_json::from_slice(&berth(cluster, "job list -o json", exit::OK, &[])?)?;
     let jobs = list["jobs"].as_array().context("no jobs")?.iter().filter(|job| job["tenant"] == tenant);
     let names: Vec<_> = jobs.filter_map(|job| job["name"].as_str()).collect();
     ensure!(names == expected, "expected {expected:?}, got {names:?}");
@@ -82,36 +83,36 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
         berth(
             cluster,
             "job apply one manual.yaml",
-            0,
+            exit::OK,
             &["skipped 1 file with tests or without jobs: one/jobs/dbt_project.yml"],
         )?;
-        berth(cluster, "tenant apply staging", 0, &[])?;
-        berth(cluster, "job apply one/jobs --tenant staging --prune", 0, &[])?;
-        berth(cluster, "job show a", 0, &["example.com/a/b/jobs/a.yaml"])?;
-        berth(cluster, "job versions a", 0, &[&git(&one, "rev-parse HEAD")?[..12]])?;
-        berth(cluster, "job apply two/jobs --prune --plan", 0, &[])?;
+        berth(cluster, "tenant apply staging", exit::OK, &[])?;
+        berth(cluster, "job apply one/jobs --tenant staging --prune", exit::OK, &[])?;
+        berth(cluster, "job show a", exit::OK, &["example.com/a/b/jobs/a.yaml"])?;
+        berth(cluster, "job versions a", exit::OK, &[&git(&one, "rev-parse HEAD")?[..12]])?;
+        berth(cluster, "job apply two/jobs --prune --plan", exit::OK, &[])?;
 
         write(cluster, "two/jobs/b.yaml", &spec("b", "").replace("apiVersion", "apiVerison"))?;
-        berth(cluster, "job apply two/jobs --prune", 6, &["b.yaml` exists but was skipped"])?;
+        berth(cluster, "job apply two/jobs --prune", exit::CONFLICT, &["b.yaml` exists but was skipped"])?;
         git(&two, "rm -f jobs/a.yaml jobs/b.yaml jobs/busy.yaml")?;
         git(&two, "mv jobs/moved.yaml jobs/renamed.yaml")?;
         write(cluster, "two/jobs/broken.yaml", &spec("broken", "labels: ["))?;
-        berth(cluster, "job apply two/jobs --prune", 3, &["none were applied"])?;
+        berth(cluster, "job apply two/jobs --prune", exit::INVALID_SPEC, &["none were applied"])?;
         fs::remove_file(two.join("jobs/broken.yaml"))?;
-        berth(cluster, "job run one/jobs/busy.yaml", 0, &[])?;
+        berth(cluster, "job run one/jobs/busy.yaml", exit::OK, &[])?;
         berth(
             cluster,
             "job apply two/jobs --prune --plan",
-            10,
+            exit::HAS_CHANGES,
             &["default/a: would be deleted", "1 active run"],
         )?;
-        berth(cluster, "job apply two/jobs", 0, &["default/moved: unchanged, version 1"])?;
+        berth(cluster, "job apply two/jobs", exit::OK, &["default/moved: unchanged, version 1"])?;
         check_jobs(cluster, "default", &["a", "b", "busy", "manual", "moved", "other"])?;
 
         berth(
             cluster,
             "job apply two/jobs --prune",
-            6,
+            exit::CONFLICT,
             &["default/a: deleted", "cannot prune default/busy"],
         )?;
         check_jobs(cluster, "default", &["busy", "manual", "moved", "other"])?;
@@ -122,19 +123,19 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
 #[test]
 fn deployments_keep_other_tenants_jobs_and_report_takeovers() {
     with_cluster(1, async |cluster| {
-        berth(cluster, "tenant apply staging", 0, &[])?;
+        berth(cluster, "tenant apply staging", exit::OK, &[])?;
         for tenant in ["default", "staging"] {
             write(cluster, &format!("{tenant}/a.yaml"), &spec("a", &format!("tenant: {tenant}")))?;
         }
-        berth(cluster, "job apply staging --source one --prune", 0, &[])?;
-        berth(cluster, "job apply default --source one --prune", 0, &["berth job delete staging/a"])?;
-        berth(cluster, "job apply staging --source one --prune --plan", 0, &["kept default/a"])?;
+        berth(cluster, "job apply staging --source one --prune", exit::OK, &[])?;
+        berth(cluster, "job apply default --source one --prune", exit::OK, &["berth job delete staging/a"])?;
+        berth(cluster, "job apply staging --source one --prune --plan", exit::OK, &["kept default/a"])?;
         check_jobs(cluster, "staging", &["a"])?;
 
         let warning = ["default/a was last applied from `one`"];
-        berth(cluster, "job apply default --source two --plan", 0, &warning)?;
-        berth(cluster, "job apply default --source two", 0, &warning)?;
-        let again = berth(cluster, "job apply default --source two -o json", 0, &[])?;
+        berth(cluster, "job apply default --source two --plan", exit::OK, &warning)?;
+        berth(cluster, "job apply default --source two", exit::OK, &warning)?;
+        let again = berth(cluster, "job apply default --source two -o json", exit::OK, &[])?;
         let again: Value = serde_json::from_slice(&again)?;
         ensure!(again["takeovers"] == serde_json::json!([]), "{again}");
         Ok(())
@@ -146,11 +147,11 @@ fn job_with_outputs_is_renamed_in_two_steps() {
     with_cluster(1, async |cluster| {
         let outputs = "outputs: \"table://sales/${window:%Y%m%d}\"";
         write(cluster, "jobs/a.yaml", &spec("old", outputs))?;
-        berth(cluster, "job apply jobs", 0, &[])?;
+        berth(cluster, "job apply jobs", exit::OK, &[])?;
         write(cluster, "jobs/a.yaml", &spec("new", outputs))?;
-        berth(cluster, "job apply jobs --prune", 3, &[])?;
-        berth(cluster, "job delete old", 0, &[])?;
-        berth(cluster, "job apply jobs --prune", 0, &[])?;
+        berth(cluster, "job apply jobs --prune", exit::INVALID_SPEC, &[])?;
+        berth(cluster, "job delete old", exit::OK, &[])?;
+        berth(cluster, "job apply jobs --prune", exit::OK, &[])?;
         check_jobs(cluster, "default", &["new"])
     });
 }
@@ -158,26 +159,26 @@ fn job_with_outputs_is_renamed_in_two_steps() {
 #[test]
 fn rollback_and_prune_reach_the_instances_of_a_template() {
     with_cluster(1, async |cluster| {
-        berth(cluster, "tenant apply customers", 0, &[])?;
-        berth(cluster, "tenant apply acme --parent customers", 0, &[])?;
+        berth(cluster, "tenant apply customers", exit::OK, &[])?;
+        berth(cluster, "tenant apply acme --parent customers", exit::OK, &[])?;
         for owner in ["alice", "bob"] {
             let fields = format!("tenant: customers\nfor_each_tenant: true\nowner: {owner}");
             write(cluster, &format!("{owner}/sync.yaml"), &spec("sync", &fields))?;
-            berth(cluster, &format!("job apply {owner} --source release --plan"), 10, &[])?;
-            berth(cluster, &format!("job apply {owner} --source release"), 0, &[])?;
+            berth(cluster, &format!("job apply {owner} --source release --plan"), exit::HAS_CHANGES, &[])?;
+            berth(cluster, &format!("job apply {owner} --source release"), exit::OK, &[])?;
         }
-        berth(cluster, "job diff customers/sync", 0, &["version 1 -> 2", "~ owner", "alice", "bob"])?;
-        berth(cluster, "job show customers/sync --spec --at 1", 0, &["alice"])?;
-        berth(cluster, "job rollback customers/sync 7", 4, &["retained versions are 1, 2"])?;
-        berth(cluster, "job rollback customers/sync 1", 0, &["restored version 1 as version 3"])?;
-        berth(cluster, "job versions customers/sync", 0, &["rollback to version 1"])?;
-        berth(cluster, "job show acme/sync", 0, &["alice"])?;
+        berth(cluster, "job diff customers/sync", exit::OK, &["version 1 -> 2", "~ owner", "alice", "bob"])?;
+        berth(cluster, "job show customers/sync --spec --at 1", exit::OK, &["alice"])?;
+        berth(cluster, "job rollback customers/sync 7", exit::NOT_FOUND, &["retained versions are 1, 2"])?;
+        berth(cluster, "job rollback customers/sync 1", exit::OK, &["restored version 1 as version 3"])?;
+        berth(cluster, "job versions customers/sync", exit::OK, &["rollback to version 1"])?;
+        berth(cluster, "job show acme/sync", exit::OK, &["alice"])?;
 
         fs::remove_file(cluster.path().join("alice/sync.yaml"))?;
         berth(
             cluster,
             "job apply alice --source release --tenant customers --prune",
-            0,
+            exit::OK,
             &["customers/sync: deleted"],
         )?;
         check_jobs(cluster, "acme", &[])
@@ -194,27 +195,33 @@ fn python_project_is_deployed_and_rolled_back_with_its_files() {
             write(cluster, &format!("{dir}/words.py"), "WORD = 'old'")?;
             write(cluster, &format!("{dir}/script.py"), "import berth\nraise SystemExit('executed')")?;
         }
-        let applied: Value = serde_json::from_slice(&berth(cluster, "job apply one -o json", 0, &[])?)?;
+        let applied: Value =
+            serde_json::from_slice(&berth(cluster, "job apply one -o json", exit::OK, &[])?)?;
         ensure!(applied["skipped"] == serde_json::json!(["one/script.py", "one/words.py"]), "{applied}");
-        berth(cluster, "job apply two --plan", 0, &["default/second: unchanged"])?;
-        berth(cluster, "job run one/flows.py", 2, &["first, second", "--job"])?;
+        berth(cluster, "job apply two --plan", exit::OK, &["default/second: unchanged"])?;
+        berth(cluster, "job run one/flows.py", exit::USAGE, &["first, second", "--job"])?;
         let mut validate = cluster.command();
         validate.args(["job", "validate", "one/flows.py"]).env("BERTH_PYTHON", "/missing/python");
-        check_output(&validate.output()?, 1, &["cannot start /missing/python"])?;
+        check_output(&validate.output()?, exit::ERROR, &["cannot start /missing/python"])?;
 
         write(cluster, "one/words.py", "\nWORD = 1 / 0")?;
-        berth(cluster, "job apply one --prune", 3, &["words.py\", line 2", "ZeroDivisionError"])?;
+        berth(
+            cluster,
+            "job apply one --prune",
+            exit::INVALID_SPEC,
+            &["words.py\", line 2", "ZeroDivisionError"],
+        )?;
         check_jobs(cluster, "default", &["first", "second"])?;
 
         write(cluster, "one/words.py", "WORD = 'brand new'")?;
         write(cluster, "one/flows.py", &FLOWS.replace("second", "third"))?;
-        berth(cluster, "job apply one --prune", 0, &["default/second: deleted"])?;
-        berth(cluster, "job run one/flows.py --job first --wait", 0, &[])?;
-        berth(cluster, "logs first", 0, &["the word is brand new"])?;
-        berth(cluster, "job rollback first 1", 0, &[])?;
-        berth(cluster, "job run first --wait", 0, &[])?;
-        berth(cluster, "logs first", 0, &["the word is old"])?;
-        berth(cluster, "dev --run one/flows.py --job third", 0, &["the word is brand new"]).map(drop)
+        berth(cluster, "job apply one --prune", exit::OK, &["default/second: deleted"])?;
+        berth(cluster, "job run one/flows.py --job first --wait", exit::OK, &[])?;
+        berth(cluster, "logs first", exit::OK, &["the word is brand new"])?;
+        berth(cluster, "job rollback first 1", exit::OK, &[])?;
+        berth(cluster, "job run first --wait", exit::OK, &[])?;
+        berth(cluster, "logs first", exit::OK, &["the word is old"])?;
+        berth(cluster, "dev --run one/flows.py --job third", exit::OK, &["the word is brand new"]).map(drop)
     });
 }
 
@@ -224,20 +231,20 @@ fn deployment_never_discards_pending_events_silently() {
         write(cluster, "plain.yaml", &spec("load", ""))?;
         write(cluster, "jobs/load.yaml", &spec("load", "events: { names: [order] }"))?;
         write(cluster, "jobs/other.yaml", &spec("other", ""))?;
-        berth(cluster, "job apply plain.yaml", 0, &[])?;
-        berth(cluster, "job apply jobs --source shop", 0, &[])?;
+        berth(cluster, "job apply plain.yaml", exit::OK, &[])?;
+        berth(cluster, "job apply jobs --source shop", exit::OK, &[])?;
 
         // An empty queue is no obstacle.
-        berth(cluster, "job rollback load 1", 0, &[])?;
-        berth(cluster, "job apply jobs --source shop", 0, &[])?;
+        berth(cluster, "job rollback load 1", exit::OK, &[])?;
+        berth(cluster, "job apply jobs --source shop", exit::OK, &[])?;
 
-        berth(cluster, "job pause load", 0, &[])?;
-        berth(cluster, "event emit order", 0, &[])?;
-        berth(cluster, "job rollback load 1", 3, &["1 pending event"])?;
+        berth(cluster, "job pause load", exit::OK, &[])?;
+        berth(cluster, "event emit order", exit::OK, &[])?;
+        berth(cluster, "job rollback load 1", exit::INVALID_SPEC, &["1 pending event"])?;
 
         fs::remove_file(cluster.path().join("jobs/load.yaml"))?;
-        berth(cluster, "job apply jobs --source shop --prune", 6, &["1 pending event"])?;
-        berth(cluster, "job apply plain.yaml", 0, &["1 pending event"])?;
+        berth(cluster, "job apply jobs --source shop --prune", exit::CONFLICT, &["1 pending event"])?;
+        berth(cluster, "job apply plain.yaml", exit::OK, &["1 pending event"])?;
         Ok(())
     });
 }

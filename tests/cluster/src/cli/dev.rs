@@ -15,9 +15,9 @@ use berth_test_support::{require_root, skip};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::daemon::Daemon;
-use crate::harness::specs;
 use crate::harness::waiting::until;
 use crate::harness::{attempts, cgroups, ports, programs};
+use crate::harness::{exit, specs};
 use crate::observability::endpoints::wait_for_metrics;
 
 const TASKS: u32 = 5;
@@ -65,7 +65,7 @@ fn run_prints_the_last_output_before_tolerated_failures_and_delays() -> Result<(
                 { name: pause, after: [lint], delay: 1ms }] }";
     fs::write(dir.path().join("a.yaml"), spec)?;
     let output = programs::command("berth").args(["dev", "--run"]).arg(dir.path().join("a.yaml")).output()?;
-    check_output(&output, 0, &["123456", "tolerated"])
+    check_output(&output, exit::OK, &["123456", "tolerated"])
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn tasks_stop_when_dev_exits_or_is_killed() {
                 dev.kill()?;
             } else {
                 let status = dev.stop().await?;
-                ensure!(status.code() == Some(0), "{status}: {}", dev.log()?);
+                ensure!(status.code() == Some(exit::OK), "{status}: {}", dev.log()?);
                 ensure!(fs::read_dir(&temporary)?.next().is_none(), "a graceful shutdown left files behind");
             }
             until("shims and tasks to exit", SHIM_EXIT_TIMEOUT, async || {
@@ -143,7 +143,11 @@ fn rootless_dev_runs_example_and_warns_about_isolation() {
         let (dir, mut command) = unprivileged_dev(cluster, "without-root")?;
         specs::copy_word_count(&dir)?;
         let output = command.args(["--run", "wordcount.yaml"]).output()?;
-        check_output(&output, 0, &["not running as root, so tasks run without resource limits", "succeeded"])
+        check_output(
+            &output,
+            exit::OK,
+            &["not running as root, so tasks run without resource limits", "succeeded"],
+        )
     });
 }
 
@@ -176,7 +180,7 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
         });
         ensure!(note.await? == b"mine\n");
         let shown = programs::command("berth").args(["run", "show", "look", "--server", &listen]).output()?;
-        check_output(&shown, 0, &["`exec` tasks have reduced isolation on node dev", "(not root)"])?;
+        check_output(&shown, exit::OK, &["`exec` tasks have reduced isolation on node dev", "(not root)"])?;
         let nodes = programs::command("berth").args(["node", "show", "dev", "--server", &listen]).output()?;
         if !String::from_utf8_lossy(&nodes.stdout).contains("sandbox (not root)") {
             skip("unprivileged user namespaces are not available");

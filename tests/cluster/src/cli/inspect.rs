@@ -11,8 +11,8 @@ use berth_client::TaskFilter;
 use berth_test_support::require_root;
 
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, specs};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -83,11 +83,11 @@ fn exec_runs_with_the_privileges_of_the_task() {
         ensure!(text(&seen).contains("/dev/pts/"), "{}", text(&seen));
 
         let gone = exec("no-such-program")?;
-        ensure!(gone.status.code() == Some(127), "{}", text(&gone));
+        ensure!(gone.status.code() == Some(exit::COMMAND_NOT_FOUND), "{}", text(&gone));
         let missing = cluster.berth(&["exec", &run, "--", "no-such-program"])?;
         ensure!(text(&missing).contains("`no-such-program` was not found"), "{}", text(&missing));
         ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
-        ensure!(cluster.berth(&["run", "wait", &run])?.status.code() == Some(20));
+        ensure!(cluster.berth(&["run", "wait", &run])?.status.code() == Some(exit::RUN_FAILED));
         let late = exec("true")?;
         ensure!(text(&late).contains("is not running"), "{}", text(&late));
         Ok(())
@@ -159,7 +159,7 @@ fn files_are_accessible_after_task_finishes() {
         let run = start_running_task(cluster, line).await?;
         let files = |arguments: &[&str]| cluster.berth(&[&["run", "files"], arguments].concat());
         ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
-        ensure!(cluster.berth(&["run", "wait", &run])?.status.code() == Some(20));
+        ensure!(cluster.berth(&["run", "wait", &run])?.status.code() == Some(exit::RUN_FAILED));
 
         let list = text(&files(&["ls", &run, "work", "-R"])?);
         for path in ["work/out/", "work/out/deep/a.csv", "work/leak -> /etc/passwd", "work/pipe"] {
@@ -169,7 +169,7 @@ fn files_are_accessible_after_task_finishes() {
         let leak = text(&files(&["cat", &run, "work/leak"])?);
         ensure!(leak.contains("points outside") && !leak.contains("root:"), "{leak}");
         let none = files(&["cat", &run, "work/none"])?;
-        ensure!(none.status.code() == Some(4), "{}", text(&none));
+        ensure!(none.status.code() == Some(exit::NOT_FOUND), "{}", text(&none));
 
         let to = cluster.directory("copy")?;
         symlink("/nowhere", to.join("kept"))?;

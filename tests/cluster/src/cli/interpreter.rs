@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
-use crate::harness::programs;
+use crate::harness::{exit, programs};
 
 const BUILD_WHEEL: &str = r#"
 import zipfile
@@ -42,19 +42,24 @@ fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()
     };
     let script = format!("# /// script\n# dependencies = ['greeting', 'berth']\n# ///\n{FLOWS}");
     for (file, text, exit, expected) in [
-        ("flows.py", script.as_str(), 0, "valid"),
-        ("flows.py", FLOWS, 3, "No module named 'greeting'"),
-        ("requirements.txt", "greeting\nberth", 0, "valid"),
-        ("pyproject.toml", "[tool.ruff]", 0, "valid"),
-        ("requirements.txt", "greeting==2", 3, "greeting==2"),
-        ("requirements.txt", "", 3, "No module named 'greeting'"),
-        ("pyproject.toml", "[project]\nname = 'p'\nversion = '1'\ndependencies = ['greeting']", 0, "valid"),
+        ("flows.py", script.as_str(), exit::OK, "valid"),
+        ("flows.py", FLOWS, exit::INVALID_SPEC, "No module named 'greeting'"),
+        ("requirements.txt", "greeting\nberth", exit::OK, "valid"),
+        ("pyproject.toml", "[tool.ruff]", exit::OK, "valid"),
+        ("requirements.txt", "greeting==2", exit::INVALID_SPEC, "greeting==2"),
+        ("requirements.txt", "", exit::INVALID_SPEC, "No module named 'greeting'"),
+        (
+            "pyproject.toml",
+            "[project]\nname = 'p'\nversion = '1'\ndependencies = ['greeting']",
+            exit::OK,
+            "valid",
+        ),
     ] {
         fs::write(project.join(file), text)?;
         validate(exit, expected).with_context(|| format!("{file}: {text}"))?;
     }
-    check_output(&run(Command::new("uv").arg("lock"))?, 0, &[])?;
-    validate(0, "valid")?;
-    check_output(&run(Command::new("uv").arg("venv"))?, 0, &[])?;
-    validate(3, ".venv/bin/python failed")
+    check_output(&run(Command::new("uv").arg("lock"))?, exit::OK, &[])?;
+    validate(exit::OK, "valid")?;
+    check_output(&run(Command::new("uv").arg("venv"))?, exit::OK, &[])?;
+    validate(exit::INVALID_SPEC, ".venv/bin/python failed")
 }

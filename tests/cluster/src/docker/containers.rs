@@ -10,6 +10,7 @@ use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::exit;
 use crate::harness::waiting::until;
 
 const SPEC: &str = r#"
@@ -71,16 +72,20 @@ fn container_runs_uploaded_script_and_waits_for_missing_engine() {
         )?;
         let file = jobs.path().join("script.yaml").display().to_string();
         fs::write(&file, SPEC)?;
-        check_output(&cluster.berth(&["job", "run", &file, "--wait"])?, 20, &["rerun with --upload"])?;
-        check_output(&cluster.berth(&["job", "run", &file, "--upload", "--wait"])?, 0, &[])?;
-        check_output(&cluster.berth(&["logs", "script", "--task", "say"])?, 0, &["I am root"])?;
+        check_output(
+            &cluster.berth(&["job", "run", &file, "--wait"])?,
+            exit::RUN_FAILED,
+            &["rerun with --upload"],
+        )?;
+        check_output(&cluster.berth(&["job", "run", &file, "--upload", "--wait"])?, exit::OK, &[])?;
+        check_output(&cluster.berth(&["logs", "script", "--task", "say"])?, exit::OK, &["I am root"])?;
 
         fs::remove_file(&socket)?;
-        check_output(&cluster.berth(&["job", "run", "script"])?, 0, &[])?;
+        check_output(&cluster.berth(&["job", "run", "script"])?, exit::OK, &[])?;
         wait_for_engine(cluster, false).await?;
         let node = cluster.client()?.node("a").await?;
         ensure!(node.unhealthy.is_none(), "{node:?}");
         symlink(engine, &socket)?;
-        check_output(&cluster.berth(&["run", "wait", "script"])?, 0, &[])
+        check_output(&cluster.berth(&["run", "wait", "script"])?, exit::OK, &[])
     });
 }

@@ -13,6 +13,7 @@ use berth_types::blob::Digest;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::exit;
 use crate::harness::waiting::until;
 
 /// Allows for the `long` size on a busy host.
@@ -101,7 +102,7 @@ fn upload_survives_killed_leader_and_agent() {
         .await?;
         cluster.kill_agent(agent)?;
         cluster.start_agent(agent)?;
-        check_output(&client.wait_with_output()?, 0, &[])?;
+        check_output(&client.wait_with_output()?, exit::OK, &[])?;
 
         cluster.start_server(leader)?;
         // The others are the large file, the empty file, the checksums, the spec and the manifest.
@@ -114,7 +115,7 @@ fn upload_survives_killed_leader_and_agent() {
         fs::rename(project.join("large"), cluster.path().join("large"))?;
         cluster.client()?.upload("default", &changed).await?;
         fs::rename(cluster.path().join("large"), project.join("large"))?;
-        check_output(&cluster.berth(&RUN)?, 0, &[])?;
+        check_output(&cluster.berth(&RUN)?, exit::OK, &[])?;
         ensure!(fs::metadata(downloaded)?.nlink() == 2, "the node downloaded the large file again");
         Ok(())
     });
@@ -129,10 +130,10 @@ fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
         let agent = cluster.add_agent("a", "1")?;
         let large = create_project(cluster, 1, 3)?;
         let leader = cluster.leader().await?;
-        check_output(&cluster.berth(&["job", "apply", "project/job.yaml", "--upload"])?, 0, &[])?;
+        check_output(&cluster.berth(&["job", "apply", "project/job.yaml", "--upload"])?, exit::OK, &[])?;
         wait_for_copies(cluster, 6).await?;
         fs::write(blob_dir(cluster, leader)?.join(&large), vec![0; 3 << 20])?;
-        check_output(&cluster.berth(&["job", "run", "check", "--wait"])?, 0, &[])?;
+        check_output(&cluster.berth(&["job", "run", "check", "--wait"])?, exit::OK, &[])?;
         wait_for_copies(cluster, 6).await?;
 
         // A directory in place of the partial file keeps a server from repairing its copy.
@@ -153,12 +154,16 @@ fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
         fs::remove_file(blob_dir(cluster, holder)?.join(&large))?;
         obstacles.iter().try_for_each(fs::remove_dir)?;
         fs::remove_dir_all(cluster.agents[agent].data_dir.join("uploads"))?;
-        check_output(&cluster.berth(&["job", "run", "check", "--wait"])?, 20, &["upload it again"])?;
+        check_output(
+            &cluster.berth(&["job", "run", "check", "--wait"])?,
+            exit::RUN_FAILED,
+            &["upload it again"],
+        )?;
         check_output(
             &cluster.berth(&["operator", "snapshot", "save", "backup"])?,
-            0,
+            exit::OK,
             &["lacks 1 ", "blobs 5"],
         )?;
-        check_output(&cluster.berth(&RUN)?, 0, &[]).map(drop)
+        check_output(&cluster.berth(&RUN)?, exit::OK, &[]).map(drop)
     });
 }

@@ -7,10 +7,10 @@ use berth_client::api::{AttemptView, NodeState};
 use berth_client::{Client, TaskFilter};
 use berth_test_support::require_root;
 
-use crate::harness::attempts;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{attempts, exit};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -57,7 +57,7 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
         })
         .await?;
         ensure!(
-            cluster.berth(&["node", "show", "silent"])?.status.code() == Some(4),
+            cluster.berth(&["node", "show", "silent"])?.status.code() == Some(exit::NOT_FOUND),
             "the removed node rejoined without being admitted"
         );
         run_ok(cluster, &["node", "admit", "silent"])?;

@@ -14,8 +14,8 @@ use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::daemon::Daemon;
 use crate::harness::hosts::Hosts;
-use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, specs};
 
 /// Three servers, two agents, and a job that runs every two seconds.
 struct Fixture {
@@ -54,7 +54,7 @@ impl Fixture {
     }
 
     fn run_ok(&self, line: &str, expected: &[&str]) -> Result<()> {
-        check_output(&self.berth(line)?, 0, expected).map(drop)
+        check_output(&self.berth(line)?, exit::OK, expected).map(drop)
     }
 
     fn json(&self, line: &str) -> Result<Value> {
@@ -177,7 +177,7 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         let restore = "operator snapshot restore backup --address 10.99.0.1";
         check_output(
             &fixture.berth(&format!("{restore} --data-dir new --keys s1/keys --yes"))?,
-            6,
+            exit::CONFLICT,
             &["still running", "--trial"],
         )?;
         let trial = fixture.json(
@@ -186,7 +186,7 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         ensure!(trial["cluster_id"] != fixture.json("operator snapshot inspect backup")?["cluster_id"]);
         let trial = fixture.hosts.server(5, None)?;
         fixture.hosts.wait_for_voters(5, &[1]).await?;
-        check_output(&fixture.hosts.run_local(5, &["job", "list"])?, 0, &["brings"])?;
+        check_output(&fixture.hosts.run_local(5, &["job", "list"])?, exit::OK, &["brings"])?;
 
         for line in
             ["job run late.yaml", "job run stray.yaml", "job run keeps.yaml --wait", "token revoke gone"]
@@ -201,22 +201,22 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         fixture.agents.pop();
         fs::rename(dir.join("s1"), dir.join("s4"))?;
 
-        check_output(&fixture.berth(&format!("{restore} --data-dir s1 --yes"))?, 1, &["--keys"])?;
+        check_output(&fixture.berth(&format!("{restore} --data-dir s1 --yes"))?, exit::ERROR, &["--keys"])?;
         check_output(
             &fixture.berth(&format!("{restore} --data-dir s1 --keys s5/keys --yes"))?,
-            1,
+            exit::ERROR,
             &["a different cluster"],
         )?;
         check_output(
             &fixture.berth(&format!("{restore} --data-dir s2 --keys s2/keys --yes"))?,
-            1,
+            exit::ERROR,
             &["already contains a server"],
         )?;
         fixture.run_ok(&format!("{restore} --data-dir s1 --keys s2/keys --yes"), &["operator resume"])?;
         fixture.servers.push(fixture.hosts.server(1, None)?);
         fixture.hosts.wait_for_voters(1, &[1]).await?;
         fixture.run_ok("operator debug -", &["awaiting_resume", "berth_scheduler_pending_resumes 1"])?;
-        check_output(&fixture.berth("operator resume --yes")?, 6, &["--force"])?;
+        check_output(&fixture.berth("operator resume --yes")?, exit::CONFLICT, &["--force"])?;
         fixture.agents.push(fixture.hosts.agent("b", None)?);
         let resume_plan = fixture.resume_plan().await?;
         ensure!(
@@ -233,11 +233,15 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         ensure!(fixture.count_starts("stopped")? == 0, "a task was stopped before the resume");
         let unknown = "0".repeat(26);
         for command in ["run show", "run cancel", "logs", "why"] {
-            check_output(&fixture.berth(&format!("{command} {unknown}"))?, 7, &["E907", "operator resume"])?;
+            check_output(
+                &fixture.berth(&format!("{command} {unknown}"))?,
+                exit::UNAVAILABLE,
+                &["E907", "operator resume"],
+            )?;
         }
-        check_output(&fixture.berth(&format!("run wait {unknown} --timeout 1s"))?, 8, &[])?;
+        check_output(&fixture.berth(&format!("run wait {unknown} --timeout 1s"))?, exit::TIMED_OUT, &[])?;
         fixture.run_ok("operator resume --yes", &["gone", "default/stray"])?;
-        check_output(&fixture.berth(&format!("run wait {unknown}"))?, 4, &["not found"])?;
+        check_output(&fixture.berth(&format!("run wait {unknown}"))?, exit::NOT_FOUND, &["not found"])?;
         fixture.run_ok("operator debug -", &["berth_scheduler_pending_resumes 0"])?;
         fixture.wait_for_starts("stopped", 1).await?;
         fixture.release_and_wait("early")?;
@@ -280,14 +284,18 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
         fixture.host = 3;
         fixture.spec("late", 4, WAIT_FOR_RELEASE, |_| ())?;
         fixture.run_ok("job apply late.yaml", &[])?;
-        check_output(&fixture.berth("operator recover --data-dir s3 --yes")?, 1, &["in use"])?;
+        check_output(&fixture.berth("operator recover --data-dir s3 --yes")?, exit::ERROR, &["in use"])?;
         fixture.servers[2].stop().await?;
-        check_output(&fixture.berth("operator recover --data-dir s3 --yes")?, 6, &["still running"])?;
-        check_output(&fixture.hosts.run_local(1, &["job", "run", "late"])?, 0, &[])?;
+        check_output(
+            &fixture.berth("operator recover --data-dir s3 --yes")?,
+            exit::CONFLICT,
+            &["still running"],
+        )?;
+        check_output(&fixture.hosts.run_local(1, &["job", "run", "late"])?, exit::OK, &[])?;
         fixture.wait_for_starts("late", 4).await?;
         fixture.servers.clear();
 
-        check_output(&fixture.berth("operator recover --data-dir s3")?, 2, &["shut down?"])?;
+        check_output(&fixture.berth("operator recover --data-dir s3")?, exit::USAGE, &["shut down?"])?;
         fixture.run_ok("operator recover --data-dir s3 --yes", &["server 3 as its only server"])?;
         fixture.servers.push(fixture.hosts.server(3, None)?);
         fixture.resume_plan().await?;
@@ -296,7 +304,7 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
         check_fenced(fixture.hosts.server_with_flags(1, None, &["--ui-listen", "127.0.0.1:0"])?).await?;
         check_output(
             &fixture.berth("operator recover --data-dir s1 --yes")?,
-            1,
+            exit::ERROR,
             &["would stop the restored cluster"],
         )?;
 

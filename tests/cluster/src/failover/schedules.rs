@@ -5,7 +5,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::size;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::SkipReason;
 use berth_client::{Client, RunFilter, time};
@@ -15,8 +14,12 @@ use berth_types::time::Millis;
 use crate::harness::cluster::with_cluster;
 use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::size;
 
 const JOBS: u64 = 6;
+/// How many runs to wait for before killing a leader, and before restarting it.
+const RUNS_BEFORE_KILL: usize = 10;
+const RUNS_BEFORE_RESTART: usize = 3;
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
@@ -26,6 +29,8 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
         cluster.add_agent("a", "16")?;
         cluster.wait_for_node("a").await?;
         let client = cluster.client()?;
+
+        // Each run appends its job and its scheduled time to one file.
         let run_log = cluster.directory("results")?.join("runs");
         // Make the file world-writable, because each run has a different user ID.
         fs::write(&run_log, "")?;
@@ -36,27 +41,31 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
             spec.schedule = Some(specs::every_without_gaps(interval(job)));
             client.submit(specs::submit(spec)).await?;
         }
+
         let ran = || fs::read_to_string(&run_log).unwrap_or_default().lines().count();
         for _ in 0..kills {
             let before = ran();
-            until("new runs", MINUTE, async || Ok((ran() > before + 10).then_some(()))).await?;
+            until("new runs", MINUTE, async || Ok((ran() > before + RUNS_BEFORE_KILL).then_some(()))).await?;
             let leader = cluster.leader().await?;
             cluster.kill_server(leader)?;
+
             // Let the remaining servers run without the old leader for a while.
             let before = ran();
-            until("runs without the old leader", MINUTE, async || Ok((ran() > before + 3).then_some(())))
-                .await?;
+            until("runs without the old leader", MINUTE, async || {
+                Ok((ran() > before + RUNS_BEFORE_RESTART).then_some(()))
+            })
+            .await?;
             cluster.start_server(leader)?;
         }
+
         // Pausing skips the times that are due but have not fired, so first let every schedule catch up.
         let kills_ended_ms = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
         for job in 0..JOBS {
             until("the schedule to catch up", MINUTE, async || {
                 let latest = client.job_with_history("default", &name(job), 0, 1).await?.outcomes;
-                Ok(latest
-                    .iter()
-                    .any(|due| time::timestamp_ms(due.logical_date) >= kills_ended_ms)
-                    .then_some(()))
+                let has_caught_up =
+                    latest.iter().any(|due| time::timestamp_ms(due.logical_date) >= kills_ended_ms);
+                Ok(has_caught_up.then_some(()))
             })
             .await?;
             client.pause_job("default", &name(job), "paused for verification", None).await?;
@@ -66,11 +75,15 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
             Ok(client.runs(filter).collect().await?.is_empty().then_some(()))
         })
         .await?;
+
         let runs = fs::read_to_string(&run_log)?;
         let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
-        runs.lines().for_each(|run| *counts.entry(run).or_default() += 1);
+        for run in runs.lines() {
+            *counts.entry(run).or_default() += 1;
+        }
         let duplicates: Vec<_> = counts.iter().filter(|(_, counts)| **counts > 1).collect();
         ensure!(duplicates.is_empty(), "scheduled times that ran more than once: {duplicates:?}");
+
         let mut due = 0;
         for job in 0..JOBS {
             due += check_history(&client, job, kills_ended_ms).await?;
@@ -91,22 +104,21 @@ fn interval(job: u64) -> Millis {
 /// Checks that a job's history has exactly one successful run per scheduled time. Returns the number of runs.
 async fn check_history(client: &Client, job: u64, kills_ended_ms: u64) -> Result<usize> {
     let mut history = client.job_with_history("default", &name(job), 0, 1000).await?.outcomes;
+
     // Another time may have become due just before the pause.
-    if history.first().is_some_and(|due| {
+    let is_newest_skipped_by_pause = history.first().is_some_and(|due| {
         due.skipped() == SkipReason::Superseded && time::timestamp_ms(due.logical_date) > kills_ended_ms
-    }) {
+    });
+    if is_newest_skipped_by_pause {
         history.remove(0);
     }
+
     for pair in history.windows(2) {
-        let gap = time::timestamp_ms(pair[0].logical_date) - time::timestamp_ms(pair[1].logical_date);
-        ensure!(
-            gap == interval(job).0,
-            "{}: gap of {gap} ms between {:?} and {:?}",
-            name(job),
-            pair[1],
-            pair[0]
-        );
+        let (later, earlier) = (&pair[0], &pair[1]);
+        let gap = time::timestamp_ms(later.logical_date) - time::timestamp_ms(earlier.logical_date);
+        ensure!(gap == interval(job).0, "{}: gap of {gap} ms between {earlier:?} and {later:?}", name(job));
     }
+
     for due in &history {
         ensure!(due.skipped() == SkipReason::Unspecified && due.count == 1, "{}: {due:?}", name(job));
         let run = client.run(&due.run).await?;

@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::daemon::Daemon;
-use crate::harness::programs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -38,7 +38,7 @@ fn sdk_examples_survive_leader_kill() {
         let status = submit.wait_for_exit(EXIT_TIMEOUT).await?;
         let mut rest = String::new();
         stdout.read_to_string(&mut rest)?;
-        ensure!(status.code() == Some(0), "{status}: {rest}\n{}", submit.log()?);
+        ensure!(status.code() == Some(exit::OK), "{status}: {rest}\n{}", submit.log()?);
         for line in
             ["succeeded: 3 of 3 tasks", "greet[0]: hello from the left", "greet[1]: hello from the right"]
         {
@@ -47,7 +47,7 @@ fn sdk_examples_survive_leader_kill() {
 
         let status = watch.wait_for_exit(EXIT_TIMEOUT).await?;
         watched.read_to_string(&mut seen)?;
-        ensure!(status.code() == Some(0), "{status}: {seen}\n{}", watch.log()?);
+        ensure!(status.code() == Some(exit::OK), "{status}: {seen}\n{}", watch.log()?);
         for line in
             ["greet[0] | hello from the left", "greet[1] | hello from the right", "3 of 3 tasks succeeded"]
         {

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::harness::cluster::with_cluster;
 use crate::harness::daemon::Daemon;
 use crate::harness::waiting::until;
-use crate::harness::{attempts, programs, specs};
+use crate::harness::{attempts, exit, programs, specs};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -63,7 +63,7 @@ fn word_count_survives_leader_and_agent_kill() {
         cluster.start_agent(agents[killed])?;
 
         let status = wait.wait_for_exit(MINUTE).await?;
-        ensure!(status.code() == Some(0), "berth job run --wait: {status}\n{}", wait.log()?);
+        ensure!(status.code() == Some(exit::OK), "berth job run --wait: {status}\n{}", wait.log()?);
         let stdout = wait.child().stdout.take().context("stdout is not piped")?;
         let last = serde_json::Deserializer::from_reader(stdout).into_iter::<Value>().last();
         let result = last.context("no result was printed")??;

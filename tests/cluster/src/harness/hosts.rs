@@ -12,7 +12,7 @@ use crate::cli::command_line::check_output;
 use crate::harness::daemon::Daemon;
 use crate::harness::network::{FIRST_AGENT, Network, address};
 use crate::harness::waiting::eventually;
-use crate::harness::{attempts, cgroups, programs};
+use crate::harness::{attempts, cgroups, exit, programs};
 
 pub(crate) struct Hosts {
     pub(crate) dir: PathBuf,
@@ -107,7 +107,7 @@ impl Hosts {
 
     pub(crate) fn join_token(&self, host: u32, role: &str) -> Result<String> {
         let output = self.run_local(host, &["operator", "join-token", role, "-o", "json"])?;
-        check_output(&output, 0, &[])?;
+        check_output(&output, exit::OK, &[])?;
         let output: Value = serde_json::from_slice(&output.stdout)?;
         Ok(output["join"].as_str().context("no join token in the output")?.to_owned())
     }

@@ -12,7 +12,7 @@ use anyhow::Result;
 use nix::sched::{CloneFlags, setns};
 
 use crate::cli::command_line::check_output;
-use crate::harness::programs;
+use crate::harness::{exit, programs};
 
 pub(crate) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 254);
 pub(crate) const BRIDGE: &str = "lan";
@@ -97,5 +97,5 @@ fn command_in(namespace: &str, program: impl AsRef<OsStr>) -> Command {
 }
 
 fn ip(arguments: &str) -> Result<()> {
-    check_output(&Command::new("ip").args(arguments.split(' ')).output()?, 0, &[])
+    check_output(&Command::new("ip").args(arguments.split(' ')).output()?, exit::OK, &[])
 }

@@ -11,7 +11,7 @@ use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT};
 use crate::harness::daemon::Daemon;
 use crate::harness::waiting::until;
-use crate::harness::{attempts, cgroups, ports, programs};
+use crate::harness::{attempts, cgroups, exit, ports, programs};
 
 /// A server that requires authentication.
 pub(crate) struct SecureServer {
@@ -71,7 +71,7 @@ impl SecureServer {
 
     pub(crate) fn token(&self, arguments: &[&str]) -> Result<String> {
         let output = self.local(&[&["token", "create"], arguments].concat())?;
-        check_output(&output, 0, &[])?;
+        check_output(&output, exit::OK, &[])?;
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }
 
@@ -95,7 +95,7 @@ impl SecureServer {
     /// Starts an agent that connects over mTLS, with a new join token that has these options.
     pub(crate) async fn joined_node(&self, name: &str, options: &[&str]) -> Result<Node> {
         let output = self.local(&[&["operator", "join-token", "agent", "-o", "json"], options].concat())?;
-        check_output(&output, 0, &[])?;
+        check_output(&output, exit::OK, &[])?;
         let output: Value = serde_json::from_slice(&output.stdout)?;
         self.start_node(name, &["--join", output["join"].as_str().context("no join token")?], &[]).await
     }

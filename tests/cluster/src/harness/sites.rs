@@ -16,6 +16,7 @@ use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
 use crate::harness::daemon::Daemon;
 use crate::harness::delay_proxy::{DelayProxy, Route};
+use crate::harness::exit;
 use crate::harness::hosts::Hosts;
 use crate::harness::network::{CLIENT, FIRST_AGENT, address};
 use crate::harness::waiting::eventually;
@@ -132,7 +133,7 @@ impl Sites {
     /// Runs a command line that must succeed, and returns its JSON output.
     pub(crate) fn json(&self, host: u32, line: &str) -> Result<Value> {
         let output = self.berth(host, &format!("{line} -o json"))?;
-        check_output(&output, 0, &[]).with_context(|| format!("berth {line}"))?;
+        check_output(&output, exit::OK, &[]).with_context(|| format!("berth {line}"))?;
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
@@ -166,7 +167,7 @@ impl Sites {
     fn iptables(&self, site: Site, arguments: &str) -> Result<()> {
         site.hosts().try_for_each(|host| {
             let mut command = self.hosts.network.command_on(host, "iptables");
-            check_output(&command.arg("--wait").args(arguments.split(' ')).output()?, 0, &[])
+            check_output(&command.arg("--wait").args(arguments.split(' ')).output()?, exit::OK, &[])
         })
     }
 }

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, specs};
 
 const NODE_CPU: &str = "2";
 
@@ -40,11 +40,13 @@ fn rejects_unschedulable_jobs_and_queues_jobs_over_quota() {
 fn check_never_fits(cluster: &Cluster, tenant: &str, cpu: &str, parts: &[&str]) -> Result<()> {
     write(cluster, "never", tenant, cpu, "true")?;
     let all: Vec<&str> = ["E802", "never.yaml:9", "^", "help:"].iter().chain(parts).copied().collect();
-    for (subcommand, exit) in [("validate", 3), ("apply", 6), ("run", 6)] {
+    for (subcommand, exit) in
+        [("validate", exit::INVALID_SPEC), ("apply", exit::CONFLICT), ("run", exit::CONFLICT)]
+    {
         check_output(&cluster.berth(&["job", subcommand, "never.yaml"])?, exit, &all)?;
     }
     let job = format!("{tenant}/never");
-    check_output(&cluster.berth(&["job", "show", &job])?, 4, &[])
+    check_output(&cluster.berth(&["job", "show", &job])?, exit::NOT_FOUND, &[])
 }
 
 fn check_out_of_range(cluster: &Cluster) -> Result<()> {
@@ -53,10 +55,10 @@ fn check_out_of_range(cluster: &Cluster) -> Result<()> {
     for subcommand in ["validate", "apply", "run"] {
         let parts =
             ["E722", "the largest node in this cluster has 2 cpu", "vast.yaml:9", "vast.yaml:2", "Jop"];
-        check_output(&cluster.berth(&["job", subcommand, "vast.yaml"])?, 3, &parts)?;
+        check_output(&cluster.berth(&["job", subcommand, "vast.yaml"])?, exit::INVALID_SPEC, &parts)?;
     }
     let output = cluster.berth(&["job", "validate", "vast.yaml", "-o", "json"])?;
-    check_output(&output, 3, &[])?;
+    check_output(&output, exit::INVALID_SPEC, &[])?;
     let value: Value = serde_json::from_slice(&output.stdout)?;
     ensure!(value["valid"] == false && value.to_string().contains("largest node"), "{value}");
     Ok(())
@@ -66,7 +68,7 @@ async fn check_queued_over_quota(cluster: &Cluster) -> Result<()> {
     let gate = cluster.path().join("gate");
     let wait = format!("until [ -e {} ]; do sleep 0.1; done", gate.display());
     write(cluster, "first", "small", "900m", &wait)?;
-    check_output(&cluster.berth(&["job", "run", "first.yaml"])?, 0, &[])?;
+    check_output(&cluster.berth(&["job", "run", "first.yaml"])?, exit::OK, &[])?;
     let client = cluster.client()?;
     until("a running task", crate::harness::cluster::READY_TIMEOUT, async || {
         Ok((client.node("a").await?.attempts == 1).then_some(()))
@@ -80,15 +82,15 @@ async fn check_queued_over_quota(cluster: &Cluster) -> Result<()> {
         .chain(&quota)
         .copied()
         .collect();
-    check_output(&cluster.berth(&["job", "validate", "second.yaml"])?, 0, &all)?;
+    check_output(&cluster.berth(&["job", "validate", "second.yaml"])?, exit::OK, &all)?;
     let output = cluster.berth(&["job", "run", "second.yaml"])?;
-    check_output(&output, 0, &all)?;
+    check_output(&output, exit::OK, &all)?;
     let run = String::from_utf8(output.stdout)?;
-    check_output(&cluster.berth(&["run", "show", run.trim()])?, 0, &quota)?;
+    check_output(&cluster.berth(&["run", "show", run.trim()])?, exit::OK, &quota)?;
     let behind = ["E801", "behind 1 other task of this tenant"];
-    check_output(&cluster.berth(&["job", "validate", "second.yaml"])?, 0, &behind)?;
+    check_output(&cluster.berth(&["job", "validate", "second.yaml"])?, exit::OK, &behind)?;
     fs::write(gate, "")?;
-    check_output(&cluster.berth(&["run", "wait", run.trim()])?, 0, &["succeeded"])
+    check_output(&cluster.berth(&["run", "wait", run.trim()])?, exit::OK, &["succeeded"])
 }
 
 /// Writes a spec with one task. The task's `resources` field is on line 9 of the file.

@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::exit;
 use crate::harness::waiting::until;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,9 +64,9 @@ fn each_task_receives_its_own_values() {
     with_cluster(1, async |cluster| {
         let dir = prepare(cluster, OUTPUTS).await?;
         let warning = ["E729", "OUTPUT_ROW"];
-        check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, 0, &warning)?;
-        check_output(&cluster.berth(&["job", "apply", "job.yaml"])?, 0, &warning)?;
-        check_output(&cluster.berth(&["job", "run", "j", "--wait"])?, 20, &[])?;
+        check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, exit::OK, &warning)?;
+        check_output(&cluster.berth(&["job", "apply", "job.yaml"])?, exit::OK, &warning)?;
+        check_output(&cluster.berth(&["job", "run", "j", "--wait"])?, exit::RUN_FAILED, &[])?;
         let log = fs::read_to_string(dir.join("log"))?;
         let mut lines: Vec<&str> = log.lines().collect();
         lines.sort_unstable();
@@ -79,12 +80,12 @@ fn each_task_receives_its_own_values() {
 fn max_parallel_limits_running_tasks() {
     with_cluster(1, async |cluster| {
         let dir = prepare(cluster, LIMITED).await?;
-        check_output(&cluster.berth(&["job", "run", "job.yaml"])?, 0, &[])?;
+        check_output(&cluster.berth(&["job", "run", "job.yaml"])?, exit::OK, &[])?;
         let log = || fs::read_to_string(dir.join("log")).unwrap_or_default();
         until("two tasks to start", TIMEOUT, async || Ok((log().lines().count() >= 2).then_some(()))).await?;
-        check_output(&cluster.berth(&["why", "j"])?, 0, &["`max_parallel` of 2"])?;
+        check_output(&cluster.berth(&["why", "j"])?, exit::OK, &["`max_parallel` of 2"])?;
         fs::write(dir.join("go"), "")?;
-        check_output(&cluster.berth(&["run", "wait", "j"])?, 0, &[])?;
+        check_output(&cluster.berth(&["run", "wait", "j"])?, exit::OK, &[])?;
         let log = log();
         let mut running = 0;
         for line in log.lines() {

@@ -4,6 +4,7 @@ use std::fs;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
+use crate::harness::exit;
 
 #[test]
 fn example_tolerates_one_item_and_takes_one_branch() {
@@ -17,7 +18,7 @@ fn example_tolerates_one_item_and_takes_one_branch() {
             ("logs control-flow", "appending"),
             ("why control-flow", "rebuild: skipped: `params.full` is false"),
         ] {
-            check_output(&cluster.berth(&Vec::from_iter(command.split(' ')))?, 0, &[expected])?;
+            check_output(&cluster.berth(&Vec::from_iter(command.split(' ')))?, exit::OK, &[expected])?;
         }
         Ok(())
     });

@@ -13,8 +13,8 @@ use berth_client::{IdempotencyKey, Repair};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::programs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 
 const TENANTS: [&str; 3] = ["ops", "sales", "finance"];
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -81,7 +81,7 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
 }
 
 fn run_ok(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
-    check_output(&cluster.berth(&line.split(' ').collect::<Vec<_>>())?, 0, parts)
+    check_output(&cluster.berth(&line.split(' ').collect::<Vec<_>>())?, exit::OK, parts)
         .with_context(|| line.to_owned())
 }
 

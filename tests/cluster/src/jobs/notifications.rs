@@ -14,9 +14,9 @@ use serde_json::Value;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
 use crate::harness::secure_cluster::SecureServer;
-use crate::harness::specs;
 use crate::harness::waiting::until;
 use crate::harness::webhook_receiver::{Received, Receiver};
+use crate::harness::{exit, specs};
 
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,22 +64,22 @@ fn tests_channel_and_resends_before_next_retry() {
         let receiver = Receiver::start(204).await?;
         check_output(
             &cluster.berth(&["operator", "status"])?,
-            0,
+            exit::OK,
             &["alarm", "cannot read", "channels.toml"],
         )?;
         add_channel(&cluster.channels(), &receiver)?;
         let status = cluster.berth(&["operator", "status"])?;
-        check_output(&status, 0, &[])?;
+        check_output(&status, exit::OK, &[])?;
         ensure!(
             !String::from_utf8_lossy(&status.stdout).contains("channels.toml"),
             "the alarm was not cleared"
         );
-        check_output(&cluster.berth(&["notify", "test", "ops"])?, 0, &["delivered"])?;
+        check_output(&cluster.berth(&["notify", "test", "ops"])?, exit::OK, &["delivered"])?;
         let test: Value = serde_json::from_slice(&receiver.received()[0].body)?;
         ensure!(test["type"] == "berth.test" && test["subject"] == "ops", "{test}");
         check_output(
             &cluster.berth(&["notify", "test", "nobody"])?,
-            1,
+            exit::ERROR,
             &["not delivered: ", "no channel `nobody`"],
         )?;
 
@@ -98,14 +98,18 @@ fn tests_channel_and_resends_before_next_retry() {
         .await?;
         receiver.set_status(204);
         let before = receiver.received().len();
-        check_output(&cluster.berth(&["notify", "retry", "--all"])?, 0, &["resending 2 notifications"])?;
+        check_output(
+            &cluster.berth(&["notify", "retry", "--all"])?,
+            exit::OK,
+            &["resending 2 notifications"],
+        )?;
         until("the notification", Duration::from_secs(10), async || {
             Ok(receiver.received().get(before).cloned())
         })
         .await?;
         until("the delivery to be recorded", RUN_TIMEOUT, async || {
             let output = cluster.berth(&["notify", "deliveries", "--job", "nightly"])?;
-            check_output(&output, 0, &["default/nightly", "failed", "delivered"]).map(Some)
+            check_output(&output, exit::OK, &["default/nightly", "failed", "delivered"]).map(Some)
         })
         .await
     });
@@ -154,13 +158,17 @@ fn stalled_job_is_reported_everywhere() {
         let cancel =
             format!("berth run cancel {}", event["data"]["run"].as_str().context("no run is named")?);
 
-        check_output(&cluster.berth(&["job", "list"])?, 0, &["stalled"])?;
+        check_output(&cluster.berth(&["job", "list"])?, exit::OK, &["stalled"])?;
         check_output(
             &cluster.berth(&["why", "stuck"])?,
-            0,
+            exit::OK,
             &["the job is stalled", cancel.as_str(), "`\nrun "],
         )?;
-        check_output(&cluster.berth(&["operator", "doctor"])?, 11, &["stalled: job default/stuck"])?;
+        check_output(
+            &cluster.berth(&["operator", "doctor"])?,
+            exit::UNHEALTHY,
+            &["stalled: job default/stuck"],
+        )?;
         ensure!(client.metrics().await?.contains("berth_scheduler_stalled_jobs 1"));
         Ok(())
     });
@@ -175,9 +183,9 @@ fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
         let channel =
             format!("kind = 'pagerduty'\nrouting_key = 'key'\nurl = '{}'\nprivate = true", receiver.url());
         fs::write(secure.dir.join("pager.toml"), channel)?;
-        check_output(&secure.local(&["channel", "set", "pager", "--file", "pager.toml"])?, 0, &[])?;
-        check_output(&secure.local(&["channel", "list"])?, 0, &["pager"])?;
-        for (command, code) in [("false", 20), ("true", 0)] {
+        check_output(&secure.local(&["channel", "set", "pager", "--file", "pager.toml"])?, exit::OK, &[])?;
+        check_output(&secure.local(&["channel", "list"])?, exit::OK, &["pager"])?;
+        for (command, code) in [("false", exit::RUN_FAILED), ("true", exit::OK)] {
             let task =
                 format!("{{ name: a, exec: {{ command: ['{command}'] }}, resources: {{ memory: 16Mi }} }}");
             let spec = format!("apiVersion: berth/v1\nkind: Job\nname: j\nnotify: pager\ntasks: [{task}]");
@@ -196,13 +204,13 @@ fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
         );
 
         ensure!(!secure.local(&["channel", "delete", "pager"])?.status.success(), "a job uses the channel");
-        check_output(&secure.local(&["tenant", "apply", "other"])?, 0, &[])?;
+        check_output(&secure.local(&["tenant", "apply", "other"])?, exit::OK, &[])?;
         check_output(
             &secure.local(&["notify", "test", "pager", "--tenant", "other"])?,
-            1,
+            exit::ERROR,
             &["not delivered"],
         )?;
-        check_output(&secure.local(&["notify", "test", "pager"])?, 0, &[])
+        check_output(&secure.local(&["notify", "test", "pager"])?, exit::OK, &[])
     });
 }
 

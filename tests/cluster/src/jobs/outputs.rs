@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::cli::command_line::check_output;
-use crate::harness::attempts;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::waiting::until;
+use crate::harness::{attempts, exit};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -98,8 +98,12 @@ fn files_and_large_lists_pass_between_nodes() {
         let count = crate::size(80, 100_000).to_string();
         let width = crate::size(4_000, 60).to_string();
         prepare(cluster, &["a", "b"], &FAN_OUT.replace("COUNT", &count).replace("WIDTH", &width)).await?;
-        check_output(&cluster.berth(&["job", "run", "job.yaml", "--wait"])?, 0, &[])?;
-        check_output(&cluster.berth(&["logs", "j", "--task", "check"])?, 0, &["100000 50000 small values"])?;
+        check_output(&cluster.berth(&["job", "run", "job.yaml", "--wait"])?, exit::OK, &[])?;
+        check_output(
+            &cluster.berth(&["logs", "j", "--task", "check"])?,
+            exit::OK,
+            &["100000 50000 small values"],
+        )?;
 
         let output = |flags: &[&str]| cluster.berth(&[&["run", "output", "j"], flags].concat());
         let seq =
@@ -121,7 +125,7 @@ fn files_and_large_lists_pass_between_nodes() {
 fn hostile_files_and_misused_lists_fail_with_a_reason() {
     with_cluster(1, async |cluster| {
         prepare(cluster, &["a"], INVALID_OUTPUTS).await?;
-        check_output(&cluster.berth(&["job", "run", "job.yaml", "--wait"])?, 20, &[])?;
+        check_output(&cluster.berth(&["job", "run", "job.yaml", "--wait"])?, exit::RUN_FAILED, &[])?;
         let reasons = [
             "`link` points outside",
             "`../output` points outside",
@@ -135,7 +139,7 @@ fn hostile_files_and_misused_lists_fail_with_a_reason() {
             "the output has 20000 values",
             "is a JSON list",
         ];
-        check_output(&cluster.berth(&["run", "show", "j", "--tasks", "-o", "json"])?, 0, &reasons)
+        check_output(&cluster.berth(&["run", "show", "j", "--tasks", "-o", "json"])?, exit::OK, &reasons)
     });
 }
 
@@ -144,7 +148,7 @@ fn outputs_are_stored_after_the_agent_and_the_server_crash() {
     with_cluster(1, async |cluster| {
         let dir = cluster.directory("data")?;
         prepare(cluster, &["a"], &GATED.replace("DIR", &dir.display().to_string())).await?;
-        check_output(&cluster.berth(&["job", "run", "job.yaml"])?, 0, &[])?;
+        check_output(&cluster.berth(&["job", "run", "job.yaml"])?, exit::OK, &[])?;
         until("the task to start", TIMEOUT, async || Ok(dir.join("log").exists().then_some(()))).await?;
         cluster.kill_server(0)?;
         fs::write(dir.join("go"), "")?;
@@ -156,8 +160,12 @@ fn outputs_are_stored_after_the_agent_and_the_server_crash() {
         cluster.start_agent(0)?;
         cluster.start_server(0)?;
         cluster.leader().await?;
-        check_output(&cluster.berth(&["run", "wait", "j"])?, 0, &[])?;
+        check_output(&cluster.berth(&["run", "wait", "j"])?, exit::OK, &[])?;
         ensure!(fs::read_to_string(dir.join("log"))? == "ran\n", "the task ran again");
-        check_output(&cluster.berth(&["run", "output", "j", "--task=up", "--key=k", "--file"])?, 0, &["kept"])
+        check_output(
+            &cluster.berth(&["run", "output", "j", "--task=up", "--key=k", "--file"])?,
+            exit::OK,
+            &["kept"],
+        )
     });
 }

@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
-use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -102,7 +102,7 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.node("a").await?;
         fs::write(secure.dir.join("password"), "s3cret")?;
-        check_output(&secure.local(&["secret", "set", "livy", "--file", "password"])?, 0, &[])?;
+        check_output(&secure.local(&["secret", "set", "livy", "--file", "password"])?, exit::OK, &[])?;
         let example = fs::read_to_string(programs::repository().join("examples/livy.yaml"))?;
         let example = example.replace("https://livy:8998", &format!("http://{address}")).replace(
             "    remote:\n",
@@ -133,13 +133,13 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         })
         .await?;
         service.livy().jobs[0].1 = "success";
-        check_output(&first.wait_with_output()?, 0, &["succeeded"])?;
+        check_output(&first.wait_with_output()?, exit::OK, &["succeeded"])?;
         ensure!(service.livy().jobs.len() == 1, "{:?}", service.livy().jobs);
-        check_output(&secure.local(&["logs", "livy"])?, 0, &["job 0 finished: success"])?;
+        check_output(&secure.local(&["logs", "livy"])?, exit::OK, &["job 0 finished: success"])?;
 
         let second = run()?;
         until("the second job", TIMEOUT, async || Ok((service.livy().jobs.len() == 2).then_some(()))).await?;
-        check_output(&secure.local(&["run", "cancel", "livy"])?, 0, &[])?;
+        check_output(&secure.local(&["run", "cancel", "livy"])?, exit::OK, &[])?;
         ensure!(!second.wait_with_output()?.status.success(), "the run was not cancelled");
         ensure!(service.livy().jobs[1].1 == "killed", "{:?}", service.livy().jobs);
 
@@ -155,7 +155,7 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         service.livy().jobs.clear();
         ensure!(!third.wait_with_output()?.status.success(), "the forgotten job succeeded");
         ensure!(service.livy().jobs.is_empty(), "{:?}", service.livy().jobs);
-        check_output(&secure.local(&["logs", "livy"])?, 0, &["is unknown to the service"])?;
+        check_output(&secure.local(&["logs", "livy"])?, exit::OK, &["is unknown to the service"])?;
         Ok(())
     });
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::exit;
 
 /// A job whose `load` task fails until the file `ready` exists. Each task writes its name to the file `done`.
 const SPEC: &str = r#"
@@ -39,12 +40,12 @@ fn retry_reruns_only_failed_tasks() {
         let dir = cluster.directory("data")?.display().to_string();
         fs::write(cluster.path().join("nightly.yaml"), SPEC.replace("DIR", &dir))?;
         let output = cluster.berth(&["job", "run", "nightly.yaml", "--wait", "-o", "json"])?;
-        check_output(&output, 20, &[])?;
+        check_output(&output, exit::RUN_FAILED, &[])?;
         let last = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().last();
         let run = last.context("no result was printed")??["id"].as_str().context("an id")?.to_owned();
         check_output(
             &cluster.berth(&["run", "show", &run])?,
-            0,
+            exit::OK,
             &["exit code 1", &format!("berth run retry {}", &run[..12])],
         )?;
 
@@ -52,17 +53,21 @@ fn retry_reruns_only_failed_tasks() {
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;
         fs::write(cluster.path().join("data/ready"), "")?;
-        check_output(&cluster.berth(&["run", "retry", &run, "--wait"])?, 0, &["succeeded", "once by"])?;
+        check_output(
+            &cluster.berth(&["run", "retry", &run, "--wait"])?,
+            exit::OK,
+            &["succeeded", "once by"],
+        )?;
         ensure!(done(cluster)? == ["split", "load one", "load one", "report"], "{:?}", done(cluster)?);
 
         check_output(
             &cluster.berth(&["run", "retry", &run])?,
-            6,
+            exit::CONFLICT,
             &["E809", "has no failed tasks", "--from TASK"],
         )?;
         check_output(
             &cluster.berth(&["run", "retry", &run, "--from", "nothing"])?,
-            4,
+            exit::NOT_FOUND,
             &["split, load, report"],
         )?;
         let client = cluster.client()?;
@@ -102,7 +107,11 @@ fn failure_handlers_run_and_marking_resumes_downstream_tasks() {
         cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
         fs::write(cluster.path().join("handled.yaml"), HANDLED)?;
-        check_output(&cluster.berth(&["job", "run", "handled.yaml", "--wait"])?, 20, &["exit code 1"])?;
+        check_output(
+            &cluster.berth(&["job", "run", "handled.yaml", "--wait"])?,
+            exit::RUN_FAILED,
+            &["exit code 1"],
+        )?;
         let client = cluster.client()?;
         let run = client.runs(RunFilter::default()).collect().await?.pop().context("a run")?.id;
         let states = async || {
@@ -113,10 +122,10 @@ fn failure_handlers_run_and_marking_resumes_downstream_tasks() {
         ensure!(states().await? == [Failed, Failed, Succeeded, Succeeded]);
         check_output(
             &cluster.berth(&["run", "mark", &run, "load", "succeeded", "--note", "by hand"])?,
-            0,
+            exit::OK,
             &["can now run"],
         )?;
-        check_output(&cluster.berth(&["run", "wait", &run])?, 0, &["by hand"])?;
+        check_output(&cluster.berth(&["run", "wait", &run])?, exit::OK, &["by hand"])?;
         ensure!(states().await? == [Succeeded; 4]);
         Ok(())
     });

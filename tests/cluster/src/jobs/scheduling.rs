@@ -12,8 +12,8 @@ use berth_client::api::UsageHistory;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::programs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,7 +32,7 @@ fn apply(cluster: &Cluster, name: &str, fields: &str, script: &str) -> Result<()
         "apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: default\n{fields}\ntasks: [{task}]\n"
     );
     fs::write(cluster.path().join("job.yaml"), spec)?;
-    berth(cluster, "job apply job.yaml", 0, &[])
+    berth(cluster, "job apply job.yaml", exit::OK, &[])
 }
 
 fn berth(cluster: &Cluster, line: &str, exit: i32, parts: &[&str]) -> Result<()> {
@@ -55,8 +55,9 @@ async fn wait_for_log(cluster: &Cluster, job: &str, expected: &[&str]) -> Result
 
 async fn wait_for_reason(cluster: &Cluster, job: &str, parts: &[&str]) -> Result<()> {
     let why = format!("why {job}");
-    let explained = until("an explanation", TIMEOUT, async || Ok(berth(cluster, &why, 0, parts).ok())).await;
-    explained.or_else(|_| berth(cluster, &why, 0, parts))
+    let explained =
+        until("an explanation", TIMEOUT, async || Ok(berth(cluster, &why, exit::OK, parts).ok())).await;
+    explained.or_else(|_| berth(cluster, &why, exit::OK, parts))
 }
 
 async fn add_node(cluster: &mut Cluster) -> Result<()> {
@@ -76,26 +77,31 @@ fn release_example_waits_for_approval_child_runs_and_permits() {
         for file in ["release.yaml", "deploy.yaml"] {
             fs::copy(programs::repository().join("examples/release").join(file), cluster.path().join(file))?;
         }
-        berth(cluster, "semaphore set registry 1", 0, &[])?;
+        berth(cluster, "semaphore set registry 1", exit::OK, &[])?;
         let script = "echo start >> LOG; until [ -e DIR/go ]; do sleep 0.1; done; echo end >> LOG";
         apply(cluster, "prune", "semaphores: [registry]", script)?;
         for line in ["job run prune", "job run prune", "job apply deploy.yaml", "job run release.yaml"] {
-            berth(cluster, line, 0, &[])?;
+            berth(cluster, line, exit::OK, &[])?;
         }
         wait_for_reason(cluster, "release", &["berth run approve"]).await?;
-        berth(cluster, "run approve release --comment checked", 0, &[])?;
+        berth(cluster, "run approve release --comment checked", exit::OK, &[])?;
         wait_for_reason(cluster, "deploy", &["`registry` is held by prune run"]).await?;
         release(cluster, "go")?;
-        berth(cluster, "run wait release", 0, &[])?;
+        berth(cluster, "run wait release", exit::OK, &[])?;
         wait_for_log(cluster, "prune", &["start", "end", "start", "end"]).await?;
-        berth(cluster, "logs release", 0, &["deployed eu/app:1.4.2 us/app:1.4.2 asia/app:1.4.2: checked"])?;
+        berth(
+            cluster,
+            "logs release",
+            exit::OK,
+            &["deployed eu/app:1.4.2 us/app:1.4.2 asia/app:1.4.2: checked"],
+        )?;
         berth(
             cluster,
             "run show release",
-            0,
+            exit::OK,
             &["sign-off: approved by", "Deploy version 1.4.2?", "deploy[asia]"],
         )?;
-        berth(cluster, "audit", 0, &["approve task"])
+        berth(cluster, "audit", exit::OK, &["approve task"])
     });
 }
 
@@ -108,14 +114,14 @@ fn control_tasks_are_named_by_value_and_need_no_node() {
                     { name: pause, after: [ok], delay: 100ms }, \
                     { name: go, after: [pause], job: { name: child, wait: false } }] }";
         fs::write(cluster.path().join("parent.yaml"), spec)?;
-        berth(cluster, "job run parent.yaml", 0, &[])?;
+        berth(cluster, "job run parent.yaml", exit::OK, &[])?;
         wait_for_reason(cluster, "parent", &["berth run approve"]).await?;
-        berth(cluster, "run approve parent ok[de]", 0, &["ok[de]: approved"])?;
-        berth(cluster, "run show parent", 0, &["ok[fr]: waiting", "ok[de]: approved"])?;
-        berth(cluster, "run approve parent", 0, &["ok[fr]: approved"])?;
-        berth(cluster, "run wait parent", 0, &[])?;
+        berth(cluster, "run approve parent ok[de]", exit::OK, &["ok[de]: approved"])?;
+        berth(cluster, "run show parent", exit::OK, &["ok[fr]: waiting", "ok[de]: approved"])?;
+        berth(cluster, "run approve parent", exit::OK, &["ok[fr]: approved"])?;
+        berth(cluster, "run wait parent", exit::OK, &[])?;
         for line in ["logs parent", "logs parent --task go", "logs parent --follow"] {
-            berth(cluster, line, 4, &["task `go` runs job `child`", "berth logs "])?;
+            berth(cluster, line, exit::NOT_FOUND, &["task `go` runs job `child`", "berth logs "])?;
         }
         add_node(cluster).await?;
         wait_for_log(cluster, "child", &["tag=."]).await
@@ -139,19 +145,19 @@ fn downstream_jobs_process_the_dates_of_a_backfill() {
             serial,
             &format!("{say}; until test -e DIR/go; do sleep 0.1; done; echo end >> LOG"),
         )?;
-        berth(cluster, "job pause paused", 0, &[])?;
+        berth(cluster, "job pause paused", exit::OK, &[])?;
 
         let range = "--from 2026-03-09T12:00:00Z --until 2026-03-12T12:00:00Z --wait";
         let days = ["2026-03-10", "2026-03-11", "2026-03-12"];
-        berth(cluster, &format!("job backfill load {range}"), 0, &[])?;
+        berth(cluster, &format!("job backfill load {range}"), exit::OK, &[])?;
         wait_for_log(cluster, "load", &days).await?;
         wait_for_log(cluster, "latest", &days).await?;
         wait_for_reason(cluster, "serial", &["concurrency: 1"]).await?;
         release(cluster, "go")?;
         wait_for_log(cluster, "serial", &days.map(|day| [day, "end"]).concat()).await?;
 
-        berth(cluster, "job resume paused", 0, &[])?;
-        berth(cluster, &format!("job backfill paused {range}"), 0, &[])?;
+        berth(cluster, "job resume paused", exit::OK, &[])?;
+        berth(cluster, &format!("job backfill paused {range}"), exit::OK, &[])?;
         wait_for_log(cluster, "paused", &days).await
     });
 }
@@ -169,8 +175,8 @@ fn backfill_of_a_report_waits_until_its_upstream_runs_succeed() {
             "cat DIR/part >> LOG",
         )?;
         let day = "--from 2026-03-01T00:00:01Z --until 2026-03-02T00:00:00Z";
-        berth(cluster, &format!("job backfill part {day} --wait"), 20, &[])?;
-        berth(cluster, &format!("job backfill report {day}"), 0, &[])?;
+        berth(cluster, &format!("job backfill part {day} --wait"), exit::RUN_FAILED, &[])?;
+        berth(cluster, &format!("job backfill report {day}"), exit::OK, &[])?;
         let failed = [
             "2026-03-01T06:00:00Z (failed)",
             "T12:00:00Z (failed)",
@@ -178,13 +184,13 @@ fn backfill_of_a_report_waits_until_its_upstream_runs_succeed() {
             "2026-03-02T00:00:00Z (failed)",
         ];
         wait_for_reason(cluster, "report", &failed).await?;
-        berth(cluster, "batch show 2", 0, &["upstream job part has not succeeded"])?;
+        berth(cluster, "batch show 2", exit::OK, &["upstream job part has not succeeded"])?;
 
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;
         release(cluster, "fixed")?;
-        berth(cluster, "batch resume 1", 0, &[])?;
-        berth(cluster, "batch wait 2", 0, &[])?;
+        berth(cluster, "batch resume 1", exit::OK, &[])?;
+        berth(cluster, "batch wait 2", exit::OK, &[])?;
         wait_for_log(cluster, "report", &["ok"; 4]).await
     });
 }
@@ -200,20 +206,25 @@ fn manual_runs_respect_limits_and_count_for_backfills() {
             schedule,
             "echo ${run.date} >> LOG; until test -e DIR/go; do sleep 0.1; done",
         )?;
-        berth(cluster, "job backfill daily --from 2026-03-01 --until 2026-03-03", 0, &[])?;
+        berth(cluster, "job backfill daily --from 2026-03-01 --until 2026-03-03", exit::OK, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01"]).await?;
-        berth(cluster, "job run daily --as-of 2026-03-02", 0, &[])?;
+        berth(cluster, "job run daily --as-of 2026-03-02", exit::OK, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02"]).await?;
-        berth(cluster, "job run daily --as-of 2026-02-01T03:00:00Z", 0, &["`concurrency: 1`, the default"])?;
-        berth(cluster, "job run daily --as-of 2026-02-02T03:00:00Z --force", 0, &[])?;
+        berth(
+            cluster,
+            "job run daily --as-of 2026-02-01T03:00:00Z",
+            exit::OK,
+            &["`concurrency: 1`, the default"],
+        )?;
+        berth(cluster, "job run daily --as-of 2026-02-02T03:00:00Z --force", exit::OK, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02", "2026-02-02"]).await?;
 
-        berth(cluster, "job pause daily", 0, &[])?;
+        berth(cluster, "job pause daily", exit::OK, &[])?;
         release(cluster, "go")?;
         wait_for_reason(cluster, "daily", &["berth job resume daily"]).await?;
         ensure!(log(cluster, "daily")?.len() == 3, "a paused job started a run");
-        berth(cluster, "job resume daily", 0, &[])?;
-        berth(cluster, "batch wait 1", 0, &[])?;
+        berth(cluster, "job resume daily", exit::OK, &[])?;
+        berth(cluster, "batch wait 1", exit::OK, &[])?;
         let mut days = until("all runs", TIMEOUT, async || {
             Ok(Some(log(cluster, "daily")?).filter(|days| days.len() >= 5))
         })
@@ -229,7 +240,7 @@ fn sdk_reads_the_grid_and_usage_history() {
     with_cluster(1, async |cluster| {
         add_node(cluster).await?;
         apply(cluster, "once", "", "true")?;
-        berth(cluster, "job run once --wait", 0, &[])?;
+        berth(cluster, "job run once --wait", exit::OK, &[])?;
         let client = cluster.client()?;
         let grid = client.grid("default", "once").collect().await?.pop().context("no grid")?;
         ensure!(grid.tasks == ["t"] && grid.columns[0].states == "s", "{grid:?}");

@@ -7,6 +7,7 @@ use anyhow::ensure;
 use berth_test_support::require_root;
 
 use crate::harness::cluster::with_cluster;
+use crate::harness::exit;
 use crate::harness::waiting::until;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,7 +40,8 @@ fn distinct_array_tasks_run_on_separate_nodes_with_their_files() {
         let rejected = cluster.berth(&["job", "run", &path.display().to_string()])?;
         let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
         ensure!(
-            rejected.status.code() == Some(6) && text.contains("capabilities = [{ name = \"NET_RAW\""),
+            rejected.status.code() == Some(exit::CONFLICT)
+                && text.contains("capabilities = [{ name = \"NET_RAW\""),
             "{text}"
         );
         Ok(())

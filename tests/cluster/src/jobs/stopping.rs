@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::exit;
 use crate::harness::waiting::until;
 
 /// The worker is not the task's main process, and needs time to save its state.
@@ -52,14 +53,14 @@ fn stopped_runs_save_their_work_and_clean_up() {
                 cluster.path().join("job.yaml"),
                 format!("apiVersion: berth/v1\nkind: Job\nname: {job}{body}"),
             )?;
-            check_output(&cluster.berth(&["job", "run", "job.yaml"])?, 0, &[])?;
+            check_output(&cluster.berth(&["job", "run", "job.yaml"])?, exit::OK, &[])?;
         }
         for (job, options) in [("cancelled", &[][..]), ("skipped", &["--skip-finally"])] {
             until("the worker to start", Duration::from_secs(30), async || {
                 Ok(logs.join(job).exists().then_some(()))
             })
             .await?;
-            check_output(&cluster.berth(&[&["run", "cancel", job], options].concat())?, 0, &[])?;
+            check_output(&cluster.berth(&[&["run", "cancel", job], options].concat())?, exit::OK, &[])?;
         }
         check_end(cluster, "cancelled", "cancelled", "ready\nsaved\nclean cancelled\n")?;
         check_end(cluster, "skipped", "cancelled", "ready\nsaved\n")?;
@@ -90,13 +91,13 @@ fn force_kills_a_task_that_ignores_its_stop_signal() {
                 cluster.path().join("job.yaml"),
                 format!("apiVersion: berth/v1\nkind: Job\nname: {job}{body}"),
             )?;
-            check_output(&cluster.berth(&["job", "run", "job.yaml"])?, 0, &[])?;
+            check_output(&cluster.berth(&["job", "run", "job.yaml"])?, exit::OK, &[])?;
             until("the task to start", Duration::from_secs(30), async || {
                 Ok(logs.join(job).exists().then_some(()))
             })
             .await?;
-            check_output(&cluster.berth(&["run", "cancel", job])?, 0, &[])?;
-            check_output(&cluster.berth(&kill)?, 0, &[])?;
+            check_output(&cluster.berth(&["run", "cancel", job])?, exit::OK, &[])?;
+            check_output(&cluster.berth(&kill)?, exit::OK, &[])?;
             check_end(cluster, job, "cancelled", "ready\n")?;
         }
         Ok(())

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
+use crate::harness::exit;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
 
@@ -37,26 +38,38 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.joined_node("templates", &[]).await?;
         let berth = |token: &str, line: &str| secure.with_token(token, &Vec::from_iter(line.split(' ')));
-        check_output(&secure.local(&["tenant", "apply", "customers"])?, 0, &[])?;
+        check_output(&secure.local(&["tenant", "apply", "customers"])?, exit::OK, &[])?;
         let parent = secure.token(&["customers/ci", "--role", "submitter"])?;
         let jobs = secure.dir.join("jobs");
         fs::create_dir(&jobs)?;
         fs::write(jobs.join("report.yaml"), SPEC)?;
         fs::write(jobs.join("say.sh"), SCRIPT)?;
-        check_output(&berth(&parent, "job apply jobs/report.yaml --upload")?, 0, &["no child `acme`"])?;
+        check_output(
+            &berth(&parent, "job apply jobs/report.yaml --upload")?,
+            exit::OK,
+            &["no child `acme`"],
+        )?;
         fs::remove_dir_all(jobs)?;
 
         for (tenant, region, other, bytes) in
             [("acme", "europe", "asia", 11), ("globex", "asia", "europe", 12)]
         {
-            check_output(&secure.local(&["tenant", "apply", tenant, "--parent", "customers"])?, 0, &[])?;
+            check_output(
+                &secure.local(&["tenant", "apply", tenant, "--parent", "customers"])?,
+                exit::OK,
+                &[],
+            )?;
             let child = secure.token(&[&format!("{tenant}/ann"), "--role", "admin"])?;
             let blocked = format!("tenant `{tenant}` has no secret `key`");
-            check_output(&berth(&parent, "job show customers/report")?, 0, &[&blocked])?;
+            check_output(&berth(&parent, "job show customers/report")?, exit::OK, &[&blocked])?;
             fs::write(secure.dir.join("key"), "x".repeat(bytes))?;
-            check_output(&berth(&child, &format!("secret set key --tenant {tenant} --file key"))?, 0, &[])?;
+            check_output(
+                &berth(&child, &format!("secret set key --tenant {tenant} --file key"))?,
+                exit::OK,
+                &[],
+            )?;
 
-            check_output(&berth(&child, &format!("job run {tenant}/report"))?, 0, &[])?;
+            check_output(&berth(&child, &format!("job run {tenant}/report"))?, exit::OK, &[])?;
             let runs: Value = serde_json::from_slice(&berth(&child, "run list -o json")?.stdout)?;
             let run = runs["runs"][0]["id"].as_str().context("no run")?;
             let expected = format!("{region} has a key of {bytes} bytes");
@@ -70,21 +83,21 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
             ensure!(spec.contains(region) && !spec.contains(other), "{spec}");
             // The upload contains the template's file, with the values of both children.
             let read_upload = format!("exec {run} say -- cat /berth/files/report.yaml");
-            check_output(&berth(&parent, &read_upload)?, 0, &[other])?;
+            check_output(&berth(&parent, &read_upload)?, exit::OK, &[other])?;
             let read_copy = format!("run files ls {run} --task say");
             for line in
                 [&read_upload, &read_copy, "job show customers/report", "run list --job customers/report"]
             {
-                check_output(&berth(&child, line)?, 5, &["`customers`"])?;
+                check_output(&berth(&child, line)?, exit::AUTH, &["`customers`"])?;
             }
         }
         check_output(
             &berth(&parent, "run list --job customers/report")?,
-            0,
+            exit::OK,
             &["acme/report", "globex/report"],
         )?;
 
-        check_output(&berth(&parent, "job stop customers/report")?, 0, &[])?;
+        check_output(&berth(&parent, "job stop customers/report")?, exit::OK, &[])?;
         until("the runs to end", READY_TIMEOUT, async || {
             Ok(berth(&parent, "job delete customers/report")?.status.success().then_some(()))
         })

@@ -8,8 +8,8 @@ use berth_types::job_spec::JobSpec;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, specs};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const TENANTS: &str = "tenants:
@@ -36,7 +36,7 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
         let client = cluster.client()?;
         cluster.add_agent("n1", "2")?;
         cluster.wait_for_node("n1").await?;
-        apply_tenants(cluster, TENANTS, 0, &["shop: added"])?;
+        apply_tenants(cluster, TENANTS, exit::OK, &["shop: added"])?;
         let job = |tenant: &str, count| {
             let wait = "wait_for() { until [ -e $1 ]; do sleep 0.1; done; }";
             let work = format!(
@@ -56,37 +56,37 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
         check_command(
             cluster,
             &format!("job apply --plan {}", file.display()),
-            10,
+            exit::HAS_CHANGES,
             &["WOULD START", "work[3]", "reclaim", "would wait"],
         )?;
         ensure!(client.why(&lab, None).await?.preempted == 0);
         let shop = client.submit(specs::submit(job("shop", 3)?).start()).await?.run.context("no run")?;
         until("two signals", MINUTE, async || Ok((lines("signaled") == 2).then_some(()))).await?;
         cluster.kill_server(cluster.leader().await?)?;
-        check_command(cluster, "why shop/job/work", 0, &["preemption in progress", "lab: cpu 2"])?;
+        check_command(cluster, "why shop/job/work", exit::OK, &["preemption in progress", "lab: cpu 2"])?;
         ensure!(lines("shop") == 0);
         fs::write(dir.join("saved"), "")?;
         until("shop to get its guarantee", MINUTE, async || Ok((lines("shop") == 2).then_some(()))).await?;
         check_command(
             cluster,
             &format!("why {lab}"),
-            0,
+            exit::OK,
             &["0 cpu free (500m requested): n1", "shop, run", "reclaim"],
         )?;
-        check_command(cluster, "why lab/job/work[0]", 0, &["work[0] is not waiting"])?;
-        check_command(cluster, "why lab/job/work[3]", 0, &["work is waiting"])?;
-        check_command(cluster, "why lab/job/work[4]", 4, &["task work[4] not found"])?;
-        check_command(cluster, "run show lab/job", 0, &["preemptions: 2"])?;
-        check_command(cluster, "queue", 0, &["lab/job", "shop/job"])?;
-        check_command(cluster, "tenant list", 0, &["\n  shop", "0.5", "cpu 1"])?;
+        check_command(cluster, "why lab/job/work[0]", exit::OK, &["work[0] is not waiting"])?;
+        check_command(cluster, "why lab/job/work[3]", exit::OK, &["work is waiting"])?;
+        check_command(cluster, "why lab/job/work[4]", exit::NOT_FOUND, &["task work[4] not found"])?;
+        check_command(cluster, "run show lab/job", exit::OK, &["preemptions: 2"])?;
+        check_command(cluster, "queue", exit::OK, &["lab/job", "shop/job"])?;
+        check_command(cluster, "tenant list", exit::OK, &["\n  shop", "0.5", "cpu 1"])?;
 
         fs::write(dir.join("end"), "")?;
         ensure!(client.wait(&lab).await?.succeeded() && client.wait(&shop).await?.succeeded());
         ensure!(["lab", "shop", "signaled"].map(lines) == [6, 3, 2]);
         let usage = client.tenant_usage(Some("lab".into()), None, None).await?;
         ensure!(usage.rows.iter().map(|row| row.preempted).sum::<u64>() == 2);
-        check_command(cluster, "tenant usage --csv", 0, &["cpu_core_seconds", "\nlab,", "\nshop,"])?;
-        check_command(cluster, "tenant usage --csv -o json", 2, &[])?;
+        check_command(cluster, "tenant usage --csv", exit::OK, &["cpu_core_seconds", "\nlab,", "\nshop,"])?;
+        check_command(cluster, "tenant usage --csv -o json", exit::USAGE, &[])?;
         Ok(())
     });
 }
@@ -105,7 +105,7 @@ fn c15_invalid_amount_is_rejected_with_location_and_changes_nothing() {
             apply_tenants(
                 cluster,
                 &format!("tenants:\n  - {{ name: a }}\n  - {{ name: {second} }}\n"),
-                3,
+                exit::INVALID_SPEC,
                 &[location],
             )?;
         }

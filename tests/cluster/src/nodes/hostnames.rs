@@ -6,6 +6,7 @@ use berth_test_support::require_root;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
+use crate::harness::exit;
 
 /// The items of the array reuse a sandbox, but not its network.
 const SPEC: &str = r#"
@@ -32,6 +33,6 @@ fn task_binds_to_its_hostname() {
     with_cluster(1, async |cluster| {
         cluster.add_agent("a", "4")?;
         fs::write(cluster.path().join("bind.yaml"), SPEC)?;
-        check_output(&cluster.berth(&["job", "run", "bind.yaml", "--wait"])?, 0, &[])
+        check_output(&cluster.berth(&["job", "run", "bind.yaml", "--wait"])?, exit::OK, &[])
     });
 }

@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use berth_client::Client;
 
 use crate::harness::cluster::with_cluster;
-use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, specs};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,7 @@ fn new_node_takes_backlog_and_removed_name_can_be_reused() {
 
         client.drain("c", Some(Duration::ZERO)).await?;
         ensure!(
-            cluster.berth(&["node", "remove", "a"])?.status.code() == Some(6),
+            cluster.berth(&["node", "remove", "a"])?.status.code() == Some(exit::CONFLICT),
             "removing an active node must fail"
         );
         until("an empty node", MINUTE, async || Ok((!is_busy(&client, "c").await?).then_some(()))).await?;
@@ -39,7 +39,7 @@ fn new_node_takes_backlog_and_removed_name_can_be_reused() {
         let removed = cluster.berth(&["node", "remove", "c"])?;
         ensure!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
         ensure!(
-            cluster.berth(&["node", "show", "c"])?.status.code() == Some(4),
+            cluster.berth(&["node", "show", "c"])?.status.code() == Some(exit::NOT_FOUND),
             "the removed node must not be found"
         );
 

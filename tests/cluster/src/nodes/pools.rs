@@ -11,7 +11,7 @@ use berth_client::api::InstanceState;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::waiting::until;
-use crate::harness::{programs, specs};
+use crate::harness::{exit, programs, specs};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -23,7 +23,7 @@ fn pool_scales_with_queue_despite_leader_and_instance_failures() {
         let apply = "pool apply burst --provider local --max 5 --shape cpu=1,memory=256Mi --cool-down 1s";
         check_output(
             &cluster.berth(&apply.split(' ').collect::<Vec<_>>())?,
-            0,
+            exit::OK,
             &["cannot read", "providers.toml"],
         )?;
         write_providers(cluster, &dir)?;
@@ -44,10 +44,10 @@ fn pool_scales_with_queue_despite_leader_and_instance_failures() {
         ensure!(instances.len() == 2 && fs::read_dir(dir.join("machines"))?.count() == 2, "{instances:?}");
         check_output(
             &cluster.berth(&["pool", "show", "burst"])?,
-            0,
+            exit::OK,
             &["2 up (0 to 5)", "4 tasks were pending"],
         )?;
-        check_output(&cluster.berth(&["pool", "delete", "burst"])?, 6, &["--max 0"])?;
+        check_output(&cluster.berth(&["pool", "delete", "burst"])?, exit::CONFLICT, &["--max 0"])?;
 
         // Turn an instance off. Its tasks restart promptly only if the provider reports the instance as gone;
         // otherwise they would wait for ten minutes.
@@ -66,8 +66,8 @@ fn pool_scales_with_queue_despite_leader_and_instance_failures() {
         ensure!(
             client.nodes().collect().await?.is_empty() && fs::read_dir(dir.join("machines"))?.count() == 0
         );
-        check_output(&cluster.berth(&["pool", "delete", "burst"])?, 0, &["deleted"])?;
-        check_output(&cluster.berth(&["pool", "show", "burst"])?, 4, &["berth pool list"])
+        check_output(&cluster.berth(&["pool", "delete", "burst"])?, exit::OK, &["deleted"])?;
+        check_output(&cluster.berth(&["pool", "show", "burst"])?, exit::NOT_FOUND, &["berth pool list"])
     });
 }
 

@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
 use crate::harness::daemon::signal;
+use crate::harness::exit;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::{TIMEOUT, eventually};
 
@@ -30,7 +31,7 @@ tasks:
 
 async fn start_pipeline(server: &SecureServer) -> Result<()> {
     fs::write(server.dir.join("pipeline.yaml"), PIPELINE)?;
-    check_output(&server.local(&["job", "run", "pipeline.yaml"])?, 0, &[])?;
+    check_output(&server.local(&["job", "run", "pipeline.yaml"])?, exit::OK, &[])?;
     eventually("the first attempt", || Ok(server.local(&["logs", "pipeline"])?.stdout.ends_with(b"up\n")))
         .await
 }
@@ -46,13 +47,13 @@ fn shutdown_hands_tasks_back_and_rebooted_node_finishes_their_run() {
         ensure!(node.daemon.wait_for_exit(TIMEOUT).await?.success());
         check_output(
             &server.local(&["node", "show", "n1", "-o", "json"])?,
-            0,
+            exit::OK,
             &["shutting down", "\"attempts\": 0"],
         )?;
 
         drop(node);
         let _node = server.node("n1").await?;
-        check_output(&server.local(&["run", "wait", "pipeline"])?, 0, &[])
+        check_output(&server.local(&["run", "wait", "pipeline"])?, exit::OK, &[])
     });
 }
 
@@ -64,11 +65,11 @@ fn drain_waits_for_runs_with_files_on_the_node_until_its_deadline() {
         start_pipeline(&server).await?;
 
         let drained = server.local(&["node", "drain", "n1", "--deadline", "0s", "--wait"])?;
-        check_output(&drained, 0, &["drained, no tasks, files of 1 run", "until it is undrained"])?;
+        check_output(&drained, exit::OK, &["drained, no tasks, files of 1 run", "until it is undrained"])?;
 
-        check_output(&server.local(&["node", "drain", "n1", "--wait"])?, 0, &["drained, no tasks\n"])?;
-        check_output(&server.local(&["node", "remove", "n1"])?, 0, &[])?;
-        check_output(&server.local(&["run", "wait", "pipeline"])?, 0, &[])
+        check_output(&server.local(&["node", "drain", "n1", "--wait"])?, exit::OK, &["drained, no tasks\n"])?;
+        check_output(&server.local(&["node", "remove", "n1"])?, exit::OK, &[])?;
+        check_output(&server.local(&["run", "wait", "pipeline"])?, exit::OK, &[])
     });
 }
 
@@ -85,10 +86,10 @@ fn node_leaves_with_its_certificate_and_reimaged_host_takes_its_name() {
             .env_remove("BERTH_SERVER")
             .args(["node", "leave", "--deadline", "0s", "--data-dir"])
             .arg(&data_dir);
-        check_output(&leave.output()?, 0, &["vm: removed", "1 unfinished run"])?;
-        check_output(&server.local(&["node", "show", "vm"])?, 4, &[])?;
-        check_output(&server.local(&["run", "wait", "pipeline"])?, 20, &[])?;
-        check_output(&leave.output()?, 0, &["vm: already removed"])?;
+        check_output(&leave.output()?, exit::OK, &["vm: removed", "1 unfinished run"])?;
+        check_output(&server.local(&["node", "show", "vm"])?, exit::NOT_FOUND, &[])?;
+        check_output(&server.local(&["run", "wait", "pipeline"])?, exit::RUN_FAILED, &[])?;
+        check_output(&leave.output()?, exit::OK, &["vm: already removed"])?;
 
         drop(node);
         fs::rename(&data_dir, data_dir.with_extension("old"))?;

@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
+use crate::harness::exit;
 use crate::harness::secure_cluster::SecureServer;
 
 /// Three times as much as a node keeps.
@@ -22,8 +23,8 @@ fn burst_keeps_its_start_and_end_and_reports_the_gap() {
         let spec =
             format!("apiVersion: berth/v1\nkind: Job\nname: burst\ntenant: default\ntasks: [{task}]\n");
         fs::write(secure.dir.join("burst.yaml"), spec)?;
-        check_output(&secure.local(&["job", "run", "burst.yaml"])?, 0, &[])?;
-        check_output(&secure.local(&["run", "wait", "default/burst"])?, 0, &["succeeded"])?;
+        check_output(&secure.local(&["job", "run", "burst.yaml"])?, exit::OK, &[])?;
+        check_output(&secure.local(&["run", "wait", "default/burst"])?, exit::OK, &["succeeded"])?;
 
         let logs = secure.local(&["logs", "default/burst"])?;
         ensure!(logs.stdout.starts_with(b"first\n") && logs.stdout.ends_with(b"last\n"));

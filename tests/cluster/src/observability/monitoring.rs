@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
-use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 use crate::observability::endpoints;
 
 const METRICS_INTRODUCTION: &str = "# Metrics
@@ -54,7 +54,7 @@ fn alerts_dashboard_and_runbooks_use_only_exported_metrics() {
         let exported: BTreeSet<&str> =
             shown.lines().filter_map(|line| line.split([' ', '{']).next()).collect();
         let mut checked = 0;
-        for dir in ["xtask/dist/monitoring", "docs/alerts"] {
+        for dir in ["packaging/monitoring", "docs/alerts"] {
             for entry in fs::read_dir(programs::repository().join(dir))? {
                 let path = entry?.path();
                 let text = fs::read_to_string(&path)?;
@@ -130,11 +130,15 @@ fn doctor_reports_each_stage_of_cluster_failure() {
         .await?;
         check_output(
             &cluster.berth(&["operator", "debug", "-", "--request-timeout", "2s"])?,
-            0,
+            exit::OK,
             &["no_leader", "berth_raft_current_term"],
         )?;
         cluster.kill_server(leader)?;
-        check_output(&cluster.berth(&["operator", "doctor", "--request-timeout", "1s"])?, 7, &[])
+        check_output(
+            &cluster.berth(&["operator", "doctor", "--request-timeout", "1s"])?,
+            exit::UNAVAILABLE,
+            &[],
+        )
     });
 }
 
@@ -147,22 +151,27 @@ fn debug_bundle_contains_no_user_supplied_values() {
         let berth = |line: &str| secure.with_token(&token, &line.split(' ').collect::<Vec<_>>());
         check_output(
             &berth("operator doctor")?,
-            0,
+            exit::OK,
             &["note: the cluster has only one server", "no problems"],
         )?;
 
         fs::write(secure.dir.join("secret"), "hunter2-secret")?;
         fs::write(secure.dir.join("leaky.yaml"), LEAKY)?;
-        check_output(&berth("secret set db --file secret")?, 0, &[])?;
-        check_output(&berth("job run leaky.yaml --param password=hunter2-given --wait")?, 20, &[CANARY])?;
-        check_output(&berth("job pause leaky --note hunter2-note")?, 0, &[])?;
+        check_output(&berth("secret set db --file secret")?, exit::OK, &[])?;
+        check_output(
+            &berth("job run leaky.yaml --param password=hunter2-given --wait")?,
+            exit::RUN_FAILED,
+            &[CANARY],
+        )?;
+        check_output(&berth("job pause leaky --note hunter2-note")?, exit::OK, &[])?;
         until("a failed notification", READY_TIMEOUT, async || {
-            check_output(&berth("operator doctor -o json")?, 11, &["notifications_failing"]).map(Some)
+            check_output(&berth("operator doctor -o json")?, exit::UNHEALTHY, &["notifications_failing"])
+                .map(Some)
         })
         .await?;
 
-        check_output(&berth("operator debug bundle.json")?, 0, &[])?;
-        check_output(&berth("operator debug bundle.json")?, 1, &["does not exist yet"])?;
+        check_output(&berth("operator debug bundle.json")?, exit::OK, &[])?;
+        check_output(&berth("operator debug bundle.json")?, exit::ERROR, &["does not exist yet"])?;
         let text = fs::read_to_string(secure.dir.join("bundle.json"))?;
         ensure!(!text.contains(CANARY) && !text.contains(&token[..20]), "{text}");
         ensure!(text.contains("berth_scheduler_failed_notifications 1"), "{text}");
@@ -177,14 +186,14 @@ fn debug_bundle_contains_no_user_supplied_values() {
         }
 
         let tenant = secure.token(&["default/eve", "--role", "admin"])?;
-        check_output(&secure.with_token(&tenant, &["operator", "debug", "-"])?, 5, &[])
+        check_output(&secure.with_token(&tenant, &["operator", "debug", "-"])?, exit::AUTH, &[])
     });
 }
 
 #[test]
 fn debug_bundle_does_not_quote_invalid_channels_file() {
     with_cluster(1, async |cluster| {
-        check_output(&cluster.berth(&["tenant", "apply", "acme", "--notify", "ops"])?, 0, &[])?;
+        check_output(&cluster.berth(&["tenant", "apply", "acme", "--notify", "ops"])?, exit::OK, &[])?;
         for line in
             ["url = hunter2", "url = 'ftp://me:hunter2@a/hunter2'", "url = 'https://a'\nsecret = 'hunter2'"]
         {
@@ -202,6 +211,8 @@ fn debug_bundle_does_not_quote_invalid_channels_file() {
 async fn wait_for_findings(cluster: &Cluster, server: usize, parts: &[&str]) -> Result<()> {
     let address = cluster.servers[server].clients.to_string();
     let doctor = ["operator", "doctor", "--server", &address, "--request-timeout", "2s"];
-    until("the findings", READY_TIMEOUT, async || check_output(&cluster.berth(&doctor)?, 11, parts).map(Some))
-        .await
+    until("the findings", READY_TIMEOUT, async || {
+        check_output(&cluster.berth(&doctor)?, exit::UNHEALTHY, parts).map(Some)
+    })
+    .await
 }

@@ -14,10 +14,10 @@ use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::harness::{attempts, specs};
+use crate::harness::{attempts, exit, specs};
 
 fn json(output: &Output) -> Result<Value> {
-    check_output(output, 0, &[])?;
+    check_output(output, exit::OK, &[])?;
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
@@ -40,7 +40,7 @@ fn search_at(cluster: &Cluster, at: usize, query: &str) -> Result<Output> {
 fn start(cluster: &Cluster, job: &str, count: u32, line: &str) -> Result<()> {
     let file = cluster.path().join(format!("{job}.yaml"));
     fs::write(&file, berth_spec::to_yaml(&specs::shell(job, count, "100m", line)?))?;
-    check_output(&cluster.berth(&["job", "run", &file.display().to_string()])?, 0, &[])
+    check_output(&cluster.berth(&["job", "run", &file.display().to_string()])?, exit::OK, &[])
 }
 
 fn catalog(data_dir: &Path) -> Result<Catalog> {
@@ -76,16 +76,16 @@ fn logs_outlive_their_node_and_replicate_despite_kills() {
         }
         cluster.kill_server(second)?;
         let read = cluster.berth(&["logs", "busy"])?;
-        check_output(&read, 0, &["output may be missing"])?;
+        check_output(&read, exit::OK, &["output may be missing"])?;
         let rows: String = (1..=1200).map(|row| format!("row {row}\n")).collect();
         ensure!(read.stdout == format!("{rows}FATAL last words\n").as_bytes(), "{read:?}");
         ensure!(cluster.berth(&["logs", "busy", "--tail", "2"])?.stdout == b"row 1200\nFATAL last words\n");
         let complete = cluster.berth(&["logs", "done", "--follow"])?;
-        check_output(&complete, 0, &["early", "no end of line"])?;
+        check_output(&complete, exit::OK, &["early", "no end of line"])?;
         ensure!(!String::from_utf8_lossy(&complete.stderr).contains("missing"), "{complete:?}");
         check_output(
             &cluster.berth(&["search", "fatal", "-C", "1"])?,
-            0,
+            exit::OK,
             &["default/busy", "    row 1200\n  > FATAL last words"],
         )
     });
@@ -108,10 +108,14 @@ fn short_tasks_share_chunks_and_errors_are_grouped() {
         );
         check_output(
             &cluster.berth(&["search", "--groups"])?,
-            0,
+            exit::OK,
             &["300", "ERROR connection reset in part *"],
         )?;
-        check_output(&cluster.berth(&["logs", "etl-a", "--index", "149"])?, 0, &["reset in part 149"])?;
+        check_output(
+            &cluster.berth(&["logs", "etl-a", "--index", "149"])?,
+            exit::OK,
+            &["reset in part 149"],
+        )?;
         let catalog = catalog(&cluster.servers[0].data_dir)?;
         let chunks: usize = catalog.segments().map(|segment| catalog.chunks_of(segment, 0).len()).sum();
         ensure!(chunks < 100, "300 tasks produced {chunks} chunks");
@@ -131,8 +135,12 @@ fn short_tasks_share_chunks_and_errors_are_grouped() {
         let log = cluster.agents[0].data_dir.join(name);
         fs::write(log.join("stdout.0"), "SECOND\n")?;
         fs::write(log.join("stdout.0.idx"), [6u64, 0].map(u64::to_le_bytes).as_flattened())?;
-        check_output(&cluster.berth(&["logs", "long"])?, 0, &["first\nSECOND\n"])?;
-        check_output(&cluster.berth(&["search", "levl:error"])?, 3, &["unknown field `levl`"])
+        check_output(&cluster.berth(&["logs", "long"])?, exit::OK, &["first\nSECOND\n"])?;
+        check_output(
+            &cluster.berth(&["search", "levl:error"])?,
+            exit::INVALID_SPEC,
+            &["unknown field `levl`"],
+        )
     });
 }
 
@@ -141,7 +149,8 @@ fn search_hides_secrets_and_other_tenants_and_limits_audit_to_admins() {
     with_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;
         let mut node = secure.node("a").await?;
-        let run_ok = |line: &str| check_output(&secure.local(&Vec::from_iter(line.split(' ')))?, 0, &[]);
+        let run_ok =
+            |line: &str| check_output(&secure.local(&Vec::from_iter(line.split(' ')))?, exit::OK, &[]);
         let operator = |query: &str| secure.local(&["search", query, "-o", "json"]);
         fs::write(secure.dir.join("value"), "hunter2hunter2")?;
         // The first half of the secret is shipped to the servers before the task writes the second half.
@@ -188,7 +197,7 @@ fn search_hides_secrets_and_other_tenants_and_limits_audit_to_admins() {
         node.crash()?;
         check_output(
             &secure.local(&["logs", "acme/login"])?,
-            0,
+            exit::OK,
             &["whole **************\ncut ************** done"],
         )?;
 

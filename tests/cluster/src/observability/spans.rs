@@ -40,8 +40,44 @@ const SERVER_EVENTS: &[(&str, &str)] = &[
 const AGENT_EVENTS: &[(&str, &str)] = &[
     ("agent.session", "assignment received"),
     ("attempt.run", "attempt accepted"),
+    ("attempt.run", "attempt passed to its executor"),
     ("attempt.run", "attempt started"),
     ("attempt.run", "attempt finished"),
+    ("attempt.run", "report sent"),
+];
+
+/// A job whose only task fails twice.
+const FAILING_JOB: &str = r#"
+apiVersion: berth/v1
+kind: Job
+name: failing
+tenant: default
+tasks:
+  - name: work
+    resources: { cpu: 10m, memory: 16Mi }
+    retry: { max_attempts: 2, backoff: { initial: 1s, factor: 2, max: 10s } }
+    exec: { command: [sh, -c, "echo hunter2-output >&2; exit 1"] }
+"#;
+
+/// The server's decisions about [`FAILING_JOB`], in order, if it is submitted before there is a node.
+const SERVER_DECISIONS: &[&str] = &[
+    "run created",
+    "run admitted",
+    "step opened",
+    "task waiting",
+    "node selected",
+    "attempt placed",
+    "assignment sent",
+    "report received",
+    "retry scheduled",
+    "task queued",
+    "node selected",
+    "attempt placed",
+    "assignment sent",
+    "report received",
+    "task finished",
+    "step finished",
+    "run finished",
 ];
 
 #[test]
@@ -87,20 +123,38 @@ fn json_logs_have_the_run_id_in_every_span() {
 }
 
 #[test]
-fn text_logs_have_the_run_id_in_every_span() {
+fn run_id_selects_each_decision_from_text_logs() {
     with_cluster(1, async |cluster| {
-        let run = run_job(cluster, &[("BERTH_LOG_FILTER", FILTER)]).await?;
-        until("all events of the run", READY_TIMEOUT, async || {
-            for (log, expected) in logs(cluster)?.iter().zip([SERVER_EVENTS, AGENT_EVENTS]) {
-                for (span, message) in expected {
-                    let parts: [&str; 3] = [&run, &format!("{span}{{"), *message];
-                    let found = log.lines().any(|line| parts.iter().all(|part| line.contains(part)));
-                    ensure!(found, "no line has all of {parts:?}");
-                }
-            }
+        restart_server(cluster, &[("BERTH_LOG_FILTER", FILTER)]).await?;
+        let client = cluster.client()?;
+        let submit = specs::submit(specs::parse("failing", FAILING_JOB)?).start();
+        let run = client.submit(submit).await?.run.context("no run was started")?;
+
+        until("the reason why the task waits", READY_TIMEOUT, async || {
+            let server = cluster.servers[0].daemon.as_ref().context("the server is not running")?;
+            ensure_in_order(&server.log()?, &run, &[r#"reason="placement""#])?;
             Ok(Some(()))
         })
-        .await
+        .await?;
+
+        cluster.add_agent("a", "2")?;
+        cluster.wait_for_node("a").await?;
+        ensure!(!client.wait(&run).await?.succeeded(), "the run should have failed");
+
+        let one_attempt: Vec<&str> = AGENT_EVENTS.iter().map(|(_, message)| *message).collect();
+        let both_attempts = one_attempt.repeat(2);
+        until("all events of the run", READY_TIMEOUT, async || {
+            let [server, agent] = logs(cluster)?;
+            ensure_in_order(&server, &run, SERVER_DECISIONS)?;
+            ensure_in_order(&agent, &run, &both_attempts)?;
+            Ok(Some(()))
+        })
+        .await?;
+
+        for log in logs(cluster)? {
+            ensure!(!log.contains(PRIVATE), "the task's command or output was logged");
+        }
+        Ok(())
     });
 }
 
@@ -118,9 +172,7 @@ fn successful_run_logs_nothing_at_default_level() {
 /// Restarts the server and adds an agent, both with these environment variables, then runs the job to
 /// completion. Returns the run ID.
 async fn run_job(cluster: &mut Cluster, env: &[(&'static str, &'static str)]) -> Result<String> {
-    cluster.daemon_env = env.to_vec();
-    cluster.stop_server(0).await?;
-    cluster.start_server(0)?;
+    restart_server(cluster, env).await?;
     cluster.add_agent("a", "2")?;
     cluster.wait_for_node("a").await?;
     let client = cluster.client()?;
@@ -129,6 +181,27 @@ async fn run_job(cluster: &mut Cluster, env: &[(&'static str, &'static str)]) ->
     let result = client.wait(&run).await?;
     ensure!(result.succeeded(), "{:?}", result.reason);
     Ok(run)
+}
+
+/// Restarts the server with these environment variables, which also apply to agents that are added later.
+async fn restart_server(cluster: &mut Cluster, env: &[(&'static str, &'static str)]) -> Result<()> {
+    cluster.daemon_env = env.to_vec();
+    cluster.stop_server(0).await?;
+    cluster.start_server(0)?;
+    cluster.leader().await?;
+    Ok(())
+}
+
+/// Checks that the lines that mention the run contain these texts, in this order.
+fn ensure_in_order(log: &str, run: &str, expected: &[&str]) -> Result<()> {
+    let lines: Vec<&str> = log.lines().filter(|line| line.contains(run)).collect();
+
+    let mut remaining = lines.iter();
+    for &text in expected {
+        let is_found = remaining.any(|line| line.contains(text));
+        ensure!(is_found, "`{text}` is missing or out of order in:\n{}", lines.join("\n"));
+    }
+    Ok(())
 }
 
 /// The logs of the server and of the agent.

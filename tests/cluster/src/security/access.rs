@@ -13,7 +13,7 @@ use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::harness::{programs, specs};
+use crate::harness::{exit, programs, specs};
 
 /// The unprivileged user ID.
 const NOBODY: u32 = 65_534;
@@ -22,7 +22,7 @@ const NOBODY: u32 = 65_534;
 fn rejects_unauthenticated_requests() {
     with_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;
-        check_output(&secure.local(&["whoami"])?, 0, &["operator of all tenants"])?;
+        check_output(&secure.local(&["whoami"])?, exit::OK, &["operator of all tenants"])?;
         let commands: [&[&str]; 5] = [
             &["run", "list"],
             &["node", "list"],
@@ -31,8 +31,12 @@ fn rejects_unauthenticated_requests() {
             &["token", "create", "me", "--role", "operator"],
         ];
         for command in commands {
-            check_output(&secure.with_token("", command)?, 5, &["E804", "no token", "berth login"])?;
-            check_output(&secure.with_token("berth_wrong", command)?, 5, &["E804", "invalid token"])?;
+            check_output(&secure.with_token("", command)?, exit::AUTH, &["E804", "no token", "berth login"])?;
+            check_output(
+                &secure.with_token("berth_wrong", command)?,
+                exit::AUTH,
+                &["E804", "invalid token"],
+            )?;
             if require_root() {
                 let program = secure.dir.join("berth");
                 if !program.exists() {
@@ -45,7 +49,7 @@ fn rejects_unauthenticated_requests() {
                     reason = "a test process is small, and forks fast enough"
                 )]
                 let output = nobody.args(command).stdin(Stdio::null()).uid(NOBODY).gid(NOBODY).output()?;
-                check_output(&output, 5, &["E804", "65534", "has no access"])?;
+                check_output(&output, exit::AUTH, &["E804", "65534", "has no access"])?;
             }
         }
         Ok(())
@@ -56,44 +60,52 @@ fn rejects_unauthenticated_requests() {
 fn token_grants_its_role_within_its_tenant_until_revoked() {
     with_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;
-        check_output(&secure.local(&["tenant", "apply", "acme"])?, 0, &[])?;
+        check_output(&secure.local(&["tenant", "apply", "acme"])?, exit::OK, &[])?;
         let viewer = secure.token(&["acme/eve", "--role", "viewer"])?;
         let submitter = secure.token(&["acme/ci", "--role", "submitter", "--expires", "1h"])?;
         let admin = secure.token(&["acme/ann", "--role", "admin"])?;
         let spec = JobSpec { tenant: "acme".into(), ..specs::shell("hello", 1, "100m", "true")? };
         fs::write(secure.dir.join("job.yaml"), berth_spec::to_yaml(&spec))?;
 
-        check_output(&secure.with_token(&viewer, &["run", "list"])?, 0, &[])?;
+        check_output(&secure.with_token(&viewer, &["run", "list"])?, exit::OK, &[])?;
         check_output(
             &secure.with_token(&viewer, &["job", "apply", "job.yaml"])?,
-            5,
+            exit::AUTH,
             &["acme/eve", "submitter"],
         )?;
-        check_output(&secure.with_token(&submitter, &["job", "apply", "job.yaml"])?, 0, &[])?;
-        check_output(&secure.with_token(&viewer, &["job", "show", "hello"])?, 0, &["hello"])?;
-        check_output(&secure.with_token(&submitter, &["node", "list"])?, 5, &["restricted to one tenant"])?;
+        check_output(&secure.with_token(&submitter, &["job", "apply", "job.yaml"])?, exit::OK, &[])?;
+        check_output(&secure.with_token(&viewer, &["job", "show", "hello"])?, exit::OK, &["hello"])?;
+        check_output(
+            &secure.with_token(&submitter, &["node", "list"])?,
+            exit::AUTH,
+            &["restricted to one tenant"],
+        )?;
         for (token, tenant, exit, expected) in [
-            (&submitter, "acme--lab", 5, "admin"),
-            (&admin, "acme", 5, "its own tenant"),
-            (&admin, "acme--lab", 0, "added"),
+            (&submitter, "acme--lab", exit::AUTH, "admin"),
+            (&admin, "acme", exit::AUTH, "its own tenant"),
+            (&admin, "acme--lab", exit::OK, "added"),
         ] {
             let output = secure.with_token(token, &["tenant", "apply", tenant, "--limit", "cpu=1"])?;
             check_output(&output, exit, &[expected])?;
         }
         check_output(
             &secure.with_token(&submitter, &["job", "list", "--tenant", "default"])?,
-            5,
+            exit::AUTH,
             &["not visible"],
         )?;
-        check_output(&secure.with_token(&submitter, &["token", "list"])?, 5, &["admin"])?;
+        check_output(&secure.with_token(&submitter, &["token", "list"])?, exit::AUTH, &["admin"])?;
 
         let delegated = secure.with_token(&admin, &["token", "create", "acme/bob", "--role", "viewer"])?;
-        check_output(&delegated, 0, &[])?;
+        check_output(&delegated, exit::OK, &[])?;
         for (name, role) in [("bob", "viewer"), ("default/bob", "viewer"), ("acme/bob2", "operator")] {
-            check_output(&secure.with_token(&admin, &["token", "create", name, "--role", role])?, 5, &[])?;
+            check_output(
+                &secure.with_token(&admin, &["token", "create", name, "--role", role])?,
+                exit::AUTH,
+                &[],
+            )?;
         }
         let list = secure.with_token(&admin, &["token", "list"])?;
-        check_output(&list, 0, &["acme/ann", "acme/bob", "acme/ci", "acme/eve"])?;
+        check_output(&list, exit::OK, &["acme/ann", "acme/bob", "acme/ci", "acme/eve"])?;
         for token in [&viewer, &submitter, &admin] {
             ensure!(!String::from_utf8_lossy(&list.stdout).contains(token.as_str()));
             ensure!(
@@ -101,16 +113,20 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
                 "the server stores a token in plaintext"
             );
         }
-        check_output(&secure.with_token(&admin, &["token", "revoke", "acme/eve"])?, 0, &[])?;
+        check_output(&secure.with_token(&admin, &["token", "revoke", "acme/eve"])?, exit::OK, &[])?;
         let audit = secure.with_token(&admin, &["audit"])?;
         check_output(
             &audit,
-            0,
+            exit::OK,
             &["acme/ci (127.0.0.1): add job acme/hello", "acme/ann (127.0.0.1): revoke token acme/eve"],
         )?;
-        check_output(&secure.with_token(&admin, &["audit", "--tenant", "default"])?, 5, &["not visible"])?;
-        check_output(&secure.with_token(&submitter, &["audit"])?, 5, &["admin"])?;
-        check_output(&secure.with_token(&viewer, &["run", "list"])?, 5, &["invalid token"])?;
+        check_output(
+            &secure.with_token(&admin, &["audit", "--tenant", "default"])?,
+            exit::AUTH,
+            &["not visible"],
+        )?;
+        check_output(&secure.with_token(&submitter, &["audit"])?, exit::AUTH, &["admin"])?;
+        check_output(&secure.with_token(&viewer, &["run", "list"])?, exit::AUTH, &["invalid token"])?;
 
         let mut login = secure.command(&secure.port);
         let mut login = login.arg("login").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
@@ -120,10 +136,10 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
         )?;
         ensure!(login.wait()?.success());
         let saved_login = secure.command("").arg("whoami").output()?;
-        check_output(&saved_login, 0, &["you are acme/ci, submitter of tenant acme"])?;
+        check_output(&saved_login, exit::OK, &["you are acme/ci, submitter of tenant acme"])?;
         let other_server =
             secure.command(&secure.port.replace("127.0.0.1", "localhost")).arg("whoami").output()?;
-        check_output(&other_server, 5, &["no token"])
+        check_output(&other_server, exit::AUTH, &["no token"])
     });
 }
 
@@ -141,24 +157,32 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         fs::write(secure.dir.join("login.yaml"), spec)?;
         check_output(
             &secure.local(&["job", "apply", "login.yaml"])?,
-            4,
+            exit::NOT_FOUND,
             &["no secret `db/password`", "berth secret set"],
         )?;
         let set = ["secret", "set", "db/password", "--file", &secret.display().to_string()];
-        check_output(&secure.local(&set)?, 0, &[])?;
+        check_output(&secure.local(&set)?, exit::OK, &[])?;
         fs::remove_file(&secret)?;
         let uid = nix::unistd::Uid::effective();
         let user = if uid.is_root() { "root".to_owned() } else { format!("user {uid}") };
-        check_output(&secure.local(&["secret", "list"])?, 0, &["db/password", &user])?;
+        check_output(&secure.local(&["secret", "list"])?, exit::OK, &["db/password", &user])?;
 
         let mut node = secure.node("a").await?;
         let run = secure.local(&["job", "run", "login.yaml"])?;
         let run = String::from_utf8(run.stdout)?.trim().to_owned();
         let logs = secure.local(&["logs", &run, "-f"])?;
-        check_output(&logs, 0, &["it is ***********!"])?;
-        check_output(&secure.local(&["run", "wait", &run])?, 0, &["succeeded"])?;
-        check_output(&secure.local(&["job", "show", "login", "--spec"])?, 0, &["secrets.db/password"])?;
-        check_output(&secure.local(&["secret", "delete", "db/password"])?, 6, &["login", "--force"])?;
+        check_output(&logs, exit::OK, &["it is ***********!"])?;
+        check_output(&secure.local(&["run", "wait", &run])?, exit::OK, &["succeeded"])?;
+        check_output(
+            &secure.local(&["job", "show", "login", "--spec"])?,
+            exit::OK,
+            &["secrets.db/password"],
+        )?;
+        check_output(
+            &secure.local(&["secret", "delete", "db/password"])?,
+            exit::CONFLICT,
+            &["login", "--force"],
+        )?;
 
         // A launch error must not reveal the task's environment.
         let lost = spec
@@ -167,13 +191,13 @@ fn secrets_reach_task_and_leak_nowhere_else() {
             .replace("[sh,", "[nosuchprogram,");
         fs::write(secure.dir.join("lost.yaml"), lost)?;
         let lost = secure.local(&["job", "run", "lost.yaml", "--wait"])?;
-        check_output(&lost, 20, &["nosuchprogram"])?;
+        check_output(&lost, exit::RUN_FAILED, &["nosuchprogram"])?;
         ensure!(!String::from_utf8_lossy(&lost.stdout).contains(VALUE), "the secret is in the reason");
 
         // `berth exec` inherits the task's environment.
         let stays = spec.replace("name: login", "name: stays").replace("sleep 2", "sleep 300");
         fs::write(secure.dir.join("stays.yaml"), stays)?;
-        check_output(&secure.local(&["job", "run", "stays.yaml"])?, 0, &[])?;
+        check_output(&secure.local(&["job", "run", "stays.yaml"])?, exit::OK, &[])?;
         until("a successful exec", READY_TIMEOUT, async || {
             let length =
                 secure.local(&["exec", &latest_run(&secure, "stays")?, "--", "sh", "-c", "echo ${#PW}"])?;
@@ -188,10 +212,10 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         let mut follower = follower.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         ensure!(follower.try_wait()?.is_none(), "the log stream ended early");
-        check_output(&secure.local(&["token", "revoke", "eve"])?, 0, &[])?;
+        check_output(&secure.local(&["token", "revoke", "eve"])?, exit::OK, &[])?;
         until("the log stream to end", READY_TIMEOUT, async || Ok(follower.try_wait()?)).await?;
-        check_output(&secure.local(&["run", "cancel", &latest_run(&secure, "stays")?])?, 0, &[])?;
-        check_output(&secure.local(&["run", "wait", "stays"])?, 20, &["cancelled"])?;
+        check_output(&secure.local(&["run", "cancel", &latest_run(&secure, "stays")?])?, exit::OK, &[])?;
+        check_output(&secure.local(&["run", "wait", "stays"])?, exit::RUN_FAILED, &["cancelled"])?;
         node.stop().await?;
         let written = node.data_dir.join("attempts");
         for entry in fs::read_dir(&written)? {
@@ -214,7 +238,7 @@ fn secret_in_an_output_or_progress_reaches_neither_viewers_nor_the_raft_log() {
         const VALUE: &str = "geheim-4712";
         let secure = SecureServer::start(cluster).await?;
         fs::write(secure.dir.join("value"), VALUE)?;
-        check_output(&secure.local(&["secret", "set", "pw", "--file", "value"])?, 0, &[])?;
+        check_output(&secure.local(&["secret", "set", "pw", "--file", "value"])?, exit::OK, &[])?;
         let _node = secure.node("a").await?;
         // The second task has no secrets of its own, so its node cannot mask anything.
         let spec = r#"
@@ -232,9 +256,13 @@ tasks:
     resources: { cpu: 100m, memory: 16Mi }
 "#;
         fs::write(secure.dir.join("leak.yaml"), spec)?;
-        check_output(&secure.local(&["job", "run", "leak.yaml", "--wait"])?, 20, &["the value of a secret"])?;
+        check_output(
+            &secure.local(&["job", "run", "leak.yaml", "--wait"])?,
+            exit::RUN_FAILED,
+            &["the value of a secret"],
+        )?;
         let shown = secure.local(&["run", "show", "leak", "--tasks", "-o", "json"])?;
-        check_output(&shown, 0, &["postcondition_failed"])?;
+        check_output(&shown, exit::OK, &["postcondition_failed"])?;
         ensure!(!String::from_utf8_lossy(&shown.stdout).contains(VALUE), "a viewer can read the secret");
         ensure!(!contains_text(&secure.dir.join("server"), VALUE)?, "the secret is on the server's disk");
         // In the file, the secret spans a multiple of any likely buffer size.
@@ -243,7 +271,7 @@ tasks:
             fs::write(secure.dir.join("leak.yaml"), spec.replace("echo tok=$P", large))?;
             check_output(
                 &secure.local(&["job", "run", "leak.yaml", "--wait"])?,
-                20,
+                exit::RUN_FAILED,
                 &["the value of a secret"],
             )?;
         }

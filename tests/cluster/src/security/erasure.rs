@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::waiting::{TIMEOUT, eventually, until};
-use crate::harness::{attempts, markers};
+use crate::harness::{attempts, exit, markers};
 
 const NODES: [&str; 2] = ["a", "b"];
 const IN_STATE: [&str; 6] = ["spec", "param", "output", "event", "semaphore", "service"];
@@ -68,10 +68,14 @@ fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
         start_nodes(cluster).await?;
         let report = populate(cluster, "acme")?;
 
-        check_output(&cluster.berth(&["tenant", "delete", "acme"])?, 6, &[])?;
-        check_output(&cluster.berth(&["tenant", "erase", "acme"])?, 2, &["2 volumes", "Not confirmed"])?;
+        check_output(&cluster.berth(&["tenant", "delete", "acme"])?, exit::CONFLICT, &[])?;
+        check_output(
+            &cluster.berth(&["tenant", "erase", "acme"])?,
+            exit::USAGE,
+            &["2 volumes", "Not confirmed"],
+        )?;
         check_present(cluster, "acme").await?;
-        check_output(&cluster.berth(&["logs", &report])?, 0, &[&marker("acme")])?;
+        check_output(&cluster.berth(&["logs", &report])?, exit::OK, &[&marker("acme")])?;
 
         let mut tasks = Vec::new();
         for agent in &cluster.agents {
@@ -92,16 +96,16 @@ fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
         check_present(cluster, "globex").await?;
         berth(cluster, "job run globex/report --wait")?;
 
-        check_output(&cluster.berth(&["tenant", "apply", "acme"])?, 6, &["reserved"])?;
-        check_output(&cluster.berth(&["tenant", "release", "acme"])?, 2, &["Not confirmed"])?;
+        check_output(&cluster.berth(&["tenant", "apply", "acme"])?, exit::CONFLICT, &["reserved"])?;
+        check_output(&cluster.berth(&["tenant", "release", "acme"])?, exit::USAGE, &["Not confirmed"])?;
         check_output(
             &cluster.berth(&["tenant", "release", "acme", "--yes"])?,
-            0,
+            exit::OK,
             &["warning", "host paths"],
         )?;
         berth(cluster, "tenant apply acme")?;
 
-        check_output(&cluster.berth(&["logs", &report])?, 4, &[])?;
+        check_output(&cluster.berth(&["logs", &report])?, exit::NOT_FOUND, &[])?;
         for (line, text) in READS {
             let printed = read(cluster, "acme", line)?;
             ensure!(!printed.contains(text), "`{line}` printed {printed}");
@@ -149,7 +153,7 @@ fn populate(cluster: &Cluster, tenant: &str) -> Result<String> {
     let mut connection = cluster.command();
     connection.args("connection set crm --kind pg --endpoint db:5432/crm --account me --tenant".split(' '));
     connection.arg(tenant).stdin(fs::File::open(inputs.join("password"))?);
-    check_output(&connection.output()?, 0, &[])?;
+    check_output(&connection.output()?, exit::OK, &[])?;
 
     for line in [
         "secret set password --file inputs/password",
@@ -259,7 +263,7 @@ async fn erase_under_faults(cluster: &mut Cluster) -> Result<()> {
     cluster.kill_agent(1)?;
 
     let impatient = cluster.berth(&["tenant", "erase", "acme", "--yes", "--wait", "--timeout", "1s"])?;
-    check_output(&impatient, 8, &["continues"])?;
+    check_output(&impatient, exit::TIMED_OUT, &["continues"])?;
     cluster.kill_server(leader)?;
     cluster.start_server(follower)?;
 
@@ -273,12 +277,12 @@ async fn erase_under_faults(cluster: &mut Cluster) -> Result<()> {
         Ok(Some(()))
     })
     .await?;
-    check_output(&cluster.berth(&["why", "acme"])?, 0, &["node b"])?;
+    check_output(&cluster.berth(&["why", "acme"])?, exit::OK, &["node b"])?;
 
     cluster.start_server(leader)?;
     cluster.start_agent(1)?;
     let patient = cluster.berth(&["tenant", "erase", "acme", "--yes", "--wait", "--timeout", "90s"])?;
-    check_output(&patient, 0, &["acme: erased"])
+    check_output(&patient, exit::OK, &["acme: erased"])
 }
 
 fn marker(tenant: &str) -> String {
@@ -292,13 +296,13 @@ fn search(cluster: &Cluster, server: usize) -> Result<String> {
 /// Returns the stdout of a command for this tenant, which must succeed or find nothing.
 fn read(cluster: &Cluster, tenant: &str, line: &str) -> Result<String> {
     let output = cluster.command().args(line.split(' ')).args(["--tenant", tenant]).output()?;
-    ensure!(matches!(output.status.code(), Some(0 | 4)), "`{line}` failed: {output:?}");
+    ensure!(matches!(output.status.code(), Some(exit::OK | exit::NOT_FOUND)), "`{line}` failed: {output:?}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Returns the stdout of a command that must succeed.
 fn berth(cluster: &Cluster, line: &str) -> Result<String> {
     let output = cluster.command().args(line.split(' ')).output()?;
-    check_output(&output, 0, &[]).with_context(|| format!("`{line}` failed"))?;
+    check_output(&output, exit::OK, &[]).with_context(|| format!("`{line}` failed"))?;
     Ok(String::from_utf8(output.stdout)?)
 }

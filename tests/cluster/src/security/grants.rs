@@ -5,6 +5,7 @@ use berth_test_support::require_root;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
+use crate::harness::exit;
 use crate::harness::secure_cluster::SecureServer;
 
 #[test]
@@ -25,7 +26,7 @@ fn only_the_named_tenant_runs_tasks_with_a_privilege() {
             ("network: host", format!("test $(readlink /proc/self/ns/net) = '{host_network}'")),
         ] {
             for tenant in ["ops", "web"] {
-                check_output(&secure.local(&["tenant", "apply", tenant])?, 0, &[])?;
+                check_output(&secure.local(&["tenant", "apply", tenant])?, exit::OK, &[])?;
                 let path = secure.dir.join("job.yaml");
                 let task = format!("{{ name: a, exec: {{ command: [sh, -c, {check:?}] }}, {fields} }}");
                 let header = "apiVersion: berth/v1\nkind: Job\nname: j";

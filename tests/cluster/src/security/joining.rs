@@ -7,8 +7,8 @@ use serde_json::Value;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::hosts::Hosts;
-use crate::harness::specs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, specs};
 
 #[test]
 fn enables_tls_on_running_cluster_without_losing_work() {
@@ -26,12 +26,14 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         // The leader needs a moment to reach the server that started last.
         until("a healthy cluster", READY_TIMEOUT, async || {
             let status = cluster.berth(&["operator", "status"])?;
-            Ok(check_output(&status, 0, &["--insecure", "berth operator require-auth"]).is_ok().then_some(()))
+            Ok(check_output(&status, exit::OK, &["--insecure", "berth operator require-auth"])
+                .is_ok()
+                .then_some(()))
         })
         .await?;
         check_output(
             &cluster.berth(&["operator", "require-auth"])?,
-            6,
+            exit::CONFLICT,
             &["would be disconnected", ": a.", "join-token agent"],
         )?;
         cluster.agents[0].join = Some(cluster.join_token("agent")?);
@@ -42,7 +44,7 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         })
         .await?;
         until("authentication to be required", READY_TIMEOUT, async || {
-            Ok((cluster.berth(&["run", "list"])?.status.code() == Some(5)).then_some(()))
+            Ok((cluster.berth(&["run", "list"])?.status.code() == Some(exit::AUTH)).then_some(()))
         })
         .await?;
         let socket = format!("unix:{}", cluster.servers[2].data_dir.with_extension("sock").display());
@@ -79,26 +81,30 @@ fn servers_and_agents_join_over_tls_and_a_lost_server_is_replaced() {
 
         // Operators have full access through the local socket of every server.
         for host in 1..=3 {
-            check_output(&hosts.run_local(host, &["job", "run", "job.yaml", "--wait"])?, 0, &["succeeded"])?;
+            check_output(
+                &hosts.run_local(host, &["job", "run", "job.yaml", "--wait"])?,
+                exit::OK,
+                &["succeeded"],
+            )?;
             let runs: Value =
                 serde_json::from_slice(&hosts.run_local(host, &["run", "list", "-o", "json"])?.stdout)?;
             let run = runs["runs"][0]["id"].as_str().context("a run")?.to_owned();
-            check_output(&hosts.run_local(host, &["logs", &run])?, 0, &["hello"])?;
+            check_output(&hosts.run_local(host, &["logs", &run])?, exit::OK, &["hello"])?;
         }
         let token = hosts.run_local(2, &["token", "create", "ann", "--role", "viewer"])?;
         let token = String::from_utf8(token.stdout)?.trim().to_owned();
-        check_output(&hosts.run_remote("10.99.0.3:7070", &token, &["run", "list"])?, 0, &["hello"])?;
+        check_output(&hosts.run_remote("10.99.0.3:7070", &token, &["run", "list"])?, exit::OK, &["hello"])?;
         let (secret, _) = token.split_once('.').context("the token has no CA fingerprint")?;
         check_output(
             &hosts.run_remote("10.99.0.3:7070", secret, &["run", "list"])?,
-            5,
+            exit::AUTH,
             &["incomplete token"],
         )?;
         let other = format!("{secret}.{}", "0".repeat(32));
         let rejected =
             hosts.run_remote("10.99.0.3:7070", &other, &["run", "list", "--request-timeout", "500ms"])?;
-        check_output(&rejected, 7, &["not issued by the token's cluster CA"])?;
-        check_output(&hosts.run_remote("10.99.0.3:7070", "", &["run", "list"])?, 5, &["no token"])?;
+        check_output(&rejected, exit::UNAVAILABLE, &["not issued by the token's cluster CA"])?;
+        check_output(&hosts.run_remote("10.99.0.3:7070", "", &["run", "list"])?, exit::AUTH, &["no token"])?;
 
         first.kill()?;
         std::fs::remove_dir_all(cluster.path().join("s1"))?;

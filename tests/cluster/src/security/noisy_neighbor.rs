@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_only_cluster;
 use crate::harness::secure_cluster::SecureServer;
-use crate::harness::specs;
+use crate::harness::{exit, specs};
 use attacks::{Attack, Attacker};
 
 /// How long one of the good tenant's runs may take. It only keeps a stalled cluster from hanging the test.
@@ -37,7 +37,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
     with_only_cluster(0, async |cluster| {
         let mut secure = SecureServer::start(cluster).await?;
         let mut node = secure.node("n1").await?;
-        check_output(&secure.local(&["tenant", "apply", PARENT])?, 0, &[])?;
+        check_output(&secure.local(&["tenant", "apply", PARENT])?, exit::OK, &[])?;
         let limits = ["--parent", PARENT, "--limit", "cpu=1,memory=1Gi", "--max-running", "1"];
         let attacker = Attacker::new(&secure.port, add_tenant(&secure, "evil", &limits).await?)?;
         let good =
@@ -89,7 +89,7 @@ fn peak_memory_kib(pid: impl std::fmt::Display) -> Result<u64> {
 
 /// Creates a tenant with the secret `pw`, and returns a token for its admin.
 async fn add_tenant(secure: &SecureServer, name: &str, flags: &[&str]) -> Result<String> {
-    check_output(&secure.local(&[&["tenant", "apply", name], flags].concat())?, 0, &[])?;
+    check_output(&secure.local(&[&["tenant", "apply", name], flags].concat())?, exit::OK, &[])?;
     let token = secure.token(&[&format!("{name}/admin"), "--role", "admin"])?;
     let client = Client::connect(Config::new([&secure.port]).token(token.clone()))?;
     client.set_secret(name, "pw", "correct-horse").await?;

@@ -9,6 +9,7 @@ use super::lease::Lease;
 use super::load::Load;
 use super::site::{NODE_CPU, NODES, SERVERS};
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::waiting::{eventually, observe};
 use crate::size;
 
@@ -86,7 +87,7 @@ fn instance_keeps_its_capacity_ahead_of_a_queue() {
         ensure!(starts.len() == 3 && starts.iter().all(|start| start.node == starts[0].node));
         ensure!(started() == 2, "a queued task took the instance's capacity");
         other.berth("run cancel queue")?;
-        check_output(&other.command("run wait queue").output()?, 20, &["cancelled"])
+        check_output(&other.command("run wait queue").output()?, exit::RUN_FAILED, &["cancelled"])
     });
 }
 

@@ -16,7 +16,7 @@ use super::lease::Lease;
 use super::site::{PUBLISHED_PORTS, SERVERS, create_writable_dir};
 use crate::cli::command_line::check_output;
 use crate::harness::waiting::{TIMEOUT, eventually};
-use crate::harness::{network, programs};
+use crate::harness::{exit, network, programs};
 
 pub(super) struct Tenant {
     pub(super) site: Arc<Lease>,
@@ -71,7 +71,8 @@ pub(super) fn with_containers(
 /// Runs a command that must succeed, and returns its stdout.
 pub(super) fn stdout_of(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    check_output(&output, 0, &[]).with_context(|| format!("{:?}", command.get_args().collect::<Vec<_>>()))?;
+    check_output(&output, exit::OK, &[])
+        .with_context(|| format!("{:?}", command.get_args().collect::<Vec<_>>()))?;
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -151,7 +152,7 @@ impl Tenant {
 
     /// Deploys a version of `web`, which must succeed.
     pub(super) fn deploy(&self, version: &str, changes: &Value) -> Result<()> {
-        check_output(&self.try_apply(&self.web(version, changes))?, 0, &[])
+        check_output(&self.try_apply(&self.web(version, changes))?, exit::OK, &[])
     }
 
     /// Deploys a version of `web` without waiting.

@@ -13,8 +13,8 @@ use serde_json::Value;
 use crate::cli::command_line::check_output;
 use crate::docker::containers::wait_for_engine;
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::programs;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const EXEC: &str = r#"exec: { command: ["${spec.dir}/checked"] }"#;
@@ -39,7 +39,7 @@ pub(super) fn compile(dir: &Path) -> Result<()> {
     rustc.args(["--edition=2024", "-Ctarget-feature=+crt-static", "-Cstrip=symbols", "--out-dir"]).arg(dir);
     check_output(
         &rustc.arg(programs::repository().join("tests/cluster/programs/checked.rs")).output()?,
-        0,
+        exit::OK,
         &[],
     )
 }
@@ -100,7 +100,7 @@ async fn exercise(cluster: &mut Cluster, program: &str) -> Result<()> {
     compile(&dir)?;
     let apply = |name: &str, fields: &str| {
         let spec = write_spec(&dir, name, &format!("{program}\n{fields}"))?;
-        check_output(&cluster.berth(&["service", "apply", &spec, "--upload", "--no-wait"])?, 0, &[])
+        check_output(&cluster.berth(&["service", "apply", &spec, "--upload", "--no-wait"])?, exit::OK, &[])
     };
     apply("stuck", "replicas: 2\nhealth: { notify: true, watchdog: 2s, replace_after: 1s }")?;
     apply("leaky", "replicas: 2\nrecycle: { memory: 16Mi }")?;
@@ -152,7 +152,7 @@ async fn exercise(cluster: &mut Cluster, program: &str) -> Result<()> {
 }
 
 fn run_in(cluster: &Cluster, instance: &str, command: [&str; 2]) -> Result<()> {
-    check_output(&cluster.berth(&[&["exec", instance, "--"][..], &command].concat())?, 0, &[])
+    check_output(&cluster.berth(&[&["exec", instance, "--"][..], &command].concat())?, exit::OK, &[])
 }
 
 async fn wait_for(cluster: &Cluster, name: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {

@@ -9,6 +9,7 @@ use super::fixture::{stdout_of, with_tenant};
 use super::lease::Lease;
 use super::load::Load;
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::waiting::eventually;
 
 #[test]
@@ -18,7 +19,11 @@ fn a_service_is_updated_while_a_node_is_drained() {
         tenant.deploy("v1", &changes)?;
         tenant.berth("node drain a --deadline 1s --wait")?;
         let load = Load::start(tenant, "b").await?;
-        check_output(&tenant.try_apply(&tenant.web("v2", &changes))?, 0, &["2 of 3 ready", "1 draining"])?;
+        check_output(
+            &tenant.try_apply(&tenant.web("v2", &changes))?,
+            exit::OK,
+            &["2 of 3 ready", "1 draining"],
+        )?;
         load.finish().await?;
         ensure!(tenant.events()?.versions() == ["v2"; 2]);
         tenant.berth("node undrain a")?;
@@ -42,7 +47,7 @@ fn with_volumes_a_drain_holds_up_updates_but_not_repairs() {
         eventually("the override", || Ok(tenant.berth("why web")?.contains("update.max_parallel: 2")))
             .await?;
         let drain = tenant.command("node drain b --wait --timeout 10s").output()?;
-        check_output(&drain, 8, &["berth node drain b --deadline"])?;
+        check_output(&drain, exit::TIMED_OUT, &["berth node drain b --deadline"])?;
         ensure!(tenant.events()?.versions() == ["v1"; 2]);
         tenant.berth("node undrain b")?;
         tenant.berth("node undrain a")?;
@@ -72,7 +77,7 @@ fn an_instance_does_not_start_without_its_volume() {
             }
             check_output(
                 &tenant.try_apply(&tenant.web("v1", &changes))?,
-                20,
+                exit::RUN_FAILED,
                 &["is missing", "berth volume delete"],
             )?;
             ensure!(tenant.events()?.live().is_empty());

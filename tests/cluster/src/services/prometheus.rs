@@ -11,9 +11,9 @@ use super::health::{EXEC, TIMEOUT, compile, write_spec};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
 use crate::harness::daemon::Daemon;
-use crate::harness::ports;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
+use crate::harness::{exit, ports};
 
 const SECRET: &str = "open-sesame";
 
@@ -23,7 +23,7 @@ fn scrapes_only_the_instances_of_its_tenant() {
     with_cluster(0, async |cluster| {
         let server = SecureServer::start(cluster).await?;
         let viewer = |tenant: &str| {
-            check_output(&server.local(&["tenant", "apply", tenant])?, 0, &[])?;
+            check_output(&server.local(&["tenant", "apply", tenant])?, exit::OK, &[])?;
             server.token(&[&format!("{tenant}/prometheus"), "--role", "viewer"])
         };
         let acme = viewer("acme")?;
@@ -46,7 +46,7 @@ fn scrapes_only_the_instances_of_its_tenant() {
         fs::write(server.dir.join("key"), SECRET)?;
         let mut set = server.command(&server.socket);
         set.args(["secret", "set", "key", "--tenant", "acme"]).stdin(fs::File::open(server.dir.join("key"))?);
-        check_output(&set.output()?, 0, &[])?;
+        check_output(&set.output()?, exit::OK, &[])?;
         let dir = cluster.directory("program")?;
         compile(&dir)?;
         let apply = |name: &str, path: &str, fields: &str| {
@@ -55,7 +55,7 @@ fn scrapes_only_the_instances_of_its_tenant() {
                 name,
                 &format!("{EXEC}\nmetrics: {{ port: http, path: /{path} }}\n{fields}"),
             )?;
-            check_output(&server.local(&["service", "apply", &spec, "--upload"])?, 0, &[])
+            check_output(&server.local(&["service", "apply", &spec, "--upload"])?, exit::OK, &[])
         };
         apply("web", "metrics", "tenant: acme\nreplicas: 3\nenv: { KEY: '${secrets.key}' }")?;
         let target_of = |token: &str, instance: &str| -> Result<String> {
@@ -101,6 +101,6 @@ fn scrapes_only_the_instances_of_its_tenant() {
 fn get(url: &str, token: &str) -> Result<String> {
     let header = format!("Authorization: Bearer {token}");
     let output = Command::new("curl").args(["-sSg", "--noproxy", "*", "-H", &header, url]).output()?;
-    check_output(&output, 0, &[])?;
+    check_output(&output, exit::OK, &[])?;
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -12,6 +12,7 @@ use super::lease::Lease;
 use super::load::Load;
 use super::site::{NODES, SERVERS};
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::network::CLIENT;
 use crate::harness::waiting::{eventually, observe};
 use crate::harness::webhook_receiver::Receiver;
@@ -152,7 +153,7 @@ fn missed_watchdog_deadline_replaces_one_instance() {
     with_tenant(Lease::shared, async |tenant| {
         let mut spec = tenant.web("v1", &json!({}));
         spec["health"] = json!({ "notify": true, "watchdog": "4s", "replace_after": "1s" });
-        check_output(&tenant.try_apply(&spec)?, 0, &[])?;
+        check_output(&tenant.try_apply(&spec)?, exit::OK, &[])?;
         tenant.wait_for_port("a").await?;
         let hung = Event::parse(&stdout_of(&mut tenant.curl("a", "/hang")?)?)?;
         eventually("a replacement", || Ok(!tenant.events()?.of("stop").is_empty())).await?;

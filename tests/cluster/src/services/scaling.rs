@@ -10,8 +10,8 @@ use super::fixture::with_tenant;
 use super::lease::Lease;
 use super::load::{CONNECTIONS, Load};
 use crate::cli::command_line::check_output;
-use crate::harness::programs;
 use crate::harness::waiting::{eventually, observe};
+use crate::harness::{exit, programs};
 use crate::size;
 
 #[test]
@@ -68,7 +68,7 @@ fn requests_wake_a_service_that_has_scaled_to_zero() {
         let before = tenant.events()?.of("start").len();
         let request = |_| Ok(tenant.curl("b", "/")?.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?);
         for curl in (0..50).map(request).collect::<Result<Vec<_>>>()? {
-            check_output(&curl.wait_with_output()?, 0, &["response 0 v1"])?;
+            check_output(&curl.wait_with_output()?, exit::OK, &["response 0 v1"])?;
         }
         ensure!(tenant.events()?.of("start").len() == before + 1);
         tenant.deploy("v1", &replicas("1s"))?;
@@ -84,7 +84,11 @@ fn rejects_scaling_below_the_schedule_and_warns_about_a_missing_metric() {
         let replicas = json!({ "min": 1, "max": 3, "target": target, "schedule": schedule });
         tenant.deploy("v1", &json!({ "replicas": replicas }))?;
         tenant.settle(2).await?;
-        check_output(&tenant.command("service scale web 1").output()?, 3, &["a minimum of 2"])?;
+        check_output(
+            &tenant.command("service scale web 1").output()?,
+            exit::INVALID_SPEC,
+            &["a minimum of 2"],
+        )?;
         tenant.berth("service scale web 2")?;
         ensure!(tenant.berth("service show web")?.contains("has not reported the metric `jobs`"));
         Ok(())

@@ -8,6 +8,7 @@ use super::fixture::{Tenant, with_containers, with_tenant};
 use super::lease::Lease;
 use super::load::Load;
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::waiting::eventually;
 use crate::size;
 
@@ -51,7 +52,7 @@ fn bad_versions_are_reverted_without_stopping_an_old_instance() {
         let load = Load::start(tenant, "b").await?;
         for (version, start_timeout) in [("exits", "5m"), ("unready", "2s")] {
             let spec = tenant.web(version, &json!({ "health": { "start_timeout": start_timeout } }));
-            check_output(&tenant.try_apply(&spec)?, 20, &[])?;
+            check_output(&tenant.try_apply(&spec)?, exit::RUN_FAILED, &[])?;
             tenant.settle(3).await?;
             ensure!(tenant.status()?["update"]["state"] == "reverted");
             ensure!(tenant.events()?.live() == before, "an old instance was stopped");
@@ -70,10 +71,10 @@ fn instances_keep_their_volumes_through_a_bad_update_and_its_fix() {
             let exec = json!({ "command": ["sh", "-c", script, "${instance.index}"] });
             tenant.web(version, &json!({ "volumes": ["data-${instance.index}:/data"], "exec": exec }))
         };
-        check_output(&tenant.try_apply(&spec("v1"))?, 0, &[])?;
-        check_output(&tenant.try_apply(&spec("exits"))?, 20, &[])?;
+        check_output(&tenant.try_apply(&spec("v1"))?, exit::OK, &[])?;
+        check_output(&tenant.try_apply(&spec("exits"))?, exit::RUN_FAILED, &[])?;
         ensure!(tenant.status()?["update"]["state"] == "paused");
-        check_output(&tenant.try_apply(&spec("v2"))?, 0, &[])?;
+        check_output(&tenant.try_apply(&spec("v2"))?, exit::OK, &[])?;
 
         for live in tenant.events()?.history().skip(2) {
             let good = live.iter().filter(|start| start.version != "exits").count();

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
+use crate::harness::exit;
 use crate::harness::hosts::Hosts;
 use crate::harness::network::address;
 use crate::harness::waiting::eventually;
@@ -17,7 +18,7 @@ fn standby_that_is_cut_off_accepts_no_token_but_serves_its_socket() {
         let _standby = hosts.server_with_flags(2, Some(&hosts.join_token(1, "server")?), &["--standby"])?;
         let create = |name| {
             let created = hosts.run_local(1, &["token", "create", name, "--role", "operator"])?;
-            check_output(&created, 0, &[])?;
+            check_output(&created, exit::OK, &[])?;
             anyhow::Ok(String::from_utf8(created.stdout)?.trim().to_owned())
         };
         let revoked = create("revoked")?;
@@ -33,17 +34,17 @@ fn standby_that_is_cut_off_accepts_no_token_but_serves_its_socket() {
         let change_filter = |operation| {
             ["INPUT", "OUTPUT"].into_iter().try_for_each(|chain| {
                 let rule = [operation, chain, "-p", "tcp", "--dport", "7071", "-j", "DROP"];
-                check_output(&hosts.network.command_on(2, "iptables").args(rule).output()?, 0, &[])
+                check_output(&hosts.network.command_on(2, "iptables").args(rule).output()?, exit::OK, &[])
             })
         };
         change_filter("-I")?;
-        check_output(&hosts.run_local(1, &["token", "revoke", "revoked"])?, 0, &[])?;
+        check_output(&hosts.run_local(1, &["token", "revoke", "revoked"])?, exit::OK, &[])?;
         eventually("the standby to reject the token", || {
             Ok(String::from_utf8(save(&standby, &revoked)?.stderr)?
                 .contains("has not heard from a leader for 10s"))
         })
         .await?;
-        check_output(&save(&hosts.socket(2), "")?, 0, &[])?;
+        check_output(&save(&hosts.socket(2), "")?, exit::OK, &[])?;
 
         change_filter("-D")?;
         eventually("the standby to accept tokens again", || Ok(save(&standby, &kept)?.status.success()))

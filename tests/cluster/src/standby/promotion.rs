@@ -6,8 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::{CONFLICT, check_tasks_kept_running, start_work, ticks};
+use super::{check_tasks_kept_running, start_work, ticks};
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::network::address;
 use crate::harness::sites::{EAST, Sites, WEST, with_sites};
 use crate::harness::waiting::{TIMEOUT, eventually, until};
@@ -18,8 +19,12 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         eventually("the lease", || Ok(sites.berth(1, "operator standby fence-after 5s")?.status.success()))
             .await?;
         start_work(sites, 2).await?;
-        check_output(&sites.berth(1, "operator standby promote --yes")?, CONFLICT, &["not a standby"])?;
-        check_output(&sites.berth(4, "operator standby promote --yes")?, CONFLICT, &["still responds"])?;
+        check_output(&sites.berth(1, "operator standby promote --yes")?, exit::CONFLICT, &["not a standby"])?;
+        check_output(
+            &sites.berth(4, "operator standby promote --yes")?,
+            exit::CONFLICT,
+            &["still responds"],
+        )?;
 
         // Standby 4 would win a tie, so leave it behind.
         sites.servers.remove(&4);
@@ -48,7 +53,7 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         ensure!(plan["disconnected_nodes"].to_string().contains(EAST.agent), "{plan}");
         ensure!(plan["pending_runs"].to_string().contains("long"), "{plan}");
         ensure!(plan["promotion"]["skipped"][0]["job"] == "tick", "{plan}");
-        check_output(&sites.berth(promoted, "semaphore list")?, 0, &["replicated"])?;
+        check_output(&sites.berth(promoted, "semaphore list")?, exit::OK, &["replicated"])?;
         eventually("a run in the west", || Ok(!ticks_after(sites, resumed)?.is_empty())).await?;
 
         sites.heal()?;

@@ -9,8 +9,9 @@ use berth_client::{Client, Config};
 use berth_tls::HostKey;
 use serde_json::Value;
 
-use super::{CONFLICT, check_tasks_kept_running, lines, start_work, ticks};
+use super::{check_tasks_kept_running, lines, start_work, ticks};
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::network::address;
 use crate::harness::sites::{EAST, Site, Sites, WEST, with_sites};
 use crate::harness::waiting::{TIMEOUT, eventually, until};
@@ -30,9 +31,9 @@ fn standbys_report_their_lag_and_take_over_without_loss() {
         check_tasks_kept_running(sites, 1)?;
         joining_cannot_impersonate_a_standby(sites).await?;
         lag_grows_in_a_partition(sites).await?;
-        check_output(&sites.berth(1, "operator standby remove 2")?, CONFLICT, &["not a standby"])?;
-        check_output(&sites.berth(1, "operator standby remove --all")?, 0, &["4,5,6"])?;
-        check_output(&sites.berth(1, "operator standby switch-over")?, CONFLICT, &["no standbys"])
+        check_output(&sites.berth(1, "operator standby remove 2")?, exit::CONFLICT, &["not a standby"])?;
+        check_output(&sites.berth(1, "operator standby remove --all")?, exit::OK, &["4,5,6"])?;
+        check_output(&sites.berth(1, "operator standby switch-over")?, exit::CONFLICT, &["no standbys"])
     });
 }
 
@@ -40,7 +41,11 @@ async fn switch_over(sites: &Sites, to: Site, blob: &str) -> Result<()> {
     upload(sites, blob)?;
     let host = to.servers[0];
     let ids = to.servers.map(|id| id.to_string()).join(",");
-    check_output(&sites.berth(host, "operator standby switch-over")?, 0, &[&format!("voters: {ids}")])?;
+    check_output(
+        &sites.berth(host, "operator standby switch-over")?,
+        exit::OK,
+        &[&format!("voters: {ids}")],
+    )?;
     ensure!(count_copies(sites, to, blob)? == 3, "the switchover did not wait for a blob");
     sites.json(host, &format!("operator standby switch-over --to {ids}"))?;
     let roles = sites.roles(host)?;

@@ -10,9 +10,9 @@ use serde_json::Value;
 use super::transfers::StoreServer;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
-use crate::harness::ports;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::{eventually, observe};
+use crate::harness::{exit, ports};
 use crate::observability::endpoints;
 
 const LOCATION: &str = "az://lake/backups/berth/";
@@ -30,7 +30,7 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
     with_cluster(0, async |cluster| {
         let Some(store) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
         let run = |server: &SecureServer, line: &str| {
-            check_output(&server.local(&Vec::from_iter(line.split(' ')))?, 0, &[])
+            check_output(&server.local(&Vec::from_iter(line.split(' ')))?, exit::OK, &[])
         };
         let mut server = SecureServer::start(cluster).await?;
         let dir = server.dir.clone();
@@ -41,7 +41,7 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         fs::write(dir.join("password"), "swordfish")?;
         let mut command = server.command(&server.socket);
         command.args(["secret", "set", "password"]).stdin(fs::File::open(dir.join("password"))?);
-        check_output(&command.output()?, 0, &[])?;
+        check_output(&command.output()?, exit::OK, &[])?;
         run(&server, "job apply code/check.yaml --upload")?;
         server.daemon.stop().await?;
 
@@ -141,7 +141,7 @@ fn incomplete_backups_expire_nothing() {
         fs::write(code.join("check.sh"), "true")?;
         fs::write(code.join("check.yaml"), JOB.replace("'${secrets.password}'", "none"))?;
         let spec = code.join("check.yaml").display().to_string();
-        check_output(&cluster.berth(&["job", "apply", &spec, "--upload"])?, 0, &[])?;
+        check_output(&cluster.berth(&["job", "apply", &spec, "--upload"])?, exit::OK, &[])?;
         kill_all(cluster).await?;
         start_all(cluster, &to, "1s")?;
         eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;

@@ -15,6 +15,7 @@ use ring::hmac;
 use super::transfers::{ACCOUNT, KEY, StoreServer};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
+use crate::harness::exit;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
 
@@ -59,7 +60,7 @@ fn set_connection(secure: &SecureServer, arguments: &str, secret: &str) -> Resul
     fs::write(&file, secret)?;
     let mut command = secure.command(&secure.socket);
     command.args(["connection", "set"]).args(arguments.split(' ')).stdin(fs::File::open(file)?);
-    check_output(&command.output()?, 0, &[])
+    check_output(&command.output()?, exit::OK, &[])
 }
 
 /// Runs `berth job ARGUMENTS` on a job `load` with these fields.
@@ -105,8 +106,8 @@ tasks:
         .replace("PROGRAMS", &database.programs.display().to_string());
         let run = ["run", "--wait", "--param", "note=it's'); --"];
         let unknown = job(&secure, &run, &fields.replace("crm: PG", "shop: PG"))?;
-        check_output(&unknown, 4, &["has no connection `shop`"])?;
-        check_output(&job(&secure, &run, &fields)?, 0, &[])?;
+        check_output(&unknown, exit::NOT_FOUND, &["has no connection `shop`"])?;
+        check_output(&job(&secure, &run, &fields)?, exit::OK, &[])?;
         ensure!(database.query("TABLE orders")? == "it's'); --");
         let logs = until("the logs", TIMEOUT, async || {
             let logs = stdout_of(secure.command(&secure.socket).args(["logs", "load", "--task", "script"]))?;
@@ -140,7 +141,7 @@ fn cp_works_with_a_sas_url_and_a_connection_string() {
             let output = command.stdin(fs::File::open(&secret)?).output()?;
             let log = String::from_utf8_lossy(&output.stderr);
             ensure!(!log.contains(&signature) && !log.contains(KEY), "{log}");
-            check_output(&output, 0, &[])
+            check_output(&output, exit::OK, &[])
         };
 
         berth(&["cp", "in/", &url])?;
@@ -183,7 +184,7 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
         let mut node = secure.node("a").await?;
         // Dropping an agent would remove the cgroup that its successor uses.
         let mut killed = Vec::new();
-        check_output(&job(&secure, &["apply"], &fields)?, 0, &[])?;
+        check_output(&job(&secure, &["apply"], &fields)?, exit::OK, &[])?;
         let sent: Vec<String> = (10..40).map(|n| format!("order {n}")).collect();
         for messages in sent.chunks(10) {
             for text in messages {
@@ -204,7 +205,7 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
         })
         .await?;
         ensure!(lines == sent, "{lines:?}");
-        check_output(&secure.local(&["event", "list", "load"])?, 0, &["azqueue://acme/orders"])
+        check_output(&secure.local(&["event", "list", "load"])?, exit::OK, &["azqueue://acme/orders"])
     });
 }
 
@@ -228,7 +229,11 @@ fn bundled_connector_runs_in_the_sandbox_and_under_a_read_grant() {
             let task = format!(
                 "name: copy, network: host, retry: {{ max_attempts: 1 }}, transfer: {{ from: '{from}', to: '{to}' }}"
             );
-            check_output(&job(&secure, &["run", "--wait"], &format!("tasks: [{{ {task} }}]\n"))?, 0, &[])
+            check_output(
+                &job(&secure, &["run", "--wait"], &format!("tasks: [{{ {task} }}]\n"))?,
+                exit::OK,
+                &[],
+            )
         };
         let file = dir.join("orders.parquet").display().to_string();
         copy("pg://crm/orders", &file)?;

@@ -13,9 +13,9 @@ use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
-use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 use crate::stores::transfers::StoreServer;
 
 /// The initial contents of the databases.
@@ -63,11 +63,11 @@ fn job_examples_work_against_real_stores() {
         for (name, kind, endpoint) in connections {
             let mut command = secure.command(&secure.socket);
             command.args(["connection", "set", name, "--kind", kind, "--account", "postgres"]);
-            check_output(&command.args(["--endpoint", &endpoint]).stdin(key()?).output()?, 0, &[])?;
+            check_output(&command.args(["--endpoint", &endpoint]).stdin(key()?).output()?, exit::OK, &[])?;
         }
         fs::write(dir.join("url"), format!("postgresql://postgres@127.0.0.1:{port}/crm"))?;
-        check_output(&secure.local(&["secret", "set", "crm-url", "--file", "url"])?, 0, &[])?;
-        check_output(&secure.local(&["secret", "set", "mask-key", "--file", "key"])?, 0, &[])?;
+        check_output(&secure.local(&["secret", "set", "crm-url", "--file", "url"])?, exit::OK, &[])?;
+        check_output(&secure.local(&["secret", "set", "mask-key", "--file", "key"])?, exit::OK, &[])?;
 
         fs::create_dir_all(dir.join("data/orders/deep"))?;
         (0..40).try_for_each(|n| fs::write(dir.join(format!("data/orders/deep/{n}.json")), n.to_string()))?;
@@ -79,8 +79,8 @@ fn job_examples_work_against_real_stores() {
         {
             fs::write(dir.join("inbox").join(name), text)?;
         }
-        check_output(&secure.local(&["cp", "inbox/", "az://lake/inbox/2026-01-31/"])?, 0, &[])?;
-        check_output(&secure.local(&["cp", "data/orders/", "texts.zip", "--pack"])?, 0, &[])?;
+        check_output(&secure.local(&["cp", "inbox/", "az://lake/inbox/2026-01-31/"])?, exit::OK, &[])?;
+        check_output(&secure.local(&["cp", "data/orders/", "texts.zip", "--pack"])?, exit::OK, &[])?;
         let archive = fs::read(dir.join("texts.zip"))?;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let web = format!("http://{}", listener.local_addr()?);
@@ -106,7 +106,7 @@ fn job_examples_work_against_real_stores() {
             fs::write(dir.join("example.yaml"), spec)?;
             check_output(
                 &secure.local(&["job", "run", "example.yaml", "--wait", "--as-of", "2026-01-31T00:00"])?,
-                0,
+                exit::OK,
                 &["succeeded"],
             )?;
         }
@@ -119,11 +119,11 @@ fn job_examples_work_against_real_stores() {
         ensure!(sql("dwh", "SELECT sum(id), sum(amount) FROM payments")? == "4|9.50");
         let bad =
             secure.local(&["run", "files", "cat", "load-table", "work/bad-rows.csv", "--task", "load"])?;
-        check_output(&bad, 0, &["2,many", "is not a number"])?;
+        check_output(&bad, exit::OK, &["2,many", "is not a number"])?;
         for (from, expected) in [("reports", "Norway"), ("dumps", "CREATE TABLE public.customers")] {
             check_output(
                 &secure.local(&["cp", &format!("az://lake/{from}/"), from])?,
-                0,
+                exit::OK,
                 &["complete: 1 file"],
             )?;
             let file = fs::read_dir(dir.join(from))?.next().transpose()?.map(|file| file.path());
@@ -132,10 +132,14 @@ fn job_examples_work_against_real_stores() {
         }
         check_output(
             &secure.local(&["cp", "--verify", "data/orders/", "az://lake/texts/"])?,
-            0,
+            exit::OK,
             &["verified: 40 files"],
         )?;
-        check_output(&secure.local(&["transfer", "verify", "sync-stores"])?, 0, &["verified"])?;
-        check_output(&secure.local(&["transfer", "plan", "copy-directory"])?, 0, &["0 of 40 files (0 bytes)"])
+        check_output(&secure.local(&["transfer", "verify", "sync-stores"])?, exit::OK, &["verified"])?;
+        check_output(
+            &secure.local(&["transfer", "plan", "copy-directory"])?,
+            exit::OK,
+            &["0 of 40 files (0 bytes)"],
+        )
     });
 }

@@ -22,6 +22,7 @@ use tokio::sync::Mutex;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
+use crate::harness::exit;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
 
@@ -88,13 +89,13 @@ fn lake_identity(address: SocketAddr) -> String {
 
 /// Gives the tenants `default` and `other` a connection that uses that identity.
 fn connect_tenants(secure: &SecureServer, address: SocketAddr) -> Result<()> {
-    check_output(&secure.local(&["tenant", "apply", "other"])?, 0, &[])?;
+    check_output(&secure.local(&["tenant", "apply", "other"])?, exit::OK, &[])?;
     for tenant in ["default", "other"] {
         let flags =
             format!("--kind s3 --auth node --identity lake --endpoint http://{address} --tenant {tenant}");
         let arguments: Vec<&str> =
             ["connection", "set", "lake"].into_iter().chain(flags.split(' ')).collect();
-        check_output(&secure.local(&arguments)?, 0, &[])?;
+        check_output(&secure.local(&arguments)?, exit::OK, &[])?;
     }
     Ok(())
 }
@@ -114,7 +115,7 @@ fn hanging_token_service_delays_only_its_own_tasks() {
             "count: 16, resources: {{ cpu: 10m, memory: 64Mi }}, {}",
             COPY_LAKE.replace("dir}/", "dir}/${task.index}/")
         );
-        check_output(&submit(&secure, "default", &waiting, &[])?, 0, &[])?;
+        check_output(&submit(&secure, "default", &waiting, &[])?, exit::OK, &[])?;
         let shows = async |text: &str| {
             let shown = secure.local(&["run", "show", "default/copy"])?;
             anyhow::Ok(String::from_utf8_lossy(&shown.stdout).contains(text))
@@ -122,13 +123,13 @@ fn hanging_token_service_delays_only_its_own_tasks() {
         until("the wait to show", TIMEOUT, async || Ok(shows("waiting for a token").await?.then_some(())))
             .await?;
 
-        check_output(&submit(&secure, "other", "exec: { command: ['true'] }", &["--wait"])?, 0, &[])?;
+        check_output(&submit(&secure, "other", "exec: { command: ['true'] }", &["--wait"])?, exit::OK, &[])?;
         until("a fetch to fail", TIMEOUT, async || Ok((!shows("has not responded").await?).then_some(())))
             .await?;
 
         // Each task has only one attempt.
         drop(outage);
-        check_output(&secure.local(&["run", "wait", "default/copy"])?, 0, &["succeeded"])
+        check_output(&secure.local(&["run", "wait", "default/copy"])?, exit::OK, &["succeeded"])
     });
 }
 
@@ -143,10 +144,10 @@ fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
         let mut node = secure.node_with("a", &policy).await?;
         connect_tenants(&secure, address)?;
         let refused = submit(&secure, "other", COPY_LAKE, &["--wait"])?;
-        check_output(&refused, 20, &["no identity `lake` for tenant `other`"])?;
+        check_output(&refused, exit::RUN_FAILED, &["no identity `lake` for tenant `other`"])?;
         ensure!(cloud.issued.load(SeqCst) == 0, "a token was fetched for another tenant");
 
-        check_output(&submit(&secure, "default", COPY_LAKE, &[])?, 0, &[])?;
+        check_output(&submit(&secure, "default", COPY_LAKE, &[])?, exit::OK, &[])?;
         until("a signed request", TIMEOUT, async || Ok((cloud.used.load(SeqCst) > 0).then_some(()))).await?;
         node.kill_agent()?;
         // A fetch that the old agent started may still be running.
@@ -154,7 +155,7 @@ fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
         let _restarted = secure.node_with("a", &policy).await?;
         until("a renewed token", TIMEOUT, async || Ok((cloud.used.load(SeqCst) > old).then_some(()))).await?;
         cloud.is_open.store(true, SeqCst);
-        check_output(&secure.local(&["run", "wait", "default/copy"])?, 0, &["succeeded"])
+        check_output(&secure.local(&["run", "wait", "default/copy"])?, exit::OK, &["succeeded"])
     });
 }
 
@@ -199,19 +200,19 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
             submit(&secure, tenant, &task, &["--wait"])
         };
         for tenant in ["other", "greedy", "linked", "replaceable"] {
-            check_output(&secure.local(&["tenant", "apply", tenant])?, 0, &[])?;
+            check_output(&secure.local(&["tenant", "apply", tenant])?, exit::OK, &[])?;
         }
-        check_output(&copy("other", "ann/")?, 20, &["Permission denied"])?;
-        check_output(&copy("greedy", "ann/")?, 20, &["would expose"])?;
-        check_output(&copy("linked", "to-private/")?, 20, &["is a symlink"])?;
-        check_output(&copy("replaceable", "ann/diary")?, 20, &["can replace it"])?;
+        check_output(&copy("other", "ann/")?, exit::RUN_FAILED, &["Permission denied"])?;
+        check_output(&copy("greedy", "ann/")?, exit::RUN_FAILED, &["would expose"])?;
+        check_output(&copy("linked", "to-private/")?, exit::RUN_FAILED, &["is a symlink"])?;
+        check_output(&copy("replaceable", "ann/diary")?, exit::RUN_FAILED, &["can replace it"])?;
         for escape in ["to-private/", "to-shadow", "../private/"] {
-            check_output(&copy("default", escape)?, 20, &["exit code 66"])?;
+            check_output(&copy("default", escape)?, exit::RUN_FAILED, &["exit code 66"])?;
         }
         let shell = format!("exec: {{ command: [cat, '{homes}/ann/diary'] }}");
-        check_output(&submit(&secure, "default", &shell, &["--wait"])?, 20, &[])?;
+        check_output(&submit(&secure, "default", &shell, &["--wait"])?, exit::RUN_FAILED, &[])?;
 
-        check_output(&copy("default", "ann/")?, 0, &[])?;
+        check_output(&copy("default", "ann/")?, exit::OK, &[])?;
         ensure!(fs::read_to_string(backup.join("default/diary"))? == "dear diary");
         Ok(())
     });
@@ -229,11 +230,11 @@ fn task_cannot_write_to_the_file_system_that_holds_secrets() {
         let mut set = secure.command(&secure.socket);
         check_output(
             &set.args(["secret", "set", "key"]).stdin(fs::File::open(secure.dir.join("value"))?).output()?,
-            0,
+            exit::OK,
             &[],
         )?;
         let task = "files: { key: '${secrets.key}' }, \
                     exec: { command: [sh, -c, 'test -s key && ! touch $(readlink key).more'] }";
-        check_output(&submit(&secure, "default", task, &["--wait"])?, 0, &[])
+        check_output(&submit(&secure, "default", task, &["--wait"])?, exit::OK, &[])
     });
 }

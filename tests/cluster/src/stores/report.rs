@@ -8,9 +8,9 @@ use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
-use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 use crate::stores::transfers::{StoreServer, TRANSFER_TIMEOUT};
 
 const CUSTOMERS: &str =
@@ -33,7 +33,7 @@ for row in [(1, 2**53), (2, 1), (3, 7)]:
 
 fn stdout_of(command: &mut Command) -> Result<String> {
     let output = command.output()?;
-    check_output(&output, 0, &[])?;
+    check_output(&output, exit::OK, &[])?;
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -62,7 +62,8 @@ fn four_databases_are_aggregated_exactly() {
         stdout_of(Command::new(python).args(["-c", TICKETS_AND_VIEWS, &port(&mongodb), &port(&cassandra)]))?;
 
         let secure = SecureServer::start(cluster).await?;
-        let berth = |line: &str| check_output(&secure.local(&line.split(' ').collect::<Vec<_>>())?, 0, &[]);
+        let berth =
+            |line: &str| check_output(&secure.local(&line.split(' ').collect::<Vec<_>>())?, exit::OK, &[]);
         berth("tenant apply acme")?;
         for settings in [
             format!("crm --kind pg --endpoint {}/postgres --account postgres", postgres.address),

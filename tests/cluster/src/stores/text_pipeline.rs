@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
-use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
+use crate::harness::{exit, programs};
 use crate::stores::transfers::{StoreServer, TRANSFER_TIMEOUT};
 
 /// The tenants, and how many articles each has.
@@ -59,7 +59,7 @@ impl Stores {
             format!("search --kind es --endpoint http://{}", self.search.address),
         ] {
             let arguments = format!("connection set {settings} --auth anonymous {owner}");
-            check_output(&secure.local(&arguments.split(' ').collect::<Vec<_>>())?, 0, &[])?;
+            check_output(&secure.local(&arguments.split(' ').collect::<Vec<_>>())?, exit::OK, &[])?;
         }
         Ok(())
     }
@@ -100,14 +100,15 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
         let Some(python) = require_variable("BERTH_TEST_CLIENTS") else { return Ok(()) };
         let Some(stores) = Stores::start(cluster.path(), &tools).await? else { return Ok(()) };
         let secure = SecureServer::start(cluster).await?;
-        let berth = |arguments: &[&str]| check_output(&secure.local(arguments)?, 0, &[]);
+        let berth = |arguments: &[&str]| check_output(&secure.local(arguments)?, exit::OK, &[]);
         let psql = |database: &str| {
             let mut psql = Command::new(tools.join("psql"));
             psql.arg(format!("postgres://postgres@{}/{database}", stores.postgres.address)).arg("-XAtq");
             psql
         };
-        let sql =
-            |database: &str, text: &str| check_output(&psql(database).args(["-c", text]).output()?, 0, &[]);
+        let sql = |database: &str, text: &str| {
+            check_output(&psql(database).args(["-c", text]).output()?, exit::OK, &[])
+        };
         until("the database", READY_TIMEOUT, async || Ok(sql("postgres", "SELECT 1").ok())).await?;
 
         // The stores run on this host, which tasks cannot reach by default.
@@ -126,7 +127,7 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
                 &articles.to_string(),
                 &stores.mongodb.address.to_string(),
             ]);
-            check_output(&create.output()?, 0, &[])?;
+            check_output(&create.output()?, exit::OK, &[])?;
             sql("postgres", &format!("CREATE DATABASE {tenant}"))?;
             let authors =
                 format!("SELECT n AS author_id, '{tenant}-' || n AS author FROM generate_series(0, 1) n");

@@ -19,7 +19,7 @@ use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::daemon::Daemon;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::harness::{ports, programs};
+use crate::harness::{exit, ports, programs};
 
 pub(crate) const ACCOUNT: &str = "devstoreaccount1";
 /// Azurite's well-known account key.
@@ -27,7 +27,9 @@ pub(crate) const KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 /// Timeout for a transfer. Long enough for a lost node's lease to expire.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
+/// The number of small files in the source directory, and the number of subdirectories that they are spread over.
 const FILES: usize = 3000;
+const DAYS: usize = 30;
 
 /// A store process that is killed when the test ends.
 pub(crate) struct StoreServer {
@@ -79,10 +81,11 @@ impl StoreServer {
         let address = ports::free();
         let data = dir.join("database");
         fs::create_dir(&data)?;
-        let user = User::from_name("postgres")?.filter(|_| Uid::effective().is_root());
+        let user = if Uid::effective().is_root() { User::from_name("postgres")? } else { None };
         if let Some(user) = &user {
             chown(&data, Some(user.uid), Some(user.gid))?;
         }
+
         let program = |name: &str| {
             let mut command = Command::new(programs.join(name));
             #[expect(clippy::disallowed_methods, reason = "a test process is small, and forks fast enough")]
@@ -92,8 +95,10 @@ impl StoreServer {
             command.current_dir(&data).stdout(Stdio::null());
             command
         };
+
         let init = program("initdb").args(["-A", "trust", "-U", "postgres", "-D"]).arg(&data).output()?;
         ensure!(init.status.success(), "{init:?}");
+
         let mut server = program("postgres");
         server.arg("-D").arg(&data).args([
             "-c",
@@ -156,7 +161,9 @@ impl StoreServer {
         let settings = fs::read_to_string(files.join("cassandra.yaml"))?
             .replace("$STORAGE_PORT", &ports::free().port().to_string())
             .replace("$PORT", &address.port().to_string());
-        fs::write(&config, settings.split("authenticator:").next().unwrap_or_default())?;
+        let without_security = settings.split("authenticator:").next().unwrap_or_default();
+        fs::write(&config, without_security)?;
+
         let mut java = Command::new("java");
         java.arg(format!("@{}", files.join("jvm.options").display())).arg("-cp").arg(jars.join("*"));
         java.arg(format!("-javaagent:{}", jars.join("jamm-0.4.0.jar").display()));
@@ -170,6 +177,7 @@ impl StoreServer {
         let Some(jars) = require_variable("BERTH_TEST_SOLR") else { return Ok(None) };
         let files = programs::repository().join("executors/transfer/tests/integration/search/solr");
         let address = ports::free();
+
         let home = dir.join("solr");
         for core in cores {
             let conf = home.join(core).join("conf");
@@ -180,10 +188,12 @@ impl StoreServer {
             }
         }
         fs::write(home.join("solr.xml"), "<solr/>")?;
+
         let mut java = Command::new("java");
         java.args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp"]).arg(jars.join("*"));
         java.arg(format!("-Dsolr.install.dir={}", dir.display())).arg(files.join("Solr.java"));
         java.arg(&home).arg(address.port().to_string()).current_dir(dir).stdout(Stdio::null());
+
         let server =
             StoreServer { address, _daemon: Daemon::start("Solr", &mut java, &dir.join("solr.log"))? };
         for core in cores {
@@ -201,9 +211,13 @@ impl StoreServer {
         let mut command = Command::new("sh");
         command.arg(programs::repository().join(script)).arg(distribution).arg(dir.join("search"));
         command.arg(address.port().to_string()).stdout(Stdio::null());
-        command.args(variable.ends_with("ELASTICSEARCH").then_some("-Expack.security.enabled=false"));
+        if variable.ends_with("ELASTICSEARCH") {
+            command.arg("-Expack.security.enabled=false");
+        }
+
         let daemon = Daemon::start("the search server", &mut command, &dir.join("search.log"))?;
         let server = StoreServer { address, _daemon: daemon };
+
         let health = "/_cluster/health?wait_for_status=yellow";
         until("the search server", TRANSFER_TIMEOUT, async || server.get(health).map(Some)).await?;
         Ok(Some(server))
@@ -217,6 +231,18 @@ impl StoreServer {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
+    /// Runs SQL with the `psql` in `programs`, and returns the rows with `|` between their values.
+    fn psql(&self, programs: &Path, database: &str, text: &str) -> Result<String> {
+        let mut psql = Command::new(programs.join("psql"));
+        psql.args(["-h", "127.0.0.1", "-p", &self.address.port().to_string()]);
+        psql.args(["-U", "postgres", "-d", database]);
+        psql.args(["-At", "-v", "ON_ERROR_STOP=1", "-c", text]);
+
+        let output = psql.output()?;
+        ensure!(output.status.success(), "{text}: {output:?}");
+        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+    }
+
     /// Creates an S3 bucket.
     pub(crate) fn create_bucket(&self, name: &str) -> Result<()> {
         let mut service = TcpStream::connect(self.address)?;
@@ -224,6 +250,7 @@ impl StoreServer {
             service,
             "PUT /{name} HTTP/1.1\r\nHost: s3\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         )?;
+
         let mut response = String::new();
         service.read_to_string(&mut response)?;
         ensure!(response.starts_with("HTTP/1.1 200"), "{response}");
@@ -244,7 +271,7 @@ impl StoreServer {
             "--account",
             ACCOUNT,
         ]);
-        check_output(&command.args(flags).stdin(fs::File::open(key)?).output()?, 0, &["lake: set"])
+        check_output(&command.args(flags).stdin(fs::File::open(key)?).output()?, exit::OK, &["lake: set"])
     }
 }
 
@@ -252,10 +279,11 @@ impl StoreServer {
 fn create_source_dir(work_dir: &Path) -> Result<PathBuf> {
     let source = work_dir.join("orders");
     for n in 0..FILES {
-        let dir = source.join(format!("day-{}", n % 30));
+        let dir = source.join(format!("day-{}", n % DAYS));
         fs::create_dir_all(&dir)?;
         fs::write(dir.join(format!("{n}.json")), format!("{{\"order\": {n}}}"))?;
     }
+
     let large: Vec<u8> = (0u32..5_000_000).flat_map(u32::to_le_bytes).collect();
     fs::write(source.join("large & old.bin"), large)?;
     Ok(source)
@@ -274,12 +302,19 @@ fn transfer_resumes_on_another_node_after_node_loss() {
         let secure = SecureServer::start(cluster).await?;
         let dir = create_source_dir(&secure.dir)?;
         let mut first = secure.node("a").await?;
+
+        // The job is rejected until its connection exists.
         let text = spec("up", &format!("{}/", dir.display()), "az://lake/raw/orders/");
         fs::write(secure.dir.join("up.yaml"), text)?;
         let run = ["job", "run", "up.yaml"];
-        check_output(&secure.local(&run)?, 4, &["has no connection `lake`", "berth connection set lake"])?;
+        check_output(
+            &secure.local(&run)?,
+            exit::NOT_FOUND,
+            &["has no connection `lake`", "berth connection set lake"],
+        )?;
         service.connect(&secure, &[])?;
-        check_output(&secure.local(&run)?, 0, &[])?;
+        check_output(&secure.local(&run)?, exit::OK, &[])?;
+
         let wait_for_run = async |what: &str, expected: &dyn Fn(&Value) -> bool| {
             until(what, TRANSFER_TIMEOUT, async || {
                 let shown = secure.local(&["run", "show", "up", "--tasks", "-o", "json"])?;
@@ -288,12 +323,16 @@ fn transfer_resumes_on_another_node_after_node_loss() {
             })
             .await
         };
+
+        // Lose the node in the middle of the transfer.
         let done = |run: &Value| run["running_tasks"][0]["progress"]["done"].as_u64();
         wait_for_run("the transfer to make progress", &|run| done(run).is_some_and(|done| done > 1000))
             .await?;
         first.crash()?;
         let _second = secure.node("b").await?;
         let ended = wait_for_run("the transfer to finish", &|run| run["state"] == "ended").await?;
+
+        // The second attempt copies only what is missing.
         let task = &ended["all_tasks"][0];
         ensure!(task["reason"]["kind"] == "succeeded" && task["attempts"][1]["node"] == "b", "{ended:#}");
         let output =
@@ -307,11 +346,15 @@ fn transfer_resumes_on_another_node_after_node_loss() {
         // Download the files again, this time with a local transfer that does not involve a server.
         service.connect(&secure, &["--local"])?;
         let back = ["cp", "az://lake/raw/orders/", "back/", "--include", "day-1*/", "--include", "*.bin"];
-        check_output(&secure.local(&back)?, 0, &["complete: 1101 files"])?;
+        let included_days = 11; // Day 1, and days 10 to 19.
+        let small_files = included_days * FILES / DAYS;
+        let summary = format!("complete: {} files", small_files + 1);
+        check_output(&secure.local(&back)?, exit::OK, &[summary.as_str()])?;
+
         let same = Command::new("diff").args(["-r", "back", "orders"]).current_dir(&secure.dir).output()?;
         let diff = String::from_utf8(same.stdout)?;
         let is_excluded = |line: &str| line.starts_with("Only in orders: day-");
-        ensure!(diff.lines().count() == 19 && diff.lines().all(is_excluded), "{diff}");
+        ensure!(diff.lines().count() == DAYS - included_days && diff.lines().all(is_excluded), "{diff}");
         Ok(())
     });
 }
@@ -321,6 +364,7 @@ fn cp_round_trips_directory_through_s3() {
     with_cluster(0, async |cluster| {
         let Some(service) = StoreServer::seaweedfs(cluster.path()).await? else { return Ok(()) };
         service.create_bucket("raw")?;
+
         let dir = cluster.directory("in")?;
         fs::create_dir(dir.join("deep"))?;
         for n in 0..50 {
@@ -333,26 +377,30 @@ fn cp_round_trips_directory_through_s3() {
             Ok(command.stdin(fs::File::open(cluster.path().join("key"))?).output()?)
         };
         fs::write(cluster.path().join("key"), "secret")?;
+
         let endpoint = format!("http://{}", service.address);
         let connect = ["connection", "set", "s", "--local", "--kind", "s3", "--account", "me", "--endpoint"];
-        check_output(&berth(&[&connect[..], &[&endpoint]].concat())?, 0, &[])?;
+        check_output(&berth(&[&connect[..], &[&endpoint]].concat())?, exit::OK, &[])?;
         check_output(
             &berth(&["cp", "in/", "s3://s/raw/x/"])?,
-            0,
+            exit::OK,
             &["complete: 51 files", "51 copied by this attempt"],
         )?;
         check_output(
             &berth(&["cp", "in/", "s3://s/raw/x/"])?,
-            0,
+            exit::OK,
             &["complete: 51 files", "0 copied by this attempt"],
         )?;
-        check_output(&berth(&["cp", "s3://s/raw/x/", "out/"])?, 0, &["complete: 51 files"])?;
+
+        check_output(&berth(&["cp", "s3://s/raw/x/", "out/"])?, exit::OK, &["complete: 51 files"])?;
         let same = Command::new("diff").args(["-r", "in", "out"]).current_dir(cluster.path()).output()?;
         ensure!(same.status.success(), "{same:?}");
-        check_output(&berth(&["cp", "az://s/raw/x/", "out/"])?, 2, &["is for s3://"])?;
+
+        // A wrong scheme and a missing source are explained.
+        check_output(&berth(&["cp", "az://s/raw/x/", "out/"])?, exit::USAGE, &["is for s3://"])?;
         check_output(
             &berth(&["cp", "s3://s/raw/none", "out/"])?,
-            4,
+            exit::NOT_FOUND,
             &["does not exist", "add a trailing slash"],
         )
     });
@@ -363,6 +411,7 @@ fn task_waits_for_preconditions_and_postconditions() {
     with_cluster(1, async |cluster| {
         cluster.add_agent("a", "2")?;
         cluster.wait_for_node("a").await?;
+
         let work_dir = cluster.directory("inbox")?;
         let shown = work_dir.display();
         let out = cluster.directory("out")?.join("sum");
@@ -375,20 +424,24 @@ fn task_waits_for_preconditions_and_postconditions() {
              - {{ name: last, after: [load], exec: {{ command: [cat, {out}] }} }}\n"
         );
         fs::write(cluster.path().join("load.yaml"), spec)?;
-        check_output(&cluster.berth(&["job", "run", "load.yaml"])?, 0, &[])?;
+        check_output(&cluster.berth(&["job", "run", "load.yaml"])?, exit::OK, &[])?;
+
         fs::write(work_dir.join("1"), "a\n")?;
         until("the precondition to be checked", TRANSFER_TIMEOUT, async || {
             let output = cluster.berth(&["run", "show", "load"])?;
             Ok(String::from_utf8_lossy(&output.stdout).contains("has 1 of 2 files").then_some(()))
         })
         .await?;
+
         fs::write(work_dir.join("2"), "b\n")?;
-        check_output(&cluster.berth(&["run", "wait", "load"])?, 0, &["succeeded"])?;
-        check_output(&cluster.berth(&["logs", "load", "--task", "last"])?, 0, &["a\nb\n"])?;
+        check_output(&cluster.berth(&["run", "wait", "load"])?, exit::OK, &["succeeded"])?;
+        check_output(&cluster.berth(&["logs", "load", "--task", "last"])?, exit::OK, &["a\nb\n"])?;
+
+        // A path that the sandbox hides must not count as absent.
         if require_root() {
             for (path, code, words) in [
-                (format!("{shown}/*.lock"), 0, "succeeded"),
-                ("/srv/lock".into(), 20, "is not visible to tasks"),
+                (format!("{shown}/*.lock"), exit::OK, "succeeded"),
+                ("/srv/lock".into(), exit::RUN_FAILED, "is not visible to tasks"),
             ] {
                 let task = format!("{{ name: look, wait: {{ for: {{ absent: '{path}' }}, timeout: 1s }} }}");
                 let spec = format!("apiVersion: berth/v1\nkind: Job\nname: lock\ntasks: [{task}]\n");
@@ -405,26 +458,9 @@ fn table_transfer_is_atomic() {
     with_cluster(0, async |cluster| {
         let Some(programs) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
         let service = StoreServer::postgres(&programs, cluster.path()).await?;
-        let sql = |database: &str, text: &str| -> Result<String> {
-            let mut psql = Command::new(programs.join("psql"));
-            psql.args([
-                "-h",
-                "127.0.0.1",
-                "-U",
-                "postgres",
-                "-At",
-                "-v",
-                "ON_ERROR_STOP=1",
-                "-d",
-                database,
-                "-c",
-                text,
-            ]);
-            let output = psql.args(["-p", &service.address.port().to_string()]).output()?;
-            ensure!(output.status.success(), "{text}: {output:?}");
-            Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-        };
+        let sql = |database: &str, text: &str| service.psql(&programs, database, text);
         until("the database", READY_TIMEOUT, async || Ok(sql("postgres", "SELECT 1").ok())).await?;
+
         sql("postgres", "CREATE DATABASE crm")?;
         sql("postgres", "CREATE DATABASE dwh")?;
         sql("crm", "CREATE TABLE orders (id bigint, \"full name\" text, price numeric(10,2))")?;
@@ -438,31 +474,47 @@ fn table_transfer_is_atomic() {
             command.args(arguments).env("HOME", cluster.path()).env_remove("BERTH_SERVER");
             Ok(command.stdin(fs::File::open(cluster.path().join("key"))?).output()?)
         };
+
         for database in ["crm", "dwh"] {
             let endpoint = format!("{}/{database}", service.address);
             let connect = ["connection", "set", database, "--local", "--kind", "pg", "--account", "postgres"];
-            check_output(&berth(&[&connect[..], &["--endpoint", &endpoint]].concat())?, 0, &[])?;
+            check_output(&berth(&[&connect[..], &["--endpoint", &endpoint]].concat())?, exit::OK, &[])?;
         }
+
         let summary = "SELECT count(*), sum(price), sum(length(\"full name\")) FROM orders";
         let expected = sql("crm", summary)?;
         for _ in 0..2 {
-            check_output(&berth(&["cp", "pg://crm/orders", "pg://dwh/orders"])?, 0, &["20000 rows"])?;
+            check_output(&berth(&["cp", "pg://crm/orders", "pg://dwh/orders"])?, exit::OK, &["20000 rows"])?;
             ensure!(sql("dwh", summary)? == expected, "the rows must be replaced, not appended");
         }
-        check_output(&berth(&["cp", "pg://crm/public.orders", "out/"])?, 0, &["complete: 20000 rows"])?;
-        check_output(&berth(&["cp", "out/orders.csv", "pg://dwh/orders", "--append"])?, 0, &["20000 rows"])?;
+
+        // An export can be appended to the table.
+        check_output(
+            &berth(&["cp", "pg://crm/public.orders", "out/"])?,
+            exit::OK,
+            &["complete: 20000 rows"],
+        )?;
+        check_output(
+            &berth(&["cp", "out/orders.csv", "pg://dwh/orders", "--append"])?,
+            exit::OK,
+            &["20000 rows"],
+        )?;
         ensure!(sql("dwh", "SELECT count(*), count(DISTINCT id) FROM orders")? == "40000|20000");
+
+        // A bad last row rolls the load back. It follows the header and 20,000 rows of two lines each.
         let csv = fs::read_to_string(cluster.path().join("out/orders.csv"))?;
         fs::write(cluster.path().join("bad.csv"), csv + "x,y,z\n")?;
         check_output(
             &berth(&["cp", "bad.csv", "pg://dwh/orders"])?,
-            1,
+            exit::ERROR,
             &["`x` is not a number", "bad.csv, line 40002"],
         )?;
         ensure!(sql("dwh", "SELECT count(*) FROM orders")? == "40000", "the failed load changed the table");
+
+        // A truncated compressed file changes nothing either.
         for file in ["orders.csv.gz", "orders.ndjson.zst"] {
-            check_output(&berth(&["cp", "pg://crm/orders", file])?, 0, &["complete: 20000 rows"])?;
-            check_output(&berth(&["cp", file, "pg://dwh/orders"])?, 0, &["20000 rows"])?;
+            check_output(&berth(&["cp", "pg://crm/orders", file])?, exit::OK, &["complete: 20000 rows"])?;
+            check_output(&berth(&["cp", file, "pg://dwh/orders"])?, exit::OK, &["20000 rows"])?;
             let bytes = fs::read(cluster.path().join(file))?;
             fs::write(cluster.path().join(file), &bytes[..bytes.len() / 2])?;
             ensure!(
@@ -471,7 +523,8 @@ fn table_transfer_is_atomic() {
             );
             ensure!(sql("dwh", summary)? == expected, "{file}");
         }
-        check_output(&berth(&["cp", "pg://crm/none", "out/"])?, 4, &["does not exist"])
+
+        check_output(&berth(&["cp", "pg://crm/none", "out/"])?, exit::NOT_FOUND, &["does not exist"])
     });
 }
 
@@ -482,36 +535,25 @@ fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
         let database = StoreServer::postgres(&programs, cluster.path()).await?;
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.node("a").await?;
-        let sql = |text: &str| -> Result<String> {
-            let mut psql = Command::new(programs.join("psql"));
-            psql.args([
-                "-h",
-                "127.0.0.1",
-                "-U",
-                "postgres",
-                "-At",
-                "-p",
-                &database.address.port().to_string(),
-            ]);
-            let output = psql.args(["-c", text]).output()?;
-            ensure!(output.status.success(), "{text}: {output:?}");
-            Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-        };
+
+        let sql = |text: &str| database.psql(&programs, "postgres", text);
         until("the database", READY_TIMEOUT, async || Ok(sql("SELECT 1").ok())).await?;
         sql("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders SELECT generate_series(1, 20000)")?;
+
         fs::write(secure.dir.join("key"), "secret")?;
         let mut connect = secure.command(&secure.socket);
         connect.args(["connection", "set", "crm", "--kind", "pg", "--account", "postgres", "--endpoint"]);
         connect.arg(format!("{}/postgres", database.address)).stdin(fs::File::open(secure.dir.join("key"))?);
-        check_output(&connect.output()?, 0, &[])?;
+        check_output(&connect.output()?, exit::OK, &[])?;
+
         let text = spec("split", "pg://crm/orders", "pg://crm/copy")
             .replace(" }\n", ", rows: { splits: 6 } }\n    count: 3\n");
         fs::write(secure.dir.join("split.yaml"), text)?;
-        check_output(&secure.local(&["job", "run", "split.yaml", "--wait"])?, 0, &["succeeded"])?;
+        check_output(&secure.local(&["job", "run", "split.yaml", "--wait"])?, exit::OK, &["succeeded"])?;
         ensure!(sql("SELECT count(*), (SELECT count(*) FROM berth_checkpoints) FROM copy")? == "20000|1");
 
         sql("DELETE FROM orders WHERE id > 100")?;
-        check_output(&secure.local(&["run", "retry", "split", "--from", "copy", "--wait"])?, 0, &[])?;
+        check_output(&secure.local(&["run", "retry", "split", "--from", "copy", "--wait"])?, exit::OK, &[])?;
         ensure!(sql("SELECT count(*) FROM copy")? == "100");
         Ok(())
     });
@@ -538,13 +580,17 @@ fn search_example_indexes_directory_archive_and_table() {
         for (dir, numbers) in [("pages", 0..230), ("zipped", 230..250)] {
             let dir = secure.dir.join(dir);
             fs::create_dir(&dir)?;
-            numbers.into_iter().try_for_each(|n| fs::write(dir.join(format!("{n}.html")), page(n)))?;
+            for n in numbers {
+                fs::write(dir.join(format!("{n}.html")), page(n))?;
+            }
         }
+
         azurite.connect(&secure, &["--local"])?;
         azurite.connect(&secure, &[])?;
-        check_output(&secure.local(&["cp", "pages/", "az://lake/web/pages/"])?, 0, &[])?;
-        check_output(&secure.local(&["cp", "zipped/", "more.zip", "--pack"])?, 0, &[])?;
-        check_output(&secure.local(&["cp", "more.zip", "az://lake/web/"])?, 0, &[])?;
+        check_output(&secure.local(&["cp", "pages/", "az://lake/web/pages/"])?, exit::OK, &[])?;
+        check_output(&secure.local(&["cp", "zipped/", "more.zip", "--pack"])?, exit::OK, &[])?;
+        check_output(&secure.local(&["cp", "more.zip", "az://lake/web/"])?, exit::OK, &[])?;
+
         let mut psql = Command::new(programs.join("psql"));
         psql.args(["-h", "127.0.0.1", "-U", "postgres", "-p", &database.address.port().to_string(), "-c"]);
         let table = "CREATE TABLE authors AS SELECT * FROM (VALUES (0, 'Ann'), (1, 'Bo')) AS a (id, name);
@@ -554,6 +600,7 @@ fn search_example_indexes_directory_archive_and_table() {
             Ok(psql.arg(table).output()?.status.success().then_some(()))
         })
         .await?;
+
         let connect = |name: &str, kind: &str, endpoint: &str| -> Result<()> {
             let mut command = secure.command(&secure.socket);
             command.args([
@@ -567,7 +614,7 @@ fn search_example_indexes_directory_archive_and_table() {
                 "--account",
                 "postgres",
             ]);
-            check_output(&command.stdin(fs::File::open(secure.dir.join("key"))?).output()?, 0, &[])
+            check_output(&command.stdin(fs::File::open(secure.dir.join("key"))?).output()?, exit::OK, &[])
         };
         connect("crm", "pg", &format!("{}/postgres", database.address))?;
         connect("search", "es", &format!("http://{}", search.address))?;
@@ -580,10 +627,11 @@ fn search_example_indexes_directory_archive_and_table() {
         fs::write(secure.dir.join("search.yaml"), spec)?;
         let scripts = ["-r", &examples.join("search").display().to_string(), "search"].map(str::to_owned);
         ensure!(Command::new("cp").args(scripts).current_dir(&secure.dir).status()?.success());
+
         // Slow the task down, so that the test can observe it running.
         let clean = secure.dir.join("search/clean.sh");
         fs::write(&clean, format!("sleep 3\n{}", fs::read_to_string(&clean)?))?;
-        check_output(&secure.local(&["job", "run", "search.yaml"])?, 0, &[])?;
+        check_output(&secure.local(&["job", "run", "search.yaml"])?, exit::OK, &[])?;
         until("the clean task to run", TRANSFER_TIMEOUT, async || {
             let shown = secure.local(&["run", "show", "search", "--tasks", "-o", "json"])?;
             let shown: Value = serde_json::from_slice(&shown.stdout)?;
@@ -591,6 +639,8 @@ fn search_example_indexes_directory_archive_and_table() {
             Ok(tasks.iter().any(|task| task["name"] == "clean" && task["state"] == "running").then_some(()))
         })
         .await?;
+
+        // The run continues on another node.
         first.crash()?;
         let _second = secure.node_with_shared_dir("b").await?;
         // The node cannot be removed until its lease expires.
@@ -599,7 +649,8 @@ fn search_example_indexes_directory_archive_and_table() {
             Ok(removed.status.success().then_some(()))
         })
         .await?;
-        check_output(&secure.local(&["run", "wait", "search"])?, 0, &["succeeded"])?;
+
+        check_output(&secure.local(&["run", "wait", "search"])?, exit::OK, &["succeeded"])?;
         ensure!(search.get("/pages/_count")?["count"] == 250);
         let last = search.get("/pages/_source/more%2F249.html")?;
         ensure!(
@@ -610,7 +661,11 @@ fn search_example_indexes_directory_archive_and_table() {
         let spec = fs::read_to_string(examples.join("jobs/index-table.yaml"))?
             .replace("    transfer:", "    network: host\n    transfer:");
         fs::write(secure.dir.join("index-table.yaml"), spec)?;
-        check_output(&secure.local(&["job", "run", "index-table.yaml", "--wait"])?, 0, &["succeeded"])?;
+        check_output(
+            &secure.local(&["job", "run", "index-table.yaml", "--wait"])?,
+            exit::OK,
+            &["succeeded"],
+        )?;
         ensure!(search.get("/customers/_source/1")?["name"] == "Bo");
         Ok(())
     });
@@ -627,9 +682,11 @@ fn killed_cp_leaves_no_process_or_credentials() {
             .args(["cp", &format!("http://{}/x.csv", unresponsive.local_addr()?), "out/"])
             .current_dir(cluster.directory("destination")?);
         let mut child = command.env("TMPDIR", &work_dir).spawn()?;
+
         let files = || Ok::<_, anyhow::Error>(fs::read_dir(&work_dir)?.count());
         let (_request, _) = unresponsive.accept()?;
         ensure!(files()? == 1, "expected one temporary directory for the transfer spec");
+
         child.kill()?;
         child.wait()?;
         until("the temporary directory to be removed", TRANSFER_TIMEOUT, async || {

@@ -140,7 +140,7 @@ impl<'a> Snapshot<'a> {
                 };
                 indexes.entry(index).or_default().push(observe(state, run));
             }
-            let wanted = service.indexes().filter(|_| state.job(job).enabled).collect();
+            let wanted = if state.job(job).enabled { service.indexes().collect() } else { BTreeSet::new() };
             Some(Snapshot {
                 state,
                 job,
@@ -257,7 +257,11 @@ impl Observed {
                             || !state.tables().removed().is_empty())
                 }
             });
-            let Some(new) = new.filter(|_| !waits_for_node) else { return false };
+            if waits_for_node {
+                return false;
+            }
+
+            let Some(new) = new else { return false };
             if new.is_ready_for(policy.min_healthy) {
                 self.proven.insert(*run);
             }

@@ -43,18 +43,22 @@ pub(crate) enum Event {
         server: u64,
         generation: Generation,
     },
+    /// A server applies committed log entries.
     Apply {
         server: u64,
         generation: Generation,
     },
+    /// A server takes the next step in building a snapshot.
     Build {
         server: u64,
         generation: Generation,
     },
+    /// A server fetches the next chunk of another member's snapshot.
     Fetch {
         server: u64,
         generation: Generation,
     },
+    /// A Raft message reaches its recipient.
     Raft {
         from: u64,
         to: u64,
@@ -78,6 +82,7 @@ pub(crate) enum Event {
     ClockCorrected {
         server: u64,
     },
+    /// A crashed server starts again.
     RestartServer {
         server: u64,
         generation: Generation,
@@ -95,10 +100,11 @@ pub(crate) enum Event {
         session: SessionId,
         server: u64,
     },
-    /// An agent's message reaches the server.
+    /// An agent's message reaches the server, on the connection with this number.
     Up(u64),
-    /// A server's message reaches the agent.
+    /// A server's message reaches the agent, on the connection with this number.
     Down(u64),
+    /// A tick of an agent's supervisor.
     AgentTick {
         agent: usize,
         generation: Generation,
@@ -113,9 +119,11 @@ pub(crate) enum Event {
         agent: usize,
         generation: Generation,
     },
+    /// A task on an agent's host is due to finish.
     WorkEnds {
         agent: usize,
     },
+    /// A crashed agent starts again.
     RestartAgent {
         agent: usize,
         generation: Generation,
@@ -134,12 +142,14 @@ pub(crate) enum Event {
         attempt: u32,
         server: u64,
     },
+    /// A server's response reaches the client.
     Response {
         request: usize,
         attempt: u32,
         server: u64,
         response: Response,
     },
+    /// The client stops waiting for a response.
     RequestTimeout {
         request: usize,
         attempt: u32,
@@ -214,6 +224,8 @@ impl Event {
     }
 
     /// Encodes the event as a number for the trace hash.
+    ///
+    /// The numbers are arbitrary and never decoded. They only make different events likely to hash differently.
     pub(crate) fn trace_code(&self) -> u64 {
         match self {
             Event::RaftTick { server, .. } => 100 + server,
@@ -261,6 +273,7 @@ impl Event {
 #[derive(Debug)]
 struct Entry {
     at: u64,
+    /// The order in which the entries were scheduled, which breaks ties.
     sequence: u64,
     event: Event,
 }
@@ -309,13 +322,17 @@ impl Ord for Entry {
 pub(crate) struct Trace(u64);
 
 impl Trace {
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
+
     pub(crate) fn new() -> Trace {
-        Trace(0xcbf2_9ce4_8422_2325)
+        Trace(Trace::FNV_OFFSET_BASIS)
     }
 
+    /// Hashes whole words like FNV-1a. The added rotation lets their high bits affect the low bits of the hash.
     pub(crate) fn record(&mut self, words: &[u64]) {
         for word in words {
-            self.0 = (self.0 ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
+            self.0 = (self.0 ^ word).wrapping_mul(Trace::FNV_PRIME).rotate_left(23);
         }
     }
 

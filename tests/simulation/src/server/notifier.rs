@@ -35,7 +35,9 @@ impl Simulation {
             let result = if !self.quiet && self.receiver.random.chance(150) {
                 DeliveryResult::Failed { error: "status 503".to_owned(), wait: Millis(0) }
             } else {
-                if let Some(run) = notification.event.run().filter(|_| notification.event.is_success()) {
+                if notification.event.is_success()
+                    && let Some(run) = notification.event.run()
+                {
                     self.receiver.successes.entry(run).or_default().insert(handle);
                 }
                 DeliveryResult::Delivered

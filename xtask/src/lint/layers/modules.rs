@@ -35,7 +35,8 @@ impl Layers {
         let mut file = Path::new(self.root).to_owned();
         loop {
             while let Some((from, name)) = found.references.pop_first() {
-                let reexport = reexports.get(name.as_str()).filter(|_| !found.top_level.contains(&name));
+                let is_module = found.top_level.contains(&name);
+                let reexport = if is_module { None } else { reexports.get(name.as_str()) };
                 let to = reexport.copied().unwrap_or(&name);
                 if self.forbids(&from, to) {
                     violations.push(format!("{}: `{from}` must not refer to `{to}`", file.display()));

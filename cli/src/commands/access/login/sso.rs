@@ -62,6 +62,7 @@ impl Options {
         let ca_fingerprint = self.ca_fingerprint.or_else(|| saved_fingerprint(previous?, servers));
         let config = Config { ca_fingerprint, attempt_timeout: ATTEMPT_TIMEOUT, ..Config::new(servers) };
         let client = Client::connect(config)?;
+
         let listeners = listen_on_localhost(self.port).await.map_err(|error| {
             Failure::other(format!(
                 "cannot listen for the redirect: {error}; choose another port with --port"
@@ -69,6 +70,7 @@ impl Options {
         })?;
         // Entra ID accepts any port only for this name, not for the address.
         let redirect_uri = format!("http://localhost:{}/sso", listeners[0].local_addr()?.port());
+
         let begun =
             client.begin_sso(&redirect_uri).await.map_err(|error| match client.config().ca_fingerprint {
                 None if !client.has_responded() => Failure::from(error)
@@ -80,17 +82,21 @@ impl Options {
                 "cannot sign in: the identity provider's sign-in page is not an HTTPS URL",
             ));
         }
+
         session.output.info(&format!("Sign in with a browser on this host:\n{}", begun.url));
         // Keeps the redirect file alive. If no browser opens, the user has the link.
         let _opened = (!self.no_open).then(|| ui::open(&begun.url.replace('&', "&amp;")));
+
         let redirects = listeners.iter().map(|listener| Box::pin(receive_redirect(listener, &begun.state)));
         let query = timeout(SIGN_IN_TIMEOUT, select_all(redirects)).await;
         let (query, ..) =
             query.map_err(|_| Failure::other("cannot sign in: the browser did not return within 10m"))?;
         let code = authorization_code(query)?;
+
         let tenant = self.tenant.unwrap_or_default();
         let issued =
             client.finish_sso(SsoRedirect { redirect_uri, code, verifier: begun.verifier, tenant }).await?;
+
         session.output.info(&format!("This login is valid for {}.", DurationArg::from(issued.lifetime)));
         if issued.tenants.len() > 1 {
             let tenants = escape(issued.tenants.join(" ").trim());
@@ -115,8 +121,12 @@ async fn listen_on_localhost(port: Option<u16>) -> io::Result<Vec<TcpListener>> 
 /// Returns the fingerprint in a context's token, if the context is for the same cluster.
 fn saved_fingerprint(context: &Context, servers: &[String]) -> Option<String> {
     let is_known = |server: &String| context.servers.iter().any(|known| is_same_server(known, server));
-    let token = context.token.as_deref().filter(|_| servers.iter().any(is_known))?;
-    bearer::split_token(token).1.map(str::to_owned)
+    if !servers.iter().any(is_known) {
+        return None;
+    }
+
+    let (_, fingerprint) = bearer::split_token(context.token.as_deref()?);
+    fingerprint.map(str::to_owned)
 }
 
 /// The URL comes from the server, and is printed and written to an HTML file.
@@ -153,20 +163,23 @@ async fn receive_redirect(listener: &TcpListener, state: &str) -> Query {
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, state: &str) -> io::Result<Option<Query>> {
     let mut lines = BufReader::new(stream).lines();
     let request_line = lines.next_line().await?.unwrap_or_default();
+
+    // Skip the headers, which end with an empty line.
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
+
     let query = request_line.split(' ').nth(1).and_then(|target| target.strip_prefix("/sso?"));
     let query: Query = form_urlencoded::parse(query.unwrap_or_default().as_bytes()).into_owned().collect();
     let is_redirect = query.get("state").is_some_and(|received| received == state);
+
     let (status, text) = if is_redirect {
         ("200 OK", "You can close this page and return to the terminal.")
     } else {
         ("404 Not Found", "This is not the sign-in that `berth login` is waiting for.")
     };
     let head = format!("HTTP/1.1 {status}\r\ncontent-type: text/plain\r\nconnection: close\r\n");
-    lines
-        .get_mut()
-        .write_all(format!("{head}content-length: {}\r\n\r\n{text}", text.len()).as_bytes())
-        .await?;
+    let response = format!("{head}content-length: {}\r\n\r\n{text}", text.len());
+    lines.get_mut().write_all(response.as_bytes()).await?;
+
     Ok(is_redirect.then_some(query))
 }
 
@@ -193,11 +206,10 @@ mod tests {
             let _idle = TcpStream::connect(address).await.unwrap();
             for (target, status) in [("/sso?code=a&state=x", "404"), ("/sso?code=b%2F&state=s", "200")] {
                 let mut stream = TcpStream::connect(address).await.unwrap();
+                let request = format!("GET {target} HTTP/1.1\r\nhost: a\r\n\r\n");
+                stream.write_all(request.as_bytes()).await.unwrap();
+
                 let mut response = String::new();
-                stream
-                    .write_all(format!("GET {target} HTTP/1.1\r\nhost: a\r\n\r\n").as_bytes())
-                    .await
-                    .unwrap();
                 stream.read_to_string(&mut response).await.unwrap();
                 assert!(response.contains(status), "{response}");
             }

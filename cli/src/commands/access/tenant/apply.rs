@@ -96,14 +96,20 @@ fn parse_amount(text: &str) -> Result<Amount, String> {
 }
 
 fn parse_count_limit(text: &str) -> Result<CountLimit, &'static str> {
-    (text != "none").then(|| text.parse().map_err(|_| "expected an integer or `none`")).transpose()
+    if text == "none" {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|_| "expected an integer or `none`")
 }
 
 fn parse_weight(text: &str) -> Result<u64, &'static str> {
-    let milli = berth_spec::parse_amount(CPU, text)
-        .ok()
-        .filter(|milli| *milli > 0 && milli / 1000 <= u32::MAX.into());
-    milli.ok_or("expected a positive number with at most three decimal places, such as 2 or 0.5")
+    // A weight has the syntax and the precision of an amount of CPU.
+    match berth_spec::parse_amount(CPU, text) {
+        Ok(milli) if milli > 0 && milli / 1000 <= u64::from(u32::MAX) => Ok(milli),
+        Ok(_) | Err(_) => {
+            Err("expected a positive number with at most three decimal places, such as 2 or 0.5")
+        }
+    }
 }
 
 impl Apply {
@@ -114,6 +120,7 @@ impl Apply {
             existing.insert(view.name.clone(), tenant::from_view(view).map_err(usage_error)?);
         }
         let before = |name: &str| existing.get(name).cloned().unwrap_or_else(|| TenantInTree::new(name));
+
         let limits: Vec<_> =
             self.settings.limit.iter().filter_map(|(name, limit)| Some((name.clone(), (*limit)?))).collect();
         check_limits(session, client, &limits).await?;
@@ -129,6 +136,7 @@ impl Apply {
         for warning in tenants.iter().flat_map(|tenant| warnings(&before(&tenant.spec.name), tenant)) {
             session.output.warn(&warning);
         }
+
         let (text, mut all): (String, Vec<Value>) =
             tenants.iter().map(|tenant| report(existing.get(&tenant.spec.name), tenant)).unzip();
         let json = || if self.name.is_some() { all.remove(0) } else { json!({ "tenants": all }) };
@@ -178,15 +186,18 @@ impl Settings {
         if self.parent.is_some() || self.no_parent {
             *parent = self.parent.unwrap_or_default();
         }
+
         if !self.notify.is_empty() || self.no_notify {
             let channels = self.notify.into_iter().map(|channel| Notify { channel, on: Vec::new() });
             spec.notify = notify::from_proto(channels.collect()).map_err(usage_error)?;
         }
+
         self.limit.extend(self.no_limit.into_iter().map(|name| (name, None)));
         set("limit", &mut spec.limit, &self.limit)?;
         set("guarantee", &mut policy.guarantee, &self.guarantee)?;
         set("borrowing limit", &mut policy.borrowing_limit, &self.borrowing_limit)?;
         set("lending limit", &mut policy.lending_limit, &self.lending_limit)?;
+
         policy.running_max = self.max_running.unwrap_or(policy.running_max);
         policy.queued_max = self.max_queued.unwrap_or(policy.queued_max);
         policy.submissions_per_second = self.submissions_per_second.unwrap_or(policy.submissions_per_second);
@@ -200,17 +211,18 @@ fn set(setting: &str, amounts: &mut NamedResources, changes: &[Amount]) -> Resul
         if changes[..at].iter().any(|(earlier, _)| earlier == name) {
             return Err(Failure::usage(format!("the {setting} for `{name}` is specified twice")));
         }
-        if amounts.remove(name).is_none() && amount.is_none() {
+
+        if let Some(amount) = amount {
+            amounts.insert(name.clone(), *amount);
+        } else if amounts.remove(name).is_none() {
             let help = if amounts.is_empty() {
                 "none is set".to_owned()
             } else {
                 format!("currently set: {}", units::limits(&*amounts))
             };
-            return Err(
-                Failure::usage(format!("cannot remove the {setting} for `{name}`: it is not set")).help(help)
-            );
+            let message = format!("cannot remove the {setting} for `{name}`: it is not set");
+            return Err(Failure::usage(message).help(help));
         }
-        amounts.extend(amount.map(|amount| (name.clone(), amount)));
     }
     Ok(())
 }
@@ -231,6 +243,7 @@ async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64
     if limits.is_empty() {
         return Ok(());
     }
+
     let mut all: BTreeMap<String, u64> = STANDARD_RESOURCES.map(|name| (name.to_owned(), 0)).into();
     let nodes = match client.nodes().collect().await {
         // A tenant's admin cannot see the nodes. The server still rejects unknown resources.
@@ -241,6 +254,7 @@ async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64
         let sum = all.entry(name).or_default();
         *sum = sum.saturating_add(amount);
     }
+
     for (name, limit) in limits {
         match all.get(name) {
             Some(&sum) if sum > 0 && *limit > sum => session.output.warn(&format!(
@@ -251,8 +265,9 @@ async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64
             Some(_) => {}
             None => {
                 // Skip the suggestion for short names, so that `gpu` is not taken as a typo for `cpu`.
-                let suggestion = berth_spec::nearest(name, all.keys().map(String::as_str));
-                if let Some(suggestion) = suggestion.filter(|_| name.len() > 3) {
+                if name.len() > 3
+                    && let Some(suggestion) = berth_spec::nearest(name, all.keys().map(String::as_str))
+                {
                     return Err(Failure::usage(format!("unknown resource `{name}`"))
                         .help(format!("did you mean `{suggestion}`?")));
                 }
@@ -269,17 +284,16 @@ fn warnings(before: &TenantInTree, after: &TenantInTree) -> Vec<String> {
     let guarantee = &after.policy.guarantee;
     let mut warnings = Vec::new();
     if !guarantee.is_empty() && *guarantee != before.policy.guarantee {
-        warnings.extend(
-            STANDARD_RESOURCES.iter().filter(|resource| !guarantee.contains_key(**resource)).map(
-                |resource| {
-                    format!(
-                        "tenant {name} has no {resource} guarantee, so its tasks may wait while other tenants use \
-            the {resource}"
-                    )
-                },
-            ),
-        );
+        for resource in STANDARD_RESOURCES {
+            if !guarantee.contains_key(resource) {
+                warnings.push(format!(
+                    "tenant {name} has no {resource} guarantee, so its tasks may wait while other tenants use \
+                     the {resource}"
+                ));
+            }
+        }
     }
+
     if !before.parent.is_empty() && before.parent != after.parent {
         warnings.push(format!(
             "tokens that admins of {} created for {name} remain valid; see `berth token list`",
@@ -298,6 +312,7 @@ fn report(before: Option<&TenantInTree>, after: &TenantInTree) -> (String, Value
         (Some(_), []) => "unchanged",
         (Some(_), _) => "changed",
     };
+
     let lines: String =
         differences.iter().map(|[name, old, new]| format!("  ~ {name}: {old} -> {new}\n")).collect();
     let weight = berth_spec::milli(after.weight_milli());
@@ -307,6 +322,7 @@ fn report(before: Option<&TenantInTree>, after: &TenantInTree) -> (String, Value
         spec.name,
         labels::notify(&spec.notify)
     );
+
     let differences =
         differences.iter().map(|[name, old, new]| json!({ "field": name, "before": old, "after": new }));
     let json = json!({

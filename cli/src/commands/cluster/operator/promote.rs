@@ -34,15 +34,15 @@ pub(crate) struct FenceAfter {
 
 impl FenceAfter {
     pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
-        let duration = self.duration.filter(|_| !self.off);
+        let duration = if self.off { None } else { self.duration };
         client.set_fence_after(duration.map(DurationArg::get)).await?;
+
         let text = match duration {
             Some(duration) => format!("the cluster stops serving if no standby responds for {duration}\n"),
             None => "the cluster keeps serving without its standbys\n".to_owned(),
         };
-        session
-            .output
-            .data(|| text, || json!({ "fence_after_ms": duration.map(|duration| duration.millis().0) }))
+        let json = || json!({ "fence_after_ms": duration.map(|duration| duration.millis().0) });
+        session.output.data(|| text, json)
     }
 }
 
@@ -63,12 +63,14 @@ impl Promote {
         // Fail after the normal timeout if no server responds.
         client.with_stale_reads().members().await?;
         let plan = resume::for_forecasts(client)?.plan_promotion(self.resume.catch_up).await?;
+
         if !plan.promoted {
             let site = client.with_stale_reads().standbys().await?;
             warn_of_risks(session, &plan, &site);
             if self.resume.dry_run {
                 return session.output.data(|| render(&plan), || json::render(&plan));
             }
+
             if session.output.format == Format::Table {
                 session.output.raw(format!("{}\n", render(&plan)).as_bytes())?;
             }
@@ -76,6 +78,7 @@ impl Promote {
                 "All other servers will stop, and can only rejoin with empty data directories. Promote?",
                 self.resume.yes,
             )?;
+
             self.promote(client, plan.member_id).await?;
             for other in site.standbys.iter().filter(|other| other.id != plan.member_id) {
                 session.output.warn(&format!(
@@ -85,9 +88,12 @@ impl Promote {
             }
             session.output.info(&format!("promoted standby {}; waiting for the nodes", plan.member_id));
         }
+
         if self.resume.dry_run {
             return self.resume.run(session, client).await;
         }
+
+        // Give the nodes time to report their tasks, so that those do not run a second time.
         let started = Instant::now();
         let forecasts = resume::for_forecasts(client)?;
         while started.elapsed() < self.wait_for_nodes.get() {
@@ -98,10 +104,10 @@ impl Promote {
             }
             sleep(POLL_INTERVAL).await;
         }
+
         let exit = self.resume.run(session, client).await?;
-        session
-            .output
-            .info("the cluster now has one server; add more with `berth operator join-token server`");
+        let advice = "the cluster now has one server; add more with `berth operator join-token server`";
+        session.output.info(advice);
         Ok(exit)
     }
 
@@ -139,10 +145,13 @@ fn warn_of_risks(session: &Session, plan: &PlanPromotionReply, site: &StandbysRe
          berth_scheduler_missing_blobs is 0",
         plan.member_id
     ));
+
     for id in &plan.unreachable_standbys {
         session.output.warn(&format!("standby {id} does not respond, and may have a longer log"));
     }
-    if plan.plan.as_ref().and_then(|plan| plan.promotion.as_ref()?.fence_after).is_none() {
+
+    let promotion = plan.plan.as_ref().and_then(|forecast| forecast.promotion.as_ref());
+    if promotion.is_none_or(|promotion| promotion.fence_after.is_none()) {
         session.output.warn(
             "`fence_after` is not set: if the other site is only cut off, both sites will run the same jobs and \
              elect their own service leaders until they can reach each other",

@@ -49,19 +49,19 @@ impl Resume {
         // Make a quick request first, so that a missing leader is reported after the normal timeout instead
         // of the long one.
         client.members().await?;
+
         let forecast = self.forecast(session, &for_forecasts(client)?).await?;
         session.output.data(|| render(&forecast), || json::render(&forecast))?;
         if self.dry_run || !forecast.waiting {
             return Ok(Exit::Ok);
         }
+
         if !forecast.disconnected_nodes.is_empty() && !self.force {
-            return Err(Failure::new(
-                Exit::QuotaOrConflict,
-                None,
-                "some nodes have not reported the tasks they ran since the backup",
-            )
-            .help("reconnect their agents to this server, or pass --force to run those tasks again"));
+            let message = "some nodes have not reported the tasks they ran since the backup";
+            let help = "reconnect their agents to this server, or pass --force to run those tasks again";
+            return Err(Failure::new(Exit::QuotaOrConflict, None, message).help(help));
         }
+
         confirm("Resume the cluster?", self.yes)?;
         client.resume(self.force, self.catch_up).await?;
         session.output.info("resumed: schedules and task placement are active again");
@@ -77,6 +77,7 @@ impl Resume {
             if wait_ms == 0 || self.dry_run {
                 return Ok(forecast);
             }
+
             let wait = Millis::from_secs(wait_ms.div_ceil(1_000));
             session.output.info(&format!("waiting {wait}, until the former servers have stopped serving"));
             tokio::time::sleep(Duration::from_millis(wait_ms + 1)).await;
@@ -88,6 +89,7 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
     if !forecast.waiting {
         return "the cluster is already running; nothing to resume\n".to_owned();
     }
+
     let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     let mut text = key_values([
         ("state as of", Timestamp(time::timestamp_ms(forecast.as_of)).rfc3339()),
@@ -96,30 +98,27 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
         ("tasks still running", forecast.tasks_running.to_string()),
         ("tasks already finished", forecast.tasks_ended.to_string()),
     ]);
-    let lines = |names: &[String]| names.iter().fold(String::new(), |text, name| text + &escape(name) + "\n");
+
+    let lines = |names: &[String]| names.iter().map(|name| escape(name) + "\n").collect::<String>();
     let mut section = |rows: usize, title: &str, body: String| {
         if rows > 0 {
             text.push_str(&format!("\n{title}\n{body}"));
         }
     };
-    let PlanResumeReply {
-        pending_runs: to_run,
-        diverged_jobs: strays,
-        unknown_volumes,
-        tokens,
-        pending_run_count,
-        ..
-    } = forecast;
+
+    let PlanResumeReply { pending_runs, diverged_jobs, unknown_volumes, tokens, pending_run_count, .. } =
+        forecast;
     let title = format!(
         "These runs will start tasks whose outcome is unknown. No node has reported a result, but they may \
             have run ({pending_run_count} runs in total):"
     );
-    section(to_run.len(), &title, runs(to_run));
+    section(pending_runs.len(), &title, runs(pending_runs));
+
     section(
-        strays.len(),
+        diverged_jobs.len(),
         "The tasks that the nodes ran for these jobs do not match the backup. To keep that work, run \
             `berth job apply` before resuming:",
-        jobs(strays),
+        jobs(diverged_jobs),
     );
     section(
         unknown_volumes.len(),
@@ -137,6 +136,7 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
         "These runs were cancelled after the backup and remain cancelled:",
         lines(&forecast.cancelled_runs),
     );
+
     if let Some(promotion) = &forecast.promotion {
         let title = format!(
             "These scheduled times may have fired at the lost site. They and any others before the resume are \
@@ -172,6 +172,7 @@ fn runs(runs: &[PendingRun]) -> String {
         let task = |(name, count): (&String, &u32)| {
             if *count > 1 { format!("{name} ({count})") } else { name.clone() }
         };
+
         table.row([
             format!("{}/{}", run.tenant, run.job),
             labels::short_id(&run.run).to_owned(),
@@ -196,6 +197,7 @@ fn jobs(jobs: &[DivergedJob]) -> String {
             }
             (false, false) => "the tasks have already finished, or are not in their run's spec",
         };
+
         table.row([
             format!("{}/{}", job.tenant, job.job),
             job.stopped.to_string(),

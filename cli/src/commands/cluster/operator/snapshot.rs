@@ -60,16 +60,18 @@ async fn save(session: &Session, path: &Path, stale: bool) -> Result<Backup, Fai
     if path == Path::new("-") || path.symlink_metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Err(Failure::usage(format!("{} is not a regular file", path.display())));
     }
+
     let is_not_backup =
         |file: File| file.metadata().is_ok_and(|metadata| metadata.len() > 0) && !Backup::has_magic(file);
     if File::open(path).is_ok_and(is_not_backup) {
-        return Err(Failure::usage(format!(
-            "{} already exists and is not a backup; choose another file",
-            path.display()
-        )));
+        let message = format!("{} already exists and is not a backup; choose another file", path.display());
+        return Err(Failure::usage(message));
     }
+
+    // The parent of a bare file name is the empty path.
     let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(dir).map_err(write_error)?;
+
     let client = if stale { session.client()?.with_stale_reads() } else { session.client()? };
     let mut snapshot = client.snapshot().await.map_err(|error| match error {
         Error::NoLeader { .. } => Failure::from(error).help("pass --stale to save one server's local state"),
@@ -78,10 +80,12 @@ async fn save(session: &Session, path: &Path, stale: bool) -> Result<Backup, Fai
     while let Some(chunk) = snapshot.next().await? {
         file.write_all(&chunk).map_err(write_error)?;
     }
+
     file.as_file().sync_all().map_err(write_error)?;
     let backup = read_backup(file.path())?;
     file.persist(path).map_err(|failed| write_error(failed.error))?;
     berth_durable::sync_parent(path).map_err(write_error)?;
+
     session.output.info(&format!("saved and verified {}", path.display()));
     if backup.metadata.authority.is_some() {
         session.output.info(
@@ -100,6 +104,7 @@ pub(super) fn warn_of_missing_blobs(session: &Session, backup: &Backup) {
 
 fn show(session: &Session, backup: &Backup) -> Result<Exit, Failure> {
     warn_of_missing_blobs(session, backup);
+
     let Backup { metadata: about, state, .. } = backup;
     let tables = state.tables();
     let cluster = ClusterId(about.cluster).to_string();
@@ -113,6 +118,7 @@ fn show(session: &Session, backup: &Backup) -> Result<Exit, Failure> {
         ("secrets", tables.secrets().len()),
         ("tokens", tables.tokens().len()),
     ];
+
     let text = || {
         let members: Vec<String> =
             about.members.iter().map(|(id, address)| format!("{id}={address}")).collect();
@@ -126,6 +132,7 @@ fn show(session: &Session, backup: &Backup) -> Result<Exit, Failure> {
             ("contents", counts.map(|(what, count)| format!("{what} {count}")).join(", ")),
         ])
     };
+
     let json = || {
         json!({
             "cluster_id": cluster,

@@ -57,11 +57,13 @@ impl Crontab {
             path == Path::new("/etc/crontab") || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
         let has_users = self.user_column || is_system_crontab || lines::has_root_user(text);
         let file = (self.files.file != STDIN).then(|| file_name(&self.files.file));
+
         let mut names = BTreeSet::new();
         let draft = |Line { number, entry }| {
             let script = Script::scan(entry.as_ref().map_or("", |entry: &Entry<'_>| &entry.command));
             let name = job_name::choose(file, &script, number, &names);
             names.insert(name.clone());
+
             let mut unsupported = Vec::new();
             let fields = entry.map_err(str::to_owned).map(|entry| {
                 unsupported = differences(&entry, &script);
@@ -91,11 +93,13 @@ fn fields(entry: &Entry<'_>, task: &str, zone: &str, unsupported: &mut Vec<Unsup
         entry.env.iter().map(|(name, value)| (*name, literal(value))).collect();
     // Commands such as `date` use the host's time zone, which the node may not share.
     env.entry("TZ").or_insert_with(|| zone.to_owned());
+
     let delay = entry.variable("RANDOM_DELAY").map(str::parse::<u32>);
     if matches!(delay, Some(Err(_))) {
-        unsupported
-            .push(Unsupported::new("RANDOM_DELAY", "expected a number of minutes; set `schedule.jitter`"));
+        let reason = "expected a number of minutes; set `schedule.jitter`";
+        unsupported.push(Unsupported::new("RANDOM_DELAY", reason));
     }
+
     let schedule = json!({
         "cron": entry.cron,
         "timezone": entry.variable("CRON_TZ").unwrap_or(zone),
@@ -104,6 +108,7 @@ fn fields(entry: &Entry<'_>, task: &str, zone: &str, unsupported: &mut Vec<Unsup
     });
     let files =
         entry.input.as_ref().map(|input| json!({ "stdin": { "text": literal(input), "executable": false } }));
+
     json!({
         "schedule": schedule,
         "owner": entry.variable("MAILTO"),
@@ -131,21 +136,28 @@ fn command(entry: &Entry<'_>) -> Vec<String> {
 fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
     let mut found = script.unset_variables(|name| name == "TZ" || entry.env.contains_key(name));
     let mut report = |what: &str, reason: &str| found.push(Unsupported::new(what, reason));
+
     let first = entry.command.split_whitespace().next().unwrap_or_default();
     match entry.user {
         Some(user) => report(&format!("user {user}"), USER),
         None if may_start_with_user(entry) => report(first, USER_COLUMN),
         None => {}
     }
-    if first.starts_with('-') || first.chars().all(|c| c.is_ascii_digit() || "*?/,-".contains(c)) {
+    let is_schedule_field = first.chars().all(|c| c.is_ascii_digit() || "*?/,-".contains(c));
+    if first.starts_with('-') || is_schedule_field {
         report(first, NOT_A_COMMAND);
     }
+
     for name in ["MLS_LEVEL", "CRON_WITHIN"] {
         if entry.variable(name).is_some() {
             report(name, NO_FIELD);
         }
     }
-    if let Some(path) = script.relative_path().filter(|_| entry.variable("HOME").is_none()) {
+
+    // If the crontab sets `HOME`, the task changes to it first, so relative paths keep their meaning.
+    if entry.variable("HOME").is_none()
+        && let Some(path) = script.relative_path()
+    {
         report(&format!("the path {path}"), START_DIR);
     }
     if script.leaves_processes() {
@@ -154,6 +166,7 @@ fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
     if entry.command.contains("\\\\") {
         report("\\\\", BACKSLASHES);
     }
+
     for program in script.commands.iter().flat_map(|command| command.argv()).map(|word| file_name(word)) {
         if ["flock", "lockf", "lockrun", "run-one", "setlock"].contains(&program) {
             report(program, LOCK);

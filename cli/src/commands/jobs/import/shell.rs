@@ -94,7 +94,8 @@ impl Command {
     /// The program and its arguments, without leading keywords and assignments.
     pub(super) fn argv(&self) -> &[String] {
         let is_prefix = |word: &&String| KEYWORDS.contains(&word.as_str()) || assigned_name(word).is_some();
-        &self.words[self.words.iter().take_while(is_prefix).count()..]
+        let prefix_len = self.words.iter().take_while(is_prefix).count();
+        &self.words[prefix_len..]
     }
 
     /// The file name of the program.
@@ -115,7 +116,12 @@ impl Command {
         let is_exporter = EXPORTERS.contains(&self.program());
         let operands = self.argv().iter().skip(1).map(String::as_str);
         let operands = operands.take_while(move |word| (is_setter || is_exporter) && *word != "in");
-        operands.filter_map(move |word| assigned_name(word).or(is_setter.then_some(word)))
+
+        // A setter also takes bare names, as in `read a b`.
+        operands.filter_map(move |word| match assigned_name(word) {
+            None if is_setter => Some(word),
+            name => name,
+        })
     }
 
     /// Returns true for a `cd` without a directory, which changes to `$HOME`.
@@ -123,18 +129,30 @@ impl Command {
         self.program() == "cd" && self.argv().iter().skip(1).all(|word| word.starts_with('-') && word != "-")
     }
 
+    /// Returns the first relative path that the command appears to use.
     fn relative_path(&self) -> Option<&str> {
         let program = self.program();
+        let is_relative = |path: &&str| !path.is_empty() && !path.starts_with(['/', '$']);
         let argv = self.argv();
+
+        // First look at the words that are known to be paths. For `find`, that is only the first operand.
         let operands = argv.iter().skip(1).filter(|word| !word.starts_with('-'));
         let path_count =
             if FILE_PROGRAMS.contains(&program) { argv.len() } else { usize::from(program == "find") };
-        let paths = operands.take(path_count).chain(&self.inputs).chain(&self.outputs).map(String::as_str);
-        let is_text = ["echo", "printf", "sed", "awk", "expr", "date", "find"].contains(&program);
-        let words = argv.iter().skip(usize::from(program == ".")).filter(|_| !is_text);
-        let values = words.filter_map(|word| word.rsplit('=').next()).filter(|word| looks_like_path(word));
-        let is_relative = |path: &&str| !path.is_empty() && !path.starts_with(['/', '$']);
-        paths.chain(values).find(is_relative)
+        let paths = operands.take(path_count).chain(&self.inputs).chain(&self.outputs);
+        if let Some(path) = paths.map(String::as_str).find(is_relative) {
+            return Some(path);
+        }
+
+        // The arguments of these programs are text or patterns, even if they look like paths.
+        if ["echo", "printf", "sed", "awk", "expr", "date", "find"].contains(&program) {
+            return None;
+        }
+
+        // The command `.` is not the current directory.
+        let words = if program == "." { &argv[1..] } else { argv };
+        let values = words.iter().filter_map(|word| word.rsplit('=').next());
+        values.filter(|value| looks_like_path(value)).find(is_relative)
     }
 }
 
@@ -180,9 +198,11 @@ impl Script {
         if depth > DEPTH_MAX {
             return;
         }
+
         let outer = self.assigned.clone();
         let mut chars = text.chars().peekable();
         let mut documents = Vec::new();
+
         while chars.peek().is_some() {
             let command = self.scan_command(&mut chars, &mut documents, depth);
             if let Some(script) = command.inner_script() {
@@ -193,12 +213,14 @@ impl Script {
                 self.scan_nested(script, depth + 1, is_substitution);
                 self.assigned = before;
             }
+
             if command.changes_to_home() {
                 self.read("HOME");
             }
             self.assigned.extend(command.declared_names().map(str::to_owned));
             self.commands.push(Command { is_substitution, ..command });
         }
+
         self.assigned = outer;
     }
 
@@ -213,12 +235,15 @@ impl Script {
         let mut command = Command::default();
         let mut redirection = String::new();
         let mut prefix_names = Vec::new();
+
         while let Some(&next) = chars.peek() {
             if !is_separator(next) && next != '#' {
                 let has_quotes = chars.clone().take_while(|c| !is_separator(*c)).any(|c| "'\"\\".contains(c));
                 let word = self.scan_word(chars, depth);
                 let is_descriptor = word.chars().all(|c| c.is_ascii_digit() || c == '-');
+
                 match mem::take(&mut redirection).as_str() {
+                    // The `2` of `2> file` belongs to the redirection that follows.
                     "" if is_descriptor && matches!(chars.peek(), Some('<' | '>')) => {}
                     "" => {
                         command.words.push(word);
@@ -230,12 +255,14 @@ impl Script {
                         is_literal: has_quotes,
                         is_script: command.words.iter().any(|word| SHELLS.contains(&file_name(word))),
                     }),
+                    // Neither a here-string nor the `1` of `2>&1` names a file.
                     operator if operator == "<<<" || is_descriptor => {}
                     "<" => command.inputs.push(word),
                     _ => command.outputs.push(word),
                 }
                 continue;
             }
+
             chars.next();
             match next {
                 '#' => drop(take_while(chars, |c| c != '\n')),
@@ -245,6 +272,7 @@ impl Script {
                         redirection.push('-');
                     }
                 }
+                // `&>` is a redirection, and does not start a background command.
                 '&' if chars.peek() == Some(&'>') => {}
                 '&' | '|' => {
                     let is_single = chars.next_if(|c| "&|".contains(*c)).is_none();
@@ -293,6 +321,7 @@ impl Script {
         if depth > DEPTH_MAX {
             return;
         }
+
         let mut chars = text.chars().peekable();
         while let Some(next) = chars.next() {
             match next {
@@ -348,8 +377,11 @@ impl Script {
         } else if chars.next_if_eq(&'{').is_some() {
             self.scan_parameter(&take_enclosed(chars, '{', '}'), depth);
         } else {
-            let special = chars.next_if(|c| "@*#?$!".contains(*c));
-            self.read(&special.map_or_else(|| take_while(chars, is_name_char), String::from));
+            // A special parameter, such as `$?`, is not a variable.
+            let is_special = chars.next_if(|c| "@*#?$!".contains(*c)).is_some();
+            if !is_special {
+                self.read(&take_while(chars, is_name_char));
+            }
         }
     }
 
@@ -357,8 +389,10 @@ impl Script {
     fn scan_parameter(&mut self, text: &str, depth: usize) {
         // `${#NAME}` and `${!NAME}` also read the variable.
         let text = text.strip_prefix(['#', '!']).filter(|rest| !rest.is_empty()).unwrap_or(text);
-        let (name, rest) = text.split_at(text.find(|c| !is_name_char(c)).unwrap_or(text.len()));
+        let name_len = text.find(|c| !is_name_char(c)).unwrap_or(text.len());
+        let (name, rest) = text.split_at(name_len);
         let rest = rest.trim_start_matches(':');
+
         let fallback = rest.strip_prefix(['-', '=', '+']);
         if fallback.is_none() || name == "HOME" {
             self.read(name);
@@ -366,6 +400,7 @@ impl Script {
         if fallback.is_some_and(|word| word.starts_with('~')) {
             self.read("HOME");
         }
+
         // `${NAME:=word}` sets the variable, and `${NAME:+word}` expands the word only if it is set.
         let is_guard = rest.starts_with('+') && self.assigned.insert(name.to_owned());
         self.scan_text(rest, depth + 1);
@@ -413,7 +448,11 @@ fn take_while(chars: &mut Peekable<Chars<'_>>, accept: impl Fn(char) -> bool) ->
 fn take_enclosed(chars: &mut Peekable<Chars<'_>>, open: char, close: char) -> String {
     let mut level = 1usize;
     let is_inside = |c: &char| {
-        level = level + usize::from(*c == open) - usize::from(*c == close);
+        if *c == open {
+            level += 1;
+        } else if *c == close {
+            level -= 1;
+        }
         level > 0
     };
     chars.by_ref().take_while(is_inside).collect()

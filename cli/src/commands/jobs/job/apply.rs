@@ -51,24 +51,29 @@ impl Apply {
         if self.key.is_some() && batch.count() > 1 {
             return Err(Failure::usage("--idempotency-key can only be used with a single job"));
         }
+
         let skipped = std::mem::take(&mut batch.skipped);
         // This fails unless every file has loaded, so a broken file never causes its jobs to be pruned.
         let (mut specs, mut validations): (Vec<_>, Vec<_>) =
             batch.validate(session, &client).await?.into_iter().unzip();
+
         let mut orphans = Vec::new();
         let mut kept = BTreeSet::new();
         if self.prune {
             (orphans, kept) =
                 Box::pin(prune::find(&client, &checkouts, &specs, self.specs.tenant.as_deref())).await?;
         }
+
         let takeovers =
             Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
         let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
+
         let mut jobs = Vec::new();
         let mut names = Vec::new();
         for (spec, validation) in specs.into_iter().zip(&validations) {
             let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
             let starts_update = spec.parsed.job.service.is_some() && validation.changes && !self.plan;
+
             let result = if self.plan {
                 let planned = Box::pin(plan(&client, &spec, validation)).await;
                 planned.map(|(text, mut json)| {
@@ -82,27 +87,30 @@ impl Apply {
                 [] => failure,
                 names => failure.note(format!("already processed: {}", names.join(", "))),
             })?;
+
             print_text(session, &text)?;
             if starts_update {
-                session
-                    .output
-                    .info(&format!("the update continues; to see its result: berth service wait {name}"));
+                let hint = format!("the update continues; to see its result: berth service wait {name}");
+                session.output.info(&hint);
             }
             names.push(name);
             jobs.push(json);
         }
+
         let (pruned, failures) = self.prune(session, &client, &orphans).await?;
         for job in &kept {
             session.output.warn(&format!(
                 "kept {job}, because no spec names its tenant; if it is obsolete, run `berth job delete {job}`"
             ));
         }
+
         let json = if self.specs.is_one_job() {
             jobs.remove(0)
         } else {
             json!({ "jobs": jobs, "pruned": pruned, "kept": kept, "takeovers": takeovers, "skipped": skipped })
         };
         session.output.data(String::new, || json)?;
+
         if !failures.is_empty() {
             let message = format!("cannot prune {} of {} jobs", failures.len(), orphans.len());
             return Err(Failure::several(failures, orphans.len(), message));
@@ -119,6 +127,7 @@ impl Apply {
         if self.prune && dirs.is_empty() {
             return Err(Failure::usage("--prune requires a directory that exists"));
         }
+
         dirs.into_iter().map(|dir| Checkout::identify(dir, self.source.as_deref())).collect()
     }
 
@@ -168,18 +177,24 @@ async fn compare_sources(
             Err(Error::NotFound { .. }) => continue,
             found => found?,
         };
+
         if !registered.enabled {
             validation.changes = registered_spec(&registered)?.as_ref() != Some(&spec.parsed.job);
             let remedy = match spec.parsed.job.service {
                 None => Some(format!("berth job resume {tenant}/{name}")),
-                Some(_) => (!validation.changes).then(|| format!("berth service apply {}", spec.file)),
+                // A changed spec starts the service again.
+                Some(_) if validation.changes => None,
+                Some(_) => Some(format!("berth service apply {}", spec.file)),
             };
-            spec.warnings.extend(
-                remedy.map(|command| format!("{tenant}/{name} stays stopped; to start it, run `{command}`")),
-            );
+            if let Some(command) = remedy {
+                spec.warnings.push(format!("{tenant}/{name} stays stopped; to start it, run `{command}`"));
+            }
         }
+
         let previous = registered.source.map(|source| source.repository);
-        if let Some(from) = previous.filter(|from| *from != to) {
+        if let Some(from) = previous
+            && from != to
+        {
             session.output.warn(&berth_spec::escape(&format!(
                 "{tenant}/{name} was last applied from `{from}`, and applying it from `{to}` replaces it; \
                  if these are different jobs, rename one"
@@ -245,6 +260,7 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
         Err(Error::NotFound { .. }) => (None, false),
         Err(error) => return Err(error.into()),
     };
+
     let (lines, changes) =
         registered.as_ref().map(|before| versions::compare(before, spec)).unwrap_or_default();
     let outcome = match (validation.changes, &registered) {
@@ -255,12 +271,14 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
         (true, Some(_)) if changes.is_empty() => "would be started again or have its tasks reordered",
         (true, Some(_)) => "would change",
     };
+
     // Templates and services have no run to simulate. Validation has reported what would be blocked.
     let run = if spec.is_template() || spec.service.is_some() {
         None
     } else {
         Some(client.plan(&job_spec::to_proto(spec)).await?)
     };
+
     let json = json!({
         "tenant": spec.tenant,
         "job": spec.name,

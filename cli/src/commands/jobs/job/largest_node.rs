@@ -33,7 +33,11 @@ pub(crate) async fn annotate(session: &Session, failures: &mut [Failure]) {
 
 /// The resource that an out-of-range error refers to, or `None` for other errors.
 fn resource(code: Code, path: &str) -> Option<&str> {
-    let (_, field) = path.split_once(".resources.").filter(|_| code == Code::AmountRange)?;
+    if code != Code::AmountRange {
+        return None;
+    }
+
+    let (_, field) = path.split_once(".resources.")?;
     Some(if field == "memory_max" { "memory" } else { field })
 }
 

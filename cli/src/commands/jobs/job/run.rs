@@ -91,6 +91,7 @@ impl JobOrFile {
             }
             return loaded.map(Target::File);
         }
+
         if upload.is_enabled() {
             return Err(Failure::usage(
                 "--upload requires a spec file; a registered job reuses the directory that was uploaded with it",
@@ -99,6 +100,7 @@ impl JobOrFile {
         if self.job.is_some() {
             return Err(Failure::usage(format!("--job requires a file, and `{}` is not one", self.target)));
         }
+
         let (tenant, name) =
             split_qualified(&self.target, self.tenant.as_deref().unwrap_or(default_tenant()));
         Ok(Target::Registered { tenant, name })
@@ -114,18 +116,25 @@ impl Run {
             Target::File(spec) => spec.upload.as_deref().and_then(spec_file::left_out),
             Target::Registered { .. } => None,
         };
-        let configure = |submit| {
-            let submit =
-                self.params.into_iter().fold(submit, |all: Submit, (name, value)| all.param(name, value));
-            let submit = match self.as_of {
-                Some(date) => submit.as_of(date.0),
-                None => submit,
-            };
-            let submit = if self.force { submit.force() } else { submit };
-            if self.no_downstream { submit.no_downstream() } else { submit }
+
+        let configure = |mut submit: Submit| {
+            for (name, value) in self.params {
+                submit = submit.param(name, value);
+            }
+            if let Some(date) = self.as_of {
+                submit = submit.as_of(date.0);
+            }
+            if self.force {
+                submit = submit.force();
+            }
+            if self.no_downstream {
+                submit = submit.no_downstream();
+            }
+            submit
         };
         let Started { submitted, run, mut warnings } =
             Box::pin(start(session, &client, target, configure, self.key)).await?;
+
         if submitted.changed && submitted.version > 1 {
             let version = submitted.version;
             session.output.info(&format!(
@@ -137,14 +146,15 @@ impl Run {
             session.output.warn(&berth_spec::escape(message));
             warnings.push(json!({ "severity": "warning", "message": message }));
         }
+
         let wait_reason = report_waiting(session, &client, &run).await;
         if wait_reason.as_ref().is_some_and(|reason| reason.kind() == wait_reason::Kind::PreviousRun) {
             session.output.info("to start it now, cancel it and run the job with --force");
         }
+
         if !self.wait {
-            session
-                .output
-                .info(&format!("wait: berth run wait {0}   logs: berth logs {0} -f", short_id(&run)));
+            let id = short_id(&run);
+            session.output.info(&format!("wait: berth run wait {id}   logs: berth logs {id} -f"));
             let json = || {
                 json!({
                     "run": run,
@@ -156,15 +166,22 @@ impl Run {
             };
             return session.output.data(|| format!("{run}\n"), json);
         }
+
         session.output.info(&format!("run {run}"));
         let timeout = self.timeout.map(DurationArg::get);
         let exit = Box::pin(wait(session, &client, &run, timeout, &warnings)).await?;
+
+        if exit != Exit::RunFailed {
+            return Ok(exit);
+        }
+
+        // The run may have failed because a file was not uploaded.
         let uses_spec_dir =
             || std::fs::read_to_string(&self.target.target).is_ok_and(|text| text.contains("${spec.dir}"));
-        if exit == Exit::RunFailed && lacks_upload && uses_spec_dir() {
+        if lacks_upload && uses_spec_dir() {
             session.output.info("if a task could not find its files in ${spec.dir}, rerun with --upload");
         }
-        if let Some(names) = left_out.filter(|_| exit == Exit::RunFailed) {
+        if let Some(names) = left_out {
             session.output.info(&berth_spec::escape(&format!(
                 "if a task could not find a file: the upload leaves out {names}; to include one, add `!/PATH` to \
                  .berthignore"
@@ -220,11 +237,15 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
         found => found?,
     };
     let Some(current) = registered_spec(&deployed)? else { return Ok(false) };
+
     // Only one job can write a dataset. The servers reject that spec.
     if deployed.draft || job.data.is_some() || current == *job {
         return Ok(false);
     }
-    let name = format!("{}{TRIAL_SUFFIX}", &job.name[..job.name.len().min(NAME_MAX - TRIAL_SUFFIX.len())]);
+
+    let stem_len = job.name.len().min(NAME_MAX - TRIAL_SUFFIX.len());
+    let name = format!("{}{TRIAL_SUFFIX}", &job.name[..stem_len]);
+
     // The description tells an earlier trial from another job that happens to have its name.
     job.metadata.description = format!("Trial of {}", job.name);
     let existing = match client.job(&job.tenant, &name, 0).await {
@@ -238,14 +259,15 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
         ))
         .help("give the job in the file another name, or replace the deployed job with `berth job apply`"));
     }
+
     spec.warnings.push(format!(
         "`{}` is deployed and stays as it is, so this file runs as the job `{name}`, without \
          triggers or notifications; to replace the deployed job, use `berth job apply`",
         job.name
     ));
-    for child in
-        BTreeSet::from_iter(job.tasks.iter().filter_map(TaskSpec::child_job).map(|child| &child.name))
-    {
+    let children: BTreeSet<_> =
+        job.tasks.iter().filter_map(TaskSpec::child_job).map(|child| &child.name).collect();
+    for child in children {
         spec.warnings.push(format!("the trial starts a real run of the registered job `{child}`"));
     }
 
@@ -290,9 +312,11 @@ pub(crate) async fn start(
             (submitted, warnings)
         }
         Target::Registered { tenant, name } => {
-            (client.submit(configure(Submit::job(tenant, name).start().key(key))).await?, Vec::new())
+            let submit = configure(Submit::job(tenant, name).start().key(key));
+            (client.submit(submit).await?, Vec::new())
         }
     };
+
     let run = submitted.run.clone().ok_or(Error::Malformed { what: "the run ID" })?;
     Ok(Started { submitted, run, warnings })
 }

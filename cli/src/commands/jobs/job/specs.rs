@@ -23,13 +23,13 @@ impl Spec {
         let validation =
             Box::pin(client.validate_in_batch(&job_spec::to_proto(&self.parsed.job), &triggers)).await?;
         let missing_upstream = validation.violations.iter().any(|found| found.path.starts_with("after.jobs"));
-        match without_batch_dependencies(&self.parsed.job, batch).filter(|_| missing_upstream) {
-            Some(spec) => Ok(Validation {
-                changes: validation.changes,
-                ..Box::pin(client.validate_in_batch(&job_spec::to_proto(&spec), &triggers)).await?
-            }),
-            None => Ok(validation),
+        if !missing_upstream {
+            return Ok(validation);
         }
+
+        let Some(spec) = without_batch_dependencies(&self.parsed.job, batch) else { return Ok(validation) };
+        let revalidated = Box::pin(client.validate_in_batch(&job_spec::to_proto(&spec), &triggers)).await?;
+        Ok(Validation { changes: validation.changes, ..revalidated })
     }
 
     /// Prints the warnings about a validated spec, and also returns them as JSON.

@@ -40,11 +40,13 @@ impl Validate {
         let batch = self.specs.load(session.output, UploadArgs::default(), false)?;
         let total = batch.count();
         let Batch { specs, mut failures, skipped } = batch;
+
         let mut validator = Validator::Offline(None);
         if !self.offline {
             validator = Validator::Cluster(session.client_with_timeout(TIMEOUT)?);
             largest_node::annotate(session, &mut failures).await;
         }
+
         let batch = BatchTriggers::of(&specs);
         let mut pinner = Pinner::default();
         let mut valid = Vec::new();
@@ -54,6 +56,7 @@ impl Validate {
                 Err(failure) => failures.push(failure),
             }
         }
+
         if session.output.is_json() {
             return print_json(session, valid, failures, &skipped, self.specs.is_one_job());
         }
@@ -77,20 +80,26 @@ impl Validator {
         if let Validator::Cluster(client) = self {
             // Any failure to reach the cluster is reported below.
             let pinned = Box::pin(pinner.pin(client, &mut spec)).await;
-            pinned
-                .or_else(|failure| if failure.exit() == Exit::InvalidSpec { Err(failure) } else { Ok(()) })?;
+            if let Err(failure) = pinned
+                && failure.exit() == Exit::InvalidSpec
+            {
+                return Err(failure);
+            }
         }
+
         let warnings = spec.print_project_warnings(session.output);
         let validation = self.validate_remotely(session, &spec, batch).await;
         let checked = validation.is_some();
         let Validation { violations, changes } =
             validation.unwrap_or(Validation { violations: Vec::new(), changes: false });
+
         let Spec { file, parsed, .. } = spec;
         let file = if spec_file::is_python(&file) { format!("{file} ({})", parsed.job.name) } else { file };
         let report = spec_file::report(parsed, &violations);
         if report.has_errors() {
             return Err(Failure::spec(report));
         }
+
         if !report.diagnostics.is_empty() {
             session.output.info(&report.render(color()));
         }
@@ -98,12 +107,13 @@ impl Validator {
             let verdict = if checked { "valid" } else { "valid (offline checks only)" };
             session.output.raw(format!("{}: {verdict}\n", berth_spec::escape(&file)).as_bytes())?;
         }
+
         let offline_reason = match self {
             Validator::Offline(reason) => reason.clone(),
             Validator::Cluster(_) => None,
         };
         let mut json = report.to_json();
-        json["code"] = None::<&str>.into();
+        json["code"] = Value::Null;
         json["valid"] = true.into();
         if !warnings.is_empty() {
             json["warnings"] = warnings.into();
@@ -149,11 +159,13 @@ fn print_json(
     if let Some(other) = failures.iter().position(|failure| failure.exit() != Exit::InvalidSpec) {
         return Err(failures.swap_remove(other));
     }
+
     results.extend(failures.iter().map(|failure| {
         let mut json = failure.to_json()["error"].take();
         json["valid"] = false.into();
         json
     }));
+
     let json = if is_one_job { results.remove(0) } else { json!({ "specs": results, "skipped": skipped }) };
     session.output.data(String::new, || json)?;
     Ok(if failures.is_empty() { Exit::Ok } else { Exit::InvalidSpec })

@@ -11,17 +11,25 @@ pub(super) async fn missing_metric(client: &Client, service: &ServiceView) -> Op
     if service.scaling.is_empty() {
         return None;
     }
+
     let ready = service.instances.iter().filter(|instance| instance.state() == ServiceInstanceState::Ready);
     let instance = ready.min_by_key(|instance| time::timestamp_ms(instance.since))?;
+
     let job = Box::pin(client.job(&service.tenant, &service.name, 0)).await.ok()?;
     let spec = registered_spec(&job).ok()??.service?;
     let Some(ScaleTarget::Metric { name, .. }) = &spec.replicas.autoscaling()?.target else { return None };
+
     let usage = Box::pin(client.usage(Some(&RunRef::from(&instance.run)))).await.ok()?;
-    let task = usage.tasks.first().filter(|_| usage.disconnected_nodes.is_empty())?;
+    if !usage.disconnected_nodes.is_empty() {
+        return None;
+    }
+
+    let task = usage.tasks.first()?;
     let value = task.progress.as_ref().and_then(|progress| progress.metrics.get(name)?.parse::<f64>().ok());
     if value.is_some_and(|value| value.is_finite() && value >= 0.0) {
         return None;
     }
+
     Some(format!(
         "{} has not reported the metric `{name}`, so autoscaling cannot measure its load; send a non-negative \
          number through `BERTH_SOCK` (the `metrics` endpoint is not used for scaling)",

@@ -49,6 +49,7 @@ pub(super) async fn follow(
     let single = step.is_some_and(|step| !step.array || logs.index.is_some());
     let step = step.map(|step| step.name.clone());
     let index = if single { Some(logs.index.unwrap_or(0)) } else { None };
+
     let mut follower = Follower {
         session,
         client,
@@ -65,6 +66,7 @@ pub(super) async fn follow(
         ticks: 0,
         failure: None,
     };
+
     follower.follow_run().await?;
     follower.failure.map_or(Ok(Exit::Ok), Err)
 }
@@ -96,12 +98,17 @@ impl<'a> Follower<'a> {
         let mut watch = self.client.watch(filter);
         let mut status_ticker = tokio::time::interval(STATUS_INTERVAL);
         status_ticker.reset();
+
         // The watch does not replay earlier attempts, so they are fetched separately. `synced` records that
         // this has been done.
         let mut synced = false;
         let mut finished = false;
-        while !(self.reading.is_empty() && self.queue.is_empty() && (finished || self.single_task_finished()))
-        {
+        loop {
+            let is_idle = self.reading.is_empty() && self.queue.is_empty();
+            if is_idle && (finished || self.single_task_finished()) {
+                break;
+            }
+
             tokio::select! {
                 watched = watch.next(), if !finished => match watched.transpose()? {
                     Some(WatchMessage::Mark(_)) if !synced => {
@@ -117,22 +124,30 @@ impl<'a> Follower<'a> {
                             self.observe(task);
                         }
                         // The last attempts may have finished without the watch sending an event for them.
-                        if finished && !synced { self.catch_up().await?; }
+                        if finished && !synced {
+                            self.catch_up().await?;
+                        }
                     }
                     None => finished = true,
                 },
-                Some((task, result)) = self.reading.next(), if !self.reading.is_empty() => self.on_stream_end(task, result)?,
+                Some((task, result)) = self.reading.next(), if !self.reading.is_empty() => {
+                    self.on_stream_end(task, result)?;
+                }
                 _ = status_ticker.tick() => self.report_status().await,
             }
             self.open_streams();
         }
+
         let any_started = self.tasks.values().any(|progress| progress.latest > 0);
         if any_started || self.failure.is_some() {
             return Ok(());
         }
+
+        // Nothing was printed, so explain why.
         if let Some(failure) = self.logs.refer_to_child(&self.client.reconnecting().run(self.run).await?) {
             return Err(failure);
         }
+
         let cause = self.tasks.values().find_map(|progress| progress.task.reason.as_ref());
         let cause =
             cause.map_or_else(|| "the run has finished".to_owned(), |reason| labels::reason(Some(reason)));
@@ -158,15 +173,18 @@ impl<'a> Follower<'a> {
 
     fn observe(&mut self, task: TaskView) {
         let key = (task.name.clone(), task.index);
-        if self.tasks.entry(key.clone()).or_default().observe(task, self.logs.attempt) {
-            if self.queue.is_empty() && self.reading.len() >= STREAMS_MAX {
-                let text = format!(
-                    "following {STREAMS_MAX} tasks at a time; the others will be shown as these finish"
-                );
-                self.session.output.info(&text);
-            }
-            self.queue.push_back(key);
+        let cursor = self.tasks.entry(key.clone()).or_default();
+        let needs_stream = cursor.observe(task, self.logs.attempt);
+        if !needs_stream {
+            return;
         }
+
+        if self.queue.is_empty() && self.reading.len() >= STREAMS_MAX {
+            let text =
+                format!("following {STREAMS_MAX} tasks at a time; the others will be shown as these finish");
+            self.session.output.info(&text);
+        }
+        self.queue.push_back(key);
     }
 
     /// Opens streams for queued tasks, up to the limit.
@@ -178,6 +196,7 @@ impl<'a> Follower<'a> {
             let Some(number) = progress.next.pop_front() else { continue };
             let task = &progress.task;
             let name = labels::task(&task.name, task.index, &task.value, task.array);
+
             if let Some(before) = progress.current.replace(number)
                 && !self.session.output.is_json()
             {
@@ -187,6 +206,7 @@ impl<'a> Follower<'a> {
                 let text = format!("{name}: attempt {before} ended{suffix}, starting attempt {number}");
                 info(&format!("==> {} <==", berth_spec::escape(&text)));
             }
+
             let mut printer = self.logs.printer(self.session, &task.name, task.index);
             if !self.single {
                 printer = printer.with_prefix(&name);
@@ -205,16 +225,14 @@ impl<'a> Follower<'a> {
                 self.queue.push_back(key.clone());
             }
         }
+
         match result {
             // Stdout was closed, so stop following.
             Err(failure) if failure.is_silent() => return Err(failure),
             Err(failure) if self.failure.is_none() => {
                 if !self.single {
-                    warn(&format!(
-                        "cannot read the logs of {}: {}",
-                        berth_spec::escape(&key.0),
-                        failure.summary()
-                    ));
+                    let name = berth_spec::escape(&key.0);
+                    warn(&format!("cannot read the logs of {name}: {}", failure.summary()));
                 }
                 self.failure = Some(failure);
             }
@@ -238,22 +256,26 @@ impl<'a> Follower<'a> {
         if self.session.output.is_json() {
             return;
         }
+
         if !self.reading.is_empty() {
             self.ticks += 1;
             if self.ticks.is_multiple_of(PROGRESS_POLL_TICKS) && io::stderr().is_terminal() {
                 let tasks = self.client.usage(Some(&self.run.into())).await.map(|reply| reply.tasks);
                 let lines = self.milestones.lines(&tasks.unwrap_or_default(), units::now_ms());
-                lines.iter().for_each(|line| info(line));
+                for line in &lines {
+                    info(line);
+                }
             }
             return;
         }
+
         // Ignore errors: the status is informational, and the watch reports anything important.
         let Ok(run) = self.client.run(self.run).await else { return };
-        let Some(step) = run.steps.iter().find(|step| {
+        let unfinished = run.steps.iter().find(|step| {
             self.step.as_ref().is_none_or(|name| *name == step.name) && view::is_unfinished(step)
-        }) else {
-            return;
-        };
+        });
+        let Some(step) = unfinished else { return };
+
         let reason = view::why_without_times(step);
         let reason = if reason.is_empty() { "not started yet".to_owned() } else { reason };
         let text = berth_spec::escape(&format!("waiting for {}: {reason}", step.name));

@@ -70,23 +70,25 @@ impl Printer {
         Ok(())
     }
 
-    fn print_chunk(&mut self, print_chunk: &LogItem) -> Result<(), Failure> {
+    fn print_chunk(&mut self, chunk: &LogItem) -> Result<(), Failure> {
         if self.output.is_json() {
-            return self.json(print_chunk);
+            return self.json(chunk);
         }
+
         if let Some(lines) = &mut self.lines {
-            let bytes = lines.push(print_chunk, self.escape);
+            let bytes = lines.push(chunk, self.escape);
             if !bytes.is_empty() {
                 self.output.raw(&bytes)?;
             }
         } else if self.escape {
-            if let Some(found) = self.decoder.text(print_chunk) {
+            if let Some(found) = self.decoder.text(chunk) {
                 self.output.raw(escaped(&found.text).as_bytes())?;
             }
-        } else if let LogItem::Data { bytes, .. } = print_chunk {
+        } else if let LogItem::Data { bytes, .. } = chunk {
             self.output.raw(bytes)?;
         }
-        if let LogItem::Gap { bytes, .. } = print_chunk {
+
+        if let LogItem::Gap { bytes, .. } = chunk {
             let prefix = self.lines.as_ref().map_or("", |lines| &lines.prefix);
             let message = match *bytes {
                 UNKNOWN_GAP => "an unknown amount of output may be missing here".to_owned(),
@@ -121,6 +123,7 @@ impl Printer {
             }
             self.output.json_line(&line)?;
         }
+
         if let LogItem::Gap { stream, offset, bytes } = piece {
             self.output.json_line(&json!({
                 "task": task, "index": index, "stream": stream_name(*stream), "offset": offset, "gap_bytes": bytes,
@@ -138,6 +141,7 @@ impl LineBuffer {
             LogItem::Gap { stream, .. } | LogItem::End { stream, .. } => (stream, &[], None),
         };
         let at_end = bytes.is_empty();
+
         let partial = match stream {
             LogStream::Stdout => &mut self.stdout,
             LogStream::Stderr => &mut self.stderr,
@@ -146,13 +150,16 @@ impl LineBuffer {
             partial.written_ms = written_ms;
         }
         partial.bytes.extend_from_slice(bytes);
-        let complete = match partial.bytes.iter().rposition(|&byte| byte == b'\n') {
-            _ if at_end || partial.bytes.len() > LINE_MAX => partial.bytes.len(),
-            Some(end) => end + 1,
-            None => 0,
+
+        // Hold back an incomplete last line, unless nothing will complete it or it has grown too long.
+        let complete = if at_end || partial.bytes.len() > LINE_MAX {
+            partial.bytes.len()
+        } else {
+            partial.bytes.iter().rposition(|&byte| byte == b'\n').map_or(0, |newline| newline + 1)
         };
         let rest = partial.bytes.split_off(complete);
         let lines = std::mem::replace(&mut partial.bytes, rest);
+
         let mut output_bytes = Vec::with_capacity(lines.len() + self.prefix.len());
         for line in lines.split_inclusive(|&byte| byte == b'\n') {
             let line = line.strip_suffix(b"\n").unwrap_or(line);
@@ -160,6 +167,7 @@ impl LineBuffer {
                 output_bytes.extend_from_slice(units::timestamp(ms).as_bytes());
                 output_bytes.push(b' ');
             }
+
             // Only the first line can have started in an earlier chunk.
             partial.written_ms = written_ms;
             output_bytes.extend_from_slice(self.prefix.as_bytes());

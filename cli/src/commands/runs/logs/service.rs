@@ -26,13 +26,9 @@ pub(crate) async fn follow_service(
     client: &Client,
     service: ServiceView,
 ) -> Result<Exit, Failure> {
-    follow(
-        session,
-        client,
-        &mut Selection { service, index: None },
-        &Logs { follow: true, ..Logs::default() },
-    )
-    .await
+    let mut selection = Selection { service, index: None };
+    let logs = Logs { follow: true, ..Logs::default() };
+    follow(session, client, &mut selection, &logs).await
 }
 
 pub(super) async fn print(
@@ -44,19 +40,22 @@ pub(super) async fn print(
     if logs.follow && selection.service.status() != ServiceStatus::Stopped {
         return follow(session, client, selection, logs).await;
     }
+
     let mut instances: Vec<_> = selection.instances().filter(|instance| instance.attempt.is_some()).collect();
     if instances.is_empty() {
         instances.push(selection.choose()?);
     }
+
     let mut failures = Vec::new();
     for instance in &instances {
         let (printer, query) = reader(session, selection, logs, instance);
         match printer.print(client, query).await {
             Err(failure) if failure.is_silent() => return Err(failure),
-            result => failures
-                .extend(result.err().map(|failure| failure.note(format!("instance {}", instance.name)))),
+            Err(failure) => failures.push(failure.note(format!("instance {}", instance.name))),
+            Ok(()) => {}
         }
     }
+
     if failures.is_empty() {
         return Ok(Exit::Ok);
     }
@@ -73,6 +72,7 @@ async fn follow(
     if selection.index.is_some() {
         selection.choose()?;
     }
+
     let ServiceView { tenant, name, .. } = selection.service.clone();
     // For each run, the last attempt that has been opened or that is not wanted.
     let finished = selection.service.history.iter().map(|instance| (instance.run.clone(), u32::MAX));
@@ -80,23 +80,28 @@ async fn follow(
         .instances()
         .map(|instance| (instance.run.clone(), instance.attempt.unwrap_or(1).saturating_sub(1)));
     let mut opened: BTreeMap<String, u32> = finished.chain(earlier).collect();
+
     let mut streams = FuturesUnordered::new();
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut is_first_pass = true;
     let mut is_stopped = false;
     let mut unreadable = 0;
+
     loop {
         if selection.index.is_none() && selection.service.desired as usize > STREAMS_MAX {
             return Err(Failure::usage(format!("cannot follow more than {STREAMS_MAX} instances"))
                 .help(format!("name one, such as {name}-0, or use `berth search`")));
         }
+
+        // Open a stream for each new attempt. Rebuilding the map drops the runs that are no longer listed.
         let before = std::mem::take(&mut opened);
         let known = selection.service.history.iter().chain(&selection.service.instances);
         for instance in known.filter(|instance| selection.includes(instance)) {
             let done = before.get(&instance.run).copied().unwrap_or(0);
             let latest = instance.attempt.unwrap_or(0);
             opened.insert(instance.run.clone(), done.max(latest));
+
             for previous in done..latest {
                 let (printer, query) = reader(session, selection, logs, instance);
                 let from = if is_first_pass { query.from } else { LogFrom::Beginning };
@@ -106,6 +111,7 @@ async fn follow(
             }
         }
         is_first_pass = false;
+
         tokio::select! {
             Some((name, result)) = streams.next() => match result {
                 Err(failure) if failure.is_silent() => return Err(failure),
@@ -116,13 +122,17 @@ async fn follow(
                 Ok(()) => {}
             },
             _ = ticker.tick(), if !is_stopped => match client.reconnecting().service(&tenant, &name).await {
-                Ok(service) => (is_stopped, selection.service) = (service.status() == ServiceStatus::Stopped, service),
+                Ok(service) => {
+                    is_stopped = service.status() == ServiceStatus::Stopped;
+                    selection.service = service;
+                }
                 Err(Error::NotFound { .. }) => is_stopped = true,
                 Err(error) => return Err(error.into()),
             },
             else => break,
         }
     }
+
     if unreadable > 0 {
         let message = format!("cannot read the logs of {unreadable} of the attempts");
         return Err(Failure::new(Exit::NotFound, Code::LogsUnavailable, message));

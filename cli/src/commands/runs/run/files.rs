@@ -76,10 +76,14 @@ impl Files {
             Files::Ls { attempt_args, path, recursive } => {
                 let task = attempt_args.find(client, &path).await?;
                 let mut files = client.files(&task, &path, FileOptions { recursive, data: false }).await?;
+
                 let mut entries = Vec::new();
                 while let Some(chunk) = files.next().await? {
-                    entries.extend(if let FileItem::Entry(entry) = chunk { Some(entry) } else { None });
+                    if let FileItem::Entry(entry) = chunk {
+                        entries.push(entry);
+                    }
                 }
+
                 let json = || json!({ "files": entries.iter().map(entry_json).collect::<Vec<Value>>() });
                 session.output.data(|| table(&entries), json)?;
             }
@@ -97,6 +101,7 @@ impl Files {
                 let task = attempt_args.find(client, &path).await?;
                 let mut files =
                     client.files(&task, &path, FileOptions { recursive: true, data: true }).await?;
+
                 let mut download = Download::new(&path, to, force);
                 while let Some(chunk) = files.next().await? {
                     match chunk {
@@ -104,6 +109,7 @@ impl Files {
                         FileItem::Data(bytes) => download.write(&bytes)?,
                     }
                 }
+
                 if download.links > 0 {
                     session.output.warn(&format!("skipped {} symlinks", download.links));
                 }
@@ -123,6 +129,7 @@ impl AttemptArgs {
     async fn find(self, client: &Client, path: &str) -> Result<AttemptRef, Failure> {
         let run = self.run.find(client).await?;
         let (task, index) = task_name::resolve(client, &run.id, self.task.as_deref(), self.index).await?;
+
         let task = match task {
             Some(task) => task,
             None if path.trim_start_matches('/').starts_with("run") => {
@@ -155,11 +162,13 @@ impl Download {
     fn start_entry(&mut self, entry: &FileEntry) -> Result<(), Failure> {
         self.open = None;
         let relative: PathBuf = Path::new(&entry.path).components().skip(self.strip_components).collect();
+
         // Prevent path traversal by an untrusted node.
         if relative.components().any(|part| !matches!(part, Component::Normal(_))) {
             let message = format!("the node sent an unsafe path: `{}`", berth_spec::escape(&entry.path));
             return Err(Failure::other(message));
         }
+
         let path = self.to.join(relative);
         match entry.kind() {
             FileKind::Directory => fs::create_dir_all(path)?,
@@ -180,6 +189,7 @@ impl Download {
         let mut options = OpenOptions::new();
         options.write(true).mode(if executable { 0o777 } else { 0o666 });
         let options = if self.force { options.create(true).truncate(true) } else { options.create_new(true) };
+
         options.open(path).map_err(|error| {
             let failure = Failure::cannot_write(path, &error);
             match error.kind() {

@@ -32,13 +32,14 @@ const SETTINGS: &str = "SET ANSI_NULLS, ANSI_PADDING, ANSI_WARNINGS, ARITHABORT,
     QUOTED_IDENTIFIER, XACT_ABORT ON; SET IMPLICIT_TRANSACTIONS, NUMERIC_ROUNDABORT OFF; SET TEXTSIZE 2147483647";
 /// The driver's own counts include the statements of triggers.
 const ROW_COUNT: &str = "SELECT ROWCOUNT_BIG()";
-/// The function reports errors as rows.
+/// Describes the columns of a query. The function reports an error as a row, instead of failing.
 const DESCRIBE: &str = "SELECT name, COALESCE(system_type_name, user_type_name), collation_name, \
     IIF(is_nullable = 0, 1, 0), error_number, error_message \
     FROM sys.dm_exec_describe_first_result_set(@P1, NULL, 0) ORDER BY column_ordinal";
 
 type Client = tiberius::Client<Compat<TcpStream>>;
 
+/// A session over Tabular Data Stream, the protocol of SQL Server.
 pub(super) struct Tds {
     client: RefCell<Client>,
     runtime: Runtime,
@@ -47,6 +48,7 @@ pub(super) struct Tds {
 pub(super) fn connect(connection: &Connection) -> Result<Tds> {
     let setting = |name: &str| connection.settings.get(name).map(String::as_str);
     let endpoint = Endpoint::of(connection, DEFAULT_PORT)?;
+
     let mut config = Config::new();
     config.host(endpoint.host);
     config.port(endpoint.port);
@@ -56,12 +58,14 @@ pub(super) fn connect(connection: &Connection) -> Result<Tds> {
     config.handshake_timeout(None);
     // Publishing a large load takes longer than any fixed limit.
     config.command_timeout(None);
+
     match (setting("tls"), setting("ca")) {
         (Some("disable"), _) => config.encryption(EncryptionLevel::NotSupported),
         (Some("require"), _) => config.trust_cert(),
         (_, Some(ca)) => config.trust_cert_ca_bundle(pem::decode(ca)?),
         (_, None) => {}
     }
+
     let identity =
         setting("client_cert").map(|chain| pem::file(chain, &connection.client_key)).transpose()?;
     if let Some(file) = &identity {
@@ -74,6 +78,7 @@ pub(super) fn connect(connection: &Connection) -> Result<Tds> {
         let login = tokio::time::timeout(LOGIN_TIMEOUT, log_in(config, &endpoint)).await;
         login.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
     });
+
     let session = Tds { client: RefCell::new(client.map_err(failure)?), runtime };
     session.execute(SETTINGS)?;
     Ok(session)
@@ -146,21 +151,28 @@ async fn last_result(mut response: QueryStream<'_>) -> Result<Option<Executed>> 
             (QueryItem::Row(row), Some(Executed { rows, only_row, .. })) => {
                 *rows += 1;
                 only_row.clear();
-                for (column, value) in row.cells().filter(|_| *rows == 1) {
+                if *rows > 1 {
+                    continue;
+                }
+
+                for (column, value) in row.cells() {
                     only_row.push((column.name().to_owned(), to_text(value)?.unwrap_or_default()));
                 }
             }
+            // Metadata starts a new result set.
             _ => result = Some(Executed::default()),
         }
     }
     Ok(result)
 }
 
-/// Returns `None` for NULL. A transfer selects only the types up to `Binary`.
+/// Returns `None` for NULL. The types after `Binary` occur only in `sql` tasks, because a transfer has the server
+/// convert them to text.
 fn to_text(value: &ColumnData<'_>) -> Result<Option<String>> {
     let valid = |text: Option<Option<String>>| {
         text.map(|text| text.ok_or_else(|| unexpected("an invalid time"))).transpose()
     };
+
     Ok(match value {
         ColumnData::Bit(value) => value.map(|value| u8::from(value).to_string()),
         ColumnData::U8(value) => value.map(|value| value.to_string()),
@@ -179,13 +191,14 @@ fn to_text(value: &ColumnData<'_>) -> Result<Option<String>> {
         ColumnData::Date(date) => valid(date.map(format_date))?,
         ColumnData::Time(time) => valid(time.map(format_time))?,
         ColumnData::DateTime2(moment) => valid(moment.map(format_timestamp))?,
-        // It is sent in UTC.
+        // The server sends the time in UTC, so its offset can be ignored.
         ColumnData::DateTimeOffset(moment) => {
             valid(moment.map(|moment| Some(format_timestamp(moment.datetime2())? + text::UTC)))?
         }
         // Its time of day is in 300ths of a second.
         ColumnData::DateTime(moment) => valid(moment.map(|moment| {
-            format_since_1900(moment.days().into(), (i64::from(moment.seconds_fragments()) * 10 + 1) / 3)
+            let millis = (i64::from(moment.seconds_fragments()) * 10 + 1) / 3;
+            format_since_1900(moment.days().into(), millis)
         }))?,
         // Despite the method's name, its time of day is in minutes.
         ColumnData::SmallDateTime(moment) => valid(moment.map(|moment| {
@@ -262,8 +275,10 @@ impl Session for Tds {
         if let Some(returned) = returned {
             return Ok(returned);
         }
-        // Appended to the statement, this could become a part of a procedure that it creates.
-        Ok(Executed { rows: affected_rows(|emit| self.batch(ROW_COUNT, emit))?, ..Executed::default() })
+
+        // The count needs a batch of its own. Appended to `CREATE PROCEDURE`, it would become a part of the procedure.
+        let rows = affected_rows(|emit| self.batch(ROW_COUNT, emit))?;
+        Ok(Executed { rows, ..Executed::default() })
     }
 
     fn begin(&self) -> Result<()> {
@@ -296,6 +311,7 @@ fn failure(error: DriverError) -> Error {
         }
         other => other.to_string(),
     };
+
     Error::new(
         ErrorKind::Unavailable,
         format!("{cause}; check the server, and the connection's `endpoint`, `tls` and `ca`"),

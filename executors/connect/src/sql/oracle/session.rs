@@ -23,6 +23,7 @@ const SETTINGS: &str = "ALTER SESSION SET TIME_ZONE = '+00:00' NLS_CALENDAR = 'G
     NLS_NUMERIC_CHARACTERS = '.,' NLS_COMP = BINARY NLS_SORT = BINARY";
 const CHECK_ENDPOINT: &str = "check the server, and the connection's `endpoint`, `tls` and `ca`";
 
+/// A session over Oracle Net, the database's network protocol.
 pub(super) struct Net {
     connection: oracledb::Connection,
     /// The driver never commits by itself.
@@ -36,6 +37,7 @@ pub(super) fn connect(connection: &Connection) -> Result<Net> {
     if !is_service || ServerName::try_from(host).is_err() {
         return Err(Error::invalid("invalid `endpoint`; use HOST:PORT/SERVICE"));
     }
+
     let protocol = match connection.settings.get("tls").map(String::as_str) {
         Some("disable") => "tcp",
         Some("require") => {
@@ -45,10 +47,12 @@ pub(super) fn connect(connection: &Connection) -> Result<Net> {
         }
         _ => "tcps",
     };
+
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let config = Config::default().set_credentials(user, &connection.secret);
     let mut config =
         config.set_connect_string(&format!("{protocol}://{host}:{port}/{service}")).map_err(failure)?;
+
     let wallet = wallet(connection)?;
     if let Some(dir) = &wallet {
         config = config.set_wallet_location(dir.path().to_string_lossy());
@@ -61,6 +65,7 @@ pub(super) fn connect(connection: &Connection) -> Result<Net> {
         let cause = if error == RecvTimeoutError::Timeout { "timed out" } else { "failed in the driver" };
         Error::new(ErrorKind::Unavailable, format!("the login {cause}; {CHECK_ENDPOINT}"))
     })?;
+
     let session = Net { connection: connected.map_err(failure)?, in_transaction: Cell::new(false) };
     session.execute(SETTINGS)?;
     Ok(session)
@@ -81,6 +86,7 @@ fn wallet(Connection { settings, client_key, .. }: &Connection) -> Result<Option
             return Err(Error::invalid("Oracle's driver cannot use both `ca` and `client_cert`; remove one"));
         }
     };
+
     let dir = TempDir::new().map_err(disk_failure)?;
     file.persist(dir.path().join("ewallet.pem")).map_err(|error| disk_failure(error.error))?;
     Ok(Some(dir))
@@ -90,8 +96,12 @@ impl Net {
     /// Ends the transaction that a statement has started, unless it belongs to a longer one.
     fn settle<T>(&self, result: Result<T, oracledb::Error>) -> Result<T> {
         if !self.in_transaction.get() {
-            // A batch that fails leaves the rows before the bad one.
-            if result.is_ok() { self.commit() } else { self.roll_back() }?;
+            if result.is_ok() {
+                self.commit()?;
+            } else {
+                // A batch that fails leaves the rows before the bad one.
+                self.roll_back()?;
+            }
         }
         result.map_err(failure)
     }
@@ -118,7 +128,7 @@ fn to_text(row: &mut oracledb::Row, index: usize) -> Result<Option<String>, orac
         oracledb::DB_TYPE_RAW | oracledb::DB_TYPE_LONG_RAW => {
             row.take::<Option<Vec<u8>>>(index)?.map(|bytes| text::format_bytes(&bytes))
         }
-        // Only for a user's statement.
+        // Only the statements of `sql` tasks return these types.
         oracledb::DB_TYPE_DATE | oracledb::DB_TYPE_TIMESTAMP => {
             row.take::<Option<OracleTimestamp>>(index)?.map(|at| {
                 let date = format!("{:04}-{:02}-{:02}", at.year(), at.month(), at.day());
@@ -177,6 +187,7 @@ impl Session for Net {
             .statement(sql)
             .and_then(|builder| builder.exclude_from_cache().fetch_lobs().build());
         let cursor = statement.and_then(|statement| statement.query(&[])).map_err(failure)?;
+
         let describe = |column: &Metadata| {
             let is_required = u8::from(!column.nullable()).to_string();
             vec![Some(column.name().to_owned()), Some(type_name(column)), None, Some(is_required)]
@@ -193,21 +204,27 @@ impl Session for Net {
                 "Oracle cannot run it inside a transaction; set `transaction: false`",
             ));
         }
+
         let mut executed = Executed::default();
         if !statement.is_query() {
             executed.rows = self.settle(statement.execute(&bind(parameters)))?.rows_affected();
             // This reports a procedure that was created, but does not compile.
-            executed
-                .warnings
-                .extend(self.connection.last_warning().map_err(failure)?.filter(|_| statement.is_ddl()));
+            let warning = self.connection.last_warning().map_err(failure)?;
+            if statement.is_ddl() {
+                executed.warnings.extend(warning);
+            }
             return Ok(executed);
         }
+
         let mut last = None;
         for row in statement.query(&bind(parameters)).map_err(failure)? {
             last = Some(row.map_err(failure)?);
             executed.rows += 1;
         }
-        if let Some(mut row) = last.filter(|_| executed.rows == 1) {
+
+        if let Some(mut row) = last
+            && executed.rows == 1
+        {
             for index in 0..row.columns().len() {
                 let value = to_text(&mut row, index).map_err(failure)?.unwrap_or_default();
                 executed.only_row.push((catalog::column_name::<Oracle>(row.columns()[index].name()), value));

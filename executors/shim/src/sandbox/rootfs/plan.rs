@@ -152,10 +152,13 @@ impl Plan {
     /// Mounts the writable host directories. Their files outlive the run, whose UID is temporary, so they are
     /// stored under the tenant's UID and ID-mapped to the task's user if the file system supports that.
     pub(super) fn bind_writable_paths(&mut self, sandbox: &SandboxSpec) -> io::Result<()> {
+        if sandbox.writable_paths.is_empty() {
+            return Ok(());
+        }
+
+        let users = sandbox.writable_paths_owner.zip(sandbox.user);
         let mapping =
-            sandbox.writable_paths_owner.zip(sandbox.user).filter(|_| !sandbox.writable_paths.is_empty());
-        let mapping =
-            mapping.and_then(|(owner, user)| UserNamespace::exchanging(owner, Owner::both(user)).ok());
+            users.and_then(|(owner, user)| UserNamespace::exchanging(owner, Owner::both(user)).ok());
         for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
             self.dir(path)?;
             match mapping.as_ref().map(|mapping| DetachedMount::mapped(path, mapping)) {

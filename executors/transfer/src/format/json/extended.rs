@@ -22,7 +22,11 @@ pub(crate) fn plain(text: &str) -> Cow<'_, str> {
 fn unwrap(text: &str) -> Option<String> {
     text.strip_prefix('{')?.trim_start().strip_prefix("\"$")?;
     let Ok(Value::Object(object)) = serde_json::from_str(text) else { return None };
-    let (name, value) = object.iter().next().filter(|_| object.len() == 1)?;
+    if object.len() != 1 {
+        return None;
+    }
+
+    let (name, value) = object.iter().next()?;
     match (name.as_str(), value) {
         ("$oid" | "$uuid" | "$date", Value::String(_)) => Some(value.to_string()),
         ("$date", _) => {

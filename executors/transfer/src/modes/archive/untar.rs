@@ -22,10 +22,12 @@ pub(super) fn is_header(block: &[u8]) -> bool {
     if block.len() != BLOCK_SIZE {
         return false;
     }
+
     let mut header = Header::from_byte_slice(block).clone();
     let stored = header.cksum().ok();
     header.set_cksum();
-    header.as_ustar().is_some() || stored == header.cksum().ok() || block.iter().all(|byte| *byte == 0)
+    let has_valid_checksum = stored == header.cksum().ok();
+    header.as_ustar().is_some() || has_valid_checksum || block.iter().all(|byte| *byte == 0)
 }
 
 /// Adds all entries of an uncompressed archive to `contents`.
@@ -36,6 +38,7 @@ pub(super) fn read(mut from: impl Read, contents: &mut Contents) -> Result<(), E
         add(&mut entry.map_err(corrupt)?, &budget, contents)?;
         budget.set(MAX_HEADER_BYTES);
     }
+
     // Read to the end, where a compressed stream has its checksum.
     let mut rest = from.take(contents.bytes_left);
     let mut block = [0; BLOCK_SIZE];
@@ -46,6 +49,7 @@ pub(super) fn read(mut from: impl Read, contents: &mut Contents) -> Result<(), E
             ));
         }
     }
+
     if rest.limit() == 0 { Err(rejected("too much padding follows the end of the archive")) } else { Ok(()) }
 }
 
@@ -62,6 +66,7 @@ impl<R: Read> Read for Guard<'_, R> {
         if count == 0 && !into.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let left = self.budget.get().checked_sub(count as u64);
         self.budget.set(left.ok_or_else(|| io::Error::other("a header is too large"))?);
         Ok(count)
@@ -77,28 +82,31 @@ fn add(
     let name = entry.path_bytes().into_owned();
     let pax =
         Pax::of(entry).ok_or_else(|| entry_error(&name, "has an extended header that cannot be parsed"))?;
+
     // The size of the content is limited when it is stored.
     budget.set(u64::MAX);
     let name = pax.sparse_name.clone().unwrap_or(name);
     if pax.has_attributes {
         contents.report.altered(display(&name), "its extended attributes or ACL were not kept");
     }
+
     // A time before 1970 is stored in two's complement.
     let seconds =
         entry.header().mtime().ok().and_then(|time| Timestamp::from_second(time.cast_signed()).ok());
     let mode = entry.header().mode().ok().map(|mode| mode & 0o7777);
     let attributes = Attributes { mode, modified: pax.modified.or(seconds) };
+
     let target = entry.link_name_bytes().unwrap_or_default().into_owned();
     let content = match entry_type {
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse if !name.ends_with(b"/") => {
-            return if pax.is_sparse {
-                let file = Sparse::open(entry, pax);
-                let mut file =
-                    file.ok_or_else(|| entry_error(&name, "is a sparse file whose map is not supported"))?;
-                contents.add_file(&name, attributes, &mut file).map(drop)
-            } else {
-                contents.add_file(&name, attributes, entry).map(drop)
+            if !pax.is_sparse {
+                return contents.add_file(&name, attributes, entry).map(drop);
+            }
+
+            let Some(mut file) = Sparse::open(entry, pax) else {
+                return Err(entry_error(&name, "is a sparse file whose map is not supported"));
             };
+            return contents.add_file(&name, attributes, &mut file).map(drop);
         }
         EntryType::Link => return contents.add_hard_link(&name, &target),
         EntryType::XGlobalHeader => return Ok(()),
@@ -147,6 +155,7 @@ impl Pax {
             let number = || record.value().ok()?.parse::<u64>().ok();
             pax.is_sparse |= key.starts_with("GNU.sparse.");
             pax.has_attributes |= key.contains(".xattr.") || key.contains(".acl.");
+
             match &*key {
                 "mtime" => {
                     let since_epoch: SignedDuration =
@@ -191,11 +200,13 @@ impl<R: Read> Sparse<R> {
             _ => return None,
         };
         let (regions, []) = map.as_chunks::<2>() else { return None };
+
         let mut boundaries = Vec::with_capacity(map.len() + 1);
         for [offset, length] in regions {
             boundaries.extend([*offset, offset.checked_add(*length)?]);
         }
         boundaries.push(pax.sparse_size?);
+
         let is_valid = boundaries.is_sorted();
         boundaries.reverse();
         is_valid.then_some(Sparse { from, boundaries, is_in_hole: true, position: 0 })
@@ -207,6 +218,7 @@ impl<R: Read> Read for Sparse<R> {
         while self.boundaries.pop_if(|end| *end == self.position).is_some() {
             self.is_in_hole = !self.is_in_hole;
         }
+
         let Some(end) = self.boundaries.last() else {
             let is_complete = self.from.read(&mut [0])? == 0;
             return if is_complete {
@@ -215,6 +227,7 @@ impl<R: Read> Read for Sparse<R> {
                 Err(io::Error::other("a sparse file has more data than its map"))
             };
         };
+
         let count = usize::try_from(end - self.position).unwrap_or(usize::MAX).min(into.len());
         if self.is_in_hole {
             into[..count].fill(0)
@@ -239,10 +252,13 @@ fn read_map(from: &mut impl Read) -> Option<Vec<u64>> {
                 number = number.checked_mul(10)?.checked_add(char::from(byte).to_digit(10)?.into())?;
                 continue;
             }
+
             numbers.push(std::mem::take(&mut number));
-            if numbers[0].checked_mul(2).filter(|count| *count <= MAX_MAP_NUMBERS)?
-                == numbers.len() as u64 - 1
-            {
+            let expected = numbers[0].checked_mul(2)?;
+            if expected > MAX_MAP_NUMBERS {
+                return None;
+            }
+            if expected == numbers.len() as u64 - 1 {
                 return Some(numbers.split_off(1));
             }
         }

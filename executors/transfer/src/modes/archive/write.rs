@@ -19,7 +19,7 @@ use super::{rejected, temp_error};
 use crate::error::Error;
 use crate::format::compression;
 use crate::report::Report;
-use crate::store::files::Files;
+use crate::store::files::local::Files;
 use crate::store::{Entries, Entry, EntryKind, Prune, Source, sort};
 
 const DEFAULT_MODE: u32 = 0o644;

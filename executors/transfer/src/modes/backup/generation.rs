@@ -37,8 +37,12 @@ pub(super) fn name(time: Timestamp, id: &str) -> String {
 /// Returns the time in the name of a generation, or `None` if `name` is something else.
 pub(super) fn time_of(name: &str) -> Option<Timestamp> {
     let (time, id) = name.rsplit_once('-')?;
+    if !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+
     let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
-    TimeZone::UTC.to_timestamp(time).ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    TimeZone::UTC.to_timestamp(time).ok()
 }
 
 /// Returns `true` if `time_ms` was in the future when the backup `observer` started.
@@ -85,6 +89,7 @@ impl Selector {
         if time_of(text).is_some() {
             return Ok(Selector::Name(text.to_owned()));
         }
+
         end_of(text).map(Selector::Before).ok_or_else(|| {
             let remedy =
                 "use latest, the name of a generation, or a time such as 2026-01-31 or 2026-01-31T18:00";
@@ -114,10 +119,12 @@ impl Selector {
             let time = Timestamp::from_millisecond(trailer.finished_ms).unwrap_or(Timestamp::MAX);
             format!("generation {name} has data that was read after the requested time, until {time:.0}")
         };
+
         let mut caveats = Vec::new();
         if self.is_read_late(selected) {
             caveats.push(read_late(selected));
         }
+
         let newest = generations.iter().rfind(|other| self.matches(other));
         if let Some(newest) = newest.filter(|newest| newest.name != selected.name) {
             let reason = if newest.trailer.complete {
@@ -127,8 +134,9 @@ impl Selector {
             };
             caveats.push(format!("{reason}; restore it by its name"));
         }
+
         let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
-        if let Some(other) = find_foreign(generations, &selected.trailer.source).filter(|_| is_ambiguous) {
+        if is_ambiguous && let Some(other) = find_foreign(generations, &selected.trailer.source) {
             caveats.push(format!("generation {} is from another source; restore it by its name", other.name));
         }
         caveats
@@ -163,6 +171,8 @@ fn end_of(text: &str) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<Timestamp>() {
         return time.checked_add(1.millisecond()).ok();
     }
+
+    // The length tells how much of `2026-01-31T18:00:00` is given.
     let period = match text.len() {
         4 => 1.year(),
         7 => 1.month(),
@@ -172,6 +182,7 @@ fn end_of(text: &str) -> Option<Timestamp> {
         19 => 1.second(),
         _ => return None,
     };
+
     let start: DateTime = format!("{text}{}", &YEAR_START[text.len()..]).parse().ok()?;
     TimeZone::UTC.to_timestamp(start.checked_add(period).ok()?).ok()
 }
@@ -183,10 +194,12 @@ fn end_of(text: &str) -> Option<Timestamp> {
 /// `own`, the name of the generation that was just written, always stays, and so do those of other sources.
 pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str) -> Vec<&'a Generation> {
     let Some(own) = generations.iter().find(|generation| generation.name == own) else { return Vec::new() };
-    // The source of a damaged generation is unknown.
+
+    // The source of a damaged generation is unknown, so it expires only if no other source uses this location.
     let is_shared = find_foreign(generations, &own.trailer.source).is_some();
     let has_own_source =
         |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.source == own.trailer.source };
+
     let mut kept_runs = HashSet::new();
     let mut expired = Vec::new();
     // Once enough complete generations exist, nothing older than the last of them is of use.
@@ -197,13 +210,18 @@ pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str)
             if generation.trailer.complete != complete || !has_own_source(generation) {
                 continue;
             }
+
             let run = &generation.trailer.run;
             if kept < retain && position >= horizon && kept_runs.insert(run) {
                 kept += 1;
                 if kept == retain {
                     horizon = position;
                 }
-            } else if generation.name != own.name && !(complete && kept_runs.contains(run)) {
+                continue;
+            }
+
+            let is_attempt_of_kept_run = complete && kept_runs.contains(run);
+            if generation.name != own.name && !is_attempt_of_kept_run {
                 expired.push(generation);
             }
         }

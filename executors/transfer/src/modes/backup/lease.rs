@@ -72,7 +72,9 @@ impl Lease {
             scope.spawn(move || {
                 while stopped.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     // The holder checks its lease before it relies on it.
-                    let _ = lease.renew();
+                    if let Err(error) = lease.renew() {
+                        tracing::debug!(kind = ?error.kind, "cannot renew the backup's lease");
+                    }
                 }
             });
             operation(lease)
@@ -136,9 +138,14 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        for file in self.files().unwrap_or_default().iter().filter(|file| lease_of(file) == self.name) {
-            // A lease that cannot be deleted expires.
-            let _ = self.directory.remove(file);
+        // A lease that cannot be deleted expires.
+        let files = self
+            .files()
+            .inspect_err(|error| tracing::debug!(kind = ?error.kind, "cannot list the backup's leases"));
+        for file in files.unwrap_or_default().iter().filter(|file| lease_of(file) == self.name) {
+            if let Err(error) = self.directory.remove(file) {
+                tracing::debug!(kind = ?error.kind, "cannot delete the backup's lease");
+            }
         }
     }
 }

@@ -57,7 +57,11 @@ impl Repository {
     /// Creates the directories, if the store has any.
     pub(super) fn create(&self) -> Result<(), Error> {
         let sink = location::open(&self.spec)?.sink;
-        for name in [OBJECTS, GENERATIONS, LEASES].iter().filter(|_| sink.capabilities().directories) {
+        if !sink.capabilities().directories {
+            return Ok(());
+        }
+
+        for name in [OBJECTS, GENERATIONS, LEASES] {
             let entry = Entry::at(name.as_bytes().to_vec());
             sink.create(&Entry { kind: EntryKind::Directory, mode: Some(DIRECTORY_MODE), ..entry })?;
         }

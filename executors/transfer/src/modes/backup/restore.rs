@@ -169,8 +169,11 @@ impl Source for Snapshot {
             _ => error,
         };
         while !buffer.is_empty() {
-            let piece = piece_of(file, offset / PIECE_SIZE).filter(|_| offset < file.size);
-            let Some(piece) = piece else { return Ok(None) };
+            if offset >= file.size {
+                return Ok(None);
+            }
+
+            let Some(piece) = piece_of(file, offset / PIECE_SIZE) else { return Ok(None) };
             let [start, length] = [offset % PIECE_SIZE, piece.length]
                 .map(|bytes| usize::try_from(bytes).expect("a piece fits in memory"));
             let (part, rest) = buffer.split_at_mut(buffer.len().min(length - start));

@@ -5,7 +5,7 @@ use super::mapping::Purpose;
 use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::spec::options::RowsMode;
-use crate::store::connector::Batch;
+use crate::store::rows::connector::Batch;
 use crate::table::Deletions;
 use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;

@@ -33,11 +33,15 @@ pub(super) fn recall(
     if present.iter().all(|column| column.field.is_none()) {
         return Ok(Vec::new());
     }
+
+    // Find the destination's columns that no current document has a field for.
     let transforms = &spec.options.transforms;
     let is_missing = |name: &str| column::find(present, name, destination.ignores_case()).is_none();
     let mut unwritten =
         column::names(&transform::source_columns(transforms, layout.columns(), destination.ignores_case()));
     unwritten.retain(|name| layout.has_schema() && is_missing(name));
+
+    // If the spec names such a column in `types` or `drop`, it is known to belong to this transfer.
     let is_declared = |name: &mut String| {
         let is_dropped =
             transforms.drop.contains(name) && column::find(layout.columns(), name, false).is_some();
@@ -52,8 +56,10 @@ pub(super) fn recall(
         warn_of_kept(spec, &unwritten, "this account cannot record whether earlier loads had it");
         return Ok(known);
     };
+
     let (source, series) = identify(spec);
     let entries = checkpoint.all::<Fields>()?;
+
     // The next file of a series has no new fields. One that has may be another feed, as in `vendor2.json`.
     let continues = |fields: &Fields| {
         fields.series == series && present.iter().all(|column| fields.names.contains(&column.name))
@@ -66,6 +72,7 @@ pub(super) fn recall(
             .max_by_key(|(_, fields)| (fields.loaded, fields.names.len()))
     };
     let own = same.or_else(closest);
+
     let id = if let Some((id, Fields { names, .. })) = own {
         let is_absent = |name: &&String| column::find(present, name, destination.ignores_case()).is_none();
         known.extend(names.iter().filter(is_absent).filter(|name| !transforms.produces(name)).cloned());
@@ -74,11 +81,13 @@ pub(super) fn recall(
         checkpoint.make_room(MAX_TRANSFERS, |fields: &Fields| fields.loaded)?;
         checkpoint::id(&(&source, column::names(present)))
     };
+
     // An unrelated source is mentioned once. Within a series, the doubt remains until the spec settles it.
     let others = entries.iter().filter(|(_, other)| own.is_none() || other.series == series);
     let was_written = |name: &String| others.clone().any(|(_, other)| other.names.contains(name));
     unwritten.retain(|name| !known.contains(name) && was_written(name));
     warn_of_kept(spec, &unwritten, "only another source has written it");
+
     let names = column::names(present).into_iter().chain(known.iter().cloned()).take(MAX_NAMES).collect();
     // Rounding the time keeps most loads from changing the record.
     let loaded = Timestamp::now().as_second() / SECONDS_PER_DAY;
@@ -94,7 +103,10 @@ pub(super) fn store(
 ) -> Result<(), Error> {
     let mut checkpoint = Checkpoint::read(destination, None)?;
     checkpoint.clear::<Fields>();
-    recalled.all::<Fields>()?.iter().for_each(|(id, fields)| checkpoint.put(id, fields));
+    for (id, fields) in &recalled.all::<Fields>()? {
+        checkpoint.put(id, fields);
+    }
+
     let update = checkpoint.into_update();
     if update.next != update.previous
         && let Err(error) = destination.commit(Some(update))
@@ -120,8 +132,13 @@ fn read_if_permitted(
     }
 }
 
+/// Warns that a merge leaves the old values in these columns.
 fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
-    for name in fields.iter().filter(|_| spec.options.rows == RowsMode::Merge) {
+    if spec.options.rows != RowsMode::Merge {
+        return;
+    }
+
+    for name in fields {
         spec.report.warn(format_args!(
             "`{name}` keeps its values, because no document has this field and {cause}; name it in `types` to clear it, or in `drop`"
         ));
@@ -131,11 +148,18 @@ fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
 /// Returns the IDs of the source and of its series: its task, or else its location without dates and sequence numbers.
 fn identify(spec: &TransferSpec) -> (String, String) {
     let from = spec.staged_from.as_ref().unwrap_or(&spec.from);
-    let path = std::fs::canonicalize(from).ok().filter(|_| Store::of(from) == Some(Store::Disk));
-    let from = path.map_or_else(|| location::masked(from), |path| path.display().to_string());
+    let from = if Store::of(from) == Some(Store::Disk)
+        && let Ok(path) = std::fs::canonicalize(from)
+    {
+        path.display().to_string()
+    } else {
+        location::masked(from)
+    };
+
     // A filter selects documents, whereas a pipeline can also select their fields.
     let pipeline = spec.options.query.as_deref().filter(|query| query.trim_start().starts_with('['));
     let pipeline = pipeline.unwrap_or_default();
+
     let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
     let name = if location::is_table(&from) { from.clone() } else { without_digits(&from) };
     let series = task::task_key().unwrap_or_else(|| format!("{name}\n{}", without_digits(pipeline)));

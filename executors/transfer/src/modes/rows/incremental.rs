@@ -17,11 +17,10 @@ use super::load::Load;
 use super::source::RowSource;
 use super::transform::Mask;
 use crate::copy::Summary;
-use crate::table::checkpoint::{self, Checkpoint, Watermark};
-
 use crate::error::Error;
 use crate::spec::options::{Lookback, Options, Verify};
 use crate::spec::{Connection, TransferSpec};
+use crate::table::checkpoint::{self, Checkpoint, Watermark};
 use crate::table::column::{Column, Kind};
 use crate::table::rows::Row;
 use crate::table::value::number::Decimal;
@@ -49,7 +48,7 @@ pub(super) struct Window {
     newest: Option<i128>,
     /// The highest position below `newest`.
     second: Option<i128>,
-    /// Number of rows at each of the highest positions. Those that every load reads are at the maximum.
+    /// Number of rows at each of the highest positions. Rows with NULL, which every load reads, are at `i128::MAX`.
     recent: BTreeMap<i128, u64>,
 }
 
@@ -67,6 +66,7 @@ impl Window {
         if !kind.is_number() && !kind.is_time() && kind != Kind::Date {
             return Err(invalid("it is not a date, timestamp or number; convert it in a `query`"));
         }
+
         let lookback = match (options.lookback, kind.is_number()) {
             (None, true) => NUMBER_LOOKBACK,
             (None, false) if kind == Kind::Date => DATE_LOOKBACK,
@@ -81,6 +81,7 @@ impl Window {
                 return Err(invalid("it is a time, so `lookback` needs a unit, as in 10m or 3d"));
             }
         };
+
         Ok(Some(Window {
             index,
             kind,
@@ -100,7 +101,8 @@ impl Window {
 
     /// Starts a read at this time on the source's clock, and returns the lowest value to read.
     pub(super) fn start(&mut self, now: Clock) -> Option<String> {
-        (self.newest, self.second) = (None, None);
+        self.newest = None;
+        self.second = None;
         self.recent.clear();
         self.limit = match self.kind {
             kind if kind.is_number() => i128::MAX,
@@ -112,7 +114,7 @@ impl Window {
     }
 
     fn bound(&self) -> Option<String> {
-        // A fraction was cut off, which raises a negative number.
+        // Truncating the fraction of a negative watermark has raised it, so start one lower.
         let rounding = i128::from(matches!(self.kind, Kind::Decimal(_) | Kind::Float(_)));
         self.format(self.previous?.saturating_sub(self.lookback + rounding))
     }
@@ -122,17 +124,21 @@ impl Window {
         self.previous.is_some()
     }
 
+    /// Records the position of a row that was read.
     pub(super) fn observe(&mut self, row: &Row) {
         let position = row[self.index].as_deref().and_then(|text| self.parse(text));
         let floor = self.second.map_or(i128::MIN, |second| second.saturating_sub(self.lookback));
-        if let Some(position) =
-            position.or(row[self.index].is_none().then_some(i128::MAX)).filter(|position| *position >= floor)
+        let counted_at = if row[self.index].is_none() { Some(i128::MAX) } else { position };
+        if let Some(position) = counted_at
+            && position >= floor
         {
             *self.recent.entry(position).or_default() += 1;
         }
         if self.recent.len() > MAX_RECENT || self.recent.keys().next().is_some_and(|lowest| *lowest < floor) {
             self.recent.pop_first();
         }
+
+        // A value in the future must not become the watermark.
         let position = position.filter(|position| *position <= self.limit);
         if position != self.newest {
             self.second = self.second.max(position.min(self.newest));
@@ -147,7 +153,10 @@ impl Window {
             let threshold = other.saturating_add(NUMBER_LOOKBACK.max(*other));
             self.kind.is_number() && *other > 0 && self.newest > Some(threshold)
         };
-        let position = self.second.or(self.previous).filter(is_far_below).or(self.newest);
+        let position = match self.second.or(self.previous) {
+            Some(runner_up) if is_far_below(&runner_up) => Some(runner_up),
+            _ => self.newest,
+        };
         position.and_then(|position| self.format(position)).unwrap_or_default()
     }
 
@@ -188,6 +197,7 @@ pub(super) fn load_id(spec: &TransferSpec) -> Result<String, Error> {
     let (scheme, rest) = spec.from.split_once("://").unwrap_or_default();
     let connection = Connection::read(&spec.dir, rest.split('/').next().unwrap_or_default(), scheme)?;
     let source = (&spec.from, connection.require("endpoint").ok(), query, newer_by, row_security);
+
     let key = Mask::load(spec)?.map(|mask| mask.hash(&spec.from));
     // The values of `add` are left out, because they often name the run.
     let values = (
@@ -222,16 +232,24 @@ impl<'a> Increment<'a> {
     ) -> Result<Increment<'a>, Error> {
         let options = &spec.options;
         let stored = checkpoint.all::<Watermark>()?;
+
         // The size of a log says nothing, because its records expire and an update adds one.
         let is_log = options.data_stream || Store::of(&spec.to) == Some(Store::Kafka);
-        let count = || if stored.is_empty() { Ok(0) } else { destination.count() };
-        let rows_before = (options.verify != Verify::None && !is_log).then(count).transpose()?;
-        // The lost rows may be those of any source.
-        if rows_before
-            .is_some_and(|rows| stored.iter().any(|(_, watermark)| rows < watermark.destination_rows))
+        let rows_before = if options.verify == Verify::None || is_log {
+            None
+        } else if stored.is_empty() {
+            Some(0)
+        } else {
+            Some(destination.count()?)
+        };
+
+        // If the destination has shrunk, the lost rows may be those of any source, so no watermark can be trusted.
+        if let Some(rows) = rows_before
+            && stored.iter().any(|(_, watermark)| rows < watermark.destination_rows)
         {
             checkpoint.clear::<Watermark>();
         }
+
         let id = load_id(spec)?;
         let previous = checkpoint.get::<Watermark>(&id)?.filter(|watermark| !watermark.value.is_empty());
         let next = Watermark { source: spec.from.clone(), ..Watermark::default() };
@@ -249,13 +267,19 @@ impl<'a> Increment<'a> {
 
     /// Returns a bound for all rows that will be read. It is needed before the source's columns are known.
     pub(super) fn since(&self) -> Option<Since> {
-        let watermark = &self.previous.as_ref().filter(|_| self.options.verify != Verify::ReadBack)?.value;
+        // Reading back compares all rows.
+        if self.options.verify == Verify::ReadBack {
+            return None;
+        }
+
+        let watermark = &self.previous.as_ref()?.value;
         let kind = match Moment::parse(watermark) {
             None => Kind::Decimal(None),
             Some(moment) if moment.has_offset() => Kind::TimestampTz(9),
             Some(_) if watermark.contains(':') => Kind::DateTime(9),
             Some(_) => Kind::Date,
         };
+
         let column = self.options.newer_by.clone()?;
         let mut window = Window::new(self.options, &[Column { kind, ..Column::text(&column) }]).ok()??;
         window.resume(Some(watermark));
@@ -272,15 +296,21 @@ impl<'a> Increment<'a> {
         // documents, however, the columns only describe the documents at hand.
         let has_schema = destination.layout()?.has_schema();
         let columns = load.mapping.columns();
-        let lasting = columns.iter().filter(|_| has_schema || !load.source.has_fields());
-        let types: BTreeMap<_, _> = lasting.map(|column| (&column.name, &column.native_type)).collect();
+        let mut types = BTreeMap::new();
+        if has_schema || !load.source.has_fields() {
+            for column in columns.iter() {
+                types.insert(&column.name, &column.native_type);
+            }
+        }
         self.next.columns = checkpoint::id(&types);
+
         if let Some((previous, window)) = self.previous.as_ref().zip(load.source.window.as_mut()) {
             window.resume(Some(&previous.value));
             if previous.columns != self.next.columns || !window.is_partial() {
                 return Ok(false);
             }
         }
+
         if self.options.verify != Verify::None {
             self.next.source_rows = load.source.count()?;
         }
@@ -300,18 +330,21 @@ impl<'a> Increment<'a> {
         let source_rows = next.source_rows;
         let rejected = summary.rejected_rows;
         let read = summary.rows.unwrap_or_default() + rejected;
+
         next.incarnation = checkpoint::incarnation(destination)?;
         next.value = if rejected == 0 {
             window.watermark()
         } else {
             previous.as_ref().map(|previous| previous.value.clone()).unwrap_or_default()
         };
+
         let mut added = read;
         if let Some(before) = self.rows_before {
             destination.expose(self.options.rows)?;
             next.destination_rows = destination.count()?;
             added = next.destination_rows.saturating_sub(before);
         }
+
         if self.options.verify != Verify::None {
             // Without a snapshot, the load may have read some of the rows that arrived after the first count.
             let seen = previous
@@ -322,16 +355,18 @@ impl<'a> Increment<'a> {
             // The next load counts the rejected rows as new, so that they cannot hide as many late rows.
             next.source_rows = seen.saturating_sub(rejected);
         }
+
         let Some(previous) = previous else { return Ok(None) };
-        Ok(if window.has_regressed() {
-            Some("the source no longer has its newest rows")
-        } else if source_rows.saturating_sub(read) > previous.old_rows
-            || source_rows.saturating_sub(previous.source_rows) > added + rejected
-        {
-            Some("the source has new rows that are older than the lookback")
-        } else {
-            None
-        })
+        if window.has_regressed() {
+            return Ok(Some("the source no longer has its newest rows"));
+        }
+
+        let passed_over = source_rows.saturating_sub(read);
+        let source_growth = source_rows.saturating_sub(previous.source_rows);
+        if passed_over > previous.old_rows || source_growth > added + rejected {
+            return Ok(Some("the source has new rows that are older than the lookback"));
+        }
+        Ok(None)
     }
 
     pub(super) fn save(&self, checkpoint: &mut Checkpoint) {

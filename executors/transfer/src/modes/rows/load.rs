@@ -24,7 +24,7 @@ use crate::store::Source;
 use crate::table::checkpoint::{self, Checkpoint, Position, Receipt, Watermark};
 use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
-use crate::table::rows::Rows;
+use crate::table::rows::{Row, Rows};
 use crate::table::{Deletions, Destination, Import, Layout, Since, SqlTable, Table};
 use crate::task::{self, progress};
 
@@ -39,23 +39,34 @@ const RETRY_HORIZON: i64 = 86_400;
 /// If this fails, the checkpoint has not advanced, and a destination that can roll back has its old rows.
 pub(crate) fn run(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summary, Error> {
     let is_new = destination.layout()? == Layout::Missing;
-    // If the cleanup fails too, the store or the next attempt does it.
-    load(spec, destination).inspect_err(|_| match destination.read_back().table().and_then(Table::as_sql) {
-        Some(table) if is_new => drop(drop_if_empty(table)),
-        _ => drop(destination.rollback()),
-    })
+    let result = load(spec, destination);
+
+    if result.is_err() {
+        let cleanup = match destination.read_back().table().and_then(Table::as_sql) {
+            Some(table) if is_new => drop_if_empty(table),
+            _ => destination.rollback(),
+        };
+        // If the cleanup fails too, the store or the next attempt does it. The message may quote a row.
+        if let Err(error) = cleanup {
+            debug!(kind = ?error.kind, "cannot clean up after the failed load");
+        }
+    }
+    result
 }
 
 fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summary, Error> {
     let receipt = spec.receipt().map(|key| checkpoint::id(&key));
-    // The position of a Parquet file is kept next to it.
-    let batch = spec.batch.as_ref().filter(|_| !Store::of(&spec.to).is_some_and(Store::has_files));
-    if receipt.is_none() && batch.is_none() && spec.options.newer_by.is_none() {
+    // A stream into Parquet files keeps its position next to them, rather than in a checkpoint.
+    let has_position = spec.batch.is_some() && !Store::of(&spec.to).is_some_and(Store::has_files);
+    let needs_checkpoint = receipt.is_some() || has_position || spec.options.newer_by.is_some();
+    if !needs_checkpoint {
         return load_all(spec, destination, None);
     }
+
     debug!("reading the checkpoint");
     destination.require_checkpoints()?;
     let mut checkpoint = Checkpoint::read(destination, receipt.as_deref())?;
+
     if let Some(id) = receipt
         && !add_receipt(spec, &mut checkpoint, &id)?
     {
@@ -67,15 +78,18 @@ fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summar
         }
         return Ok(Summary { rows: Some(0), is_repeated: true, is_verified, ..Summary::default() });
     }
+
     if spec.options.newer_by.is_none() {
         return load_all(spec, destination, Some(checkpoint));
     }
+
     let mut increment = Increment::new(spec, destination, &mut checkpoint)?;
     loop {
         match load_increment(spec, destination, checkpoint.clone(), &mut increment)? {
             Pass::Committed(summary) => return Ok(summary),
             Pass::Incomplete(cause) => progress::note(&format!("reading all rows, because {cause}")),
         }
+
         destination.rollback()?;
         spec.report.clear();
         increment.restart();
@@ -87,15 +101,18 @@ fn add_receipt(spec: &TransferSpec, checkpoint: &mut Checkpoint, id: &str) -> Re
     if checkpoint.get::<Receipt>(id)?.is_some() {
         return Ok(false);
     }
+
     let now = Timestamp::now().as_second();
-    if checkpoint.make_room(MAX_RECEIPTS, |Receipt(time)| *time)? > Some(now - RETRY_HORIZON)
-        && task::attempt() > Some(1)
-    {
+    let evicted_time = checkpoint.make_room(MAX_RECEIPTS, |Receipt(time)| *time)?;
+    let evicted_recent = evicted_time.is_some_and(|time| time > now - RETRY_HORIZON);
+    let is_retry = task::attempt().is_some_and(|attempt| attempt > 1);
+    if evicted_recent && is_retry {
         spec.report.warn(format_args!(
             "{} remembers only its last {MAX_RECEIPTS} appends, so an earlier attempt may have appended these rows too",
             spec.to
         ));
     }
+
     checkpoint.put(id, &Receipt(now));
     Ok(true)
 }
@@ -105,12 +122,14 @@ fn load_all(
     destination: &mut dyn Destination,
     mut checkpoint: Option<Checkpoint>,
 ) -> Result<Summary, Error> {
-    // A connector compares whole records, and may be unable to write any. Neither must fail a load that needs none.
+    // Through a connector, writing a checkpoint can conflict or be unsupported. That must not fail a load that needs
+    // no checkpoint, so such a load stores the source's field names separately, after its commit.
     let defers_fields = checkpoint.is_none() && Store::of(&spec.to).is_some_and(Store::has_connector);
     let files = source::file_source(spec)?;
     let mut load =
         Draft::open(spec, files.as_deref(), destination, &mut checkpoint, None)?.prepare(destination)?;
-    let deferred = checkpoint.take_if(|_| defers_fields);
+    let deferred = if defers_fields { checkpoint.take() } else { None };
+
     if let Some(checkpoint) = &mut checkpoint {
         if spec.options.rows == RowsMode::Replace {
             checkpoint.clear::<Watermark>();
@@ -118,16 +137,19 @@ fn load_all(
         }
         stream::advance(spec, destination, checkpoint)?;
     }
+
     let mut summary = load.write(destination)?;
     load.report()?;
     if spec.options.verify == Verify::ReadBack && destination.expose(spec.options.rows)? {
         load.read_back(destination, &mut summary)?;
     }
+
     debug!("committing");
     destination.commit(checkpoint.map(Checkpoint::into_update))?;
     if !summary.is_verified {
         load.read_back(destination, &mut summary)?;
     }
+
     if let Some(recalled) = deferred {
         fields::store(spec, destination, &recalled)?;
     }
@@ -154,24 +176,33 @@ fn load_increment(
         }
         draft => draft?.prepare(destination)?,
     };
+
     if !increment.resume(&mut load, destination)? {
         return Ok(Pass::Incomplete("the columns have changed"));
     }
-    checkpoint.iter_mut().try_for_each(|checkpoint| checkpoint.commit_ended_watermarks(destination))?;
+
+    if let Some(checkpoint) = &mut checkpoint {
+        checkpoint.commit_ended_watermarks(destination)?;
+    }
     let mut summary = load.write(destination)?;
     load.report()?;
     if let Some(cause) = increment.finish(&mut load.source, destination, &summary)? {
         return Ok(Pass::Incomplete(cause));
     }
+
     match load.read_back(destination, &mut summary) {
         Err(error) if error.kind == Kind::Rejected && increment.is_partial() => {
             return Ok(Pass::Incomplete("older rows differ"));
         }
         result => result?,
     }
-    checkpoint.iter_mut().for_each(|checkpoint| increment.save(checkpoint));
+
+    if let Some(checkpoint) = &mut checkpoint {
+        increment.save(checkpoint);
+    }
     debug!("committing");
-    destination.commit(checkpoint.map(Checkpoint::into_update)).map(|()| Pass::Committed(summary))
+    destination.commit(checkpoint.map(Checkpoint::into_update))?;
+    Ok(Pass::Committed(summary))
 }
 
 /// Drops a table that a failed load has created, because it would keep a corrected `types` from taking effect. If the
@@ -203,21 +234,12 @@ impl<'a> Draft<'a> {
         let declared = mapping::declared_columns(spec, destination, layout.columns())?;
         let ignores_case = destination.ignores_case();
         let mut input = Input::open(spec, files, &declared, ignores_case, since)?;
+
         let inferred = input.infer(spec, &layout)?;
         let known = fields::recall(spec, destination, &layout, &input.columns(), checkpoint)?;
         let mut source = RowSource::new(spec, input, &known)?;
-        // The source may be one partition of what the destination holds.
-        let directory =
-            location::name_of(&spec.from).map_or(format!("{}/", spec.from), |_| spec.from.clone());
-        for (name, value) in
-            hive::partitions(&directory).filter(|_| Store::of(&spec.from).is_some_and(Store::has_files))
-        {
-            if let Some((column, value)) = column::find(layout.columns(), &name, ignores_case).zip(value) {
-                let name =
-                    column::find(source.columns(), &name, ignores_case).map_or(name, |own| own.name.clone());
-                source.transformer.supply(&name, hive::unpadded(&value, column));
-            }
-        }
+        supply_partition_values(spec, &mut source, &layout, ignores_case);
+
         source.report_omissions(destination.read_back().table(), &layout)?;
         let wanted =
             mapping::wanted_columns(spec, destination, &layout, source.transformer.typed_columns(&inferred))?;
@@ -231,6 +253,29 @@ impl<'a> Draft<'a> {
         spec.report.ensure_exact()?;
         let stored = if wanted.is_empty() { wanted } else { destination.prepare(&wanted, &spec.options)? };
         Load::new(spec, source, destination, &stored)
+    }
+}
+
+/// Fills the columns that the source's path names, as in `day=2026-01-31/`, because the source may be one partition of
+/// what the destination holds.
+fn supply_partition_values(
+    spec: &TransferSpec,
+    source: &mut RowSource<'_>,
+    layout: &Layout,
+    ignores_case: bool,
+) {
+    if !Store::of(&spec.from).is_some_and(Store::has_files) {
+        return;
+    }
+
+    let is_file = location::name_of(&spec.from).is_some();
+    let path = if is_file { spec.from.clone() } else { format!("{}/", spec.from) };
+    for (name, value) in hive::partitions(&path) {
+        let Some(value) = value else { continue };
+        let Some(column) = column::find(layout.columns(), &name, ignores_case) else { continue };
+
+        let name = column::find(source.columns(), &name, ignores_case).map_or(name, |own| own.name.clone());
+        source.transformer.supply(&name, hive::unpadded(&value, column));
     }
 }
 
@@ -257,7 +302,8 @@ impl<'a> Load<'a> {
         let summary = self.write_with(destination, self.import(), false)?;
         let written = summary.rows.unwrap_or_default();
         self.spec.refuse_empty(written)?;
-        self.source.check_rows(expected, written + summary.rejected_rows).map(|()| summary)
+        self.source.check_rows(expected, written + summary.rejected_rows)?;
+        Ok(summary)
     }
 
     /// Replaces the rows of a staging table with those of the selected split, which may be empty.
@@ -319,11 +365,12 @@ impl<'a> Load<'a> {
         let spec = self.spec;
         let is_unparsed =
             spec.options.bad_rows == 0 && self.mapping.is_identity() && self.source.has_binary();
+
         debug!(is_part, "importing rows");
         let mut sent = 0;
         let mut written = 0;
-        if let Some(table) =
-            destination.read_back().table().and_then(Table::as_binary).filter(|_| is_unparsed)
+        if let Some(table) = destination.read_back().table().and_then(Table::as_binary)
+            && is_unparsed
         {
             sent = self.source.with_binary(&import.columns, |from| {
                 table.import_binary(from, &import).map(|count| written = count)
@@ -331,18 +378,23 @@ impl<'a> Load<'a> {
         } else {
             import.deletions = deletions::collect(self, import.rejected.clone())?;
             written = self.with_rows(Purpose::Write, import.rejected.clone(), |next| {
-                let mut counted = || {
+                let mut counted = || -> Result<Option<Row>, Error> {
                     let row = next()?;
                     sent += u64::from(row.is_some());
                     // A store without transactions must not get as far as deleting its old rows.
-                    if is_part { Ok(row) } else { spec.refuse_empty(sent).map(|()| row) }
+                    if !is_part {
+                        spec.refuse_empty(sent)?;
+                    }
+                    Ok(row)
                 };
                 destination.import(&mut counted, &mut import)
             })?;
         }
+
         debug!(sent, written, "imported rows");
         ensure_stored(spec, written, sent - import.rejected.count)?;
         import.rejected.report(&spec.report);
+
         Ok(Summary {
             files: self.source.files(),
             bytes: self.source.bytes,
@@ -363,6 +415,7 @@ impl<'a> Load<'a> {
         let Load { spec, source, mapping } = self;
         let origin = source.origin.clone();
         mapping.reset();
+
         source.with_rows(rejected.clone(), |next| {
             consume(&mut || {
                 while let Some(row) = next()? {
@@ -371,6 +424,7 @@ impl<'a> Load<'a> {
                         Err(bad) => rejected.skip(&bad.row, &format!("{} ({origin})", bad.reason))?,
                     }
                 }
+
                 // A store that cannot roll back must know of altered values before it writes.
                 if spec.options.exact {
                     mapping.report(&spec.report);

@@ -46,6 +46,7 @@ impl LookupTable {
             rows: HashMap::new(),
             unmatched: Cell::new(0),
         };
+
         let max_bytes = spec.options.memory / TABLES_PER_MEMORY;
         read(spec, &lookup.location, |columns, next| table.fill(columns, next, max_bytes))?;
         Ok(table)
@@ -61,6 +62,7 @@ impl LookupTable {
         };
         let by = find(by)?;
         let take = take.iter().map(find).collect::<Result<Vec<usize>, Error>>()?;
+
         // As in an SQL join, plain text takes the type of the other side.
         if !matches!(columns[by].kind, Kind::Text(_)) {
             self.key = columns[by].clone();
@@ -73,22 +75,20 @@ impl LookupTable {
             ..columns[*at].clone()
         };
         self.columns = take.iter().map(optional).collect();
+
         let mut bytes = 0;
         while let Some(row) = next()? {
             let Some(key) = &row[by] else { continue };
             let values: Row = take.iter().map(|at| row[*at].clone()).collect();
-            bytes += ROW_OVERHEAD
-                + key.len()
-                + values.iter().flatten().map(|value| VALUE_OVERHEAD + value.len()).sum::<usize>();
+            let value_bytes: usize = values.iter().flatten().map(|value| VALUE_OVERHEAD + value.len()).sum();
+            bytes += ROW_OVERHEAD + key.len() + value_bytes;
             if bytes as u64 > max_bytes {
                 return Err(failed(error::Kind::Invalid, "it is too large; increase the task's memory"));
             }
-            if *self
-                .rows
-                .entry(value::canonical(&self.key, key).into_owned())
-                .or_insert_with(|| values.clone())
-                != values
-            {
+
+            let canonical_key = value::canonical(&self.key, key).into_owned();
+            let stored = self.rows.entry(canonical_key).or_insert_with(|| values.clone());
+            if *stored != values {
                 let cause =
                     format!("the key `{key}` has several rows with different values; remove all but one");
                 return Err(failed(error::Kind::Rejected, &cause));
@@ -126,6 +126,7 @@ fn read(
         }
         table => table,
     };
+
     if let Some(mut table) = table {
         let described = columns_of(&mut *table, location)?;
         return stream::pipe(
@@ -133,11 +134,8 @@ fn read(
             |from| {
                 let mut from = Reader::new(from);
                 let describe = |name: &String| {
-                    described
-                        .iter()
-                        .find(|column| column.name == *name)
-                        .cloned()
-                        .unwrap_or_else(|| Column::text(name))
+                    let known = described.iter().find(|column| column.name == *name);
+                    known.cloned().unwrap_or_else(|| Column::text(name))
                 };
                 let columns: Vec<Column> =
                     from.read_header().map_err(Error::from_read)?.iter().map(describe).collect();
@@ -145,10 +143,12 @@ fn read(
             },
         );
     }
+
     // The `csv` settings, `extract` and the filters describe the transfer's own files.
     let mut spec = TransferSpec { from: location.to_owned(), to: String::new(), ..spec.clone() };
     spec.options.csv = Csv::default();
     spec.options.extract = None;
+
     let source = location::source(&spec)?;
     let entries = filter::all_files(&*source).collect::<Result<_, Error>>()?;
     let mut files = FileRows::open(&spec, &*source, file::data_files(&spec, &[], entries), &[], false)?;

@@ -53,31 +53,51 @@ pub(super) fn wanted_columns(
         let cause = "it has no fixed columns; use `drop` instead";
         return Err(Error::invalid(format!("cannot ignore new columns in {}: {cause}", spec.to)));
     }
+
     // A search index also has fields for nested values, so it checks `types` itself.
     if *layout != Layout::Dynamic {
         apply_types(spec, table, layout, &mut columns)?;
     }
     apply_id(spec, &mut columns)?;
+
     let may_add = !matches!(layout, Layout::Fixed(_)) || spec.options.new_columns == NewColumns::Add;
     columns.retain_mut(|column| {
-        if let Some(cast) = spec.options.cast(&column.name) {
-            column.is_required &= !cast.zero_date_to_null;
-            // Without a schema, only the cast says what the values are to become.
-            if !layout.has_schema() && column.is_untyped() && cast.format.is_some() {
-                column.kind = Kind::DateTime(6);
-            }
-            if let (false, Kind::DateTime(digits), Some(_)) = (layout.has_schema(), column.kind, &cast.zone) {
-                column.kind = Kind::TimestampTz(digits);
-            }
+        apply_cast(spec, layout, column);
+
+        // An existing column keeps the destination's spelling of its name.
+        if layout.has_schema()
+            && let Some(existing) = find(table, layout.columns(), &column.name)
+        {
+            column.name.clone_from(&existing.name);
+            return true;
         }
-        let existing = find(table, layout.columns(), &column.name).filter(|_| layout.has_schema());
-        existing.inspect(|existing| column.name.clone_from(&existing.name)).is_some()
-            || may_add && column.field != Some(Field::Absent)
+        may_add && column.field != Some(Field::Absent)
     });
+
     transform::ensure_distinct(columns.iter().map(|column| column.name.as_str()))?;
     Ok(columns)
 }
 
+/// Adjusts a column's definition to the values that its cast produces.
+fn apply_cast(spec: &TransferSpec, layout: &Layout, column: &mut Column) {
+    let Some(cast) = spec.options.cast(&column.name) else { return };
+    column.is_required &= !cast.zero_date_to_null;
+    if layout.has_schema() {
+        return;
+    }
+
+    // Without a schema, only the cast says what the values are to become.
+    if column.is_untyped() && cast.format.is_some() {
+        column.kind = Kind::DateTime(6);
+    }
+    if let Kind::DateTime(digits) = column.kind
+        && cast.zone.is_some()
+    {
+        column.kind = Kind::TimestampTz(digits);
+    }
+}
+
+/// Gives the columns the types that `types` declares.
 fn apply_types(
     spec: &TransferSpec,
     table: &mut dyn Destination,
@@ -103,16 +123,21 @@ fn apply_types(
     Ok(())
 }
 
+/// Makes the columns in `id` the primary key.
 fn apply_id(spec: &TransferSpec, columns: &mut [Column]) -> Result<(), Error> {
-    if let Some(key) = spec.options.id_fields() {
-        columns.iter_mut().for_each(|column| column.key_position = None);
-        for (position, name) in (0..=u16::MAX).zip(key) {
-            let column = columns.iter_mut().find(|column| column.name == name);
-            let missing =
-                || Error::invalid(format!("cannot use `{name}` as `id`: the source has no such column"));
-            let column = column.ok_or_else(missing)?;
-            (column.key_position, column.is_required) = (Some(position), true);
-        }
+    let Some(key) = spec.options.id_fields() else { return Ok(()) };
+    for column in columns.iter_mut() {
+        column.key_position = None;
+    }
+
+    for (position, name) in (0..=u16::MAX).zip(key) {
+        let Some(column) = columns.iter_mut().find(|column| column.name == name) else {
+            return Err(Error::invalid(format!(
+                "cannot use `{name}` as `id`: the source has no such column"
+            )));
+        };
+        column.key_position = Some(position);
+        column.is_required = true;
     }
     Ok(())
 }
@@ -160,6 +185,7 @@ impl Mapping {
         existing: &[Column],
     ) -> Result<Mapping, Error> {
         ensure_key(spec, table, existing)?;
+
         let mut pairs = Vec::new();
         for (index, from) in source.iter().enumerate() {
             let Some(to) = find(table, existing, &from.name) else {
@@ -171,15 +197,18 @@ impl Mapping {
                 }
                 continue;
             };
+
             if to.is_computed() && !from.is_computed() {
                 spec.report.skipped(format_args!("column `{}`", to.name), "the destination computes it");
             }
-            let converter =
-                Converter::new(from, to, spec.options.cast(&to.name).or(spec.options.cast(&from.name)))?;
+
+            let cast = spec.options.cast(&to.name).or(spec.options.cast(&from.name));
+            let converter = Converter::new(from, to, cast)?;
             let converter = (!converter.is_identity() && !to.is_computed()).then_some(converter);
             pairs.push(Pair { index, from: from.clone(), to: to.clone(), converter, altered: 0 });
         }
         transform::ensure_distinct(pairs.iter().map(|pair| pair.to.name.as_str()))?;
+
         let is_used = |name: &String| {
             let is_absent = source.iter().any(|from| from.name == *name && from.field == Some(Field::Absent));
             is_absent || pairs.iter().any(|pair| [&pair.to.name, &pair.from.name].contains(&name))
@@ -187,6 +216,7 @@ impl Mapping {
         if let Some((name, _)) = spec.options.casts.iter().find(|(name, _)| !is_used(name)) {
             return Err(Error::invalid(format!("cannot cast column `{name}`: no such column is copied")));
         }
+
         pairs.sort_by_key(|pair| pair.to.is_computed());
         if pairs.first().is_none_or(|pair| pair.to.is_computed()) {
             return Err(Error::invalid(format!(
@@ -237,6 +267,8 @@ impl Mapping {
                 Err(reason) => return Err(BadRow { row: self.restore(source, row), reason }),
             }
         }
+
+        // Altered values are counted only once the whole row is accepted.
         for pair in self.pairs.iter_mut().filter(|pair| source[pair.index].is_some()) {
             pair.altered += u64::from(pair.converter.as_ref().is_some_and(Converter::has_altered));
         }
@@ -278,6 +310,7 @@ fn ensure_key(spec: &TransferSpec, table: &dyn Destination, existing: &[Column])
     if wanted.len() == actual.len() && wanted.iter().all(is_key) {
         return Ok(());
     }
+
     let found = if actual.is_empty() {
         "no primary key".to_owned()
     } else {
@@ -294,6 +327,7 @@ fn skip_new_column(spec: &TransferSpec, name: &str) -> Result<(), Error> {
             spec.to
         )));
     }
+
     spec.report.skipped(format_args!("column `{name}`"), "the destination has no such column");
     Ok(())
 }

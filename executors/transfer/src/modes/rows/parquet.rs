@@ -14,7 +14,7 @@ use crate::error::{Error, Kind};
 use crate::format::hive;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
-use crate::store::connector::Connector;
+use crate::store::rows::connector::Connector;
 use crate::store::{self, Entry, Prune};
 use crate::table::Table;
 use crate::table::column::{self, Column};
@@ -53,12 +53,14 @@ pub(super) fn open(spec: &TransferSpec, expected: &[Column]) -> Result<Box<dyn T
                 entry.path
             )));
         }
+
         let unpadded = |part: &str| {
             let (name, value) = part.split_once('=')?;
             Some(format!("{name}={}", hive::unpadded(value, column::find(expected, name, false)?)))
         };
         let mut path = dir.path().to_owned();
         path.extend(entry.path.split('/').map(|part| unpadded(part).unwrap_or_else(|| part.to_owned())));
+
         let created =
             fs::create_dir_all(path.parent().unwrap_or(dir.path())).and_then(|()| File::create_new(&path));
         export::copy_stream(
@@ -74,45 +76,55 @@ fn refuse_table_formats(spec: &TransferSpec, entries: &[Entry]) -> Result<(), Er
     if location::name_of(&spec.from).is_some() {
         return Ok(());
     }
+
     let source = spec.from.trim_end_matches('/');
     // The source may be a partition of the table, or Iceberg's directory of data files.
     let above = iter::successors(Some(source), |dir| {
         let (parent, name) = dir.rsplit_once('/')?;
         (name.contains('=') || name == "data").then_some(parent)
     });
+
     let below = entries
         .iter()
         .flat_map(|Entry { path, .. }| path.match_indices('/').map(|(slash, _)| &path[..slash]));
     let below: BTreeSet<_> =
         below.filter(|dir| !dir.contains('=')).map(|dir| (dir.matches('/').count(), dir)).collect();
     let below = below.iter().take(MAX_TABLE_ROOTS).map(|(_, dir)| format!("{source}/{dir}"));
+
     for root in above.map(str::to_owned).chain(below) {
         for (format, dir, suffix) in TABLE_FORMATS {
-            let Ok(log) = location::source(&TransferSpec { from: format!("{root}/{dir}/"), ..spec.clone() })
-            else {
+            if !has_file(spec, format!("{root}/{dir}/"), suffix)? {
                 continue;
-            };
-            match log
-                .list(Prune::default())
-                .find(|entry| entry.as_ref().map_or(true, |entry| entry.path.ends_with(suffix)))
-            {
-                Some(Ok(_)) if format == SPARK_SINK => spec.report.warn(format_args!(
-                    "{root}/{dir} is not read, so files that a failed batch has left may duplicate rows"
-                )),
-                Some(Ok(_)) => {
-                    return Err(Error::invalid(format!(
-                        "cannot read {root} as Parquet: it is a table of {format}, whose files include deleted rows and old \
-                         versions; export it with a tool that reads that format, such as DuckDB"
-                    )));
-                }
-                Some(Err(error)) if matches!(error.kind, Kind::Unavailable | Kind::Stopped) => {
-                    return Err(error);
-                }
-                Some(Err(_)) | None => {}
             }
+
+            if format != SPARK_SINK {
+                return Err(Error::invalid(format!(
+                    "cannot read {root} as Parquet: it is a table of {format}, whose files include deleted rows and old \
+                     versions; export it with a tool that reads that format, such as DuckDB"
+                )));
+            }
+            spec.report.warn(format_args!(
+                "{root}/{dir} is not read, so files that a failed batch has left may duplicate rows"
+            ));
         }
     }
     Ok(())
+}
+
+/// Returns `true` if a directory has an entry whose name ends with `suffix`. A directory that is missing, or that the
+/// account may not list, has none.
+fn has_file(spec: &TransferSpec, dir: String, suffix: &str) -> Result<bool, Error> {
+    let Ok(source) = location::source(&TransferSpec { from: dir, ..spec.clone() }) else { return Ok(false) };
+
+    for entry in source.list(Prune::default()) {
+        match entry {
+            Ok(entry) if entry.path.ends_with(suffix) => return Ok(true),
+            Ok(_) => {}
+            Err(error) if matches!(error.kind, Kind::Unavailable | Kind::Stopped) => return Err(error),
+            Err(_) => return Ok(false),
+        }
+    }
+    Ok(false)
 }
 
 /// Opens the Parquet files at the location of a `lookup`, to which the transfer's filters do not apply.

@@ -25,11 +25,13 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     let from = sql(&mut *source)?;
     ensure_separate(spec, from, to)?;
     let names = table_names(spec, from)?;
+
     // The names are sorted, so two transfers cannot wait for each other.
     for name in &names {
         to.switch_to(name)?;
         split::lock(to)?;
     }
+
     let started = from.begin_snapshot()?;
     let definitions = names.iter().map(|name| from.switch_to(name).and_then(|()| from.definition()));
     let definitions = definitions.collect::<Result<Vec<_>, _>>()?;
@@ -37,21 +39,36 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
         let cause = "tables were added or removed during the transfer; run it again";
         return Err(Error::new(Kind::Unavailable, format!("cannot read {}: {cause}", spec.from)));
     }
+
     to.create_schema()?;
     let mut created = Vec::new();
-    let copy = || {
+    let copy = || -> Result<Summary, Error> {
         let tables = prepare(spec, sql(&mut *source)?, to, definitions, &mut created)?;
         let reload = Reload { tables: &tables, is_native: is_native(spec), report: &spec.report };
         to.begin_reload(&reload)?;
         let summary = load_tables(spec, &names, source, started, to)?;
-        to.commit_reload(&reload).map(|()| summary)
+        to.commit_reload(&reload)?;
+        Ok(summary)
     };
-    copy().inspect_err(|_| {
-        // An empty table would keep a corrected `types` from taking effect. If the connection is lost, it stays.
-        let _ = to.rollback().and_then(|()| {
-            created.iter().try_for_each(|name| to.switch_to(name).and_then(|()| load::drop_if_empty(to)))
-        });
-    })
+
+    let result = copy();
+    if result.is_err()
+        && let Err(error) = drop_created(to, &created)
+    {
+        // The transfer's own error matters more. The message is not logged, because it may quote a row.
+        tracing::debug!(kind = ?error.kind, "cannot drop the tables that the failed copy created");
+    }
+    result
+}
+
+/// Rolls back a failed copy and drops its new tables, which would keep a corrected `types` from taking effect.
+fn drop_created(to: &mut dyn SqlTable, created: &[String]) -> Result<(), Error> {
+    to.rollback()?;
+    for name in created {
+        to.switch_to(name)?;
+        load::drop_if_empty(to)?;
+    }
+    Ok(())
 }
 
 /// Calls `count` with the spec of each selected table, and returns the sum.
@@ -87,6 +104,7 @@ fn table_names(spec: &TransferSpec, from: &mut dyn SqlTable) -> Result<Vec<Strin
     let mut names = Vec::new();
     objects.retain(|object| filter.matches_path(&object.name) && !table::is_internal(&object.name));
     objects.sort();
+
     for Object { name, kind } in objects {
         if kind == schema::TABLE {
             names.push(name);
@@ -94,10 +112,12 @@ fn table_names(spec: &TransferSpec, from: &mut dyn SqlTable) -> Result<Vec<Strin
             spec.report.skipped(format_args!("{kind} `{name}`"), "only tables are copied");
         }
     }
+
     if names.is_empty() {
         let cause = "it has no tables that are selected and that the account can see; correct the location or the patterns";
         return Err(Error::new(Kind::NotFound, format!("cannot copy {}: {cause}", spec.from)));
     }
+
     let Options { casts, types, .. } = &spec.options;
     let mut columns = casts.iter().map(|(column, _)| column).chain(types.iter().map(|(column, _)| column));
     match columns.find(|column| names.iter().all(|table| column_in(table, column).is_none())) {
@@ -123,6 +143,7 @@ fn with_table<T>(
         let own = |(name, value): &(String, T)| Some((column_in(table, name)?.to_owned(), value.clone()));
         settings.iter().filter_map(own).collect()
     }
+
     let location = |schema: &str| format!("{}{table}", schema.trim_end_matches('*'));
     let casts = select(table, &spec.options.casts);
     let types = select(table, &spec.options.types);
@@ -134,6 +155,7 @@ fn with_table<T>(
         report: Report::default(),
         ..spec.clone()
     };
+
     let prefix = format!("table `{table}`: ");
     let result = operation(&own).map_err(|error| Error::new(error.kind, format!("{prefix}{error}")));
     spec.report.include(&prefix, &own.report.totals());
@@ -160,7 +182,9 @@ fn prepare(
             let wanted = mapping::wanted_columns(spec, to, &layout, columns)?;
             to.prepare(&wanted, &spec.options).map(|_| layout == Layout::Missing)
         })?;
-        created.extend(is_new.then(|| name.clone()));
+        if is_new {
+            created.push(name.clone());
+        }
 
         let existing = to.definition()?;
         definition.indexes.retain(|index| needs_index(spec, index, &existing));
@@ -173,7 +197,9 @@ fn prepare(
                 .warn(format_args!("table `{name}` is not read from the snapshot, because it uses {engine}"));
         }
     }
-    spec.report.ensure_exact().map(|()| definitions)
+
+    spec.report.ensure_exact()?;
+    Ok(definitions)
 }
 
 fn is_in_key(definition: &Definition, column: &Column) -> bool {
@@ -190,6 +216,7 @@ fn needs_index(spec: &TransferSpec, index: &Index, existing: &Definition) -> boo
         spec.report.skipped(schema::subject("index", &index.name, &existing.table), reason);
         return false;
     }
+
     let columns = |index: &Index| index.columns.iter().map(|part| part.name.clone()).collect::<Vec<_>>();
     let is_same = |other: &Index| {
         // A database does not always print an expression as it was given.
@@ -214,6 +241,7 @@ fn needs_foreign_key(
             .skipped(subject, format_args!("the table `{}` that it references is not copied", key.parent));
         return false;
     }
+
     let is_standard =
         |action: &String| ["NO ACTION", "RESTRICT", "CASCADE", "SET NULL"].contains(&action.as_str());
     if !is_native(spec) {
@@ -228,12 +256,14 @@ fn needs_foreign_key(
             spec.report.altered(&subject, "the destination has neither `DEFERRABLE` nor `MATCH FULL`");
         }
     }
+
     let is_same = |other: &&ForeignKey| {
         (&key.columns, &key.parent_schema, &key.parent, &key.parent_columns)
             == (&other.columns, &other.parent_schema, &other.parent, &other.parent_columns)
     };
     let Some(other) = existing.foreign_keys.iter().find(is_same) else { return true };
-    // MySQL does not tell these two apart.
+
+    // MySQL does not tell `NO ACTION` from `RESTRICT`.
     let actions =
         |key: &ForeignKey| [&key.on_delete, &key.on_update].map(|text| text.replace("NO ACTION", "RESTRICT"));
     if actions(key) != actions(other) {
@@ -259,16 +289,19 @@ fn load_tables(
             let mut source = RowSource::new(spec, Input::table(spec, from, Some(started))?, &[])?;
             let layout = to.layout()?;
             source.report_omissions(None, &layout)?;
+
             let mut load = Load::new(spec, source, to, layout.columns())?;
             let mut summary = load.write(to)?;
             load.report()?;
             load.read_back(to, &mut summary)?;
+
             rows += summary.rows.unwrap_or(0);
             total.bytes += summary.bytes;
             total.copied += summary.copied;
             load.source.into_table()
         })?;
     }
+
     spec.refuse_empty(rows)?;
     let is_verified = spec.options.verify == Verify::ReadBack;
     Ok(Summary { files: names.len() as u64, rows: Some(rows), is_verified, ..total })

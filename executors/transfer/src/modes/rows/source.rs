@@ -23,7 +23,11 @@ use crate::table::{Clock, Export, Layout, ReadSettings, Since, Table};
 
 /// Opens the source unless it is a table, or Parquet files, which are read as one.
 pub(super) fn file_source(spec: &TransferSpec) -> Result<Option<Box<dyn Source>>, Error> {
-    (!location::is_table(&spec.from) && !parquet::is_source(spec)).then(|| location::source(spec)).transpose()
+    if location::is_table(&spec.from) || parquet::is_source(spec) {
+        return Ok(None);
+    }
+
+    location::source(spec).map(Some)
 }
 
 /// The rows before the transformations.
@@ -53,14 +57,11 @@ impl<'a> Input<'a> {
     ) -> Result<Input<'a>, Error> {
         if let Some(files) = files {
             let expected = transform::source_columns(&spec.options.transforms, expected, ignores_case);
-            return Ok(Input::Files(Box::new(FileRows::open(
-                spec,
-                files,
-                list_files(spec, files)?,
-                &expected,
-                ignores_case,
-            )?)));
+            let entries = list_files(spec, files)?;
+            let file_rows = FileRows::open(spec, files, entries, &expected, ignores_case)?;
+            return Ok(Input::Files(Box::new(file_rows)));
         }
+
         let table = match &spec.batch {
             Some(batch) => Box::new(batch.clone()),
             None if parquet::is_source(spec) => parquet::open(spec, expected)?,
@@ -113,6 +114,7 @@ impl TableInput {
         if let Some(started) = self.started {
             return Ok(started);
         }
+
         let started = self.table.begin_snapshot()?;
         if self.table.columns()?.as_ref() != Some(&self.columns) {
             return Err(columns_changed(spec));
@@ -151,6 +153,7 @@ impl<'a> RowSource<'a> {
                 columns.push(Column { field: Some(Field::Absent), ..Column::text(name) });
             }
         }
+
         let transformer = Transformer::new(spec, &columns)?;
         Ok(RowSource { spec, input, transformer, window, origin: Origin::default(), bytes: 0 })
     }
@@ -165,8 +168,8 @@ impl<'a> RowSource<'a> {
         self.columns().iter().any(Column::is_document_field)
     }
 
-    /// Reports what the rows do not represent. Definitions, such as indexes, only matter to a `destination` in a
-    /// database that nobody has defined, and that does not have them.
+    /// Reports what the rows do not represent. Definitions, such as indexes, are reported only if the transfer itself
+    /// defines the `destination`, and it lacks them.
     pub(super) fn report_omissions(
         &mut self,
         destination: Option<&mut dyn Table>,
@@ -176,10 +179,13 @@ impl<'a> RowSource<'a> {
         let mut omissions = input.table.omissions()?;
         let dropped = &self.spec.options.transforms.drop;
         omissions.retain(|own| own.column.as_ref().is_none_or(|column| !dropped.contains(column)));
+
         let [from, to] = [&self.spec.from, &self.spec.to].map(|location| Store::of(location));
         let is_database = to.is_some_and(|to| to.is_sql() || to.has_connector() && to != Store::Kafka);
         let has_definitions = omissions.iter().any(|own| own.is_definition) && !self.spec.is_part_of_schema;
-        match (destination.filter(|_| has_definitions && (is_database || from == to)), layout) {
+        let could_keep_definitions = has_definitions && (is_database || from == to);
+        let destination = if could_keep_definitions { destination } else { None };
+        match (destination, layout) {
             (Some(_), Layout::Missing) => {}
             (Some(table), Layout::Schemaless(_)) if from == to => {
                 let existing = table.omissions()?;
@@ -194,7 +200,10 @@ impl<'a> RowSource<'a> {
             }
             _ => omissions.retain(|own| !own.is_definition),
         }
-        omissions.iter().for_each(|omission| self.spec.report.skipped(&omission.subject, &omission.reason));
+
+        for omission in &omissions {
+            self.spec.report.skipped(&omission.subject, &omission.reason);
+        }
         Ok(())
     }
 
@@ -234,9 +243,15 @@ impl<'a> RowSource<'a> {
                 rows::in_batches(next, |rows| Ok(rows.len() as u64))
             });
         };
+
         input.begin(self.spec)?;
-        let rows = input.rows.map_or_else(|| input.table.count(), Ok)?;
-        input.rows = input.table.as_sql().map(|_| rows);
+        let rows = match input.rows {
+            Some(rows) => rows,
+            None => input.table.count()?,
+        };
+
+        // Only an SQL table has a snapshot, in which the count stays valid.
+        input.rows = input.table.as_sql().is_some().then_some(rows);
         Ok(rows)
     }
 
@@ -247,7 +262,11 @@ impl<'a> RowSource<'a> {
             && query.is_none()
             && self.spec.batch.is_none()
             && !self.window.as_ref().is_some_and(Window::is_partial);
-        (is_whole_table && *verify != Verify::None).then(|| self.count()).transpose()
+        if !is_whole_table || *verify == Verify::None {
+            return Ok(None);
+        }
+
+        self.count().map(Some)
     }
 
     /// Warns if `read` differs from the result of [`RowSource::expected_rows`], unless concurrent writes explain it.
@@ -273,6 +292,7 @@ impl<'a> RowSource<'a> {
         let origin = &*origin;
         let mut malformed = rejected.clone();
         transformer.reset();
+
         let transform = |next: &mut Rows<'_>| {
             consume(&mut || {
                 while let Some(row) = next()? {
@@ -288,6 +308,7 @@ impl<'a> RowSource<'a> {
                 Ok(None)
             })
         };
+
         let input = match input {
             Input::Table(input) => input,
             Input::Files(files) => {
@@ -306,6 +327,7 @@ impl<'a> RowSource<'a> {
                 });
             }
         };
+
         let started = input.begin(spec)?;
         let bound = window.as_mut().and_then(|window| window.start(started));
         let export = Export { since: spec.options.newer_by.as_deref().zip(bound.as_deref()) };
@@ -315,16 +337,22 @@ impl<'a> RowSource<'a> {
             if from.read_header().map_err(Error::from_read)? != column::names(&input.columns) {
                 return Err(columns_changed(spec));
             }
+
             let mut number = 0;
             transform(&mut || {
                 let Some(row) = from.next_checked().map_err(Error::from_read)? else { return Ok(None) };
                 number += 1;
                 origin.set("", number);
-                window.iter_mut().for_each(|window| window.observe(&row));
+                if let Some(window) = window.as_mut() {
+                    window.observe(&row);
+                }
                 Ok(Some(row))
             })
         };
-        stream::pipe(|to| input.table.export(&export, to), read).inspect(|_| *bytes = meter.bytes)
+
+        let consumed = stream::pipe(|to| input.table.export(&export, to), read)?;
+        *bytes = meter.bytes;
+        Ok(consumed)
     }
 
     /// Passes a table to `consume` in the common row format. The rows are parsed only if they are transformed.
@@ -338,6 +366,7 @@ impl<'a> RowSource<'a> {
                 consume(&mut BufReader::new(rows::encode(&names, next)))
             });
         }
+
         let mut meter = Meter::new(None, self.spec.options.rate);
         let table = self.table()?;
         stream::pipe(|to| table.export(&Export::default(), to), |from| consume(&mut meter.reader(from)))

@@ -40,14 +40,17 @@ pub(crate) fn run(spec: &TransferSpec) -> Result<Summary, Error> {
     let mut destination = destination_table(spec)?;
     let table = sql(&mut *destination)?;
     table.create_records()?;
+
     // The report goes through the receipt, because any task or attempt may be the one that publishes.
     let options = Options { rate: spec.options.shard_rate(), ..spec.options.clone() };
     let own = TransferSpec { report: Report::new(options.exact), options, ..spec.clone() };
     let identity = Identity::new(&own)?;
+
     let mut store = PlanStore::new(table);
     replace_earlier_attempts(&identity, store.table)?;
     let joined = store.lock_when(|store| join(&own, &identity, store))?;
     store.unlock()?;
+
     let (receipt, splits_read) = match joined {
         Joined::Published(receipt) => (receipt, 0),
         Joined::Open(load, plan) => {
@@ -55,10 +58,12 @@ pub(crate) fn run(spec: &TransferSpec) -> Result<Summary, Error> {
             (worker.run()?, worker.splits_read)
         }
     };
+
     let summary = Summary { rows: Some(0), splits_read: Some(splits_read), ..Summary::default() };
     if identity.shard.index > 0 {
         return Ok(summary);
     }
+
     let Receipt { rows, bytes, data_version, report } = receipt;
     spec.report.include("", &report);
     let copied = u64::from(rows > 0);
@@ -96,6 +101,7 @@ fn replace_earlier_attempts(identity: &Identity, table: &mut dyn SqlTable) -> Re
     let Some(attempt) = task::attempt() else { return Ok(()) };
     let lock = |attempt| format!(" {} task {} attempt {attempt}", identity.owner, identity.shard.index);
     table.try_lock(&lock(attempt))?;
+
     for earlier in 1..attempt {
         // The connection may just have closed. Otherwise this attempt waits for its locks.
         if let Err(error) = table.disconnect_holder(&lock(earlier)) {
@@ -124,19 +130,30 @@ fn join<'a>(
         }
         return Ok(Some(Joined::Published(receipt)));
     }
+
     let (plan, load) = match state.filter(|state| state.plan.owner == identity.owner && state.end.is_none()) {
         Some(State { plan, .. }) => (plan, None),
-        None if store.clear()? => start(spec, identity, store).map(|(load, plan)| (plan, Some(load)))?,
+        None if store.clear()? => {
+            let (load, plan) = start(spec, identity, store)?;
+            (plan, Some(load))
+        }
         None => return Ok(None),
     };
+
     let lock = plan.task_lock(identity.shard.index);
     if !store.table.try_lock(&lock)? {
         return Ok(None);
     }
-    match load.map_or_else(|| resume(spec, &plan, store), |load| Ok(Some(load)))? {
-        Some(load) => Ok(Some(Joined::Open(Box::new(load), plan))),
-        None => store.table.unlock(&lock).map(|()| None),
-    }
+
+    let load = match load {
+        Some(load) => Some(load),
+        None => resume(spec, &plan, store)?,
+    };
+    let Some(load) = load else {
+        store.table.unlock(&lock)?;
+        return Ok(None);
+    };
+    Ok(Some(Joined::Open(Box::new(load), plan)))
 }
 
 /// Prepares the destination, and stores a new plan.
@@ -149,20 +166,24 @@ fn start<'a>(
     let draft = Draft::open(spec, None, store.table, &mut checkpoint, None)?;
     let has_created_table = draft.layout == Layout::Missing;
     let absent_fields = draft.source.transformer.absent_fields();
-    // Any task may be the one that publishes, and it reports this.
+
+    // The report so far moves into the plan, so that whichever task publishes the rows can include it.
     let report = spec.report.totals();
     spec.report.ensure_exact()?;
     spec.report.clear();
+
     let make_plan = || {
         let mut load = draft.prepare(store.table)?;
         if let Some(fields) = checkpoint {
             store.table.commit(Some(fields.into_update()))?;
         }
+
         let layout = layout(&load.source, store.table)?;
         let tasks = identity.shard.count;
         let count = spec.options.splits.unwrap_or(tasks.saturating_mul(SPLITS_PER_TASK).min(MAX_SPLITS));
         let table = load.source.splittable()?;
         let splits = table.plan(count)?.map_or(vec![None], |splits| splits.into_iter().map(Some).collect());
+
         let owner = identity.owner.clone();
         let time = format!("{:.0}", Timestamp::now());
         let plan = Plan {
@@ -179,8 +200,8 @@ fn start<'a>(
         store.put_plan(&plan).map(|()| (load, plan))
     };
     make_plan().inspect_err(|_| {
-        if has_created_table {
-            drop(load::drop_if_empty(store.table));
+        if has_created_table && let Err(error) = load::drop_if_empty(store.table) {
+            tracing::debug!(kind = ?error.kind, "cannot drop the table that the failed load created");
         }
     })
 }
@@ -192,11 +213,16 @@ fn resume<'a>(
     store: &mut PlanStore<'_>,
 ) -> Result<Option<Load<'a>>, Error> {
     let mut table = source::require_table(spec, source::read_settings(spec))?;
-    table.as_splittable().into_iter().for_each(|table| table.join(&plan.shared));
+    if let Some(splittable) = table.as_splittable() {
+        splittable.join(&plan.shared);
+    }
+
     let source = RowSource::new(spec, Input::table(spec, table, None)?, &plan.absent_fields)?;
     if layout(&source, store.table)? != plan.layout {
-        return store.put_end(&End::Obsolete).map(|()| None);
+        store.put_end(&End::Obsolete)?;
+        return Ok(None);
     }
+
     let stored = columns_of(store.table, &spec.to)?;
     Load::new(spec, source, store.table, &stored).map(Some)
 }
@@ -231,8 +257,15 @@ impl<'a, 't> Worker<'a, 't> {
     }
 
     fn run(&mut self) -> Result<Receipt, Error> {
+        let result = self.work();
+
         // If the cleanup fails too, the next transfer to the table does it.
-        self.work().inspect_err(|error| drop(self.give_up(error)))
+        if let Err(error) = &result
+            && let Err(cleanup) = self.give_up(error)
+        {
+            tracing::debug!(kind = ?cleanup.kind, "cannot end the plan of the failed load");
+        }
+        result
     }
 
     fn work(&mut self) -> Result<Receipt, Error> {
@@ -242,11 +275,13 @@ impl<'a, 't> Worker<'a, 't> {
             spec.report.warn(format_args!("one task reads all of {}: {cause}", spec.from));
         }
         spec.report.ensure_exact()?;
+
         loop {
             let markers = match self.state()? {
                 Some(State { markers, end: None, .. }) => markers,
                 state => return self.outcome(state.and_then(|state| state.end)),
             };
+
             let unfinished: Vec<usize> =
                 (0..self.plan.splits.len()).filter(|number| !markers.contains_key(number)).collect();
             if self.stage_any(&unfinished)? {
@@ -257,6 +292,7 @@ impl<'a, 't> Worker<'a, 't> {
             {
                 return Ok(receipt);
             }
+
             progress::note("waiting for the other tasks");
             shutdown::sleep(store::RETRY_INTERVAL)?;
         }
@@ -290,7 +326,8 @@ impl<'a, 't> Worker<'a, 't> {
             {
                 self.stage(number)?;
             }
-            return self.store.table.unlock(&lock).map(|()| true);
+            self.store.table.unlock(&lock)?;
+            return Ok(true);
         }
         Ok(false)
     }
@@ -300,6 +337,7 @@ impl<'a, 't> Worker<'a, 't> {
         progress::note(&format!("reading split {} of {}", number + 1, self.plan.splits.len()));
         let checksum = self.select(number)?;
         self.splits_read += 1;
+
         let Worker { load, store, snapshot, .. } = self;
         let staging = store.staging_table(number);
         store.table.create_staging(&staging, &load.mapping.written_columns())?;
@@ -307,12 +345,14 @@ impl<'a, 't> Worker<'a, 't> {
         let Summary { rows, bytes, .. } = load
             .write_split(store.table)
             .map_err(|error| Error::new(error.kind, error.message.replace(&staging, &store.name)))?;
+
         let counters = load.counters().map(|count| *count).collect();
         let marker =
             Marker { rows: rows.unwrap_or(0), bytes, snapshot: snapshot.clone(), checksum, counters };
         store.put_marker(number, &marker)?;
         store.table.commit_transaction()?;
-        store.table.switch_to(&store.name).map(|()| marker)
+        store.table.switch_to(&store.name)?;
+        Ok(marker)
     }
 
     /// Limits the source to a split, and returns its checksum in this task's snapshot.
@@ -331,11 +371,14 @@ impl<'a, 't> Worker<'a, 't> {
             return Ok(None);
         }
         let Some(State { markers, end: None, .. }) = self.state()? else {
-            return self.store.unlock().map(|()| None);
+            self.store.unlock()?;
+            return Ok(None);
         };
+
         let markers = (0..self.plan.splits.len()).zip(markers.into_values());
         let markers = markers.map(|(number, marker)| self.reconcile(number, marker));
         let markers = markers.collect::<Result<Vec<_>, _>>()?;
+
         let receipt = self.publish(&markers)?;
         if let Err(error) = self.store.discard(&self.plan) {
             progress::note(&format!("the next transfer will drop the staging tables: {error}"));
@@ -357,21 +400,27 @@ impl<'a, 't> Worker<'a, 't> {
         let rows = markers.iter().map(|marker| marker.rows).fold(0, u64::saturating_add);
         self.load.source.splittable()?.select_split(None)?;
         self.report_changes(rows)?;
+
         let Worker { load, store, identity, .. } = self;
         for (index, count) in load.counters().enumerate() {
             *count = markers.iter().filter_map(|marker| marker.counters.get(index)).sum();
         }
+
         let staged: Vec<String> = (0..markers.len()).map(|number| store.staging_table(number)).collect();
         let mut summary = load.write_staged(store.table, &staged, rows)?;
         load.spec.report.include("", &self.plan.report);
         load.report()?;
         load.read_back(store.table, &mut summary)?;
+
         let bytes = markers.iter().map(|marker| marker.bytes).fold(0, u64::saturating_add);
         let receipt =
             Receipt { rows, bytes, data_version: summary.data_version, report: load.spec.report.totals() };
-        identity.run.iter().try_for_each(|run| store.put_receipt(run, &receipt))?;
+        if let Some(run) = &identity.run {
+            store.put_receipt(run, &receipt)?;
+        }
         store.put_end(&End::Published)?;
-        store.table.commit_transaction().map(|()| receipt)
+        store.table.commit_transaction()?;
+        Ok(receipt)
     }
 
     /// Reports why the staged rows may differ from the source's present ones.
@@ -386,6 +435,7 @@ impl<'a, 't> Worker<'a, 't> {
                 ));
             }
         }
+
         // The attempts of a run follow each other closely, but a command can be repeated at any time.
         let is_current = checks_values(options) && self.snapshot.is_some();
         if self.identity.run.is_none() && self.has_resumed && !is_current {
@@ -403,16 +453,19 @@ impl<'a, 't> Worker<'a, 't> {
             Kind::Unavailable if self.has_other_columns()? => End::Obsolete,
             _ => return Ok(()),
         };
+
         let Worker { store, plan, identity, .. } = self;
         store.table.rollback()?;
         store.table.switch_to(&store.name)?;
         store.lock_when(|_| Ok(Some(())))?;
+
         let Some(state) = store.state()?.filter(|state| state.plan == *plan) else { return Ok(()) };
         match state.end {
             None => store.put_end(&end)?,
             Some(End::Published) => return Ok(()),
             Some(End::Obsolete | End::Failed(_)) => {}
         }
+
         store.table.unlock(&plan.task_lock(identity.shard.index))?;
         if store.clear()? && plan.has_created_table { load::drop_if_empty(store.table) } else { Ok(()) }
     }
@@ -431,10 +484,14 @@ fn checks_values(options: &Options) -> bool {
 
 /// Returns the columns in which the published rows must equal one snapshot of the source.
 fn checked_columns(options: &Options, columns: &[Column]) -> Vec<Column> {
+    if checks_values(options) {
+        return columns.to_vec();
+    }
+    if options.verify == Verify::None {
+        return Vec::new();
+    }
+
+    // Without a primary key, only all of its values identify a row.
     let has_key = !column::primary_key(columns).is_empty();
-    let is_checked = |column: &&Column| {
-        checks_values(options)
-            || options.verify != Verify::None && (!has_key || column.key_position.is_some())
-    };
-    columns.iter().filter(is_checked).cloned().collect()
+    columns.iter().filter(|column| !has_key || column.key_position.is_some()).cloned().collect()
 }

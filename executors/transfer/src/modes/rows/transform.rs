@@ -31,8 +31,10 @@ impl Mask {
         if spec.options.transforms.mask.is_empty() {
             return Ok(None);
         }
+
         let key = fs::read(spec.dir.join(MASK_KEY_FILE))
             .map_err(|error| Error::from_disk("read `mask_key`", &error))?;
+
         // A key from a file usually ends with a line break, and the same key from a secret does not.
         match key.trim_ascii_end() {
             [] => Err(Error::invalid("cannot mask values: `mask_key` is empty; use a long random value")),
@@ -41,7 +43,9 @@ impl Mask {
     }
 
     pub(super) fn hash(&self, value: &str) -> String {
-        rows::hex(&hmac::sign(&self.0, value.as_bytes()).as_ref()[..MASK_BYTES]).split_off("\\x".len())
+        let signature = hmac::sign(&self.0, value.as_bytes());
+        let mut with_prefix = rows::hex(&signature.as_ref()[..MASK_BYTES]);
+        with_prefix.split_off("\\x".len())
     }
 }
 
@@ -87,19 +91,22 @@ impl<'a> Transformer<'a> {
     pub(super) fn new(spec: &'a TransferSpec, source: &[Column]) -> Result<Transformer<'a>, Error> {
         let transforms = &spec.options.transforms;
         let mut columns = source.to_vec();
-        let mut lookups = Vec::new();
+
         let mut extracted = Vec::new();
         for (name, _) in &transforms.extract {
             let index = position(&columns, name)?;
             let text = derived_text(&columns[index]);
             extracted.push((index, std::mem::replace(&mut columns[index], text)));
         }
+
+        let mut lookups = Vec::new();
         for lookup in &transforms.lookups {
             let by = position(&columns, &lookup.by)?;
             let table = LookupTable::load(spec, lookup, &columns[by])?;
             columns.extend_from_slice(&table.columns);
             lookups.push((table, by));
         }
+
         ensure_top_level(spec, &columns)?;
         let inputs = columns.clone();
         let mut origins: Vec<Origin> = (0..columns.len()).map(Origin::Column).collect();
@@ -108,6 +115,7 @@ impl<'a> Transformer<'a> {
             origins[index] = Origin::Masked(index);
             columns[index] = derived_text(&columns[index]);
         }
+
         for name in &transforms.drop {
             let index = position(&columns, name)?;
             origins.remove(index);
@@ -116,12 +124,20 @@ impl<'a> Transformer<'a> {
                 columns.iter_mut().for_each(|column| column.key_position = None);
             }
         }
-        transforms.rename.iter().try_for_each(|(old, _)| position(&columns, old).map(drop))?;
-        columns.iter_mut().for_each(|column| column.name = renamed(transforms, &column.name).to_owned());
+
+        // All names are checked before any is changed, so that two columns can swap theirs.
+        for (old, _) in &transforms.rename {
+            position(&columns, old)?;
+        }
+        for column in &mut columns {
+            column.name = renamed(transforms, &column.name).to_owned();
+        }
+
         for (name, value) in &transforms.add {
             columns.push(Column::text(name));
             origins.push(Origin::Constant(value.clone()));
         }
+
         ensure_distinct(columns.iter().map(|column| column.name.as_str()))?;
         Ok(Transformer {
             spec,
@@ -184,6 +200,7 @@ impl<'a> Transformer<'a> {
         if self.is_identity {
             return Ok(row);
         }
+
         let mut failure = None;
         for (index, column) in &self.extracted {
             match extract(column, row[*index].as_deref()) {
@@ -191,19 +208,24 @@ impl<'a> Transformer<'a> {
                 Err(cause) => failure = Some(format!("cannot extract text from `{}`: {cause}", column.name)),
             }
         }
+
         for (table, by) in &self.lookups {
             match content(&self.inputs[*by], row[*by].as_deref()).and_then(|key| table.get(&key)) {
                 Some(values) => row.extend_from_slice(values),
                 None => row.resize(row.len() + table.columns.len(), None),
             }
         }
+
         let value = |origin: &Origin| match *origin {
             Origin::Column(index) => row[index].take(),
             Origin::Masked(index) => {
-                Some(self.mask.as_ref()?.hash(&content(&self.inputs[index], row[index].as_deref())?))
+                let mask = self.mask.as_ref()?;
+                let plain = content(&self.inputs[index], row[index].as_deref())?;
+                Some(mask.hash(&plain))
             }
             Origin::Constant(ref value) => Some(value.clone()),
         };
+
         // A bad row is masked too, because it is written to a file.
         let row = self.origins.iter().map(value).collect();
         match failure {
@@ -263,19 +285,18 @@ fn extract(column: &Column, value: Option<&str>) -> Result<Option<String>, Strin
 
 /// Rejects a name such as `user.mail` if it also denotes a nested field, as it does to a search index.
 fn ensure_top_level(spec: &TransferSpec, columns: &[Column]) -> Result<(), Error> {
+    if !Store::of(&spec.to).is_some_and(Store::is_index) {
+        return Ok(());
+    }
+
     let Transforms { mask, drop, .. } = &spec.options.transforms;
     let is_nested = |path: &&String| {
         let mut parents =
             path.match_indices('.').filter_map(|(dot, _)| column::find(columns, &path[..dot], false));
         parents.any(|parent| parent.kind == Kind::Json)
     };
-    match mask.iter().chain(drop).find(is_nested).filter(|_| Store::of(&spec.to).is_some_and(Store::is_index))
-    {
-        Some(path) => Err(Error::invalid(format!(
-            "cannot transform `{path}`: only top-level fields can be masked or dropped"
-        ))),
-        None => Ok(()),
-    }
+    let Some(path) = mask.iter().chain(drop).find(is_nested) else { return Ok(()) };
+    Err(Error::invalid(format!("cannot transform `{path}`: only top-level fields can be masked or dropped")))
 }
 
 /// Describes the transformations and casts. The values of `add` are left out, because they often name the run.
@@ -284,12 +305,14 @@ pub(crate) fn settings(spec: &TransferSpec) -> Result<Settings, Error> {
     let key = Mask::load(spec)?.map(|mask| mask.hash(MASK_KEY_FILE)).unwrap_or_default();
     let mut settings = Settings::default();
     let Settings { transforms, losses } = &mut settings;
+
     transforms.extend(extract.iter().map(|(name, _)| format!("`extract {name}`")));
     transforms
         .extend(lookups.iter().map(|lookup| format!("`lookup {} by {}`", lookup.take.join(","), lookup.by)));
     transforms.extend(mask.iter().map(|name| format!("`mask {name}` with the key {key:.8}")));
     transforms.extend(rename.iter().map(|(old, new)| format!("`rename {old}={new}`")));
     transforms.extend(add.iter().map(|(name, _)| format!("`add {name}`")));
+
     losses.extend(drop.iter().map(|name| format!("`drop {name}`")));
     let digest = |cast| blake3::hash(format!("{cast:?}").as_bytes()).to_string();
     losses.extend(
@@ -337,11 +360,13 @@ pub(super) fn source_columns(transforms: &Transforms, columns: &[Column], ignore
             .find(|(_, new)| column::find(columns, new, ignores_case) == Some(column));
         rename.map_or(&column.name, |(old, _)| old).clone()
     };
+
     let is_added = |name: &str| transforms.add.iter().any(|(added, _)| added == name);
     let is_looked_up = |name: &String| transforms.lookups.iter().any(|lookup| lookup.take.contains(name));
     let kept = columns.iter().filter(|column| !is_added(&column.name));
     let mut sources: Vec<Column> =
         kept.map(|column| Column { name: source_name(column), ..column.clone() }).collect();
+
     for other in transforms.drop.iter().chain(transforms.lookups.iter().map(|lookup| &lookup.by)) {
         if !sources.iter().any(|column| column.name == *other) {
             sources.push(Column::text(other));
@@ -365,6 +390,7 @@ mod tests {
         fs::write(dir.path().join(MASK_KEY_FILE), "Jefe\n").unwrap();
         let mail = "what do ya want for nothing?";
         let hash = "5bdcc146bf60754e6a042426089575c7";
+
         let tree = serde_json::json!({ "rows": {
             "lookup": [{ "from": regions, "by": "region", "take": ["country"] }],
             "mask": ["mail"],
@@ -374,6 +400,7 @@ mod tests {
         } });
         let options = Options::from_tree(&serde_json::from_value(tree).unwrap()).unwrap();
         let spec = TransferSpec { options, dir: dir.path().to_owned(), ..TransferSpec::default() };
+
         let transformer = Transformer::new(&spec, &["mail", "region"].map(Column::text)).unwrap();
         let row = |values: &[&str]| values.iter().map(|value| Some((*value).to_owned())).collect::<Row>();
         assert_eq!(column::names(transformer.columns()), ["mail", "land", "day"]);

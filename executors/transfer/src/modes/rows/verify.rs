@@ -26,6 +26,10 @@ use crate::table::{Destination, Difference, Export, Import, Layout, ReadBack, va
 const PARTITIONS: usize = 128;
 /// The size of the source's rows that are normalized at a time.
 const BATCH_BYTES: usize = 256 << 10;
+/// Number of bytes of a row's digest that are compared.
+const DIGEST_BYTES: usize = 15;
+/// The size of an entry in a temporary file: a digest, and a byte for its [`Side`].
+const ENTRY_BYTES: usize = DIGEST_BYTES + 1;
 
 /// Fails if more than `tolerated` rows are missing or, with `rows.mode: replace`, if the destination has other rows.
 pub(super) fn ensure_match(
@@ -37,6 +41,7 @@ pub(super) fn ensure_match(
     if *missing <= tolerated && (*surplus == 0 || spec.options.rows != RowsMode::Replace) {
         return Ok(());
     }
+
     let example = example.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
     let counts =
         format!("{missing} rows are missing or have other values, and {surplus} are only in the destination");
@@ -59,6 +64,7 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
     if draft.layout == Layout::Missing {
         return Err(Error::new(Kind::NotFound, format!("{} does not exist", spec.to)));
     }
+
     if let Layout::Fixed(existing) = &draft.layout
         && spec.options.new_columns != NewColumns::Ignore
     {
@@ -69,6 +75,7 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
             return Err(mismatch(spec, &format!("it has no column `{}`", column.name)));
         }
     }
+
     let mut load = draft.prepare(destination)?;
     if let Some(expected) = &spec.options.data_version {
         let mut count = 0;
@@ -77,12 +84,12 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
             count += 1;
             Ok(())
         })?;
-        return if found == *expected {
-            Ok(count)
-        } else {
-            Err(mismatch(spec, "it has changed since the transfer"))
-        };
+        if found != *expected {
+            return Err(mismatch(spec, "it has changed since the transfer"));
+        }
+        return Ok(count);
     }
+
     let difference = compare(&mut load, destination)?;
     ensure_match(spec, &difference, spec.options.bad_rows)?;
     let Difference { matching, missing, .. } = difference;
@@ -107,6 +114,7 @@ pub(super) fn compare(load: &mut Load<'_>, destination: &mut dyn Destination) ->
         let prepared = load.mapping.columns();
         let spec = load.spec;
         let mut digests = Digests::new()?;
+
         load.with_rows(Purpose::Compare, rejected.clone(), |next| {
             loop {
                 let batch = rows::next_batch(next, usize::MAX, BATCH_BYTES)?;
@@ -118,16 +126,18 @@ pub(super) fn compare(load: &mut Load<'_>, destination: &mut dyn Destination) ->
                 }
             }
         })?;
+
         let data_version =
             read_digests(destination, &columns, |digest| digests.add(digest, Side::Destination))?;
         Difference { data_version: Some(data_version), ..digests.count().map_err(spool_error)? }
     };
+
     difference.missing += rejected.total();
     difference.example = difference.example.or(rejected.first_reason());
     Ok(difference)
 }
 
-/// Returns the type in which each value of a row is compared, if it is.
+/// Returns the type in which each value of a row is compared, or `None` for a value that the destination does not keep.
 fn stored_columns(load: &Load<'_>, destination: &mut dyn Destination) -> Result<Vec<Option<Column>>, Error> {
     load.mapping.columns().iter().map(|column| destination.stored_as(column)).collect()
 }
@@ -140,6 +150,7 @@ pub(super) fn compare_export(
     let indexes = file.indexes();
     let mut digests = Digests::new()?;
     let columns: Vec<_> = indexes.iter().map(|index| source.columns().get(*index).cloned()).collect();
+
     // A JSON file has `null` for a JSON column that is NULL in every row.
     let mut unused: Vec<usize> = (0..indexes.len()).collect();
     source.with_rows(RejectedRows::default(), |next| {
@@ -150,6 +161,7 @@ pub(super) fn compare_export(
         }
         Ok(())
     })?;
+
     let mut meter = stream::Meter::new(None, 0);
     while let Some(mut row) = file.next()? {
         for position in &unused {
@@ -171,12 +183,14 @@ fn read_digests(
         .read_back()
         .table()
         .ok_or_else(|| Error::invalid("a search index has no data version"))?;
+
     stream::pipe(
         |to| table.export(&Export::default(), to),
         |from| {
             let mut meter = stream::Meter::new(None, 0);
             let mut from = Reader::new(meter.reader(from));
             let mut sum = DigestSum::default();
+
             let names = from.read_header().map_err(Error::from_read)?;
             let indexes: Vec<Option<usize>> = columns
                 .iter()
@@ -184,6 +198,7 @@ fn read_digests(
                     column.as_ref().and_then(|column| names.iter().position(|name| *name == column.name))
                 })
                 .collect();
+
             while let Some(row) = from.next_checked().map_err(Error::from_read)? {
                 let digest = digest(columns, indexes.iter().map(|index| row[(*index)?].as_deref()));
                 sum.add(&digest);
@@ -199,7 +214,10 @@ fn digest<'v>(columns: &[Option<Column>], values: impl Iterator<Item = Option<&'
     for (column, value) in columns.iter().zip(values) {
         let Some(column) = column else { continue };
         let value = value.map(|value| value::canonical(column, value));
-        hasher.update(&value.as_ref().map_or(u64::MAX, |value| value.len() as u64).to_le_bytes());
+
+        // The length keeps adjacent values apart, and NULL apart from the empty string.
+        let length = value.as_ref().map_or(u64::MAX, |value| value.len() as u64);
+        hasher.update(&length.to_le_bytes());
         hasher.update(value.unwrap_or_default().as_bytes());
     }
     hasher.finalize()
@@ -211,7 +229,7 @@ enum Side {
     Destination,
 }
 
-/// The digests of both sides. Each entry has 15 bytes of a digest, and a byte for its [`Side`].
+/// The digests of both sides, in entries of [`ENTRY_BYTES`].
 struct Digests {
     partitions: Vec<BufWriter<File>>,
 }
@@ -224,8 +242,9 @@ impl Digests {
 
     fn add(&mut self, digest: &blake3::Hash, side: Side) -> Result<(), Error> {
         let mut bytes = *digest.as_bytes();
-        bytes[15] = side as u8;
-        self.partitions[usize::from(bytes[31]) % PARTITIONS].write_all(&bytes[..16]).map_err(spool_error)
+        let partition = usize::from(bytes[blake3::OUT_LEN - 1]) % PARTITIONS;
+        bytes[DIGEST_BYTES] = side as u8;
+        self.partitions[partition].write_all(&bytes[..ENTRY_BYTES]).map_err(spool_error)
     }
 
     /// Counts the matching and the unmatched rows.
@@ -236,10 +255,12 @@ impl Digests {
             let mut bytes = Vec::new();
             file.rewind()?;
             file.read_to_end(&mut bytes)?;
-            let (entries, _) = bytes.as_chunks_mut::<16>();
+
+            // Sorting brings equal rows together, with those of the source first.
+            let (entries, _) = bytes.as_chunks_mut::<ENTRY_BYTES>();
             entries.sort_unstable();
-            for equal in entries.chunk_by(|one, other| one[..15] == other[..15]) {
-                let source = equal.partition_point(|entry| entry[15] == Side::Source as u8) as u64;
+            for equal in entries.chunk_by(|one, other| one[..DIGEST_BYTES] == other[..DIGEST_BYTES]) {
+                let source = equal.partition_point(|entry| entry[DIGEST_BYTES] == Side::Source as u8) as u64;
                 let destination = equal.len() as u64 - source;
                 difference.matching += source.min(destination);
                 difference.missing += source.saturating_sub(destination);

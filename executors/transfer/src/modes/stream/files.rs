@@ -99,7 +99,12 @@ impl Directory {
     }
 
     pub(super) fn unfinished_end(&self) -> Option<&str> {
-        self.newest.as_ref().filter(|_| self.is_unfinished).map(|(_, claim)| claim.end.as_str())
+        if !self.is_unfinished {
+            return None;
+        }
+
+        let (_, claim) = self.newest.as_ref()?;
+        Some(claim.end.as_str())
     }
 
     /// Writes the next data file, or the unfinished one. `batch` is the source of `spec`.

@@ -4,22 +4,23 @@ use crate::error::Error;
 use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::azqueue::AzQueue;
-use crate::store::aztable::AzTable;
-use crate::store::azure::Azure;
-use crate::store::connector::Connector;
-use crate::store::gcs::Gcs;
-use crate::store::hdfs::Hdfs;
-use crate::store::mysql::{self, Mysql};
-use crate::store::postgres::{self, Postgres};
-use crate::store::s3::S3;
-use crate::store::search::{self, Search};
-use crate::store::sftp::Sftp;
-use crate::store::solr::{self, Solr};
+use crate::store::files::azure::Azure;
+use crate::store::files::gcs::Gcs;
+use crate::store::files::hdfs::Hdfs;
+use crate::store::files::s3::S3;
+use crate::store::files::sftp::Sftp;
+use crate::store::rows::aztable::AzTable;
+use crate::store::rows::connector::Connector;
+use crate::store::rows::mysql::{self, Mysql};
+use crate::store::rows::postgres::{self, Postgres};
+use crate::store::rows::search::elastic::{self, Search};
+use crate::store::rows::search::solr::{self, Solr};
 use crate::store::{Sink, Source};
 use crate::table::WritableTable;
 
 type Opened<T> = Result<Box<T>, Error>;
 
+/// How to address, open and check one kind of store. Its functions take the connection's name and settings first.
 pub(super) struct Kind {
     /// The URL scheme, which is also the connection's `kind`.
     pub(super) scheme: &'static str,
@@ -129,7 +130,7 @@ pub(super) static KINDS: [Kind; 17] = [
         }),
         check: AzTable::check,
     },
-    Kind { scheme: search::SCHEME, syntax: "CONNECTION/INDEX", open: Open::Index, check: Search::check },
+    Kind { scheme: elastic::SCHEME, syntax: "CONNECTION/INDEX", open: Open::Index, check: Search::check },
     Kind { scheme: solr::SCHEME, syntax: "CONNECTION/COLLECTION", open: Open::Index, check: Solr::check },
     Kind {
         scheme: "mongodb",

@@ -36,7 +36,11 @@ impl Item {
         Some(match raw.get() {
             "null" => Item::Null,
             text if text.starts_with('[') => {
-                let items: Vec<&RawValue> = serde_json::from_str(text).ok().filter(|_| depth < MAX_DEPTH)?;
+                if depth >= MAX_DEPTH {
+                    return None;
+                }
+
+                let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
                 let items = items.into_iter().map(|item| Item::from_json(item, depth + 1));
                 Item::Array(items.collect::<Option<_>>()?)
             }

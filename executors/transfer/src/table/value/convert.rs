@@ -75,6 +75,7 @@ impl Converter {
                 to.type_name()
             )));
         }
+
         let zone = cast.zone.as_ref().map(time::load_zone).transpose()?;
         Ok(Converter { from: from.clone(), to: to.clone(), cast, zone, is_identity, is_altered: false })
     }
@@ -117,6 +118,7 @@ impl Converter {
             }
             _ => self.scalar(value, self.from.kind, self.to.kind),
         };
+
         converted.and_then(|converted| self.check(value, converted)).map_err(|loss| self.explain(value, loss))
     }
 
@@ -126,13 +128,18 @@ impl Converter {
     /// Fails as [`Converter::convert`] does.
     pub(crate) fn expect(&mut self, value: &str) -> Result<Option<String>, String> {
         let converted = self.convert(value)?;
-        Ok(meaning::restate(&self.from, &self.to, value).filter(|_| !self.is_altered).or(converted))
+        if self.is_altered {
+            return Ok(converted);
+        }
+
+        Ok(meaning::restate(&self.from, &self.to, value).or(converted))
     }
 
     /// Rejects a result of any type that does not mean what the source's value does.
     fn check(&mut self, value: &str, converted: Option<String>) -> Converted {
-        let result = converted.as_deref().filter(|result| *result != value && !self.is_altered);
-        if let Some(result) = result
+        if let Some(result) = converted.as_deref()
+            && result != value
+            && !self.is_altered
             && let Some(meant) = meaning::restate(&self.from, &self.to, value)
             && !is_same(&self.to, &meant, result)
         {
@@ -150,6 +157,7 @@ impl Converter {
         if value.chars().nth(MAX_QUOTED_CHARS).is_some() {
             quoted.push_str("...");
         }
+
         let remedy = match loss.rule {
             Some(rule) => format!("change the column's type, or add `cast: {{{name}: {rule}}}`"),
             None => "correct the value, or change the column's type".to_owned(),
@@ -184,12 +192,14 @@ impl Converter {
             (Kind::Bool, "f") if to.is_number() => "0",
             _ => value,
         };
+
         if to.is_number() && from.is_text() && number::is_code(value) {
             self.permit(
                 self.cast.excess,
                 Loss::permitted_by("round", "would lose its leading zeros or plus sign"),
             )?;
         }
+
         Ok(Some(match to {
             Kind::Bool => self.boolean(value)?,
             Kind::Int(bytes) => self.integer(value, bytes)?,
@@ -217,20 +227,26 @@ impl Converter {
             let text = rows::bytes(value).and_then(|bytes| String::from_utf8(bytes).ok());
             return text.map(Some).ok_or(Loss::invalid("is not text in UTF-8"));
         }
+
         if let (Kind::Float(bytes), Kind::Int(_) | Kind::Decimal(_) | Kind::Float(8)) = (from, to) {
             return Ok(number::whole_float(value, bytes));
         }
+
         let is_bits = self.from.restriction == Some(Restriction::Bits);
         if self.to.restriction == Some(Restriction::Bits) {
             let number =
                 if from == Kind::Bool { parse_bool(value).map(u64::from) } else { value.parse().ok() };
-            return match self.from.bit_field_width().or((from == Kind::Bool).then_some(1)).zip(number) {
+            let width = self.from.bit_field_width().or((from == Kind::Bool).then_some(1));
+            return match width.zip(number) {
                 Some((width, number)) => Ok(Some(format!("{number:0width$b}"))),
                 None if is_bits || from.is_text() => Ok(None),
                 None => Err(Loss::invalid("is not a bit string")),
             };
         }
-        if let Some(width) = self.to.bit_field_width().filter(|_| is_bits || from.is_text()) {
+
+        if let Some(width) = self.to.bit_field_width()
+            && (is_bits || from.is_text())
+        {
             // A decimal number with one digit per bit would be out of range, so this is not ambiguous.
             return match u64::from_str_radix(value, 2) {
                 Ok(number) if value.len() == width => Ok(Some(number.to_string())),
@@ -238,6 +254,7 @@ impl Converter {
                 _ => Ok(None),
             };
         }
+
         let holds_bits = to.is_text() || to == Kind::Bool && value.len() == 1;
         if is_bits && !holds_bits { Err(Loss::invalid("is a bit string")) } else { Ok(None) }
     }
@@ -246,6 +263,7 @@ impl Converter {
         if let Some(value) = parse_bool(value) {
             return Ok(if value { "t" } else { "f" }.to_owned());
         }
+
         let number = Decimal::parse(value).and_then(|number| number.to_integer());
         match (number.ok_or(Loss::invalid("is not true or false"))?, &self.to.restriction) {
             (0, _) => Ok("f".to_owned()),
@@ -265,10 +283,13 @@ impl Converter {
     /// Parses a number, and reduces it to `scale` digits after the point.
     fn number(&mut self, value: &str, scale: Option<i64>) -> Result<Decimal, Loss> {
         let number = Decimal::parse(value).ok_or(NOT_A_NUMBER)?;
-        match scale.or(self.restricted_scale()).filter(|scale| !number.fits_scale(*scale)) {
-            Some(scale) => Ok(number.reduce(scale, self.permit(self.cast.excess, LOSES_DIGITS)?)),
-            None => Ok(number),
+        let Some(scale) = scale.or(self.restricted_scale()) else { return Ok(number) };
+        if number.fits_scale(scale) {
+            return Ok(number);
         }
+
+        let excess = self.permit(self.cast.excess, LOSES_DIGITS)?;
+        Ok(number.reduce(scale, excess))
     }
 
     fn restricted_scale(&self) -> Option<i64> {
@@ -284,6 +305,7 @@ impl Converter {
             Ok(number) => number,
             Err(_) => self.number(value, Some(0))?.to_integer().ok_or(OUT_OF_RANGE)?,
         };
+
         let fits = match &self.to.restriction {
             Some(Restriction::Range(range)) => range.contains(&number),
             _ => signed_range(bytes).contains(&number),
@@ -295,6 +317,7 @@ impl Converter {
         if is_non_finite(value) {
             return Ok(value.to_owned());
         }
+
         let number = self.number(value, size.map(|(_, scale)| i64::from(scale)))?;
         match size {
             Some((digits, scale)) if !number.is_below(i64::from(digits) - i64::from(scale)) => {
@@ -310,6 +333,7 @@ impl Converter {
         if is_non_finite(value) {
             return Ok(value.to_owned());
         }
+
         let number = self.number(value, None)?;
         let text = if self.is_altered { number.to_scientific() } else { value.trim_ascii().to_owned() };
         let stored = if bytes == 4 {
@@ -319,6 +343,7 @@ impl Converter {
             let float = text.parse::<f64>().ok().filter(|float| float.is_finite());
             float.map(|float| (format!("{float:e}"), number.is_kept_by(float)))
         };
+
         let (text, is_exact) = stored.ok_or(OUT_OF_RANGE)?;
         if !is_exact {
             self.permit(self.cast.excess.filter(|excess| *excess == Excess::Round), LOSES_DIGITS)?;
@@ -333,8 +358,9 @@ impl Converter {
             self.permit(self.cast.strip_nul.then_some(()), loss)?;
             text.retain(|c| c != '\0');
         }
-        let mut end =
-            max_chars.and_then(|max| Some(text.char_indices().nth(max as usize)?.0)).unwrap_or(text.len());
+
+        let first_excess = max_chars.and_then(|max| text.char_indices().nth(max as usize));
+        let mut end = first_excess.map_or(text.len(), |(offset, _)| offset);
         match &self.to.restriction {
             Some(Restriction::MaxBytes(max)) => end = end.min(text.floor_char_boundary(*max as usize)),
             Some(Restriction::OneOf(labels)) if !labels.contains(&text) => {
@@ -345,6 +371,7 @@ impl Converter {
             }
             _ => {}
         }
+
         if end < text.len() {
             self.permit_truncation("is too long")?;
             text.truncate(end);
@@ -375,11 +402,13 @@ impl Converter {
     }
 
     fn bytes(&mut self, value: &str, from: Kind) -> Result<String, Loss> {
-        let mut bytes = if from == Kind::Bytes || self.may_be_exported(from) && value.starts_with("\\x") {
+        let is_hex = from == Kind::Bytes || (self.may_be_exported(from) && value.starts_with("\\x"));
+        let mut bytes = if is_hex {
             rows::bytes(value).ok_or(Loss::invalid("is not an even number of hexadecimal digits"))?
         } else {
             value.as_bytes().to_vec()
         };
+
         match self.to.restriction {
             Some(Restriction::ExactBytes(length)) if bytes.len() < length as usize => {
                 return Err(Loss::invalid("would be padded with zero bytes"));
@@ -399,6 +428,7 @@ impl Converter {
         if nanos % unit == 0 {
             return Ok(nanos);
         }
+
         let loss = Loss::permitted_by("round", "would lose fractional seconds");
         Ok(time::reduce(nanos, unit, self.permit(self.cast.excess, loss)?))
     }
@@ -416,6 +446,7 @@ impl Converter {
             let loss = Loss::permitted_by("zero_date_to_null", "is a zero date");
             return self.permit(self.cast.zero_date_to_null.then_some(None), loss);
         }
+
         let moment = match (&self.cast.format, Moment::parse(value)) {
             (Some(format), _) if matches!(from, Kind::Text(_) | Kind::Char(_)) || from.is_number() => {
                 self.permit(Moment::parse_as(format, value), NOT_IN_FORMAT)?
@@ -438,6 +469,7 @@ impl Converter {
             (None, _) | (Some(_), Kind::TimestampTz(_)) => moment.utc(),
             (Some(_), _) => moment.to_local(&zone("would lose its time zone")?),
         };
+
         let text = match to {
             Kind::DateTime(digits) => time::format_timestamp(self.fraction(nanos, digits)?),
             Kind::TimestampTz(digits) => {
@@ -468,22 +500,26 @@ impl Converter {
             Some(Restriction::Bounds(kind)) => return self.range(value, kind),
             _ => {}
         }
+
         let has_offset =
             || Moment::parse(&format!("2000-01-01 {value}")).is_some_and(|time| time.offset.is_some());
         if self.to.type_name().contains(" with time zone") && !has_offset() {
             return Err(Loss::invalid("is not a time with an offset, such as 10:00+02"));
         }
+
         // The database ignores commas, so it would take `1,5` for 15.
         let is_thousands = |group: &str| group.bytes().take_while(u8::is_ascii_digit).count() == 3;
         if self.to.restriction == Some(Restriction::Money) && !value.split(',').skip(1).all(is_thousands) {
             return Err(NOT_A_NUMBER);
         }
+
         let fraction = value.rsplit_once('.').map_or("", |(_, fraction)| fraction);
         let digits = fraction.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
         let scale = self.restricted_scale().and_then(|scale| usize::try_from(scale).ok());
         if scale.is_some_and(|scale| digits.trim_end_matches('0').len() > scale) {
             self.permit(self.cast.excess, LOSES_DIGITS)?;
         }
+
         if self.to.restriction == Some(Restriction::CoarseInterval) {
             self.permit(self.cast.excess, Loss::permitted_by("round", "may lose its smaller units"))?;
         }
@@ -514,6 +550,7 @@ fn is_same_family(one: &Column, other: &Column) -> bool {
             }
         }
     }
+
     family(one) == family(other)
 }
 
@@ -526,6 +563,7 @@ fn inapplicable_rule(cast: &Cast, column: &Column) -> Option<&'static str> {
     let rounds = kind.is_number() || has_clock || kind == Kind::Native;
     let is_exact_number = matches!(kind, Kind::Int(_) | Kind::Decimal(_));
     let truncates = is_exact_number || has_date || has_clock || is_text || kind == Kind::Bytes;
+
     let rules = [
         ("round", cast.excess == Some(Excess::Round) && !rounds),
         ("truncate", cast.excess == Some(Excess::Truncate) && !truncates),

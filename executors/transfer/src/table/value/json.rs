@@ -27,8 +27,12 @@ impl Canonical {
     }
 
     fn push(&mut self, raw: &RawValue, depth: usize) -> Option<()> {
+        if depth >= MAX_DEPTH {
+            return None;
+        }
+
         let text = raw.get();
-        match text.as_bytes().first().filter(|_| depth < MAX_DEPTH)? {
+        match text.as_bytes().first()? {
             b'{' => {
                 let RawMembers(mut members) = serde_json::from_str(text).ok()?;
                 members.sort_by(|(one, _), (other, _)| one.cmp(other));

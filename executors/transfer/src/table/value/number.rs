@@ -44,8 +44,9 @@ impl Decimal {
 
     /// Parses a number in JSON's syntax, which excludes text such as `007` and `+1`.
     pub(crate) fn parse_json(text: &str) -> Option<Decimal> {
-        Decimal::parse(text)
-            .filter(|_| serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| raw.get() == text))
+        let number = Decimal::parse(text)?;
+        let is_json = serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| raw.get() == text);
+        is_json.then_some(number)
     }
 
     fn new(is_negative: bool, mut digits: String, exponent: i64) -> Decimal {

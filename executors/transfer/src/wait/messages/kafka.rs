@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Batch, Messages};
 use crate::error::Error;
 use crate::spec::Connection;
-use crate::store::connector::Connector;
+use crate::store::rows::connector::Connector;
 
 /// Keeps a report within a task's output. The partitions with the fewest new offsets wait for the next poll.
 const EVENTS_MAX: usize = 200;

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{BACKUP, RESTORE, objects, source};
-use crate::support::Workspace;
+use crate::support::{Workspace, exit};
 
 /// Shell words for the object of the file `s/a`.
 const OBJECT_OF_A: &str = "$(find bk/objects -name $(sha256sum < s/a | cut -c 1-64))";
@@ -25,7 +25,7 @@ fn forge(workspace: &Workspace, entries: &[Value]) -> Result<()> {
 #[test]
 fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
     let workspace = source("echo 1 > a; mkdir -m 700 ../outside; echo kept > ../outside/file")?;
-    workspace.run(BACKUP)?.expect(0, "")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
     let outside = workspace.path("outside").display().to_string();
     let file = |path: &str| json!({ "type": "file", "path": path, "mode": 0o777 });
     let link = json!({ "type": "symlink", "path": "link", "target": outside, "mode": 0o777 });
@@ -51,7 +51,7 @@ fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
         // The second restore finds the symlink of the first.
         for options in ["", "mirror 100"] {
             let run = workspace.run(&format!("{RESTORE}{options}"))?;
-            ensure!(matches!(run.code, 73 | 79), "{entries:?}: {run:?}");
+            ensure!(matches!(run.code, exit::CONFLICT | exit::REJECTED), "{entries:?}: {run:?}");
             ensure!(state()? == before, "{entries:?}");
         }
         workspace.sh("rm -rf out")?;
@@ -62,23 +62,23 @@ fn hostile_manifest_changes_nothing_outside_destination() -> Result<()> {
 #[test]
 fn damaged_object_is_named_and_replaced_by_reading_back() -> Result<()> {
     let workspace = source("echo 1 > a; echo 2 > b")?;
-    workspace.run(BACKUP)?.expect(0, "")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
     workspace.sh(&format!("echo x > {OBJECT_OF_A}"))?;
-    workspace.run(RESTORE)?.expect(79, "cannot restore a: objects/")?;
+    workspace.run(RESTORE)?.expect(exit::REJECTED, "cannot restore a: objects/")?;
     ensure!(workspace.sh("ls -A out")? == "b\n");
-    workspace.run(&format!("{BACKUP}only verify"))?.expect(79, "is damaged")?;
-    workspace.run(&format!("{BACKUP}verify read_back"))?.expect(0, "stored again")?;
-    workspace.run(&format!("{RESTORE}verify read_back"))?.expect(0, "and read back")?;
+    workspace.run(&format!("{BACKUP}only verify"))?.expect(exit::REJECTED, "is damaged")?;
+    workspace.run(&format!("{BACKUP}verify read_back"))?.expect(exit::OK, "stored again")?;
+    workspace.run(&format!("{RESTORE}verify read_back"))?.expect(exit::OK, "and read back")?;
     workspace.sh("diff -r s out").map(drop)
 }
 
 #[test]
 fn missing_or_truncated_object_is_stored_again() -> Result<()> {
     let workspace = source("echo 1 > a")?;
-    workspace.run(BACKUP)?.expect(0, "")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
     for damage in ["rm", "truncate -s 1"] {
         workspace.sh(&format!("{damage} {OBJECT_OF_A}"))?;
-        workspace.run(BACKUP)?.expect(0, "1 copied")?;
+        workspace.run(BACKUP)?.expect(exit::OK, "1 copied")?;
         ensure!(workspace.sh(&format!("cat {OBJECT_OF_A}"))? == "1\n");
     }
     Ok(())
@@ -88,13 +88,13 @@ fn missing_or_truncated_object_is_stored_again() -> Result<()> {
 fn damaged_manifest_fails_restore_and_protects_objects() -> Result<()> {
     for damage in ["truncate -s -5", "sed -i s/name-a/name-b/"] {
         let workspace = source("echo 1 > name-a")?;
-        workspace.run(BACKUP)?.expect(0, "")?;
+        workspace.run(BACKUP)?.expect(exit::OK, "")?;
         workspace.sh("echo 2 > s/name-a")?;
         let newest = workspace.run(BACKUP)?;
         workspace.sh(&format!("{damage} bk/generations/{}.ndjson", newest.output("generation")))?;
-        workspace.run(RESTORE)?.expect(79, "cannot read the manifest")?;
+        workspace.run(RESTORE)?.expect(exit::REJECTED, "cannot read the manifest")?;
         workspace.sh("echo 3 > s/name-a")?;
-        workspace.run(BACKUP)?.expect(0, "unreferenced objects were not deleted")?;
+        workspace.run(BACKUP)?.expect(exit::OK, "unreferenced objects were not deleted")?;
         ensure!(objects(&workspace)? == "1 2 3");
     }
     Ok(())
@@ -105,9 +105,10 @@ fn verification_compares_with_source_unless_given_data_version() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     let backup = workspace.run(&format!("{BACKUP}verify read_back"))?;
     let verify = |options: &str| workspace.run(&format!("{BACKUP}only verify\n{options}"));
-    verify("")?.expect(0, "verified: 1 file")?;
+    verify("")?.expect(exit::OK, "verified: 1 file")?;
     workspace.write("s/a", "2\n")?;
-    verify("")?.expect(79, "a: its content differs")?;
-    verify(&format!("data_version {}", backup.output("data_version")))?.expect(0, "verified: 1 file")?;
-    verify("data_version 0")?.expect(66, "has been deleted").map(drop)
+    verify("")?.expect(exit::REJECTED, "a: its content differs")?;
+    verify(&format!("data_version {}", backup.output("data_version")))?
+        .expect(exit::OK, "verified: 1 file")?;
+    verify("data_version 0")?.expect(exit::NOT_FOUND, "has been deleted").map(drop)
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{BACKUP, Background, Paused, RESTORE, generations, objects, run_on, source};
-use crate::support::{Run, Workspace, wait_for};
+use crate::support::{Run, Workspace, exit, wait_for};
 
 /// Changes numbers in the trailer of the generation that a backup wrote, to simulate another time.
 fn set_times(workspace: &Workspace, backup: &Run, fields: &[(&str, i64)]) -> Result<()> {
@@ -19,7 +19,7 @@ fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
     let workspace = source("echo shared > b")?;
     for (day, content) in [(1, "1"), (2, "2"), (3, "3"), (5, "retried"), (5, "5")] {
         workspace.write("s/a", content)?;
-        run_on(&workspace, day, BACKUP)?.expect(0, "2 files")?;
+        run_on(&workspace, day, BACKUP)?.expect(exit::OK, "2 files")?;
     }
     ensure!(objects(&workspace)? == "2 3 5 retried shared");
     let listed = generations(&workspace, "bk/")?;
@@ -29,13 +29,13 @@ fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
     for (selector, content) in
         [("latest", "5"), ("2026-01-04", "3"), (listed[0]["name"].as_str().unwrap(), "2")]
     {
-        restore(selector)?.expect(0, "2 files")?;
+        restore(selector)?.expect(exit::OK, "2 files")?;
         ensure!(workspace.read("out/a")? == content.as_bytes(), "{selector}");
     }
-    restore("2026-01-01")?.expect(66, "2026-01-02T03-00-00Z")?;
-    restore("yesterday")?.expect(64, "not a valid time")?;
-    run_on(&workspace, 1, BACKUP)?.expect(0, "`restore: latest` does not select it")?;
-    workspace.run("from typo/\nto \nonly generations")?.expect(66, "it has none").map(drop)
+    restore("2026-01-01")?.expect(exit::NOT_FOUND, "2026-01-02T03-00-00Z")?;
+    restore("yesterday")?.expect(exit::INVALID, "not a valid time")?;
+    run_on(&workspace, 1, BACKUP)?.expect(exit::OK, "`restore: latest` does not select it")?;
+    workspace.run("from typo/\nto \nonly generations")?.expect(exit::NOT_FOUND, "it has none").map(drop)
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn backups_that_share_only_a_logical_date_are_not_retries() -> Result<()> {
     for content in ["1", "2", "3", "4"] {
         workspace.write("s/a", content)?;
         Run::of(workspace.command(BACKUP)?.env("BERTH_LOGICAL_DATE", "2026-01-05T03:00:00Z"))?
-            .expect(0, "")?;
+            .expect(exit::OK, "")?;
     }
     ensure!(objects(&workspace)? == "2 3 4");
     Ok(())
@@ -53,18 +53,18 @@ fn backups_that_share_only_a_logical_date_are_not_retries() -> Result<()> {
 #[test]
 fn late_retry_keeps_generation_that_was_read_on_time() -> Result<()> {
     let workspace = source("echo monday > a")?;
-    let backup = || run_on(&workspace, 5, "from s/\nto bk/\ngenerations 1")?.expect(0, "");
+    let backup = || run_on(&workspace, 5, "from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "");
     let restore = || workspace.run("from bk/\nto out/\nrestore 2026-01-05");
     let monday = backup()?;
-    restore()?.expect(0, "was read after the requested time")?;
+    restore()?.expect(exit::OK, "was read after the requested time")?;
     set_times(&workspace, &monday, &[("finished_ms", 1_767_582_060_000)])?;
     restore()?.expect_output("warnings", "")?;
 
     workspace.write("s/a", "friday\n")?;
     let friday = backup()?;
-    restore()?.expect(0, &format!("{} has data that was read after", friday.output("generation")))?;
+    restore()?.expect(exit::OK, &format!("{} has data that was read after", friday.output("generation")))?;
     ensure!(workspace.read("out/a")? == b"monday\n");
-    workspace.run(RESTORE)?.expect(0, friday.output("generation")).map(drop)
+    workspace.run(RESTORE)?.expect(exit::OK, friday.output("generation")).map(drop)
 }
 
 #[test]
@@ -72,15 +72,15 @@ fn generation_from_the_future_is_superseded_and_expires() -> Result<()> {
     const FUTURE_MS: i64 = 7_000_000_000_000;
     let workspace = source("echo 1 > a")?;
     let first = Run::of(workspace.command(BACKUP)?.env("BERTH_LOGICAL_DATE", "2191-01-01T00:00:00Z"))?;
-    let first = first.expect(0, "is in the future")?;
+    let first = first.expect(exit::OK, "is in the future")?;
     ensure!(!first.output("generation").starts_with("2191"));
     // The writer's clock is wrong, too.
     let times = [("time_ms", FUTURE_MS), ("finished_ms", FUTURE_MS), ("started_ns", FUTURE_MS * 1_000_000)];
     set_times(&workspace, &first, &times)?;
     for (content, kept) in [("2", "1 2"), ("3", "1 2 3"), ("4", "2 3 4")] {
         workspace.write("s/a", content)?;
-        workspace.run(BACKUP)?.expect(0, "")?;
-        workspace.run(RESTORE)?.expect(0, "")?;
+        workspace.run(BACKUP)?.expect(exit::OK, "")?;
+        workspace.run(RESTORE)?.expect(exit::OK, "")?;
         ensure!(workspace.read("out/a")? == content.as_bytes() && objects(&workspace)? == kept, "{content}");
     }
     Ok(())
@@ -89,13 +89,13 @@ fn generation_from_the_future_is_superseded_and_expires() -> Result<()> {
 #[test]
 fn generations_of_another_source_never_expire() -> Result<()> {
     let workspace = source("mkdir ../other; echo other > ../other/a")?;
-    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(0, "")?;
+    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(exit::OK, "")?;
     for content in ["1", "2"] {
         workspace.write("s/a", content)?;
-        workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "is from another source")?;
+        workspace.run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "is from another source")?;
     }
     ensure!(objects(&workspace)? == "2 other");
-    workspace.run(RESTORE)?.expect(0, "is from another source").map(drop)
+    workspace.run(RESTORE)?.expect(exit::OK, "is from another source").map(drop)
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn same_path_on_another_node_causes_a_warning() -> Result<()> {
             let mut command = workspace.command(&format!("from {from}\nto bk/\ngenerations 3"))?;
             command.env("BERTH_NODE", node).env("BERTH_RUN_DIR", workspace.path("run"));
 
-            let run = Run::of(&mut command)?.expect(0, "")?;
+            let run = Run::of(&mut command)?.expect(exit::OK, "")?;
             ensure!(run.stderr.contains("on another host") == warns, "{from} on {node}: {run:?}");
         }
     }
@@ -120,12 +120,12 @@ fn same_path_on_another_node_causes_a_warning() -> Result<()> {
 #[test]
 fn simultaneous_backups_do_not_collide() -> Result<()> {
     let workspace = source("for n in $(seq 50); do echo $n > $n; done")?;
-    Paused::start(&workspace, "bk", &[BACKUP; 3])?.finish(0)?;
+    Paused::start(&workspace, "bk", &[BACKUP; 3])?.finish(exit::OK)?;
     let listed = generations(&workspace, "bk/")?;
     ensure!(listed.len() == 3, "{listed:?}");
     for (index, generation) in listed.iter().enumerate() {
         let name = generation["name"].as_str().unwrap();
-        workspace.run(&format!("from bk/\nto {index}/\nrestore {name}"))?.expect(0, "50 files")?;
+        workspace.run(&format!("from bk/\nto {index}/\nrestore {name}"))?.expect(exit::OK, "50 files")?;
         workspace.sh(&format!("diff -r s {index}"))?;
     }
     Ok(())
@@ -138,22 +138,25 @@ fn objects_of_running_backup_stay_and_killed_backup_resumes() -> Result<()> {
     let stalled = Background::start(&workspace, &format!("{BACKUP}at_once 1\nmax_rate 1"))?;
     let first = || workspace.sh("stat -c '%n %i' bk/objects/*/$(sha256sum < s/a | cut -c 1-64)").ok();
     let stored = wait_for("the first object", first)?;
-    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(0, "1 file")?;
+    workspace.run("from other/\nto bk/\ngenerations 1")?.expect(exit::OK, "1 file")?;
     drop(stalled);
     ensure!(generations(&workspace, "bk/")?.len() == 1);
 
     workspace.write("bk/objects/00/.0123456789abcdef.berth-part", "interrupted")?;
-    workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "2 files")?.expect_output("copied", 1)?;
+    workspace
+        .run("from s/\nto bk/\ngenerations 1")?
+        .expect(exit::OK, "2 files")?
+        .expect_output("copied", 1)?;
     ensure!(first() == Some(stored), "the first object was stored again");
     ensure!(workspace.sh("find bk -type f | wc -l")?.trim() == "5", "two manifests and three objects remain");
-    workspace.run(RESTORE)?.expect(0, "")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "")?;
     workspace.sh("diff -r s out").map(drop)
 }
 
 #[test]
 fn lease_of_another_host_protects_objects_until_it_expires() -> Result<()> {
     let workspace = source("echo 1 > a")?;
-    let backup = || workspace.run("from s/\nto bk/\ngenerations 1")?.expect(0, "");
+    let backup = || workspace.run("from s/\nto bk/\ngenerations 1")?.expect(exit::OK, "");
     backup()?;
     workspace.sh("echo 2 > s/a; echo > bk/leases/backup.elsewhere.1.0")?;
     backup()?;
@@ -169,7 +172,7 @@ fn backup_whose_lease_was_broken_writes_no_generation() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
     workspace.sh("rm bk/leases/backup.*")?;
-    ensure!(paused.finish(69)?.contains("its lease has expired"));
+    ensure!(paused.finish(exit::UNAVAILABLE)?.contains("its lease has expired"));
     ensure!(generations(&workspace, "bk/")?.is_empty());
     Ok(())
 }
@@ -182,9 +185,9 @@ fn expires_generations_of_a_command_and_rejects_empty_output() -> Result<()> {
         workspace.run("from pipe:cat dump\nto bk/\ngenerations 2\nexact true\n")
     };
     for dump in ["1", "2", "3"] {
-        backup(dump)?.expect(0, "1 file")?;
+        backup(dump)?.expect(exit::OK, "1 file")?;
     }
-    backup("")?.expect(66, "printed nothing")?;
+    backup("")?.expect(exit::NOT_FOUND, "printed nothing")?;
     ensure!(objects(&workspace)? == "2 3");
     Ok(())
 }

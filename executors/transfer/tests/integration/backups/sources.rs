@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use berth_test_support::require_root;
 
 use super::{BACKUP, Paused, RESTORE, generations, source};
+use crate::support::exit;
 
 #[test]
 fn changing_source_is_stored_as_of_its_listing() -> Result<()> {
@@ -16,12 +17,12 @@ fn changing_source_is_stored_as_of_its_listing() -> Result<()> {
     let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
     workspace
         .sh("cd s; echo 2 >> log; echo 2 > edited; echo longer > t; mv t replaced; rm gone; echo 1 > new")?;
-    let log = paused.finish(0)?;
+    let log = paused.finish(exit::OK)?;
     ensure!(log.contains("log: it grew") && log.contains("1 skipped, 3 altered"), "{log}");
-    workspace.run(RESTORE)?.expect(0, "4 files")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "4 files")?;
     ensure!(workspace.sh("cd out; cat log edited replaced same")? == "1\n2\nlonger\n1\n");
     workspace.run(BACKUP)?.expect_output("altered", 0)?;
-    workspace.run(RESTORE)?.expect(0, "5 files")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "5 files")?;
     workspace.sh("diff -r s out").map(drop)
 }
 
@@ -43,8 +44,8 @@ fn file_that_is_replaced_all_the_time_is_stored_whole() -> Result<()> {
         is_done.store(true, Relaxed);
         run
     });
-    run?.expect(0, "complete: 1 file")?;
-    workspace.run(RESTORE)?.expect(0, "")?;
+    run?.expect(exit::OK, "complete: 1 file")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "")?;
     workspace.sh("grep -x '<x*>' out/status").map(drop)
 }
 
@@ -53,7 +54,7 @@ fn symlink_that_appears_after_listing_is_not_followed() -> Result<()> {
     let workspace = source("mkdir d ../private; echo 1 | tee a b d/key; echo secret > ../private/key")?;
     let paused = Paused::start(&workspace, "bk", &[BACKUP])?;
     workspace.sh("rm -r s/a s/d; ln -s ../private/key s/a; ln -s ../private s/d")?;
-    ensure!(paused.finish(0)?.contains("2 skipped"));
+    ensure!(paused.finish(exit::OK)?.contains("2 skipped"));
     workspace.sh("! grep -r secret bk").map(drop)
 }
 
@@ -62,7 +63,7 @@ fn exact_backup_of_changed_source_writes_no_generation() -> Result<()> {
     let workspace = source("echo 1 > log")?;
     let paused = Paused::start(&workspace, "bk", &[&format!("{BACKUP}exact true")])?;
     workspace.sh("echo 2 >> s/log")?;
-    paused.finish(79)?;
+    paused.finish(exit::REJECTED)?;
     ensure!(generations(&workspace, "bk/")?.is_empty());
     Ok(())
 }
@@ -71,16 +72,19 @@ fn exact_backup_of_changed_source_writes_no_generation() -> Result<()> {
 fn unreadable_entries_stop_nothing_else_and_excluded_ones_are_not_read() -> Result<()> {
     let workspace = source("mkdir -m 0 lost+found; echo 1 | tee a locked z; chmod 0 locked")?;
     let backup = |options| workspace.run_unprivileged(&format!("from s/\nto bk/\ngenerations 1\n{options}"));
-    backup("")?.expect(79, "is incomplete")?.expect(79, "lost+found")?.expect_output("skipped", 2)?;
-    workspace.run(RESTORE)?.expect(79, "locked is not in this incomplete generation")?;
+    backup("")?
+        .expect(exit::REJECTED, "is incomplete")?
+        .expect(exit::REJECTED, "lost+found")?
+        .expect_output("skipped", 2)?;
+    workspace.run(RESTORE)?.expect(exit::REJECTED, "locked is not in this incomplete generation")?;
     ensure!(workspace.sh("ls out")? == "a\nz\n");
 
-    backup("exclude lost+found/\nexclude locked\nexact true")?.expect(0, "2 files")?;
+    backup("exclude lost+found/\nexclude locked\nexact true")?.expect(exit::OK, "2 files")?;
     workspace.write("s/a", "2\n")?;
-    backup("")?.expect(79, "is incomplete")?;
+    backup("")?.expect(exit::REJECTED, "is incomplete")?;
     let states: Vec<_> = generations(&workspace, "bk/")?.iter().map(|it| it["complete"] == true).collect();
     ensure!(states == [true, false], "an incomplete generation displaces no complete one: {states:?}");
-    workspace.run(RESTORE)?.expect(0, "is newer but incomplete")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "is newer but incomplete")?;
     ensure!(workspace.read("out/a")? == b"1\n");
     workspace.sh("chmod 700 s/lost+found").map(drop)
 }
@@ -91,8 +95,10 @@ fn owners_that_cannot_be_restored_are_reported() -> Result<()> {
         return Ok(());
     }
     let workspace = source("echo 1 > a; echo 2 > tool; chmod 4755 tool")?;
-    workspace.run(BACKUP)?.expect(0, "")?;
-    workspace.run_unprivileged(RESTORE)?.expect(0, "a and 1 more: the original owner was not restored")?;
+    workspace.run(BACKUP)?.expect(exit::OK, "")?;
+    workspace
+        .run_unprivileged(RESTORE)?
+        .expect(exit::OK, "a and 1 more: the original owner was not restored")?;
     ensure!(workspace.sh("stat -c %a out/tool")? == "755\n");
     Ok(())
 }
@@ -101,19 +107,19 @@ fn owners_that_cannot_be_restored_are_reported() -> Result<()> {
 fn empty_source_replaces_no_generation() -> Result<()> {
     let workspace = source("mkdir d; echo 1 > a")?;
     let backup = |options| workspace.run(&format!("from s/\nto bk/\ngenerations 1\n{options}"));
-    backup("")?.expect(0, "1 file")?;
-    backup("include b")?.expect(66, "allow_empty")?;
+    backup("")?.expect(exit::OK, "1 file")?;
+    backup("include b")?.expect(exit::NOT_FOUND, "allow_empty")?;
     workspace.sh("rm s/a")?;
-    backup("")?.expect(66, "allow_empty")?;
-    workspace.run(RESTORE)?.expect(0, "1 file")?;
-    backup("allow_empty true")?.expect(0, "1 deleted").map(drop)
+    backup("")?.expect(exit::NOT_FOUND, "allow_empty")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "1 file")?;
+    backup("allow_empty true")?.expect(exit::OK, "1 deleted").map(drop)
 }
 
 #[test]
 fn backup_inside_its_source_must_be_excluded() -> Result<()> {
     let workspace = source("echo 1 > a")?;
-    workspace.run("from s/\nto s/bk/\ngenerations 1")?.expect(64, "inside the source")?;
-    workspace.run("from s/\nto s/bk/\ngenerations 1\nexclude /bk/")?.expect(0, "1 file").map(drop)
+    workspace.run("from s/\nto s/bk/\ngenerations 1")?.expect(exit::INVALID, "inside the source")?;
+    workspace.run("from s/\nto s/bk/\ngenerations 1\nexclude /bk/")?.expect(exit::OK, "1 file").map(drop)
 }
 
 #[test]
@@ -124,7 +130,7 @@ fn new_destination_is_as_private_as_the_source_directory() -> Result<()> {
     for (mode, expected) in [("700", "700\n"), ("770", "770\n"), ("755", usual.as_str())] {
         workspace.sh(&format!("rm -rf out new; chmod {mode} s"))?;
         for spec in [BACKUP, RESTORE, "from s/\nto new/copy/", "from s/\nto usual/"] {
-            workspace.run(spec)?.expect(0, "")?.expect_output("warnings", "")?;
+            workspace.run(spec)?.expect(exit::OK, "")?.expect_output("warnings", "")?;
         }
 
         ensure!(workspace.sh("stat -c %a out new/copy")? == expected.repeat(2), "{mode}");
@@ -139,7 +145,7 @@ fn lost_attributes_of_a_directory_are_reported() -> Result<()> {
     rustix::fs::setxattr(workspace.path("s/tagged"), "user.team", b"a", rustix::fs::XattrFlags::empty())?;
 
     for spec in [BACKUP, "from s/\nto copy/"] {
-        workspace.run(spec)?.expect(0, "altered tagged/")?.expect_output("altered", 1)?;
+        workspace.run(spec)?.expect(exit::OK, "altered tagged/")?.expect_output("altered", 1)?;
     }
     Ok(())
 }

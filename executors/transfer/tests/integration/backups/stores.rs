@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use super::{BACKUP, Paused, RESTORE, describe, ensure_tree, generations, source};
-use crate::support::{Azurite, ObjectStore, SeaweedFs, Sshd, Workspace, random_bytes};
+use crate::support::{Azurite, ObjectStore, SeaweedFs, Sshd, Workspace, exit, random_bytes};
 
 const GUIDE: &str = include_str!("../../../../../docs/guides/file-backups.md");
 const TREE: &str = r#"
@@ -27,8 +27,9 @@ fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> 
     workspace.write("s/large", random_bytes((8 << 20) + 1))?;
     workspace.write("s/changing", "first")?;
     let backup = format!("from s/\nto {location}\ngenerations 1\n");
-    let first =
-        workspace.run(&format!("{backup}verify read_back"))?.expect(0, "skipped fifo: it is a FIFO")?;
+    let first = workspace
+        .run(&format!("{backup}verify read_back"))?
+        .expect(exit::OK, "skipped fifo: it is a FIFO")?;
     first.expect_output("skipped", 1)?.expect_output("altered", 0)?.expect_output("files", 11)?;
 
     workspace.sh("printf later > s/changing; mv s/large s/renamed")?;
@@ -39,7 +40,7 @@ fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> 
 
     let expected = describe(workspace, "s")?;
     let restore = workspace.run(&format!("from {location}\nto out/\nrestore latest\n"))?;
-    restore.expect(0, name)?.expect_output("skipped", 1)?.expect_output("altered", 0)?;
+    restore.expect(exit::OK, name)?.expect_output("skipped", 1)?.expect_output("altered", 0)?;
     ensure_tree(workspace, "out", &expected)?;
 
     download()?;
@@ -61,10 +62,12 @@ fn check_object_store(store: &dyn ObjectStore, scheme: &str) -> Result<()> {
     // Objects as the source keep their properties, even through a disk.
     let metadata = if scheme == "az" { "x-ms-meta-owner" } else { "x-amz-meta-owner" };
     store.put("raw/site/index", &["Content-Type: text/html", &format!("{metadata}: ops")], b"<p>")?;
-    workspace.run(&format!("from {scheme}://lake/raw/site/\nto bk/\ngenerations 1"))?.expect(0, "1 file")?;
+    workspace
+        .run(&format!("from {scheme}://lake/raw/site/\nto bk/\ngenerations 1"))?
+        .expect(exit::OK, "1 file")?;
     workspace
         .run(&format!("from bk/\nto {scheme}://lake/raw/back/\nrestore latest\nexact true"))?
-        .expect(0, "")?;
+        .expect(exit::OK, "")?;
     let restored = store.get("raw/back/index")?;
     let found = (restored.header("content-type"), restored.header(metadata), restored.text());
     ensure!(found == ("text/html", "ops", "<p>".to_owned()), "{found:?}");
@@ -84,8 +87,8 @@ fn check_growing_log(workspace: &Workspace, location: &str) -> Result<()> {
     let run = workspace.run(&format!("from live/\nto {location}\ngenerations 3\n"));
     drop(stop);
     writer.join().ok().context("the writer panicked")??;
-    let bytes: usize = run?.expect(0, "complete: 1 file")?.output("bytes").parse()?;
-    workspace.run(&format!("from {location}\nto live-out/\nrestore latest\n"))?.expect(0, "")?;
+    let bytes: usize = run?.expect(exit::OK, "complete: 1 file")?.output("bytes").parse()?;
+    workspace.run(&format!("from {location}\nto live-out/\nrestore latest\n"))?.expect(exit::OK, "")?;
     ensure!(bytes > 0 && workspace.read("live-out/log")? == workspace.read("live/log")?[..bytes]);
     Ok(())
 }
@@ -126,8 +129,8 @@ fn sftp_source_may_change() -> Result<()> {
     workspace.connect("host", &sshd.connection()?)?;
     let paused = Paused::start(&workspace, "bk", &["from sftp://host/$DIR/s/\nto bk/\ngenerations 1"])?;
     workspace.sh("echo 2 >> s/log; echo 2 > s/shrunk; rm s/gone")?;
-    ensure!(paused.finish(0)?.contains("1 skipped, 2 altered"));
-    workspace.run(RESTORE)?.expect(0, "3 files")?;
+    ensure!(paused.finish(exit::OK)?.contains("1 skipped, 2 altered"));
+    workspace.run(RESTORE)?.expect(exit::OK, "3 files")?;
     ensure!(workspace.sh("cd out; cat link shrunk; stat -c %a empty")? == "1\n2\n700\n");
     Ok(())
 }
@@ -138,20 +141,20 @@ fn unchanged_files_are_not_stored_again() -> Result<()> {
     let stored = || workspace.sh("find bk/objects -type f -printf '%p %i %C@\\n' | sort");
     workspace.run(BACKUP)?.expect_output("copied", 2)?;
     let before = stored()?;
-    workspace.run(&format!("{BACKUP}only plan"))?.expect(0, "0 of 2 files")?;
+    workspace.run(&format!("{BACKUP}only plan"))?.expect(exit::OK, "0 of 2 files")?;
     workspace.run(BACKUP)?.expect_output("copied", 0)?;
     ensure!(stored()? == before);
     workspace.sh("echo 3 > s/a; touch -d @1700000000 s/a; chmod 600 s/b")?;
     workspace.run(BACKUP)?.expect_output("copied", 1)?;
-    workspace.run(RESTORE)?.expect(0, "2 files")?;
+    workspace.run(RESTORE)?.expect(exit::OK, "2 files")?;
     ensure_tree(&workspace, "out", &describe(&workspace, "s")?)
 }
 
 #[test]
 fn commands_can_be_backed_up_and_restored_to() -> Result<()> {
     let workspace = Workspace::new()?;
-    workspace.run("from pipe:echo dump\nto bk/\ngenerations 1")?.expect(0, "1 file")?;
-    workspace.run("from bk/\nto pipe:cat > loaded\nrestore latest")?.expect(0, "1 file")?;
+    workspace.run("from pipe:echo dump\nto bk/\ngenerations 1")?.expect(exit::OK, "1 file")?;
+    workspace.run("from bk/\nto pipe:cat > loaded\nrestore latest")?.expect(exit::OK, "1 file")?;
     ensure!(workspace.read("loaded")? == b"dump\n");
     Ok(())
 }

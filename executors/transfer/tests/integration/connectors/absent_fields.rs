@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::Fixture;
 use super::changes::replica_set;
+use crate::support::exit;
 
 #[test]
 fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
@@ -21,7 +22,7 @@ fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
     ];
     fixture.python("db.users.insert_one({'_id': 1, 'version': 1, 'mail': 'ann@x', 'phone': '1'})")?;
     for (table, column, options) in loads {
-        merge(table, options)?.expect(0, "")?;
+        merge(table, options)?.expect(exit::OK, "")?;
         assert_eq!(fixture.sql(&format!("SELECT count({column}) FROM {table}"))?, "1", "{table}");
         fixture.sql(&format!(
             "ALTER TABLE {table} ADD created_at date DEFAULT '2026-01-31'; UPDATE {table} SET created_at = '2020-02-02'"
@@ -33,12 +34,12 @@ fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
         db.users.insert_one({'_id': 2, 'version': 2})",
     )?;
     for (table, column, options) in loads {
-        merge(table, options)?.expect(0, "")?;
+        merge(table, options)?.expect(exit::OK, "")?;
         let rows = format!("SELECT string_agg(({column}, created_at)::text, ' ' ORDER BY _id) FROM {table}");
         assert_eq!(fixture.sql(&rows)?, "(,2020-02-02) (,2026-01-31)", "{table}");
     }
     fixture.sql("UPDATE plain SET mail = 'stale@x'")?;
-    merge("plain", "only verify")?.expect(79, "").map(drop)
+    merge("plain", "only verify")?.expect(exit::REJECTED, "").map(drop)
 }
 
 #[test]
@@ -49,10 +50,14 @@ fn collections_that_differ_in_digits_are_different_sources() -> Result<()> {
         db.users2.insert_one({'_id': 1, 'name': 'Anna'})",
     )?;
     let user = || fixture.sql("SELECT (name, mail)::text FROM users");
-    fixture.copy("mongodb://docs/users1", "pg://crm/users", "rows merge")?.expect(0, "")?;
-    fixture.copy("mongodb://docs/users2", "pg://crm/users", "rows merge")?.expect(0, "keeps its values")?;
+    fixture.copy("mongodb://docs/users1", "pg://crm/users", "rows merge")?.expect(exit::OK, "")?;
+    fixture
+        .copy("mongodb://docs/users2", "pg://crm/users", "rows merge")?
+        .expect(exit::OK, "keeps its values")?;
     assert_eq!(user()?, "(Anna,ann@x)");
-    fixture.copy("mongodb://docs/users2", "pg://crm/users", "rows merge\ntypes mail=text")?.expect(0, "")?;
+    fixture
+        .copy("mongodb://docs/users2", "pg://crm/users", "rows merge\ntypes mail=text")?
+        .expect(exit::OK, "")?;
     assert_eq!(user()?, "(Anna,)");
     Ok(())
 }
@@ -64,7 +69,7 @@ fn stream_warns_if_new_settings_do_not_reach_earlier_rows() -> Result<()> {
     let insert = || fixture.python("db.users.insert_one({'n': 1, 'mail': 'ann@x'})");
     let follow = |table: &str, options: &str| {
         let options = format!("rows merge\nchanges true\nnew_columns add\n{options}");
-        fixture.copy("mongodb://docs/users", &format!("pg://crm/{table}"), &options)?.expect(0, "")
+        fixture.copy("mongodb://docs/users", &format!("pg://crm/{table}"), &options)?.expect(exit::OK, "")
     };
     insert()?;
     for (table, later_options, warns) in [
@@ -86,9 +91,9 @@ fn stream_warns_if_new_settings_do_not_reach_earlier_rows() -> Result<()> {
 fn erased_fields_and_strings_survive_a_parquet_file() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     let merge = || {
-        fixture.copy("mongodb://docs/users", "$DIR/users.parquet", "")?.expect(0, "")?;
+        fixture.copy("mongodb://docs/users", "$DIR/users.parquet", "")?.expect(exit::OK, "")?;
         let options = "rows merge\nid _id\nexact true\nverify read_back";
-        fixture.copy("$DIR/users.parquet", "pg://crm/users", options)?.expect(0, "")?;
+        fixture.copy("$DIR/users.parquet", "pg://crm/users", options)?.expect(exit::OK, "")?;
         fixture.sql("SELECT string_agg(concat(mail, zip), ' ' ORDER BY _id) FROM users")
     };
     fixture.python(

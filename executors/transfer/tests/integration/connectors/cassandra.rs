@@ -8,7 +8,7 @@ use std::process::Stdio;
 use anyhow::{Result, ensure};
 
 use super::{Fixture, changes, conformance};
-use crate::support::{PrivateCa, wait_for};
+use crate::support::{PrivateCa, exit, wait_for};
 use server::Cassandra;
 
 const MERGE: &str = "rows merge\nverify read_back\n";
@@ -54,7 +54,7 @@ fn ensure_equal(cassandra: &Cassandra, one: &str, other: &str) -> Result<()> {
 fn token_ranges_cover_each_row_once(fixture: &Fixture) -> Result<()> {
     let copy = |options: &str| fixture.copy("cassandra://wide/conformance", "pg://crm/returned", options);
     fixture.sql("TRUNCATE returned")?;
-    copy("splits 7\nexact true")?.expect(0, "5003 rows written")?;
+    copy("splits 7\nexact true")?.expect(exit::OK, "5003 rows written")?;
     fixture.ensure_equal("expected", "returned")
 }
 
@@ -67,16 +67,16 @@ fn all_types_are_exact(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
     cassandra.cql("INSERT INTO typed (id, seq, note, d) VALUES (2, now(), '', NaN)")?;
     cassandra.cql(r#"INSERT INTO typed JSON '{"id": 3, "seq": "50554d6e-29bb-11e5-b345-feff819cdc9f", "note": "\"a\n\\n\t"}'"#)?;
 
-    fixture.copy("cassandra://wide/typed", "cassandra://wide/created", MERGE)?.expect(0, "")?;
+    fixture.copy("cassandra://wide/typed", "cassandra://wide/created", MERGE)?.expect(exit::OK, "")?;
     ensure!(cassandra.cql("SELECT home.street, embedding FROM created WHERE id = 1")?.starts_with("x [0.1"));
     fixture
         .copy("cassandra://wide/typed", "pg://crm/typed", "types clock=text\nverify read_back")?
-        .expect(0, "")?;
+        .expect(exit::OK, "")?;
     let stored = fixture
         .sql("SELECT concat_ws(' ', amount, huge, span, times, pair, home) FROM typed WHERE id = 1")?;
     let expected = r#"123456789012345678901234567890.0100 -100000000000000000000000000000 -1y2d3ns {"1": "1970-01-01 00:00:01+00"} [null, "\\xff"] {"zip": null, "street": "x"}"#;
     ensure!(stored == expected, "{stored}");
-    fixture.copy("pg://crm/typed", "cassandra://wide/returned", MERGE)?.expect(0, "")?;
+    fixture.copy("pg://crm/typed", "cassandra://wide/returned", MERGE)?.expect(exit::OK, "")?;
     ensure_equal(cassandra, "typed", "returned")
 }
 
@@ -91,13 +91,15 @@ fn expiry_and_layout_are_reported(fixture: &Fixture, cassandra: &Cassandra) -> R
     cassandra.cql("CREATE INDEX ON sessions (n)")?;
     cassandra.cql("INSERT INTO sessions (a, b, c, n, tags) VALUES (1, 1, 1, 1, {1}) USING TTL 0")?;
     let subjects = ["partition key", "descending", "STATIC", "default TTL", "the index"];
-    subjects.iter().try_fold(copy("cassandra://wide/unprepared")?, |run, subject| run.expect(79, subject))?;
-    copy("cassandra://wide/prepared")?.expect(0, "")?;
+    subjects
+        .iter()
+        .try_fold(copy("cassandra://wide/unprepared")?, |run, subject| run.expect(exit::REJECTED, subject))?;
+    copy("cassandra://wide/prepared")?.expect(exit::OK, "")?;
     ensure_equal(cassandra, "sessions", "prepared")?;
     cassandra.cql("INSERT INTO sessions (a, b, c, n) VALUES (2, 2, 2, 2) USING TTL 3600")?;
-    copy("cassandra://wide/prepared")?.expect(79, "the TTLs of 1 rows")?;
+    copy("cassandra://wide/prepared")?.expect(exit::REJECTED, "the TTLs of 1 rows")?;
     cassandra.cql("UPDATE sessions USING TTL 3600 SET tags = tags + {2} WHERE a = 1 AND b = 1 AND c = 1")?;
-    copy("pg://crm/sessions")?.expect(79, "the TTLs of 2 rows").map(drop)
+    copy("pg://crm/sessions")?.expect(exit::REJECTED, "the TTLs of 2 rows").map(drop)
 }
 
 fn sets_are_equal_in_any_order_but_lists_are_not(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
@@ -106,9 +108,10 @@ fn sets_are_equal_in_any_order_but_lists_are_not(fixture: &Fixture, cassandra: &
         "CREATE TABLE sets (id int PRIMARY KEY, tags text[], nested jsonb);
         INSERT INTO sets VALUES (1, '{b,a}', '[[3, 10, 2], [1]]'), (2, '{}', NULL)",
     )?;
-    copy(&format!("{MERGE}types tags=set<text>\ntypes nested=list<frozen<set<int>>>"))?.expect(0, "")?;
+    copy(&format!("{MERGE}types tags=set<text>\ntypes nested=list<frozen<set<int>>>"))?
+        .expect(exit::OK, "")?;
     cassandra.cql("UPDATE sets SET nested = [{1}, {2, 3, 10}] WHERE id = 1")?;
-    copy("rows merge\nonly verify")?.expect(79, "1 rows are missing").map(drop)
+    copy("rows merge\nonly verify")?.expect(exit::REJECTED, "1 rows are missing").map(drop)
 }
 
 fn sparse_partitions_are_copied(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
@@ -127,7 +130,7 @@ fn sparse_partitions_are_copied(fixture: &Fixture, cassandra: &Cassandra) -> Res
         cassandra.cql(&format!("INSERT INTO partial {row}"))?;
     }
     cassandra.cql("ALTER TYPE point ADD y int")?;
-    fixture.copy("cassandra://wide/partial", "cassandra://wide/partial_copy", MERGE)?.expect(0, "")?;
+    fixture.copy("cassandra://wide/partial", "cassandra://wide/partial_copy", MERGE)?.expect(exit::OK, "")?;
     ensure_equal(cassandra, "partial", "partial_copy")
 }
 
@@ -136,19 +139,19 @@ fn cqlsh_exports_are_read(fixture: &Fixture, cassandra: &Cassandra) -> Result<()
         "COPY typed TO 'typed.csv' WITH NULL = '<null>' AND FLOATPRECISION = 9 AND DOUBLEPRECISION = 17",
     )?;
     let options = "rows merge\ncsv.escape cqlsh\ncsv.header false\ncsv.null <null>";
-    fixture.copy("$DIR/typed.csv", "cassandra://wide/imported", options)?.expect(0, "")?;
+    fixture.copy("$DIR/typed.csv", "cassandra://wide/imported", options)?.expect(exit::OK, "")?;
     ensure_equal(cassandra, "typed", "imported")?;
 
     cassandra.cqlsh("COPY typed (id, b, tags, home) TO 'some.csv' WITH HEADER = true")?;
     fixture.sql("CREATE TABLE exported (id int, b bytea, tags text[], home jsonb)")?;
-    fixture.copy("$DIR/some.csv", "pg://crm/exported", "csv.escape cqlsh")?.expect(0, "")?;
+    fixture.copy("$DIR/some.csv", "pg://crm/exported", "csv.escape cqlsh")?.expect(exit::OK, "")?;
     let stored = fixture.sql("SELECT concat_ws(' ', b, tags, home) FROM exported WHERE id = 1")?;
     ensure!(stored == r#"\x00ff {it's,"x, y"} {"zip": null, "street": "x"}"#, "{stored}");
     Ok(())
 }
 
 fn null_clears_values_without_needless_tombstones(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
-    let merge = || fixture.copy("pg://crm/sparse", "cassandra://wide/sparse", MERGE)?.expect(0, "");
+    let merge = || fixture.copy("pg://crm/sparse", "cassandra://wide/sparse", MERGE)?.expect(exit::OK, "");
     fixture.sql("CREATE TABLE sparse (id int PRIMARY KEY, a text, b text); INSERT INTO sparse VALUES (1, 'old', NULL)")?;
     merge()?;
     fixture.sql("UPDATE sparse SET a = NULL; INSERT INTO sparse VALUES (2, NULL, NULL)")?;
@@ -169,26 +172,27 @@ fn rows_and_schema_are_checked_before_any_change(fixture: &Fixture, cassandra: &
         ["k,c,s,n,tags", "a,1.0,1,1,[1]", "a,1.00,1,2,", "a,2,2,3,", "b,1,1,128,", "\"\",1,1,1,", "b,,1,1,"];
     fixture.workspace.write("rows.csv", rows.join("\n"))?;
     let adding = "rows merge\nnew_columns add\ntypes tags=list<int>\n";
-    load("strict", "drop tags")?.expect(64, "use `rows.mode: merge`")?;
-    load("strict", "rows merge")?.expect(64, "tags")?;
-    load("strict", adding)?.expect(79, "is a duplicate")?;
-    load("strict", &format!("{adding}bad_rows 4"))?.expect(79, "contains NULL")?;
-    load("strict", "rows merge\nnew_columns add\ntypes tags=lst<int>")?.expect(64, "unknown type")?;
-    load("hits", "rows merge\nnew_columns ignore")?.expect(64, "counter")?;
-    load("keyless", "rows merge")?.expect(64, "create the table first")?;
+    load("strict", "drop tags")?.expect(exit::INVALID, "use `rows.mode: merge`")?;
+    load("strict", "rows merge")?.expect(exit::INVALID, "tags")?;
+    load("strict", adding)?.expect(exit::REJECTED, "is a duplicate")?;
+    load("strict", &format!("{adding}bad_rows 4"))?.expect(exit::REJECTED, "contains NULL")?;
+    load("strict", "rows merge\nnew_columns add\ntypes tags=lst<int>")?
+        .expect(exit::INVALID, "unknown type")?;
+    load("hits", "rows merge\nnew_columns ignore")?.expect(exit::INVALID, "counter")?;
+    load("keyless", "rows merge")?.expect(exit::INVALID, "create the table first")?;
     ensure!(
         cassandra.cql("SELECT * FROM strict")?.is_empty()
             && cassandra.cql("SELECT tags FROM strict").is_err()
     );
-    load("strict", &format!("{adding}bad_rows 5"))?.expect(0, "")?.expect_output("rows", 1)?;
+    load("strict", &format!("{adding}bad_rows 5"))?.expect(exit::OK, "")?.expect_output("rows", 1)?;
     ensure!(cassandra.cql("SELECT * FROM strict")? == "a 1.0 1 1 [1]");
 
     let export =
         |query: &str| fixture.copy("cassandra://wide/strict", "$DIR/out.csv", &format!("query {query}"));
-    export("SELECT k, n AS m FROM strict WHERE k = 'a'")?.expect(0, "")?;
+    export("SELECT k, n AS m FROM strict WHERE k = 'a'")?.expect(exit::OK, "")?;
     ensure!(fixture.workspace.read("out.csv")? == b"k,m\na,1\n");
-    export("SELECT nothing FROM strict")?.expect(64, "Undefined column")?;
-    export("TRUNCATE strict")?.expect(64, "starts with SELECT").map(drop)
+    export("SELECT nothing FROM strict")?.expect(exit::INVALID, "Undefined column")?;
+    export("TRUNCATE strict")?.expect(exit::INVALID, "starts with SELECT").map(drop)
 }
 
 fn loads_are_incremental_in_both_directions(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
@@ -196,13 +200,13 @@ fn loads_are_incremental_in_both_directions(fixture: &Fixture, cassandra: &Cassa
     let load = |rows: u32| {
         fixture
             .copy("pg://crm/events", "cassandra://wide/events", options)?
-            .expect(0, "")?
+            .expect(exit::OK, "")?
             .expect_output("rows", rows)
     };
     let read = |rows: u32| {
         fixture
             .copy("cassandra://wide/events", "pg://crm/copied", options)?
-            .expect(0, "")?
+            .expect(exit::OK, "")?
             .expect_output("rows", rows)
     };
     fixture.sql(
@@ -226,19 +230,19 @@ fn stream_deletes_rows_and_advances_only_when_verified(
     let options = format!("{MERGE}changes true\nrename _id=id");
     let copy = || fixture.copy("mongodb://docs/a", "cassandra://wide/followed", &options);
     fixture.python("db.a.insert_many([{'_id': n, 'n': n} for n in (1, 2)])")?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     fixture.python("db.a.delete_one({'_id': 1})")?;
-    copy()?.expect(0, "1 deleted")?;
+    copy()?.expect(exit::OK, "1 deleted")?;
     ensure!(cassandra.cql("SELECT * FROM followed")? == "2 2");
     // An empty table keeps its position.
     fixture.python("db.a.delete_one({'_id': 2})")?;
-    copy()?.expect(0, "1 deleted")?;
-    copy()?.expect(79, "is empty, but")?;
+    copy()?.expect(exit::OK, "1 deleted")?;
+    copy()?.expect(exit::REJECTED, "is empty, but")?;
 
     cassandra.cql("UPDATE followed USING TIMESTAMP 9000000000000000 SET n = 0 WHERE id = 3")?;
     fixture.python("db.a.insert_one({'_id': 3, 'n': 3})")?;
-    copy()?.expect(79, "1 rows are missing")?;
-    copy()?.expect(79, "1 rows are missing").map(drop)
+    copy()?.expect(exit::REJECTED, "1 rows are missing")?;
+    copy()?.expect(exit::REJECTED, "1 rows are missing").map(drop)
 }
 
 fn killed_loads_leave_nothing_missing_or_duplicated(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
@@ -262,7 +266,7 @@ fn killed_loads_leave_nothing_missing_or_duplicated(fixture: &Fixture, cassandra
         child.wait()?;
         started?;
     }
-    fixture.workspace.run(spec)?.expect(0, "")?;
+    fixture.workspace.run(spec)?.expect(exit::OK, "")?;
     ensure!(cassandra.cql("SELECT count(*), min(version) FROM killed")? == format!("{ROWS} 20"));
     Ok(())
 }
@@ -271,7 +275,7 @@ fn connections_are_checked(fixture: &Fixture, cassandra: &Cassandra) -> Result<(
     let test = |text: String| {
         fixture.workspace.connect("other", &text)?;
         let run = fixture.workspace.test_connection("other")?;
-        anyhow::Ok(if run.code == 0 { "works".to_owned() } else { run.stderr })
+        anyhow::Ok(if run.code == exit::OK { "works".to_owned() } else { run.stderr })
     };
     let good = cassandra.connection();
     let ca = cassandra.ca.setting();

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{Fixture, kill_when};
 use crate::databases::servers::Databases;
 use crate::search::server::{Product, SearchServer};
-use crate::support::{Run, wait_for};
+use crate::support::{Run, exit, wait_for};
 
 const CHANGES: &str = "rows merge\nchanges true";
 
@@ -41,7 +41,7 @@ fn every_kind_of_change_reaches_every_kind_of_destination() -> Result<()> {
                 let options = format!("{CHANGES}\nverify read_back\nquery {{\"n\": {{\"$gte\": 0}}}}");
                 fixture
                     .copy("mongodb://docs/a", to, &options)?
-                    .expect(0, "")?
+                    .expect(exit::OK, "")?
                     .expect_output("rows", rows)?
                     .expect_output("deleted", deleted)
                     .map(drop)
@@ -97,20 +97,20 @@ fn transformations_do_not_depend_on_the_rest_of_a_batch() -> Result<()> {
         "db.other.insert_one({})".to_owned(),
     ] {
         fixture.python(&change)?;
-        copy()?.expect(0, "")?;
+        copy()?.expect(exit::OK, "")?;
     }
     fixture.python(
         "one, other = db.b.find({}, {'_id': 0})
         assert one == other and one['land'] == 'NL' and type(one['n']) is Int64, (one, other)
         db.b.delete_many({})",
     )?;
-    copy()?.expect(79, "is empty, but")?;
+    copy()?.expect(exit::REJECTED, "is empty, but")?;
     let by_value = fixture.copy(
         "mongodb://docs/a",
         "mongodb://docs/c",
         &format!("{CHANGES}\nrename _id=old\nrename n=_id"),
     )?;
-    by_value.expect(64, "its primary key is not the key of the source").map(drop)
+    by_value.expect(exit::INVALID, "its primary key is not the key of the source").map(drop)
 }
 
 #[test]
@@ -122,10 +122,10 @@ fn repeated_append_is_compared_again() -> Result<()> {
             fixture.command("pg://crm/a", "mongodb://docs/a", "rows append\nverify read_back")?;
         Run::of(command.env("BERTH_RUN_ID", "1"))
     };
-    append()?.expect(0, "")?;
-    append()?.expect(0, "")?.expect_output("rows", 0)?;
+    append()?.expect(exit::OK, "")?;
+    append()?.expect(exit::OK, "")?.expect_output("rows", 0)?;
     fixture.python("db.a.delete_one({})")?;
-    append()?.expect(79, "1 rows are missing").map(drop)
+    append()?.expect(exit::REJECTED, "1 rows are missing").map(drop)
 }
 
 #[test]
@@ -133,21 +133,23 @@ fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
     let Some(fixture) = replica_set()? else { return Ok(()) };
     let copy = || fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES);
     let start_over =
-        || fixture.sql("DROP TABLE a").and_then(|_| copy()?.expect(0, "")?.expect_output("rows", 1));
+        || fixture.sql("DROP TABLE a").and_then(|_| copy()?.expect(exit::OK, "")?.expect_output("rows", 1));
     fixture.python("db.a.insert_one({'n': 1})")?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     fixture.python("db.a.delete_one({}); db.a.insert_one({'_id': 'other', 'n': 1})")?;
-    copy()?.expect(79, "its `_id` has another type")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", &format!("{CHANGES}\nbad_rows 1"))?.expect(0, "")?;
+    copy()?.expect(exit::REJECTED, "its `_id` has another type")?;
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", &format!("{CHANGES}\nbad_rows 1"))?
+        .expect(exit::OK, "")?;
     fixture.python("assert str(db.a.find_one()['_id']) in open('bad-rows.csv').read()")?;
     start_over()?;
     fixture.python("db.a.rename('b'); db.b.rename('a')")?;
-    copy()?.expect(79, "the event `rename` has ended")?;
+    copy()?.expect(exit::REJECTED, "the event `rename` has ended")?;
     start_over()?;
     fixture.python("db.a.drop()")?;
-    copy()?.expect(66, "the collection does not exist")?;
+    copy()?.expect(exit::NOT_FOUND, "the collection does not exist")?;
     fixture.python("db.a.insert_one({'n': 1})")?;
-    copy()?.expect(79, "was dropped or replaced")?;
+    copy()?.expect(exit::REJECTED, "was dropped or replaced")?;
     start_over()?;
 
     let now = fixture.python("print(repr(db.command('ping')['operationTime']), end='')")?;
@@ -155,7 +157,7 @@ fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
         "db.filler.insert_one({{'x': 'x' * 2**20}}); assert db.client.local.oplog.rs.find_one()['ts'] > {now}"
     );
     wait_for("the oplog to roll over", || fixture.python(&fill).ok())?;
-    copy()?.expect(79, "the oplog no longer has the changes")?;
+    copy()?.expect(exit::REJECTED, "the oplog no longer has the changes")?;
     start_over().map(drop)
 }
 
@@ -179,7 +181,7 @@ fn killed_loads_leave_nothing_missing_or_stale() -> Result<()> {
             fixture.workspace.command(&format!("from mongodb://docs/a\nto pg://crm/a\n{CHANGES}\n{slow}"))?;
         kill_when(&mut command, || fixture.sql(&moment).is_ok_and(|count| count != "0"))?;
     }
-    fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES)?.expect(0, "")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES)?.expect(exit::OK, "")?;
     let expected =
         fixture.python("print(*(f\"{d['_id']}:{d['round']}\" for d in db.a.find().sort('_id')), end='')")?;
     ensure!(fixture.sql("SELECT string_agg(concat(_id, ':', round), ' ' ORDER BY _id) FROM a")? == expected);
@@ -190,7 +192,10 @@ fn killed_loads_leave_nothing_missing_or_stale() -> Result<()> {
 fn standalone_server_is_rejected() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture.python("db.a.insert_one({})")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES)?.expect(64, "run it as a replica set").map(drop)
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", CHANGES)?
+        .expect(exit::INVALID, "run it as a replica set")
+        .map(drop)
 }
 
 #[test]
@@ -200,18 +205,18 @@ fn field_that_changes_its_type_can_become_json_or_be_dropped() -> Result<()> {
         fixture.copy("mongodb://docs/a", &format!("pg://crm/{table}"), &format!("{CHANGES}\n{options}"))
     };
     fixture.python("db.a.insert_many([{'_id': n, 'tag': '5', 'n': n} for n in (1, 2)])")?;
-    copy("altered", "")?.expect(0, "")?;
-    copy("dropped", "")?.expect(0, "")?;
+    copy("altered", "")?.expect(exit::OK, "")?;
+    copy("dropped", "")?.expect(exit::OK, "")?;
     fixture.python(
         "db.a.replace_one({'_id': 2}, {'tag': ['a'], 'n': 'x'}); db.a.insert_one({'_id': 3, 'tag': '6'})",
     )?;
-    copy("altered", "")?.expect(79, "")?;
+    copy("altered", "")?.expect(exit::REJECTED, "")?;
     fixture.sql(
         "ALTER TABLE altered ALTER tag TYPE jsonb USING to_jsonb(tag), ALTER n TYPE jsonb USING to_jsonb(n)",
     )?;
-    copy("altered", "")?.expect(0, "")?;
+    copy("altered", "")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT jsonb_agg(tag ORDER BY _id) FROM altered")? == r#"["5", ["a"], "6"]"#);
-    copy("dropped", "drop tag\ndrop n")?.expect(0, "")?;
+    copy("dropped", "drop tag\ndrop n")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT count(*) FROM dropped")? == "3");
     Ok(())
 }

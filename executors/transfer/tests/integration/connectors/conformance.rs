@@ -7,6 +7,7 @@ use anyhow::Result;
 use berth_test_support::skip;
 
 use super::Fixture;
+use crate::support::exit;
 
 const SOURCE: &str = r#"
     CREATE TABLE source (id bigint PRIMARY KEY, flag boolean, small smallint, amount numeric(30,10), ratio float8,
@@ -24,7 +25,9 @@ pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result
     let table = &format!("{scheme}://{connection}/conformance");
     let ensure_expected = || {
         // A store may add a column of its own, and return dates as timestamps.
-        fixture.copy(table, "pg://crm/returned", "new_columns ignore\ncast day=zone=UTC")?.expect(0, "")?;
+        fixture
+            .copy(table, "pg://crm/returned", "new_columns ignore\ncast day=zone=UTC")?
+            .expect(exit::OK, "")?;
         fixture.ensure_equal("expected", "returned")
     };
     // These stores cannot hold some of the values, and reject their rows.
@@ -33,34 +36,42 @@ pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result
         "oracle" => SOURCE.replace("'', ''", "' ', '\\x00'"),
         _ => SOURCE.to_owned(),
     })?;
-    fixture.copy(&format!("{table}_absent"), "pg://crm/returned", "")?.expect(66, "does not exist")?;
+    fixture
+        .copy(&format!("{table}_absent"), "pg://crm/returned", "")?
+        .expect(exit::NOT_FOUND, "does not exist")?;
 
     // Values survive a round trip. A store that cannot replace its rows must say so.
     let can_replace = !fixture.copy("pg://crm/source", table, "")?.stderr.contains("use `rows.mode: merge`");
     let mode = if can_replace { "" } else { "rows merge\n" };
     let load = |options: &str| fixture.copy("pg://crm/source", table, &format!("{mode}{options}"));
-    load("verify read_back")?.expect(0, "")?.expect_output("rows", 5003)?;
+    load("verify read_back")?.expect(exit::OK, "")?.expect_output("rows", 5003)?;
     ensure_expected()?;
 
     // A replacement removes the other rows, and a merge keeps them.
     if can_replace {
         fixture.sql("DELETE FROM source WHERE id = 7; DELETE FROM expected WHERE id = 7")?;
-        load("")?.expect(0, "")?;
+        load("")?.expect(exit::OK, "")?;
     }
     fixture
         .sql("UPDATE source SET note = 'new' WHERE id = 8; UPDATE expected SET note = 'new' WHERE id = 8")?;
     fixture.sql("DELETE FROM source WHERE id = 9")?;
-    fixture.copy("pg://crm/source", table, "rows merge\nonly verify")?.expect(79, "1 rows are missing")?;
-    fixture.copy("pg://crm/source", table, "rows merge\nverify read_back")?.expect(0, "")?;
+    fixture
+        .copy("pg://crm/source", table, "rows merge\nonly verify")?
+        .expect(exit::REJECTED, "1 rows are missing")?;
+    fixture.copy("pg://crm/source", table, "rows merge\nverify read_back")?.expect(exit::OK, "")?;
     ensure_expected()?;
 
     // A load that is abandoned changes nothing: first after several frames, and then without any rows.
     fixture.sql("UPDATE source SET note = 'lost'")?;
     fixture.workspace.write("notes.csv", "id,extra\n1,x\n")?;
     let unmatched = "lookup $DIR/notes.csv\nby id\ntake extra\ndrop extra\nexact true";
-    load(unmatched)?.expect(79, "exact")?;
+    load(unmatched)?.expect(exit::REJECTED, "exact")?;
     fixture.sql("TRUNCATE source")?;
-    if can_replace { load("")?.expect(79, "allow_empty") } else { load("")?.expect(0, "") }?;
+    if can_replace {
+        load("")?.expect(exit::REJECTED, "allow_empty")
+    } else {
+        load("")?.expect(exit::OK, "")
+    }?;
     ensure_expected()
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::Fixture;
 use crate::search::server::{Product, SearchServer};
 use crate::search::solr::server::SolrServer;
+use crate::support::exit;
 
 const SENTENCE: &str = "The ferry leaves the harbor every morning, and it reaches the island before noon. ";
 /// The value of a column that `extract` does not name.
@@ -81,7 +82,7 @@ fn check_all_sources(
     ] {
         let location = format!("{destination}/{table}");
         let run = fixture.copy(source, &location, &format!("extract body=html\nverify read_back\n{key}"))?;
-        run.expect(0, "").and_then(|_| ensure_extracted(&read(table)?)).context(location)?;
+        run.expect(exit::OK, "").and_then(|_| ensure_extracted(&read(table)?)).context(location)?;
     }
     Ok(())
 }
@@ -110,7 +111,7 @@ fn html_becomes_text_in_tables_and_collections() -> Result<()> {
     })?;
     fixture
         .copy("pg://crm/articles", "pg://crm/misspelled", "extract bdoy=html")?
-        .expect(64, "bdoy")
+        .expect(exit::INVALID, "bdoy")
         .map(drop)
 }
 

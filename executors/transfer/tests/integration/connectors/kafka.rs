@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{Fixture, kill_when};
 use crate::search::server::{Product, SearchServer};
-use crate::support::{PrivateCa, Run, Workspace, documents, random_bytes, wait_for};
+use crate::support::{PrivateCa, Run, Workspace, documents, exit, random_bytes, wait_for};
 use broker::Broker;
 
 pub(crate) mod broker;
@@ -71,16 +71,16 @@ fn ensure_numbers(fixture: &Fixture, table: &str, count: u32) -> Result<()> {
 
 fn only_committed_records_are_appended_once(fixture: &Fixture, broker: &Broker) -> Result<()> {
     let copy = || fixture.copy("kafka://bus/events", "pg://crm/events", "rows append\nverify read_back");
-    copy()?.expect(66, "the topic does not exist")?;
+    copy()?.expect(exit::NOT_FOUND, "the topic does not exist")?;
     broker.call(&json!(["create", "events", 2]))?;
-    copy()?.expect(0, "")?.expect_output("rows", 0)?;
+    copy()?.expect(exit::OK, "")?.expect_output("rows", 0)?;
     let value =
         r#"{"n": 0, "price": 0.5, "big": 12345678901234567890.5, "ok": true, "tags": ["a"], "_key": "x"}"#;
     broker.send("events", &json!([[0, "a\0", value]]))?;
     broker.call(&json!(["begin", "events", numbered(100..110, 2)]))?;
     broker.call(&json!(["abort", "events"]))?;
     broker.call(&json!(["begin", "events", numbered(1..5, 2)]))?;
-    copy()?.expect(0, "")?.expect_output("rows", 1)?;
+    copy()?.expect(exit::OK, "")?.expect_output("rows", 1)?;
     let row = fixture
         .sql("SELECT to_jsonb(e) - '_timestamp' FROM events e WHERE _timestamp > now() - interval '1 day'")?;
     let expected = r#"{"n": 0, "ok": true, "big": 12345678901234567890.5, "_key": "\\x6100", "tags": ["a"], "price": 0.5, "_offset": 0, "_headers": [["origin", "test"]], "_partition": 0, "value._key": "x"}"#;
@@ -91,8 +91,8 @@ fn only_committed_records_are_appended_once(fixture: &Fixture, broker: &Broker) 
     broker.send("events", &numbered(5..11, 3))?;
     // This gives the table new files, but keeps its rows.
     fixture.sql("VACUUM FULL events")?;
-    copy()?.expect(0, "")?.expect_output("rows", 10)?;
-    copy()?.expect(0, "")?.expect_output("rows", 0)?;
+    copy()?.expect(exit::OK, "")?.expect_output("rows", 10)?;
+    copy()?.expect(exit::OK, "")?.expect_output("rows", 0)?;
     ensure_numbers(fixture, "events", 11)
 }
 
@@ -105,11 +105,11 @@ fn merge_keeps_the_latest_record_and_applies_tombstones(fixture: &Fixture, broke
         "users",
         &json!([[0, "a", r#"{"n": 0}"#], [0, "a", first], [0, "b'", first], [0, "c", first], [0, "c", null]]),
     )?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     ensure!(users()? == "a1x b'1x");
     broker
         .send("users", &json!([[0, "a", r#"{"n": 2}"#], [0, "b'", null], [0, "d", null], [0, "d", first]]))?;
-    copy()?.expect(0, "1 deleted")?.expect_output("rows", 2)?;
+    copy()?.expect(exit::OK, "1 deleted")?.expect_output("rows", 2)?;
     ensure!(users()? == "a2 d1x");
 
     // This fails before the first tombstone.
@@ -117,7 +117,7 @@ fn merge_keeps_the_latest_record_and_applies_tombstones(fixture: &Fixture, broke
     broker.send("alive", &numbered(0..1, 1))?;
     fixture.sql("CREATE TABLE by_n (n bigint PRIMARY KEY)")?;
     let by_value = fixture.copy("kafka://bus/alive", "pg://crm/by_n", "rows merge\nnew_columns ignore")?;
-    by_value.expect(64, "its primary key is not the key of the source").map(drop)
+    by_value.expect(exit::INVALID, "its primary key is not the key of the source").map(drop)
 }
 
 fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &Broker) -> Result<()> {
@@ -126,7 +126,7 @@ fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &
     };
     broker.call(&json!(["create", "mixed", 1]))?;
     broker.send("mixed", &numbered(0..1, 1))?;
-    copy(0)?.expect(0, "")?;
+    copy(0)?.expect(exit::OK, "")?;
     let values = [
         json!("{"),
         json!("[1]"),
@@ -136,15 +136,15 @@ fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &
         json!(r#"{"n": 1}"#),
     ];
     broker.send("mixed", &values.iter().map(|value| json!([0, null, value])).collect())?;
-    copy(0)?.expect(79, "offset 2 of partition 0: the value is not JSON")?;
-    copy(4)?.expect(79, "0.5")?;
-    copy(5)?.expect(0, "tombstone")?.expect_output("rows", 1)?;
+    copy(0)?.expect(exit::REJECTED, "offset 2 of partition 0: the value is not JSON")?;
+    copy(4)?.expect(exit::REJECTED, "0.5")?;
+    copy(5)?.expect(exit::OK, "tombstone")?.expect_output("rows", 1)?;
     fixture.python(
         "import csv
         reasons = [row['reason'] for row in csv.DictReader(open('bad-rows.csv'))]
         assert len(reasons) == 5 and reasons[-1].startswith('offset 4 of partition 0'), reasons",
     )?;
-    copy(0)?.expect(0, "")?;
+    copy(0)?.expect(exit::OK, "")?;
     ensure_numbers(fixture, "mixed", 2)
 }
 
@@ -152,20 +152,20 @@ fn member_that_changes_its_type_becomes_json(fixture: &Fixture, broker: &Broker)
     let copy = || fixture.copy("kafka://bus/retyped", "pg://crm/retyped", "rows append");
     broker.call(&json!(["create", "retyped", 1]))?;
     broker.send("retyped", &numbered(0..1, 1))?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     broker.send("retyped", &json!([[0, null, r#"{"n": [1]}"#], [0, null, r#"{"n": "2"}"#]]))?;
-    copy()?.expect(79, "`n`")?;
+    copy()?.expect(exit::REJECTED, "`n`")?;
     fixture.sql("ALTER TABLE retyped ALTER n TYPE jsonb USING to_jsonb(n)")?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT jsonb_agg(n ORDER BY _offset) FROM retyped")? == r#"[0, [1], "2"]"#);
     Ok(())
 }
 
 fn merge_warns_if_tombstones_may_have_expired(fixture: &Fixture, broker: &Broker) -> Result<()> {
     for (topic, policy, millis, code, message) in [
-        ("overdue", "compact", 1, 79, "delete.retention.ms"),
-        ("timely", "compact", 3_600_000, 0, ""),
-        ("uncompacted", "delete", 1, 0, ""),
+        ("overdue", "compact", 1, exit::REJECTED, "delete.retention.ms"),
+        ("timely", "compact", 3_600_000, exit::OK, ""),
+        ("uncompacted", "delete", 1, exit::OK, ""),
     ] {
         let copy = || {
             fixture.copy(
@@ -178,12 +178,12 @@ fn merge_warns_if_tombstones_may_have_expired(fixture: &Fixture, broker: &Broker
             &json!(["create", topic, 1, { "cleanup.policy": policy, "delete.retention.ms": millis }]),
         )?;
         broker.send(topic, &numbered(0..1, 1))?;
-        copy()?.expect(0, "")?;
-        copy()?.expect(0, "")?;
+        copy()?.expect(exit::OK, "")?;
+        copy()?.expect(exit::OK, "")?;
         // The commit marker leaves a gap in the offsets, as a removed tombstone does.
         broker.send(topic, &numbered(1..2, 1))?;
         copy()?.expect(code, message)?;
-        ensure_numbers(fixture, topic, if code == 0 { 2 } else { 1 })?;
+        ensure_numbers(fixture, topic, if code == exit::OK { 2 } else { 1 })?;
     }
     Ok(())
 }
@@ -192,23 +192,23 @@ fn lost_position_is_an_error_until_the_table_is_dropped(fixture: &Fixture, broke
     let copy = || fixture.copy("kafka://bus/short", "pg://crm/short", "rows append");
     broker.call(&json!(["create", "short", 1]))?;
     broker.send("short", &numbered(0..2, 1))?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     // Deleting what was read, including the commit marker, is harmless.
     broker.call(&json!(["truncate", "short", 3]))?;
     broker.send("short", &numbered(2..4, 1))?;
-    copy()?.expect(0, "")?.expect_output("rows", 2)?;
+    copy()?.expect(exit::OK, "")?.expect_output("rows", 2)?;
     broker.send("short", &numbered(4..8, 1))?;
     broker.call(&json!(["truncate", "short", 8]))?;
-    copy()?.expect(79, "offsets 6 to 7 of partition 0 were deleted before they were read")?;
+    copy()?.expect(exit::REJECTED, "offsets 6 to 7 of partition 0 were deleted before they were read")?;
     fixture.sql("DROP TABLE short")?;
-    copy()?.expect(0, "")?.expect_output("rows", 2)?;
+    copy()?.expect(exit::OK, "")?.expect_output("rows", 2)?;
 
     broker.call(&json!(["drop", "short"]))?;
     broker.call(&json!(["create", "short", 1]))?;
     broker.send("short", &numbered(0..20, 1))?;
-    copy()?.expect(79, "the topic was created again")?;
+    copy()?.expect(exit::REJECTED, "the topic was created again")?;
     fixture.sql("TRUNCATE short")?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     ensure_numbers(fixture, "short", 20)
 }
 
@@ -218,33 +218,34 @@ fn renamed_connection_continues_at_the_position(fixture: &Fixture, broker: &Brok
     for (n, connection) in (0..).zip(["bus", "renamed", "bus"]) {
         broker.send("moved", &numbered(n..n + 1, 1))?;
         let from = format!("kafka://{connection}/moved");
-        fixture.copy(&from, "pg://crm/moved", "rows append\ndrop _offset")?.expect(0, "")?;
+        fixture.copy(&from, "pg://crm/moved", "rows append\ndrop _offset")?.expect(exit::OK, "")?;
     }
     ensure_numbers(fixture, "moved", 3)
 }
 
 fn position_ends_only_with_the_rows(fixture: &Fixture, broker: &Broker) -> Result<()> {
     let copy = || fixture.copy("kafka://bus/shared", "pg://crm/shared", "rows append\nnew_columns ignore");
-    let merge = || fixture.copy("pg://crm/seed", "pg://crm/shared", "rows merge\nnewer_by n")?.expect(0, "");
+    let merge =
+        || fixture.copy("pg://crm/seed", "pg://crm/shared", "rows merge\nnewer_by n")?.expect(exit::OK, "");
     broker.call(&json!(["create", "shared", 1]))?;
     broker.send("shared", &numbered(1..3, 1))?;
     fixture.sql("CREATE TABLE seed (n bigint PRIMARY KEY); INSERT INTO seed VALUES (0)")?;
     merge()?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     // This ends the watermark, but not the position.
     fixture.sql("VACUUM FULL shared")?;
     merge()?;
-    copy()?.expect(0, "was rewritten or created again")?.expect_output("rows", 0)?;
+    copy()?.expect(exit::OK, "was rewritten or created again")?.expect_output("rows", 0)?;
 
     fixture.sql("DROP TABLE shared")?;
-    fixture.copy("pg://crm/seed", "pg://crm/shared", "rows append")?.expect(0, "")?;
-    copy()?.expect(0, "")?;
+    fixture.copy("pg://crm/seed", "pg://crm/shared", "rows append")?.expect(exit::OK, "")?;
+    copy()?.expect(exit::OK, "")?;
     ensure_numbers(fixture, "shared", 3)?;
     fixture.sql("DELETE FROM shared")?;
     broker.send("shared", &numbered(3..4, 1))?;
-    copy()?.expect(79, "is empty, but")?;
+    copy()?.expect(exit::REJECTED, "is empty, but")?;
     let options = "rows append\nnew_columns ignore\nallow_empty true";
-    fixture.copy("kafka://bus/shared", "pg://crm/shared", options)?.expect(0, "")?;
+    fixture.copy("kafka://bus/shared", "pg://crm/shared", options)?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT array_agg(n) FROM shared")? == "{3}");
     Ok(())
 }
@@ -255,11 +256,13 @@ fn topics_share_an_index(fixture: &Fixture, broker: &Broker) -> Result<()> {
     for topic in ["eu", "us"] {
         broker.call(&json!(["create", topic, 1]))?;
         broker.send(topic, &numbered(0..2, 1))?;
-        fixture.copy(&format!("kafka://bus/{topic}"), "es://search/clicks", "rows append")?.expect(0, "")?;
+        fixture
+            .copy(&format!("kafka://bus/{topic}"), "es://search/clicks", "rows append")?
+            .expect(exit::OK, "")?;
     }
     ensure!(search.count("clicks", "*")? == 4);
     let by_value = fixture.copy("kafka://bus/eu", "es://search/by_n", "rows merge\nid n")?;
-    by_value.expect(64, "is not the key of the source; remove `id`").map(drop)
+    by_value.expect(exit::INVALID, "is not the key of the source; remove `id`").map(drop)
 }
 
 fn files_continue_after_the_newest_position(fixture: &Fixture, broker: &Broker) -> Result<()> {
@@ -267,16 +270,18 @@ fn files_continue_after_the_newest_position(fixture: &Fixture, broker: &Broker) 
     for round in 0..3 {
         broker.send("logs", &numbered(round * 10..round * 10 + 10, 2))?;
         for to in ["$DIR/lake/", "$DIR/lake/part.csv.gz", "$DIR/parquet/part.parquet", "$DIR/logs.parquet/"] {
-            fixture.copy("kafka://bus/logs", to, "verify read_back")?.expect(0, "")?;
+            fixture.copy("kafka://bus/logs", to, "verify read_back")?.expect(exit::OK, "")?;
         }
         if round == 1 {
             // As if the transfer had been killed between the position and the data.
             fs::remove_file(fixture.workspace.path("lake/logs-0000000002.ndjson"))?;
         }
     }
-    fixture.copy("kafka://bus/logs", "$DIR/lake/", "")?.expect(0, "")?.expect_output("rows", 0)?;
+    fixture.copy("kafka://bus/logs", "$DIR/lake/", "")?.expect(exit::OK, "")?.expect_output("rows", 0)?;
     broker.call(&json!(["create", "other", 1]))?;
-    fixture.copy("kafka://bus/other", "$DIR/lake/logs.ndjson", "")?.expect(73, "choose another name")?;
+    fixture
+        .copy("kafka://bus/other", "$DIR/lake/logs.ndjson", "")?
+        .expect(exit::CONFLICT, "choose another name")?;
     let check = "import csv, glob, gzip, json
         lines = [sorted(json.loads(line)['n'] for line in open(f)) for f in sorted(glob.glob('lake/*.ndjson'))]
         assert lines == [list(range(n, n + 10)) for n in (0, 10, 20)], lines
@@ -295,7 +300,10 @@ fn files_continue_after_the_newest_position(fixture: &Fixture, broker: &Broker) 
         json.dump({**claim, 'end': json.dumps(end)}, open(path, 'w'))
         os.remove('lake/logs-0000000003.ndjson')";
     fixture.python(longer)?;
-    fixture.copy("kafka://bus/logs", "$DIR/lake/", "")?.expect(69, "partition 0 had reached offset").map(drop)
+    fixture
+        .copy("kafka://bus/logs", "$DIR/lake/", "")?
+        .expect(exit::UNAVAILABLE, "partition 0 had reached offset")
+        .map(drop)
 }
 
 fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Result<()> {
@@ -306,14 +314,14 @@ fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Re
     let noise: String = random_bytes(400_000).iter().map(|byte| format!("{byte:02x}")).collect();
     broker.send("large", &json!([[0, "0", json!({ "noise": noise }).to_string()]]))?;
     broker.send("large", &numbered(0..1, 1))?;
-    fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?.expect(0, "")?;
+    fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?.expect(exit::OK, "")?;
     broker.call(&json!(["grow", "large", 2]))?;
     broker.send("large", &numbered(0..5, 1))?;
     broker.send("large", &tombstones.collect())?;
     broker.send("large", &numbered(3..8, 1))?;
     // Two keys are in both batches.
     let copy = fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?;
-    copy.expect(0, "400 deleted")?.expect_output("rows", 10)?;
+    copy.expect(exit::OK, "400 deleted")?.expect_output("rows", 10)?;
     ensure_numbers(fixture, "large", 8)
 }
 
@@ -335,18 +343,18 @@ fn keys_that_have_moved_keep_their_newest_record(fixture: &Fixture, broker: &Bro
         "grown",
         &json!([record(1, "a", -1), record(0, "b", -1), record(0, "c", 2), record(1, "d", 3)]),
     )?;
-    copy("grown")?.expect(0, "ordered by timestamp")?;
+    copy("grown")?.expect(exit::OK, "ordered by timestamp")?;
     ensure_numbers(fixture, "grown", 4)?;
 
     fixture.sql("CREATE TABLE resumed (_key text PRIMARY KEY, n bigint CONSTRAINT early CHECK (n < 2))")?;
-    copy("resumed")?.expect(79, "early")?;
+    copy("resumed")?.expect(exit::REJECTED, "early")?;
     ensure!(fixture.sql("SELECT count(*) FROM resumed")? != "0");
     fixture.sql("ALTER TABLE resumed DROP CONSTRAINT early")?;
-    copy("resumed")?.expect(0, "")?;
+    copy("resumed")?.expect(exit::OK, "")?;
     ensure_numbers(fixture, "resumed", 4)?;
 
     broker.send("grown", &json!([record(0, "e", 4), record(1, "e", 4)]))?;
-    copy("grown")?.expect(79, "do not show the order").map(drop)
+    copy("grown")?.expect(exit::REJECTED, "do not show the order").map(drop)
 }
 
 fn killed_reads_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &Broker) -> Result<()> {
@@ -371,10 +379,12 @@ fn killed_reads_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &
         kill_when(&mut command(to_files)?, || claim.exists())?;
     }
     for to in [to_table, to_files] {
-        Run::of(&mut command(to)?)?.expect(0, "")?;
+        Run::of(&mut command(to)?)?.expect(exit::OK, "")?;
     }
     ensure_numbers(fixture, "killed", 20 * STEP)?;
-    fixture.copy("$DIR/killed/", "pg://crm/killed", "include *.ndjson\nnew_columns ignore")?.expect(0, "")?;
+    fixture
+        .copy("$DIR/killed/", "pg://crm/killed", "include *.ndjson\nnew_columns ignore")?
+        .expect(exit::OK, "")?;
     ensure_numbers(fixture, "killed", 20 * STEP)
 }
 
@@ -387,32 +397,32 @@ fn rows_become_keyed_records_once_per_run(fixture: &Fixture, broker: &Broker) ->
         let spec = format!("from pg://crm/orders\nto kafka://bus/orders\nrows append\n{options}");
         Run::of(fixture.workspace.command(&spec)?.env("BERTH_RUN_ID", id))
     };
-    run("1", "")?.expect(79, "`NaN` in column `ratio` does not fit JSON")?;
-    run("1", "bad_rows 1")?.expect(0, "")?.expect_output("rows", 1)?;
-    run("1", "bad_rows 1")?.expect(0, "")?.expect_output("rows", 0)?;
+    run("1", "")?.expect(exit::REJECTED, "`NaN` in column `ratio` does not fit JSON")?;
+    run("1", "bad_rows 1")?.expect(exit::OK, "")?.expect_output("rows", 1)?;
+    run("1", "bad_rows 1")?.expect(exit::OK, "")?.expect_output("rows", 0)?;
     let value =
         r#"{"id":1,"at":"2026-01-31T02:00:00.5Z","total":1.50,"paid":true,"data":{"a": 1},"ratio":null}"#;
     let found = broker.read("orders")?;
     ensure!(found == [(Some("1".to_owned()), Some(value.to_owned()))], "{found:?}");
-    run("2", "bad_rows 1")?.expect(0, "")?;
+    run("2", "bad_rows 1")?.expect(exit::OK, "")?;
     ensure!(broker.read("orders")?.len() == 2);
 
     let incremental = "rows merge\nnewer_by id\nlookback 0\ndrop ratio";
     for rows in [2, 1] {
         fixture
             .copy("pg://crm/orders", "kafka://bus/latest", incremental)?
-            .expect(0, "")?
+            .expect(exit::OK, "")?
             .expect_output("rows", rows)?;
     }
 
     // That topic is compacted, so the broker refuses records without a key.
     let keyless = fixture.copy("pg://crm", "kafka://bus/latest", "rows append\nquery SELECT 1 AS n")?;
-    keyless.expect(79, "whether it requires keys")?;
+    keyless.expect(exit::REJECTED, "whether it requires keys")?;
 
     // The receipts end with the topic.
     broker.call(&json!(["drop", "orders"]))?;
     broker.call(&json!(["create", "orders", 1]))?;
-    run("1", "bad_rows 1")?.expect(0, "")?.expect_output("rows", 1).map(drop)
+    run("1", "bad_rows 1")?.expect(exit::OK, "")?.expect_output("rows", 1).map(drop)
 }
 
 fn killed_writes_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &Broker) -> Result<()> {
@@ -435,7 +445,7 @@ fn killed_writes_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: 
         let before = size() + 3;
         kill_when(&mut command()?, || size() > before)?;
     }
-    Run::of(&mut command()?)?.expect(0, "")?;
+    Run::of(&mut command()?)?.expect(exit::OK, "")?;
     let records = broker.read("sink")?;
     ensure!(size() > 2 * ROWS as u64, "no attempt was killed in its transaction");
     ensure!(
@@ -454,12 +464,12 @@ fn topic_keeps_the_position_of_another_stream(fixture: &Fixture, broker: &Broker
     for mode in ["rows append", "rows merge"] {
         fixture
             .copy("kafka://bus/first", "kafka://bus/second", mode)?
-            .expect(64, "would move into the records' values")?;
+            .expect(exit::INVALID, "would move into the records' values")?;
     }
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "")?;
     broker.send("first", &json!([[0, "0", null]]))?;
-    copy()?.expect(0, "1 deleted")?;
-    copy()?.expect(0, "")?;
+    copy()?.expect(exit::OK, "1 deleted")?;
+    copy()?.expect(exit::OK, "")?;
     let found = json!(broker.read("second")?);
     ensure!(found == json!([["0", r#"{"id":"0","n":0}"#], ["0", null]]), "{found}");
     Ok(())
@@ -478,12 +488,13 @@ fn authenticates_and_verifies_the_broker(fixture: &Fixture, broker: &Broker) -> 
     let ann = "account=ann\n";
     let bob = "account=bob\nsasl=scram-sha-512\n";
     let trusted = broker.ca.setting();
-    copy(&format!("{ann}{trusted}"), "secret")?.expect(0, "")?.expect_output("rows", 1)?;
-    fixture.workspace.test_connection("secure")?.expect(0, "")?;
-    copy(&format!("{bob}{trusted}"), "secret")?.expect(0, "")?;
-    copy(&format!("{bob}{trusted}"), "wrong")?.expect(77, "password")?;
-    copy(&format!("{ann}{}", PrivateCa::new()?.setting()), "secret")?.expect(69, "certificate")?;
-    copy(&format!("{ann}tls=require\n"), "secret")?.expect(0, "").map(drop)
+    copy(&format!("{ann}{trusted}"), "secret")?.expect(exit::OK, "")?.expect_output("rows", 1)?;
+    fixture.workspace.test_connection("secure")?.expect(exit::OK, "")?;
+    copy(&format!("{bob}{trusted}"), "secret")?.expect(exit::OK, "")?;
+    copy(&format!("{bob}{trusted}"), "wrong")?.expect(exit::ACCESS_DENIED, "password")?;
+    copy(&format!("{ann}{}", PrivateCa::new()?.setting()), "secret")?
+        .expect(exit::UNAVAILABLE, "certificate")?;
+    copy(&format!("{ann}tls=require\n"), "secret")?.expect(exit::OK, "").map(drop)
 }
 
 fn poller_reports_each_committed_offset_once(_: &Fixture, broker: &Broker) -> Result<()> {
@@ -496,16 +507,17 @@ fn poller_reports_each_committed_offset_once(_: &Fixture, broker: &Broker) -> Re
     let range = |run: &Run| -> Result<Value> {
         Ok(serde_json::from_str(run.output("message").split_once(' ').unwrap_or_default().1)?)
     };
-    poll("")?.expect(80, "does not exist")?;
+    poll("")?.expect(exit::TIMED_OUT, "does not exist")?;
     broker.call(&json!(["create", "orders-in", 1]))?;
     broker.call(&json!(["begin", "orders-in", numbered(0..3, 1)]))?;
-    poll("")?.expect(80, "has no new messages")?;
+    poll("")?.expect(exit::TIMED_OUT, "has no new messages")?;
     broker.call(&json!(["commit", "orders-in"]))?;
-    let next = |checkpoint: &str| wait_for("an event", || poll(checkpoint).ok().filter(|run| run.code == 0));
+    let next =
+        |checkpoint: &str| wait_for("an event", || poll(checkpoint).ok().filter(|run| run.code == exit::OK));
     // The commit marker takes an offset too.
     let first = next("")?;
     ensure!(range(&first)? == json!({ "partition": 0, "start": 0, "end": 4 }), "{first:?}");
-    poll(first.output("checkpoint"))?.expect(80, "has no new messages")?;
+    poll(first.output("checkpoint"))?.expect(exit::TIMED_OUT, "has no new messages")?;
     broker.send("orders-in", &numbered(3..5, 1))?;
     let second = next(first.output("checkpoint"))?;
     ensure!(range(&second)? == json!({ "partition": 0, "start": 4, "end": 7 }), "{second:?}");

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, ensure};
 
 use super::{Fixture, kill_with_connectors};
-use crate::support::{PrivateCa, Run, wait_for};
+use crate::support::{PrivateCa, Run, exit, wait_for};
 
 #[test]
 fn copy_between_collections_keeps_all_types_and_missing_fields() -> Result<()> {
@@ -17,7 +17,7 @@ fn copy_between_collections_keeps_all_types_and_missing_fields() -> Result<()> {
             {'_id': 7, 'n': Int64(1), 'at': DatetimeMS(2**62), 'ref': ObjectId(), 'same': None},
             {'_id': '7', 'n': float('nan'), 'at': Timestamp(1, 2), 'ref': None, 'maybe': MinKey(), 'same': ''}])",
     )?;
-    fixture.copy("mongodb://docs/a", "mongodb://docs/b", "verify read_back")?.expect(0, "")?;
+    fixture.copy("mongodb://docs/a", "mongodb://docs/b", "verify read_back")?.expect(exit::OK, "")?;
     fixture.python(
         "options = CodecOptions(datetime_conversion=DatetimeConversion.DATETIME_MS)
         read = lambda name: [encode(dict(sorted(d.items()))) for d in db[name].with_options(options).find().sort('_id')]
@@ -34,23 +34,29 @@ fn fields_become_typed_columns_and_can_be_filtered_and_loaded_incrementally() ->
         db.a.insert_one({'_id': 21, 'at': datetime(2020, 2, 1), 'price': 0.5, 'big': 2**40, 'rare': {'a': [1]}})",
     )?;
     let incremental = "rows merge\nnewer_by at";
-    fixture.copy("mongodb://docs/a", "pg://crm/a", incremental)?.expect(0, "")?.expect_output("rows", 21)?;
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", incremental)?
+        .expect(exit::OK, "")?
+        .expect_output("rows", 21)?;
     let types = "SELECT string_agg(udt_name, ' ' ORDER BY ordinal_position) FROM information_schema.columns";
     ensure!(fixture.sql(&format!("{types} WHERE table_name = 'a'"))? == "int4 timestamptz float8 int8 jsonb");
     ensure!(fixture.sql("SELECT rare FROM a WHERE _id = 21")? == r#"{"a": [1]}"#);
 
     fixture.python("db.a.update_one({'_id': 1}, {'$set': {'at': datetime(2020, 3, 1), 'price': 9}})")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", incremental)?.expect(0, "")?.expect_output("rows", 2)?;
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", incremental)?
+        .expect(exit::OK, "")?
+        .expect_output("rows", 2)?;
     ensure!(fixture.sql("SELECT price FROM a WHERE _id = 1")? == "9");
 
     let query = |query: &str| fixture.copy("mongodb://docs/a", "$DIR/a.csv", &format!("query {query}"));
     query(r#"{"at": {"$gte": {"$date": "2020-02-01T00:00:00Z"}}}"#)?
-        .expect(0, "")?
+        .expect(exit::OK, "")?
         .expect_output("rows", 2)?;
-    query(r#"[{"$group": {"_id": 1, "n": {"$sum": 1}}}]"#)?.expect(0, "")?;
+    query(r#"[{"$group": {"_id": 1, "n": {"$sum": 1}}}]"#)?.expect(exit::OK, "")?;
     ensure!(fixture.workspace.read("a.csv")? == b"_id,n\n1,21\n");
-    query(r#"[{"$out": "b"}]"#)?.expect(64, "it writes to a collection")?;
-    query(r#"[{"$nothing": 1}]"#)?.expect(64, "correct the location or the `query`").map(drop)
+    query(r#"[{"$out": "b"}]"#)?.expect(exit::INVALID, "it writes to a collection")?;
+    query(r#"[{"$nothing": 1}]"#)?.expect(exit::INVALID, "correct the location or the `query`").map(drop)
 }
 
 #[test]
@@ -60,9 +66,11 @@ fn table_keeps_its_types_and_loses_digits_only_with_a_cast() -> Result<()> {
         "CREATE TABLE t (a int, b text, at timestamptz, amount numeric, tags int[], PRIMARY KEY (b, a));
         INSERT INTO t VALUES (1, 'x', '2026-01-31 02:00:00.123456+00', 1.50, '{1,2}')",
     )?;
-    fixture.copy("pg://crm/t", "mongodb://docs/t", "")?.expect(79, "cast: {at: round}")?;
+    fixture.copy("pg://crm/t", "mongodb://docs/t", "")?.expect(exit::REJECTED, "cast: {at: round}")?;
     fixture.python("assert db.list_collection_names() == []")?;
-    fixture.copy("pg://crm/t", "mongodb://docs/t", "cast at=round\nverify read_back")?.expect(0, "")?;
+    fixture
+        .copy("pg://crm/t", "mongodb://docs/t", "cast at=round\nverify read_back")?
+        .expect(exit::OK, "")?;
     fixture.python(
         "assert list(db.t.find()) == [{'_id': {'b': 'x', 'a': 1}, 'a': 1, 'b': 'x', 'tags': [1, 2],
             'at': datetime(2026, 1, 31, 2, 0, 0, 123000), 'amount': Decimal128('1.50')}], list(db.t.find())",
@@ -86,9 +94,14 @@ fn import_of_extended_json_keeps_the_indexes_and_reports_bad_documents() -> Resu
         r#"{"n": 6}"#,
     ];
     fixture.workspace.write("a.json", lines.join("\n"))?;
-    fixture.copy("$DIR/a.json", "mongodb://docs/a", "bad_rows 3")?.expect(79, "nothing was changed")?;
+    fixture
+        .copy("$DIR/a.json", "mongodb://docs/a", "bad_rows 3")?
+        .expect(exit::REJECTED, "nothing was changed")?;
     fixture.python("assert db.a.distinct('_id') == ['old'] and db.list_collection_names() == ['a']")?;
-    fixture.copy("$DIR/a.json", "mongodb://docs/a", "bad_rows 4")?.expect(0, "")?.expect_output("rows", 2)?;
+    fixture
+        .copy("$DIR/a.json", "mongodb://docs/a", "bad_rows 4")?
+        .expect(exit::OK, "")?
+        .expect_output("rows", 2)?;
     fixture.python(
         "first, second = db.a.find().sort('n')
         assert first == {'_id': ObjectId('0123456789abcdef01234567'), 'n': 1, 's': '5', 'x': None}, first
@@ -104,9 +117,12 @@ fn any_form_of_extended_json_can_be_read_back() -> Result<()> {
     let line =
         r#"{"_id": {"$numberInt": "1"}, "a": [{"$numberLong": "2"}], "at": {"$date": {"$numberLong": "0"}}}"#;
     fixture.workspace.write("a.json", line)?;
-    fixture.copy("$DIR/a.json", "mongodb://docs/a", "verify read_back")?.expect(0, "")?;
+    fixture.copy("$DIR/a.json", "mongodb://docs/a", "verify read_back")?.expect(exit::OK, "")?;
     fixture.python("assert db.a.update_one({'a': [2]}, {'$set': {'a': [3]}}).modified_count")?;
-    fixture.copy("$DIR/a.json", "mongodb://docs/a", "only verify")?.expect(79, "1 rows are missing").map(drop)
+    fixture
+        .copy("$DIR/a.json", "mongodb://docs/a", "only verify")?
+        .expect(exit::REJECTED, "1 rows are missing")
+        .map(drop)
 }
 
 #[test]
@@ -129,8 +145,8 @@ fn killed_or_overtaken_load_publishes_nothing_and_the_next_one_cleans_up() -> Re
     let (mut overtaken, _) = start_slow_load(&name)?;
     fixture.python("assert db.t.distinct('_id') == ['old']")?;
 
-    fixture.copy("pg://crm", "mongodb://docs/t", "query SELECT 'new' AS _id")?.expect(0, "")?;
-    ensure!(overtaken.wait()?.code() == Some(73));
+    fixture.copy("pg://crm", "mongodb://docs/t", "query SELECT 'new' AS _id")?.expect(exit::OK, "")?;
+    ensure!(overtaken.wait()?.code() == Some(exit::CONFLICT));
     fixture.python("assert db.t.distinct('_id') == ['new'] and db.list_collection_names() == ['t']").map(drop)
 }
 
@@ -141,7 +157,7 @@ fn incremental_load_keeps_its_watermark_only_as_long_as_the_documents() -> Resul
     let load = |rows: u64| {
         let run =
             fixture.copy("pg://crm/t", "mongodb://docs/t", "rows merge\nnewer_by version\nlookback 0")?;
-        run.expect(0, "")?.expect_output("rows", rows).map(drop)
+        run.expect(exit::OK, "")?.expect_output("rows", rows).map(drop)
     };
     load(100)?;
     fixture.sql("UPDATE t SET version = 101 WHERE _id = 1")?;
@@ -158,11 +174,11 @@ fn declared_types_apply_to_csv_values() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture.workspace.write("a.csv", "_id,zip,at\n1,007,2026-01-31T02:00:00Z\n")?;
     let copy = |options: &str| fixture.copy("$DIR/a.csv", "mongodb://docs/a", options);
-    copy("types _id=int32\ntypes at=timestamptz\nverify read_back")?.expect(0, "")?;
+    copy("types _id=int32\ntypes at=timestamptz\nverify read_back")?.expect(exit::OK, "")?;
     fixture
         .python("assert list(db.a.find()) == [{'_id': 1, 'zip': '007', 'at': datetime(2026, 1, 31, 2)}]")?;
-    copy("types _id=long")?.expect(64, "unknown type `long`; use bool")?;
-    copy("new_columns ignore")?.expect(64, "no fixed columns").map(drop)
+    copy("types _id=long")?.expect(exit::INVALID, "unknown type `long`; use bool")?;
+    copy("new_columns ignore")?.expect(exit::INVALID, "no fixed columns").map(drop)
 }
 
 #[test]
@@ -190,7 +206,7 @@ fn twenty_killed_appends_add_each_run_once() -> Result<()> {
         ))?;
         kill_with_connectors(child)?;
         fixture.python("db.client.admin.command('configureFailPoint', 'failCommand', mode='off')")?;
-        Run::of(&mut attempt()?)?.expect(0, "")?;
+        Run::of(&mut attempt()?)?.expect(exit::OK, "")?;
     }
     fixture.python(&format!(
         "rows = sorted((int(d['run']), d['n']) for d in db.t.find())
@@ -207,7 +223,9 @@ fn read_that_breaks_off_fails() -> Result<()> {
         fault = {'failCommands': ['getMore'], 'closeConnection': True}
         db.client.admin.command('configureFailPoint', 'failCommand', mode={'skip': 1}, data=fault)",
     )?;
-    fixture.copy("mongodb://docs/a", "$DIR/a.csv", "")?.expect(69, "cannot read mongodb://docs/a")?;
+    fixture
+        .copy("mongodb://docs/a", "$DIR/a.csv", "")?
+        .expect(exit::UNAVAILABLE, "cannot read mongodb://docs/a")?;
     ensure!(!fixture.workspace.path("a.csv").exists());
     Ok(())
 }
@@ -232,19 +250,21 @@ fn authenticates_and_verifies_the_server() -> Result<()> {
         fixture.workspace.connect("docs", &connection)?;
         fixture.copy("pg://crm", "mongodb://docs/a", "query SELECT 1 AS n")
     };
-    copy(&ca.setting(), "p@ss:/")?.expect(0, "")?;
-    copy(&ca.setting(), "wrong")?.expect(77, "password")?;
-    copy(&PrivateCa::new()?.setting(), "p@ss:/")?.expect(69, "certificate")?;
-    copy("tls=require\n", "p@ss:/")?.expect(0, "").map(drop)
+    copy(&ca.setting(), "p@ss:/")?.expect(exit::OK, "")?;
+    copy(&ca.setting(), "wrong")?.expect(exit::ACCESS_DENIED, "password")?;
+    copy(&PrivateCa::new()?.setting(), "p@ss:/")?.expect(exit::UNAVAILABLE, "certificate")?;
+    copy("tls=require\n", "p@ss:/")?.expect(exit::OK, "").map(drop)
 }
 
 #[test]
 fn other_stores_get_plain_values_and_can_be_merged_back() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture.python("db.a.insert_many([{'zip': '01234'}, {'zip': 12345}])")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", "types zip=text\nverify read_back")?.expect(0, "")?;
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", "types zip=text\nverify read_back")?
+        .expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT string_agg(zip, ' ' ORDER BY zip) FROM a")? == "01234 12345");
-    fixture.copy("pg://crm/a", "mongodb://docs/a", "rows merge\nverify read_back")?.expect(0, "")?;
+    fixture.copy("pg://crm/a", "mongodb://docs/a", "rows merge\nverify read_back")?.expect(exit::OK, "")?;
     fixture.python("assert [type(d['_id']) for d in db.a.find()] == [ObjectId] * 2").map(drop)
 }
 
@@ -271,18 +291,18 @@ fn definitions_that_the_other_collection_lacks_are_reported() -> Result<()> {
         ("series", &["timeseries"]),
         ("clustered", &["clusteredIndex"]),
     ] {
-        subjects
-            .iter()
-            .try_fold(copy(from, "mongodb://docs/new")?, |run, subject| run.expect(79, subject))?;
-        copy(from, "pg://crm/new")?.expect(79, subjects[0])?;
-        copy(from, "pg://crm/t")?.expect(0, "")?;
-        copy(from, "$DIR/t.parquet")?.expect(0, "")?;
+        subjects.iter().try_fold(copy(from, "mongodb://docs/new")?, |run, subject| {
+            run.expect(exit::REJECTED, subject)
+        })?;
+        copy(from, "pg://crm/new")?.expect(exit::REJECTED, subjects[0])?;
+        copy(from, "pg://crm/t")?.expect(exit::OK, "")?;
+        copy(from, "$DIR/t.parquet")?.expect(exit::OK, "")?;
     }
-    fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(79, "unique index")?;
+    fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(exit::REJECTED, "unique index")?;
     fixture.python("db.t.create_index('n', unique=True)")?;
-    fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(0, "")?;
-    copy("a", "mongodb://docs/prepared")?.expect(0, "")?;
-    copy("view", "mongodb://docs/new")?.expect(0, "")?;
+    fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(exit::OK, "")?;
+    copy("a", "mongodb://docs/prepared")?.expect(exit::OK, "")?;
+    copy("view", "mongodb://docs/new")?.expect(exit::OK, "")?;
     fixture
         .python("assert db.prepared.find_one() == db.a.find_one() and db.new.find_one() == db.log.find_one()")
         .map(drop)
@@ -295,10 +315,14 @@ fn json_keeps_distant_dates_and_reserved_keys() -> Result<()> {
         "db.a.insert_one({'at': DatetimeMS(17 * 10**14), 'all': [DatetimeMS(18 * 10**14)], 'ref': DBRef('b', 1),
             'filter': [{'$numberLong': '5'}, {'$date': '2026-01-01T00:00:00Z'}, {'$$oid': 1, '$oid': Int64(2)}]})",
     )?;
-    fixture.copy("mongodb://docs/a", "mongodb://docs/b", "exact true\nverify read_back")?.expect(0, "")?;
+    fixture
+        .copy("mongodb://docs/a", "mongodb://docs/b", "exact true\nverify read_back")?
+        .expect(exit::OK, "")?;
     fixture.python("assert list(db.a.find_raw_batches()) == list(db.b.find_raw_batches())")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", "exact true")?.expect(79, "of column `filter`")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", "exact true\ndrop filter")?.expect(0, "")?;
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", "exact true")?
+        .expect(exit::REJECTED, "of column `filter`")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "exact true\ndrop filter")?.expect(exit::OK, "")?;
     let row = fixture.sql("SELECT a FROM a")?;
     ensure!(row.contains("1700000000000000") && row.contains("1800000000000000"), "{row}");
     Ok(())
@@ -314,17 +338,17 @@ fn id_that_has_lost_its_type_does_not_duplicate_a_document() -> Result<()> {
         ("7", "$DIR/d.csv", "int32"),
     ] {
         fixture.python(&format!("db.a.drop(); db.a.insert_one({{'_id': {id}, 'note': 'x'}})"))?;
-        fixture.copy("mongodb://docs/a", file, "")?.expect(0, "")?;
+        fixture.copy("mongodb://docs/a", file, "")?.expect(exit::OK, "")?;
         for mode in ["rows merge", "rows append"] {
-            fixture.copy(file, "mongodb://docs/a", mode)?.expect(79, "in another type")?;
+            fixture.copy(file, "mongodb://docs/a", mode)?.expect(exit::REJECTED, "in another type")?;
         }
         fixture
             .copy(file, "mongodb://docs/a", &format!("rows merge\ntypes _id={declared}"))?
-            .expect(0, "")?;
+            .expect(exit::OK, "")?;
         fixture.python("assert db.a.count_documents({}) == 1")?;
     }
     fixture.python("db.b.insert_many([{'_id': 7}, {'_id': '7'}])")?;
-    fixture.copy("mongodb://docs/b", "mongodb://docs/a", "rows merge")?.expect(0, "")?;
+    fixture.copy("mongodb://docs/b", "mongodb://docs/a", "rows merge")?.expect(exit::OK, "")?;
     fixture.python("assert db.a.distinct('_id') == [7, '7']").map(drop)
 }
 
@@ -338,9 +362,9 @@ fn incremental_read_examines_only_the_new_documents() -> Result<()> {
     )?;
     for to in ["pg://crm/a", "mongodb://docs/b"] {
         let copy = || fixture.copy("mongodb://docs/a", to, "rows merge\nnewer_by at");
-        copy()?.expect(0, "")?;
+        copy()?.expect(exit::OK, "")?;
         fixture.python("db.a.insert_one({'at': datetime(2020, 1, 1)}); db.command('profile', 2)")?;
-        copy()?.expect(0, "")?.expect_output("rows", 2)?;
+        copy()?.expect(exit::OK, "")?.expect_output("rows", 2)?;
         fixture.python(
             "db.command('profile', 0)
         examined = [entry.get('docsExamined', 0) for entry in db.system.profile.find({'ns': 'shop.a'})]
@@ -349,7 +373,10 @@ fn incremental_read_examines_only_the_new_documents() -> Result<()> {
     }
     ensure!(fixture.sql("SELECT count(*) FROM a")? == "2001");
     fixture.python("db.a.insert_one({'at': '2021-01-01'})")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", "rows merge\nnewer_by at")?.expect(64, "`at`").map(drop)
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", "rows merge\nnewer_by at")?
+        .expect(exit::INVALID, "`at`")
+        .map(drop)
 }
 
 #[test]
@@ -364,15 +391,16 @@ fn merge_reports_the_types_that_a_file_has_lost() -> Result<()> {
         fixture.copy(file, "mongodb://docs/a", &format!("rows merge\nexact true\ntypes _id=int32\n{options}"))
     };
     for file in ["$DIR/a.ndjson", "$DIR/a.csv"] {
-        fixture.copy("mongodb://docs/a", file, "")?.expect(0, "")?;
-        let run = ["at", "long", "price", "ref", "nested"]
-            .iter()
-            .try_fold(merge(file, "")?, |run, name| run.expect(79, &format!("the type of `{name}`")))?;
+        fixture.copy("mongodb://docs/a", file, "")?.expect(exit::OK, "")?;
+        let run =
+            ["at", "long", "price", "ref", "nested"].iter().try_fold(merge(file, "")?, |run, name| {
+                run.expect(exit::REJECTED, &format!("the type of `{name}`"))
+            })?;
         ensure!(!run.stderr.contains("`note`"), "{run:?}");
         fixture.python("assert encode(db.a.find_one()) == encode(db.original.find_one())")?;
     }
     let declared = "types at=timestamptz\ntypes long=int64\ntypes price=numeric\ndrop ref\ndrop nested";
-    merge("$DIR/a.ndjson", declared)?.expect(0, "")?;
+    merge("$DIR/a.ndjson", declared)?.expect(exit::OK, "")?;
     fixture
         .python("assert encode(db.a.find_one()) == encode(db.original.find_one({}, {'ref': 0, 'nested': 0}))")
         .map(drop)
@@ -387,13 +415,13 @@ fn rows_of_an_interrupted_load_do_not_hide_that_another_source_has_lost_some() -
     )?;
     let load =
         |from: &str| fixture.copy(from, "mongodb://docs/t", "rows merge\nnewer_by version\nlookback 0");
-    load("pg://crm/a")?.expect(0, "")?;
-    load("pg://crm/b")?.expect(0, "")?;
+    load("pg://crm/a")?.expect(exit::OK, "")?;
+    load("pg://crm/b")?.expect(exit::OK, "")?;
     fixture.python("db.t.delete_one({'_id': 11})")?;
     // A bad row stops the load before its checkpoint, and the new document stands for what it has merged by then.
     fixture.sql("INSERT INTO a VALUES (6, 6, repeat('1', 40)::numeric)")?;
-    load("pg://crm/a")?.expect(79, "amount")?;
+    load("pg://crm/a")?.expect(exit::REJECTED, "amount")?;
     fixture.python("db.t.insert_one({'_id': 6})")?;
-    load("pg://crm/b")?.expect(0, "")?;
+    load("pg://crm/b")?.expect(exit::OK, "")?;
     fixture.python("assert db.t.find_one(11)").map(drop)
 }

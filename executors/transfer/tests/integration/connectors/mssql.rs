@@ -9,7 +9,7 @@ use berth_transfer_spec::document::Document;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{PrivateCa, Server, Workspace, documents};
+use crate::support::{PrivateCa, Server, Workspace, documents, exit};
 
 /// Parts of the statements that look up a table, list its columns, describe a query, and count and read rows.
 const TABLE: &str = "IN ('U', 'V')";
@@ -42,19 +42,19 @@ fn verifies_the_server_and_never_falls_back_to_plaintext() -> Result<()> {
     let plain = start_mock(&program, &workspace, json!({}))?;
     // After a login, the mock has no tables.
     for (port, settings, code, text) in [
-        (secure.port, ca.setting().as_str(), 66, "does not exist"),
-        (secure.port, &PrivateCa::new()?.setting(), 69, "certificate"),
-        (secure.port, "tls=verify\n", 69, "certificate"),
-        (secure.port, "tls=require\n", 66, "does not exist"),
-        (plain.port, "tls=require\n", 69, "encryption"),
-        (plain.port, "", 66, "does not exist"),
-        (free_port(), "", 69, "refused"),
+        (secure.port, ca.setting().as_str(), exit::NOT_FOUND, "does not exist"),
+        (secure.port, &PrivateCa::new()?.setting(), exit::UNAVAILABLE, "certificate"),
+        (secure.port, "tls=verify\n", exit::UNAVAILABLE, "certificate"),
+        (secure.port, "tls=require\n", exit::NOT_FOUND, "does not exist"),
+        (plain.port, "tls=require\n", exit::UNAVAILABLE, "encryption"),
+        (plain.port, "", exit::NOT_FOUND, "does not exist"),
+        (free_port(), "", exit::UNAVAILABLE, "refused"),
     ] {
         connect(&workspace, port, settings)?;
         workspace.run("from mssql://erp/dbo.t\nto $DIR/t.csv\n")?.expect(code, text)?;
     }
     connect(&workspace, secure.port, &ca.setting())?;
-    workspace.test_connection("erp")?.expect(0, "the mssql connector is a preview").map(drop)
+    workspace.test_connection("erp")?.expect(exit::OK, "the mssql connector is a preview").map(drop)
 }
 
 #[test]
@@ -76,7 +76,9 @@ fn reads_a_table_behind_a_gateway() -> Result<()> {
     let node = start_mock(&program, &workspace, json!({"responses": responses}))?;
     let gateway = start_mock(&program, &workspace, json!({"redirect": node.port}))?;
     connect(&workspace, gateway.port, "")?;
-    workspace.run("from mssql://erp/dbo.orders\nto $DIR/orders.json\n")?.expect(0, "never run against")?;
+    workspace
+        .run("from mssql://erp/dbo.orders\nto $DIR/orders.json\n")?
+        .expect(exit::OK, "never run against")?;
     let rows: Value = serde_json::from_slice(&workspace.read("orders.json")?)?;
     let expected = r#"[
         {"id": 9223372036854775807, "note": "é 😀", "code": "DE", "data": "\\x00ff", "paid": true, "price": 0.5000,
@@ -95,9 +97,9 @@ fn statement_returns_outputs() -> Result<()> {
     connect(&workspace, server.port, "")?;
     let run =
         |statement: &str| workspace.run_document(&Document::Sql(documents::sql("erp", false, &[statement])));
-    run("SELECT A FROM T WHERE A = «1»")?.expect(0, "")?.expect_output("rows", 2)?;
-    run("DELETE FROM T")?.expect(0, "")?.expect_output("rows", 7)?;
-    run("SELECT '«1»'")?.expect(64, "inside quotes").map(drop)
+    run("SELECT A FROM T WHERE A = «1»")?.expect(exit::OK, "")?.expect_output("rows", 2)?;
+    run("DELETE FROM T")?.expect(exit::OK, "")?.expect_output("rows", 7)?;
+    run("SELECT '«1»'")?.expect(exit::INVALID, "inside quotes").map(drop)
 }
 
 #[test]
@@ -107,12 +109,17 @@ fn errors_are_classified_and_nothing_is_exported() -> Result<()> {
     let table = |native: &str, rows: Value| json!({TABLE: [["t", "7", 1]], COLUMNS: [["a", native]], COUNT: [[1]], READ: rows});
     let failing = |number: u32| table("int", json!({"number": number, "message": "No."}));
     for (responses, options, code, text) in [
-        (json!({}), "", 66, "does not exist"),
-        (failing(229), "", 77, "No (error 229); check the connection's user"),
-        (failing(1205), "", 69, "run it again"),
-        (table("geography", json!([])), "", 64, "unsupported type geography"),
-        (table("date", json!([["Jan 31 2026"]])), "", 79, "cannot read `Jan 31 2026`"),
-        (json!({DESCRIBE: [[null, null, null, 0, 207, "No."]]}), "query SELECT b FROM t\n", 64, "error 207"),
+        (json!({}), "", exit::NOT_FOUND, "does not exist"),
+        (failing(229), "", exit::ACCESS_DENIED, "No (error 229); check the connection's user"),
+        (failing(1205), "", exit::UNAVAILABLE, "run it again"),
+        (table("geography", json!([])), "", exit::INVALID, "unsupported type geography"),
+        (table("date", json!([["Jan 31 2026"]])), "", exit::REJECTED, "cannot read `Jan 31 2026`"),
+        (
+            json!({DESCRIBE: [[null, null, null, 0, 207, "No."]]}),
+            "query SELECT b FROM t\n",
+            exit::INVALID,
+            "error 207",
+        ),
     ] {
         let server = start_mock(&program, &workspace, json!({"responses": responses}))?;
         connect(&workspace, server.port, "")?;

@@ -7,7 +7,7 @@ use std::thread;
 use anyhow::Result;
 use berth_test_support::free_port;
 
-use crate::support::{PrivateCa, Workspace};
+use crate::support::{PrivateCa, Workspace, exit};
 
 /// Returns a port that answers the first request of one client with these bytes.
 fn answer_once(answer: Vec<u8>) -> Result<u16> {
@@ -37,14 +37,14 @@ fn failures_to_connect_name_a_remedy() -> Result<()> {
     let local = |port: u16| format!("127.0.0.1:{port}/sales");
     let web_server = || answer_once(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
     for (endpoint, settings, code, text) in [
-        (local(free_port()), "", 69, "refused"),
-        (local(answer_once(refusal(12514)?)?), "", 64, "sales"),
-        (local(answer_once(refusal(12516)?)?), "", 69, "12516"),
-        (local(web_server()?), "", 69, "`endpoint`"),
-        (local(web_server()?), ca.as_str(), 69, "`tls`"),
-        (local(1), "tls=require\n", 64, "tls=verify"),
-        ("a..b:1521/sales".to_owned(), "", 64, "HOST:PORT/SERVICE"),
-        ("127.0.0.1:1521/a)(b".to_owned(), "", 64, "HOST:PORT/SERVICE"),
+        (local(free_port()), "", exit::UNAVAILABLE, "refused"),
+        (local(answer_once(refusal(12514)?)?), "", exit::INVALID, "sales"),
+        (local(answer_once(refusal(12516)?)?), "", exit::UNAVAILABLE, "12516"),
+        (local(web_server()?), "", exit::UNAVAILABLE, "`endpoint`"),
+        (local(web_server()?), ca.as_str(), exit::UNAVAILABLE, "`tls`"),
+        (local(1), "tls=require\n", exit::INVALID, "tls=verify"),
+        ("a..b:1521/sales".to_owned(), "", exit::INVALID, "HOST:PORT/SERVICE"),
+        ("127.0.0.1:1521/a)(b".to_owned(), "", exit::INVALID, "HOST:PORT/SERVICE"),
     ] {
         workspace
             .connect("erp", &format!("kind=oracle\nendpoint={endpoint}\naccount=ann\n{settings}\nsecret"))?;

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::Fixture;
+use crate::support::exit;
 
 #[test]
 fn export_has_exact_types_and_can_create_the_table_again() -> Result<()> {
@@ -17,7 +18,7 @@ fn export_has_exact_types_and_can_create_the_table_again() -> Result<()> {
     )?;
     fixture
         .copy("pg://crm/t", "$DIR/t.parquet", "verify read_back")?
-        .expect(0, "")?
+        .expect(exit::OK, "")?
         .expect_output("rows", 5001)?;
     fixture.python(
         r#"table = pq.read_table('t.parquet')
@@ -30,13 +31,13 @@ fn export_has_exact_types_and_can_create_the_table_again() -> Result<()> {
             '{"a": 1}'], first
         assert set(second.values()) == {1, None} and len(table) == 5001"#,
     )?;
-    fixture.copy("$DIR/t.parquet", "pg://crm/back", "verify read_back")?.expect(0, "")?;
+    fixture.copy("$DIR/t.parquet", "pg://crm/back", "verify read_back")?.expect(exit::OK, "")?;
     fixture.ensure_equal("t", "back")?;
 
     fixture.sql("UPDATE t SET at = 'infinity' WHERE id = 2")?;
-    fixture.copy("pg://crm/t", "$DIR/u.parquet", "")?.expect(79, "`infinity` in column `at`")?;
+    fixture.copy("pg://crm/t", "$DIR/u.parquet", "")?.expect(exit::REJECTED, "`infinity` in column `at`")?;
     ensure!(!fixture.workspace.path("u.parquet").exists());
-    fixture.copy("pg://crm/t", "$DIR/u.parquet", "bad_rows 1")?.expect(0, "")?;
+    fixture.copy("pg://crm/t", "$DIR/u.parquet", "bad_rows 1")?.expect(exit::OK, "")?;
     fixture.python("assert len(pq.read_table('u.parquet')) == 5000").map(drop)
 }
 
@@ -54,21 +55,21 @@ fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
     )?;
     let copy =
         |options: &str| fixture.copy("$DIR/in/", "pg://crm/t", &format!("include *.parquet\n{options}"));
-    copy("")?.expect(79, "cast: {at: round}")?;
-    copy("cast at=round")?.expect(0, "")?.expect_output("rows", 4)?;
+    copy("")?.expect(exit::REJECTED, "cast: {at: round}")?;
+    copy("cast at=round")?.expect(exit::OK, "")?.expect_output("rows", 4)?;
     let row =
         fixture.sql("SELECT concat_ws('|', big, extract(epoch FROM at), wide, label, nested, map) FROM t")?;
     let nested = r#"{"day": "2026-01-31", "list": [0.10, null]}|{"1": true}"#;
     ensure!(row == format!("18446744073709551615|0.000001|{}|a|{nested}", "9".repeat(50)), "{row}");
-    fixture.copy("$DIR/in/", "pg://crm/t", "")?.expect(64, "it is Parquet")?;
+    fixture.copy("$DIR/in/", "pg://crm/t", "")?.expect(exit::INVALID, "it is Parquet")?;
 
     fixture.python("pq.write_table(pa.table({'id': ['x']}), 'in/other.parquet')")?;
-    copy("cast at=round")?.expect(79, "other.parquet: its column `id` is text, but int64")?;
+    copy("cast at=round")?.expect(exit::REJECTED, "other.parquet: its column `id` is text, but int64")?;
     fixture.python("pq.write_table(pa.table({'late': ['x'], 'id': [9]}), 'in/other.parquet')")?;
-    copy("cast at=round\nnew_columns add")?.expect(0, "")?.expect_output("rows", 5)?;
+    copy("cast at=round\nnew_columns add")?.expect(exit::OK, "")?.expect_output("rows", 5)?;
     ensure!(fixture.sql("SELECT concat_ws('|', id, late, label) FROM t WHERE late IS NOT NULL")? == "9|x");
     fixture.workspace.sh("head -c 100 in/0.parquet > in/other.parquet")?;
-    copy("cast at=round")?.expect(79, "other.parquet").map(drop)
+    copy("cast at=round")?.expect(exit::REJECTED, "other.parquet").map(drop)
 }
 
 #[test]
@@ -80,7 +81,7 @@ fn durations_keep_their_unit() -> Result<()> {
             'c': pa.array([[{'d': 1500}]], pa.large_list(pa.struct({'d': pa.duration('ms')}))),
             'id': pa.array([bytes(16)], pa.uuid())}), 't.parquet')",
     )?;
-    fixture.copy("$DIR/t.parquet", "pg://crm/t", "types a=interval")?.expect(0, "")?;
+    fixture.copy("$DIR/t.parquet", "pg://crm/t", "types a=interval")?.expect(exit::OK, "")?;
     let row = fixture.sql("SELECT concat_ws('|', a, b, c, pg_typeof(id)) FROM t")?;
     ensure!(row == r#"00:01:30|-PT0.000000001S|[{"d": "PT1.5S"}]|uuid"#, "{row}");
     Ok(())
@@ -94,9 +95,9 @@ fn legacy_timestamps_are_exact_or_rejected() -> Result<()> {
             table = pa.table({'at': [datetime(year, 1, 31, 0, 0, 0, 1), None]})
             pq.write_table(table, f'{year}.parquet', use_deprecated_int96_timestamps=True)",
     )?;
-    fixture.copy("$DIR/2026.parquet", "pg://crm/t", "")?.expect(0, "")?;
+    fixture.copy("$DIR/2026.parquet", "pg://crm/t", "")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT max(at) FROM t")? == "2026-01-31 00:00:00.000001");
-    fixture.copy("$DIR/9999.parquet", "pg://crm/t", "")?.expect(79, "INT96").map(drop)
+    fixture.copy("$DIR/9999.parquet", "pg://crm/t", "")?.expect(exit::REJECTED, "INT96").map(drop)
 }
 
 #[test]
@@ -104,12 +105,12 @@ fn collection_passes_through_a_file_and_a_file_can_be_looked_up() -> Result<()> 
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture
         .python("db.a.insert_one({'_id': 1, 'at': datetime(2026, 1, 31), 'tags': ['x'], 'n': Int64(2)})")?;
-    fixture.copy("mongodb://docs/a", "$DIR/a.parquet", "verify read_back")?.expect(0, "")?;
-    fixture.copy("$DIR/a.parquet", "mongodb://docs/b", "verify read_back")?.expect(0, "")?;
+    fixture.copy("mongodb://docs/a", "$DIR/a.parquet", "verify read_back")?.expect(exit::OK, "")?;
+    fixture.copy("$DIR/a.parquet", "mongodb://docs/b", "verify read_back")?.expect(exit::OK, "")?;
     fixture.python("assert encode(db.a.find_one()) == encode(db.b.find_one())")?;
     fixture
         .copy("pg://crm", "$DIR/c.csv", "query SELECT 1 AS _id\nlookup $DIR/a.parquet\nby _id\ntake n")?
-        .expect(0, "")?;
+        .expect(exit::OK, "")?;
     ensure!(fixture.workspace.read("c.csv")? == b"_id,n\n1,2\n");
     Ok(())
 }
@@ -120,15 +121,17 @@ fn text_files_are_converted_in_both_directions() -> Result<()> {
     let csv = "id;zip;price;day\n1;007;1.50;2026-01-31\n2;123;;\n";
     fixture.workspace.write("in/a.csv", csv)?;
     let options = "include *.csv\ncsv.delimiter ;\ntypes id=int32\nverify read_back";
-    fixture.copy("$DIR/in/", "$DIR/a.parquet", options)?.expect(0, "")?.expect_output("rows", 2)?;
+    fixture.copy("$DIR/in/", "$DIR/a.parquet", options)?.expect(exit::OK, "")?.expect_output("rows", 2)?;
     fixture.python(
         "table = pq.read_table('a.parquet')
         assert table.schema.types == [pa.int32(), pa.string(), pa.decimal128(38, 2), pa.date32()], table.schema
         assert table.to_pylist()[0] == {'id': 1, 'zip': '007', 'price': Decimal('1.50'), 'day': date(2026, 1, 31)}",
     )?;
-    fixture.copy("$DIR/a.parquet", "$DIR/b.csv", "csv.delimiter ;\nverify read_back")?.expect(0, "")?;
+    fixture
+        .copy("$DIR/a.parquet", "$DIR/b.csv", "csv.delimiter ;\nverify read_back")?
+        .expect(exit::OK, "")?;
     ensure!(fixture.workspace.read("b.csv")? == csv.as_bytes());
-    fixture.copy("$DIR/a.parquet", "$DIR/b.parquet", "")?.expect(0, "")?;
+    fixture.copy("$DIR/a.parquet", "$DIR/b.parquet", "")?.expect(exit::OK, "")?;
     ensure!(fixture.workspace.read("b.parquet")? == fixture.workspace.read("a.parquet")?);
     Ok(())
 }
@@ -139,7 +142,7 @@ fn pages_are_joined_into_a_file() -> Result<()> {
     fixture.workspace.write("site/a.html", "<html lang=en><title>2026-01-31</title><p>Some text.</p>")?;
     fixture.sql("CREATE TABLE tags AS SELECT 'a.html' AS path, ARRAY['x'] AS tags, 7 AS rank")?;
     let options = "extract html\nlookup pg://crm/tags\nby path\ntake tags\ntake rank\nverify read_back";
-    fixture.copy("$DIR/site/", "$DIR/a.parquet", options)?.expect(0, "")?;
+    fixture.copy("$DIR/site/", "$DIR/a.parquet", options)?.expect(exit::OK, "")?;
     fixture.python(
         r#"rows = pq.read_table('a.parquet').to_pylist()
         assert rows == [{'path': 'a.html', 'title': '2026-01-31', 'text': 'Some text.', 'language': 'en',
@@ -160,11 +163,11 @@ fn wrong_checksum_or_row_count_is_an_error() -> Result<()> {
         assert pq.read_metadata('footer.parquet').num_rows == 0",
     )?;
     for (name, code, message) in [
-        ("good", 0, ""),
-        ("page", 79, "checksum"),
-        ("page", 79, "may be damaged"),
-        ("codec", 79, "with Snappy"),
-        ("footer", 79, "counts 0 rows"),
+        ("good", exit::OK, ""),
+        ("page", exit::REJECTED, "checksum"),
+        ("page", exit::REJECTED, "may be damaged"),
+        ("codec", exit::REJECTED, "with Snappy"),
+        ("footer", exit::REJECTED, "counts 0 rows"),
     ] {
         fixture.copy(&format!("$DIR/{name}.parquet"), "pg://crm/t", "exact true")?.expect(code, message)?;
     }
@@ -192,14 +195,14 @@ fn metadata_becomes_a_column_or_is_reported() -> Result<()> {
             &format!("exact true\n{options}"),
         )
     };
-    copy("named", "")?.expect(0, "")?;
+    copy("named", "")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT count(*) FROM named WHERE id = 4000 - 2 * n")? == "1000");
-    copy("unnamed", "")?.expect(0, "")?;
+    copy("unnamed", "")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT unnamed FROM unnamed WHERE n = 1")? == "(1)");
-    copy("stale", "")?.expect(79, "the pandas index `id`")?;
-    copy("periods", "")?.expect(79, "pandas.period of column `month`")?;
-    copy("periods", "drop month")?.expect(79, "pandas.period of column `nested`")?;
-    copy("periods", "drop month\ndrop nested")?.expect(0, "").map(drop)
+    copy("stale", "")?.expect(exit::REJECTED, "the pandas index `id`")?;
+    copy("periods", "")?.expect(exit::REJECTED, "pandas.period of column `month`")?;
+    copy("periods", "drop month")?.expect(exit::REJECTED, "pandas.period of column `nested`")?;
+    copy("periods", "drop month\ndrop nested")?.expect(exit::OK, "").map(drop)
 }
 
 #[test]
@@ -214,7 +217,7 @@ fn columns_widen_across_files() -> Result<()> {
     )?;
     fixture
         .copy("$DIR/in.parquet/", "pg://crm/t", "include *.parquet\nexact true\nverify read_back")?
-        .expect(0, "")?;
+        .expect(exit::OK, "")?;
     let rows = fixture.sql("SELECT string_agg(t::text, ' ' ORDER BY a + b DESC) FROM t")?;
     ensure!(
         rows == "(1,,,0.10000000149011612,1152921504606846976,t,) (1099511627776,2,x,0.1,1,,3)",
@@ -231,7 +234,7 @@ fn partitions_become_columns() -> Result<()> {
             'day': [date(2026, 1, 31)] * 2})
         pq.write_to_dataset(table, 'in.parquet', table.column_names[1:])",
     )?;
-    fixture.copy("$DIR/in.parquet/", "pg://crm/t", "exact true\nverify read_back")?.expect(0, "")?;
+    fixture.copy("$DIR/in.parquet/", "pg://crm/t", "exact true\nverify read_back")?.expect(exit::OK, "")?;
     let rows =
         fixture.sql("SELECT string_agg((land, zip, year + 1, day + 1)::text, ' ' ORDER BY n) FROM t")?;
     ensure!(rows == "(é/a=b,007,,2026-02-01) (,7,2027,2026-02-01)", "{rows}");
@@ -246,13 +249,13 @@ fn distant_dates_are_stored_or_are_bad_rows() -> Result<()> {
         pq.write_table(pa.table({'n': days + [None], 'day': pa.array(days + [2**31 - 1], pa.date32()),
             'at': pa.array([n * 86400000 for n in days] + [1 - 2**63], pa.timestamp('ms', 'UTC'))}), 't.parquet')",
     )?;
-    fixture.copy("$DIR/t.parquet", "pg://crm/t", "exact true\nverify read_back")?.expect(0, "")?;
+    fixture.copy("$DIR/t.parquet", "pg://crm/t", "exact true\nverify read_back")?.expect(exit::OK, "")?;
     let finite = "day - date 'epoch' = n AND extract(epoch FROM at) = n * 86400";
     let is_right =
         format!("CASE WHEN n IS NULL THEN day = 'infinity' AND at = '-infinity' ELSE {finite} END");
     ensure!(fixture.sql(&format!("SELECT count(*) FROM t WHERE {is_right}"))? == "5");
     let Some(fixture) = fixture.start_mongodb(&[])? else { return Ok(()) };
-    fixture.copy("$DIR/t.parquet", "mongodb://docs/t", "bad_rows 4")?.expect(0, "")?;
+    fixture.copy("$DIR/t.parquet", "mongodb://docs/t", "bad_rows 4")?.expect(exit::OK, "")?;
     fixture.python("assert db.t.distinct('n') == [0]").map(drop)
 }
 
@@ -264,10 +267,10 @@ fn directory_is_not_copied_under_the_name_of_another_format() -> Result<()> {
     {
         fixture.workspace.write(format!("{dir}/{file}"), "id\n1\n")?;
         let copy = |to: &str| fixture.copy(&format!("$DIR/{dir}/"), &format!("$DIR/{to}"), "");
-        copy(to)?.expect(64, "they would not become")?;
+        copy(to)?.expect(exit::INVALID, "they would not become")?;
         ensure!(!fixture.workspace.path(to).exists());
-        copy(&format!("{to}/"))?.expect(0, "")?;
-        copy(&format!("same-{dir}-{file}"))?.expect(0, "")?;
+        copy(&format!("{to}/"))?.expect(exit::OK, "")?;
+        copy(&format!("same-{dir}-{file}"))?.expect(exit::OK, "")?;
     }
     Ok(())
 }

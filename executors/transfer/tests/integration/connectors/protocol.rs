@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use anyhow::{Result, ensure};
 
 use super::Fixture;
+use crate::support::exit;
 
 /// Answers up to a read, sends one row, and then runs the statement in the connection's secret.
 const FAULTY: &str = r#"#!/usr/bin/env python3
@@ -41,20 +42,24 @@ fn incomplete_or_malformed_stream_is_never_published() -> Result<()> {
         fixture.copy("connector://own/t", "$DIR/out.csv", options)
     };
     for (fault, code, message) in [
-        ("sys.exit(0)", 69, "ended without a reply"),
-        (r"os.write(1, b'R\0\0\0\x09[['); os.kill(os.getpid(), 9)", 69, "SIGKILL"),
-        ("send(b'C', {'reply': 'count', 'rows': 2})", 64, "it sent 1 of 2 rows"),
-        ("send(b'R', [['1', '2']])", 64, "wrong number of values"),
-        ("os.write(1, b'done')", 64, "unknown frame type"),
-        ("send(b'E', {'kind': 'access_denied', 'message': 'no'})", 77, "cannot read connector://own/t: no"),
+        ("sys.exit(0)", exit::UNAVAILABLE, "ended without a reply"),
+        (r"os.write(1, b'R\0\0\0\x09[['); os.kill(os.getpid(), 9)", exit::UNAVAILABLE, "SIGKILL"),
+        ("send(b'C', {'reply': 'count', 'rows': 2})", exit::INVALID, "it sent 1 of 2 rows"),
+        ("send(b'R', [['1', '2']])", exit::INVALID, "wrong number of values"),
+        ("os.write(1, b'done')", exit::INVALID, "unknown frame type"),
+        (
+            "send(b'E', {'kind': 'access_denied', 'message': 'no'})",
+            exit::ACCESS_DENIED,
+            "cannot read connector://own/t: no",
+        ),
     ] {
         copy("faulty", fault, "")?.expect(code, message)?;
     }
     let complete = "send(b'C', {'reply': 'count', 'rows': 1})";
-    copy("faulty", complete, "query x")?.expect(64, "does not support `query`")?;
-    copy("absent", complete, "")?.expect(64, "cannot start berth-connect-absent")?;
+    copy("faulty", complete, "query x")?.expect(exit::INVALID, "does not support `query`")?;
+    copy("absent", complete, "")?.expect(exit::INVALID, "cannot start berth-connect-absent")?;
     ensure!(!fixture.workspace.path("out.csv").exists());
-    copy("faulty", complete, "")?.expect(0, "")?;
+    copy("faulty", complete, "")?.expect(exit::OK, "")?;
     ensure!(fixture.workspace.read("out.csv")? == b"id\n1\n");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Result, ensure};
 
 use super::Fixture;
-use crate::support::{Run, wait_for};
+use crate::support::{Run, exit, wait_for};
 
 #[test]
 fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
@@ -29,7 +29,8 @@ fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
     }
     // Numbers come first in the index, so these documents are staged. Reading them again would see the change.
     fixture.python("db.a.update_many({'_id': {'$lt': 1000}}, {'$set': {'n': -1}})")?;
-    Run::of(fixture.workspace.command(spec)?.env("BERTH_RUN_ID", "run"))?.expect(0, "6400 rows written")?;
+    Run::of(fixture.workspace.command(spec)?.env("BERTH_RUN_ID", "run"))?
+        .expect(exit::OK, "6400 rows written")?;
     ensure!(
         fixture.sql("SELECT concat_ws(' ', count(*), count(DISTINCT n), min(n)) FROM a")? == "6400 6400 0"
     );
@@ -37,7 +38,9 @@ fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
         fixture.sql(&format!("CREATE TABLE {name} (_id text PRIMARY KEY, n int)"))?;
         let from = format!("mongodb://docs/{name}");
         let to = format!("pg://crm/{name}");
-        fixture.copy(&from, &to, "splits 8\nexact true\nverify read_back")?.expect(0, "400 rows written")?;
+        fixture
+            .copy(&from, &to, "splits 8\nexact true\nverify read_back")?
+            .expect(exit::OK, "400 rows written")?;
     }
     Ok(())
 }
@@ -54,8 +57,8 @@ fn split_load_starts_over_if_a_field_was_added() -> Result<()> {
     load.kill().and_then(|()| load.wait())?;
     planned?;
     fixture.python("db.a.insert_one({'_id': 4000, 'late': 1})")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(69, "`late` was added")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(0, "4001 rows written").map(drop)
+    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(exit::UNAVAILABLE, "`late` was added")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(exit::OK, "4001 rows written").map(drop)
 }
 
 #[test]
@@ -70,6 +73,9 @@ fn split_load_does_not_mix_a_collection_with_its_replacement() -> Result<()> {
     load.kill().and_then(|()| load.wait())?;
     progress?;
     fixture.python(&format!("{}; db.b.rename('a', dropTarget=True)", fill("b")))?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", "splits 8")?.expect(79, "was replaced")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", "splits 8")?.expect(0, "4000 rows written").map(drop)
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "splits 8")?.expect(exit::REJECTED, "was replaced")?;
+    fixture
+        .copy("mongodb://docs/a", "pg://crm/a", "splits 8")?
+        .expect(exit::OK, "4000 rows written")
+        .map(drop)
 }

@@ -8,7 +8,7 @@ use berth_test_support::require_variable;
 use berth_transfer_spec::document::Document;
 
 use super::Fixture;
-use crate::support::{Run, documents, stdout_of, wait_for};
+use crate::support::{Run, documents, exit, stdout_of, wait_for};
 
 /// Starts PostgreSQL with a second connection, `sql`, which reaches it through the shared code.
 pub(super) fn start() -> Result<Option<Fixture>> {
@@ -42,10 +42,10 @@ fn refused_and_altered_rows_are_bad_rows() -> Result<()> {
     let copy = |options| fixture.copy("pg://crm/source", "connector://sql/t", options);
     fixture
         .copy("pg://crm", "connector://sql/t", "query SELECT 1 AS id, 'abcd' AS code")?
-        .expect(79, "would store `abc`")?;
-    copy("bad_rows 5")?.expect(79, "")?;
+        .expect(exit::REJECTED, "would store `abc`")?;
+    copy("bad_rows 5")?.expect(exit::REJECTED, "")?;
     ensure!(fixture.sql("SELECT count(*) FROM t")? == "0");
-    copy("bad_rows 6")?.expect(0, "")?.expect_output("rows", 4995)?;
+    copy("bad_rows 6")?.expect(exit::OK, "")?.expect_output("rows", 4995)?;
     fixture.ensure_equal("expected", "t")
 }
 
@@ -69,16 +69,16 @@ fn load_that_would_do_harm_changes_nothing() -> Result<()> {
             &format!("query SELECT 2 AS id\n{options}"),
         )
     };
-    copy("parent", "")?.expect(64, "would change `child`")?;
-    copy("checked", "bad_rows 1")?.expect(79, "as a whole")?;
-    copy("checked", "rows merge")?.expect(64, "primary key")?;
-    copy("computed", "")?.expect(64, "computed")?;
-    copy("seen", "")?.expect(64, "is a view")?;
-    copy("filtered", "")?.expect(73, "0 of 1 rows")?;
+    copy("parent", "")?.expect(exit::INVALID, "would change `child`")?;
+    copy("checked", "bad_rows 1")?.expect(exit::REJECTED, "as a whole")?;
+    copy("checked", "rows merge")?.expect(exit::INVALID, "primary key")?;
+    copy("computed", "")?.expect(exit::INVALID, "computed")?;
+    copy("seen", "")?.expect(exit::INVALID, "is a view")?;
+    copy("filtered", "")?.expect(exit::CONFLICT, "0 of 1 rows")?;
     for table in ["child", "checked", "filtered"] {
         fixture.ensure_equal("parent", table)?;
     }
-    copy("parent", "rows merge")?.expect(0, "")?;
+    copy("parent", "rows merge")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT sum(id) FROM parent")? == "3");
     Ok(())
 }
@@ -92,9 +92,12 @@ fn reads_the_newer_rows_of_a_query() -> Result<()> {
         CREATE TABLE t (id int PRIMARY KEY, at timestamptz)",
     )?;
     let options = "query SELECT * FROM source WHERE id > 0;\nrows merge\nnewer_by at\nlookback 0";
-    fixture.copy("connector://sql", "pg://crm/t", options)?.expect(0, "")?.expect_output("rows", 20)?;
+    fixture
+        .copy("connector://sql", "pg://crm/t", options)?
+        .expect(exit::OK, "")?
+        .expect_output("rows", 20)?;
     fixture.sql("INSERT INTO source VALUES (21, '2026-06-01'), (22, NULL)")?;
-    fixture.copy("connector://sql", "pg://crm/t", options)?.expect(0, "")?.expect_output("rows", 3)?;
+    fixture.copy("connector://sql", "pg://crm/t", options)?.expect(exit::OK, "")?.expect_output("rows", 3)?;
     fixture.ensure_equal("source", "t")
 }
 
@@ -114,7 +117,7 @@ fn every_row_is_in_exactly_one_split() -> Result<()> {
         ))?;
         let run =
             fixture.copy(&format!("connector://sql/{name}"), &format!("pg://crm/{name}_copy"), "splits 8")?;
-        ensure!(run.expect(0, "")?.stderr.contains("read whole") == (name == "keyless"));
+        ensure!(run.expect(exit::OK, "")?.stderr.contains("read whole") == (name == "keyless"));
         fixture.ensure_equal(name, &format!("{name}_copy"))?;
     }
     Ok(())
@@ -125,12 +128,12 @@ fn columns_are_declared_and_added() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
     let copy =
         |options: &str| fixture.copy("pg://crm", "connector://sql/t", &format!("query SELECT {options}"));
-    copy("'a' AS code\ntypes code=money")?.expect(64, "unsupported type")?;
-    copy("'a' AS code\ntypes code=character(3)\nverify read_back")?.expect(0, "")?;
-    copy("'b' AS code\ntypes code=character(3)")?.expect(0, "")?;
-    copy("'b' AS code\ntypes code=character(4)")?.expect(64, "exists as character(3)")?;
-    copy("'c' AS code, ARRAY[1] AS list")?.expect(64, "new_columns")?;
-    copy("'c' AS \"CODE\", ARRAY[1] AS list\nnew_columns add\nrows append")?.expect(0, "")?;
+    copy("'a' AS code\ntypes code=money")?.expect(exit::INVALID, "unsupported type")?;
+    copy("'a' AS code\ntypes code=character(3)\nverify read_back")?.expect(exit::OK, "")?;
+    copy("'b' AS code\ntypes code=character(3)")?.expect(exit::OK, "")?;
+    copy("'b' AS code\ntypes code=character(4)")?.expect(exit::INVALID, "exists as character(3)")?;
+    copy("'c' AS code, ARRAY[1] AS list")?.expect(exit::INVALID, "new_columns")?;
+    copy("'c' AS \"CODE\", ARRAY[1] AS list\nnew_columns add\nrows append")?.expect(exit::OK, "")?;
     ensure!(fixture.sql("SELECT string_agg(t::text, '' ORDER BY code) FROM t")? == r#"("b  ",)("c  ",[1])"#);
     Ok(())
 }
@@ -140,7 +143,7 @@ fn checkpoints_last_as_long_as_their_rows() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
     fixture
         .sql("CREATE TABLE source (id int PRIMARY KEY); INSERT INTO source SELECT generate_series(1, 10)")?;
-    let copy = |options| fixture.copy("pg://crm/source", "connector://sql/t", options)?.expect(0, "");
+    let copy = |options| fixture.copy("pg://crm/source", "connector://sql/t", options)?.expect(exit::OK, "");
     let incremental = "rows merge\nnewer_by id\nlookback 0";
     copy(incremental)?.expect_output("rows", 10)?;
     copy(incremental)?.expect_output("rows", 1)?;
@@ -155,18 +158,21 @@ fn checkpoints_last_as_long_as_their_rows() -> Result<()> {
         let mut command = fixture.command("pg://crm/source", "connector://sql/log", "rows append")?;
         Run::of(command.env("BERTH_RUN_ID", "7").env("BERTH_TASK", "load"))
     };
-    append()?.expect(79, "small")?;
+    append()?.expect(exit::REJECTED, "small")?;
     fixture.sql("ALTER TABLE log DROP CONSTRAINT small")?;
-    append()?.expect(0, "")?;
-    append()?.expect(0, "")?;
+    append()?.expect(exit::OK, "")?;
+    append()?.expect(exit::OK, "")?;
     fixture.ensure_equal("source", "log")
 }
 
 #[test]
 fn merge_applies_the_deletions_of_a_stream() -> Result<()> {
     let Some(fixture) = super::changes::replica_set()?.map(connect).transpose()? else { return Ok(()) };
-    let copy =
-        || fixture.copy("mongodb://docs/a", "connector://sql/t", "rows merge\nchanges true")?.expect(0, "");
+    let copy = || {
+        fixture
+            .copy("mongodb://docs/a", "connector://sql/t", "rows merge\nchanges true")?
+            .expect(exit::OK, "")
+    };
     fixture.python("db.a.insert_many([{'_id': n, 'n': n} for n in range(3)])")?;
     copy()?;
     fixture.python("db.a.delete_many({'_id': {'$lt': 2}}); db.a.insert_one({'_id': 1, 'n': 10})")?;
@@ -187,15 +193,15 @@ fn statements_are_applied_once_or_not_at_all() -> Result<()> {
         let mut command = fixture.with_connectors(fixture.workspace.command_for(&document)?)?;
         Run::of(command.env("BERTH_RUN_ID", id).env("BERTH_TASK", "task"))
     };
-    run("1", &["SELECT 1 / 0"])?.expect(79, "statement 2")?;
-    run("1", &["ROLLBACK"])?.expect(64, "has ended the task's transaction")?;
-    run("1", &["VALUES (1), (2)"])?.expect(0, "")?.expect_output("rows", 2)?;
-    run("1", &[])?.expect(0, "")?.expect_output("rows", 2)?;
+    run("1", &["SELECT 1 / 0"])?.expect(exit::REJECTED, "statement 2")?;
+    run("1", &["ROLLBACK"])?.expect(exit::INVALID, "has ended the task's transaction")?;
+    run("1", &["VALUES (1), (2)"])?.expect(exit::OK, "")?.expect_output("rows", 2)?;
+    run("1", &[])?.expect(exit::OK, "")?.expect_output("rows", 2)?;
     ensure!(fixture.sql("SELECT string_agg(a, ' ') FROM t")? == "it's");
 
     // A statement that commits must not make the next attempt succeed.
-    run("2", &["COMMIT", "SELECT 1 / 0"])?.expect(79, "statement 3")?;
-    run("2", &[])?.expect(64, "has ended the task's transaction").map(drop)
+    run("2", &["COMMIT", "SELECT 1 / 0"])?.expect(exit::REJECTED, "statement 3")?;
+    run("2", &[])?.expect(exit::INVALID, "has ended the task's transaction").map(drop)
 }
 
 #[test]
@@ -235,7 +241,7 @@ fn killed_loads_leave_nothing_missing_or_duplicated() -> Result<()> {
         fixture.ensure_equal("expected", "t")?;
     }
     fixture.sql("DELETE FROM gate")?;
-    fixture.copy("pg://crm/source", "connector://sql/t", "")?.expect(0, "")?;
+    fixture.copy("pg://crm/source", "connector://sql/t", "")?.expect(exit::OK, "")?;
     fixture.ensure_equal("source", "t")
 }
 
@@ -264,11 +270,11 @@ fn indexes_and_hidden_rows_are_reported() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
     let copy = |to: &str| fixture.copy("connector://sql/t", to, "exact true");
     fixture.sql("CREATE TABLE t (id int PRIMARY KEY, n int UNIQUE); INSERT INTO t VALUES (1, 1)")?;
-    copy("connector://sql/u")?.expect(79, "the index t_n_key")?;
-    copy("pg://crm/u")?.expect(79, "the index t_n_key")?;
+    copy("connector://sql/u")?.expect(exit::REJECTED, "the index t_n_key")?;
+    copy("pg://crm/u")?.expect(exit::REJECTED, "the index t_n_key")?;
     fixture.sql("CREATE TABLE u (LIKE t INCLUDING ALL)")?;
-    copy("pg://crm/u")?.expect(0, "")?;
+    copy("pg://crm/u")?.expect(exit::OK, "")?;
     fixture.ensure_equal("t", "u")?;
     fixture.sql("ALTER TABLE t ENABLE ROW LEVEL SECURITY")?;
-    copy("pg://crm/u")?.expect(79, "a security policy hides").map(drop)
+    copy("pg://crm/u")?.expect(exit::REJECTED, "a security policy hides").map(drop)
 }

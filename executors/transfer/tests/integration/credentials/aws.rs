@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::Cloud;
 use super::token_service::{Request, Response, serve};
-use crate::support::{PrivateCa, SeaweedFs, Workspace, stdout_of};
+use crate::support::{PrivateCa, SeaweedFs, Workspace, exit, stdout_of};
 
 const ROLE: &str = "arn:aws:iam::role/loader";
 
@@ -112,9 +112,9 @@ fn s3_works_with_every_kind_of_credential() -> Result<()> {
     both_sides_are_verified(&cloud, &ca, https_port)?;
 
     cloud.connect("auth=anonymous", "")?;
-    cloud.workspace.run("from s3://cloud/raw/\nto $DIR/public/\n")?.expect(0, "complete")?;
+    cloud.workspace.run("from s3://cloud/raw/\nto $DIR/public/\n")?.expect(exit::OK, "complete")?;
     ensure!(cloud.workspace.read("public/session")? == b"session");
-    cloud.upload("denied", &[])?.expect(77, "403").map(drop)
+    cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "403").map(drop)
 }
 
 fn stored_keys_give_sessions(cloud: &Cloud<'_>, s3: &SeaweedFs, session: &Session) -> Result<()> {
@@ -122,14 +122,14 @@ fn stored_keys_give_sessions(cloud: &Cloud<'_>, s3: &SeaweedFs, session: &Sessio
     cloud.connect(&format!("auth=session account={key_id}"), &format!("{secret_key} {token}"))?;
     cloud.ensure_upload("session", &[])?;
     cloud.connect(&format!("account={key_id}"), secret_key)?;
-    cloud.upload("denied", &[])?.expect(77, "403")?;
+    cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "403")?;
 
     let role =
         format!("auth=assume-role account={} role={ROLE} authority={}", SeaweedFs::ACCESS_KEY, s3.endpoint);
     cloud.connect(&role, SeaweedFs::SECRET_KEY)?;
     cloud.ensure_upload("assume-role", &[])?;
     cloud.connect(&role, "wrong")?;
-    cloud.upload("denied", &[])?.expect(77, "auth=assume-role")?;
+    cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "auth=assume-role")?;
 
     let profiles = format!(
         "[default]\naws_access_key_id = other\n[etl]\naws_access_key_id = {key_id}\n\
@@ -160,12 +160,14 @@ fn providers_issue_credentials(cloud: &Cloud<'_>, authority: &str) -> Result<()>
     // No other provider takes over, although the environment offers one.
     let keys =
         [("AWS_ACCESS_KEY_ID", SeaweedFs::ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SeaweedFs::SECRET_KEY)];
-    cloud.upload("denied", &[(url, &pod), keys[0], keys[1]])?.expect(77, "auth=container")?;
+    cloud
+        .upload("denied", &[(url, &pod), keys[0], keys[1]])?
+        .expect(exit::ACCESS_DENIED, "auth=container")?;
 
     let instance = format!("auth=instance authority={authority}");
     cloud.connect(&instance, "")?;
     cloud.ensure_upload("instance", &[])?;
-    cloud.workspace.test_connection("cloud")?.expect(0, "")?;
+    cloud.workspace.test_connection("cloud")?.expect(exit::OK, "")?;
     cloud.ensure_lent_only_by_the_agent(&instance)
 }
 
@@ -174,12 +176,12 @@ fn both_sides_are_verified(cloud: &Cloud<'_>, ca: &PrivateCa, port: u16) -> Resu
     let https = format!("account={} endpoint=https://127.0.0.1:{port}", SeaweedFs::ACCESS_KEY);
     let with_key = |key: &str| format!("{}\n{key}", SeaweedFs::SECRET_KEY);
     cloud.connect(&format!("{https} {}", client.setting()), &with_key(&client.key))?;
-    cloud.upload("denied", &[])?.expect(77, "--ca")?;
+    cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "--ca")?;
     cloud.connect(&format!("{https} {}", ca.setting()), SeaweedFs::SECRET_KEY)?;
-    cloud.upload("denied", &[])?.expect(77, "--client-cert")?;
+    cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "--client-cert")?;
     let mutual = format!("{https} {}{}", ca.setting(), client.setting());
     cloud.connect(&mutual, &with_key(&ca.issue("other")?.key))?;
-    cloud.upload("denied", &[])?.expect(64, "belongs to another certificate")?;
+    cloud.upload("denied", &[])?.expect(exit::INVALID, "belongs to another certificate")?;
     cloud.connect(&mutual, &with_key(&client.key))?;
     cloud.ensure_upload("mutual-tls", &[])
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::Cloud;
 use super::token_service::{Request, Response, serve};
 use crate::support::{
-    AzureAccount, Azurite, AzuriteOptions, ObjectStore as _, PrivateCa, Workspace, random_bytes,
+    AzureAccount, Azurite, AzuriteOptions, ObjectStore as _, PrivateCa, Workspace, exit, random_bytes,
 };
 
 const PRINCIPAL: &str = "auth=client-secret tenant_id=contoso client_id=app";
@@ -76,7 +76,7 @@ fn server_is_verified(cloud: &Cloud<'_>, account: &AzureAccount) -> Result<()> {
     let other_name = format!("endpoint={}", account.endpoint.replace("127.0.0.1", "localhost"));
     for settings in ["ca=", &other_ca, &other_name] {
         cloud.connect(settings, &account.key())?;
-        cloud.upload("untrusted", &[])?.expect(77, "cannot establish TLS")?;
+        cloud.upload("untrusted", &[])?.expect(exit::ACCESS_DENIED, "cannot establish TLS")?;
     }
     cloud.connect("ca= tls=require", &account.key())?;
     cloud.ensure_upload("unverified", &[])?;
@@ -88,9 +88,9 @@ fn providers_issue_tokens(cloud: &Cloud<'_>, authority: &str) -> Result<()> {
     let principal = format!("{PRINCIPAL} authority={authority}");
     cloud.connect(&principal, "right")?;
     cloud.ensure_upload("service-principal", &[])?;
-    cloud.workspace.test_connection("cloud")?.expect(0, "")?;
+    cloud.workspace.test_connection("cloud")?.expect(exit::OK, "")?;
     cloud.connect(&principal, "hunter2")?;
-    let denied = cloud.upload("denied", &[])?.expect(77, "invalid_client AADSTS7000215")?;
+    let denied = cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "invalid_client AADSTS7000215")?;
     ensure!(!denied.stderr.contains("hunter2"), "{denied:?}");
 
     let token_file = cloud.workspace.write("federated-token", "federated")?;
@@ -102,14 +102,14 @@ fn providers_issue_tokens(cloud: &Cloud<'_>, authority: &str) -> Result<()> {
     ];
     cloud.connect("auth=workload-identity", "")?;
     cloud.ensure_upload("workload-identity", &variables)?;
-    cloud.upload("denied", &[])?.expect(64, "AZURE_TENANT_ID")?;
+    cloud.upload("denied", &[])?.expect(exit::INVALID, "AZURE_TENANT_ID")?;
 
     let managed = format!("auth=managed-identity authority={}/identity", serve(None, issue_token)?);
     cloud.connect(&format!("{managed} client_id=assigned"), "")?;
     cloud.ensure_upload("managed-identity", &[])?;
     // No other provider takes over, although the environment offers one.
     cloud.connect(&format!("{managed} client_id=unknown"), "")?;
-    cloud.upload("denied", &variables)?.expect(77, "auth=managed-identity")?;
+    cloud.upload("denied", &variables)?.expect(exit::ACCESS_DENIED, "auth=managed-identity")?;
     cloud.ensure_lent_only_by_the_agent(&format!("{managed} client_id=assigned"))
 }
 
@@ -125,7 +125,7 @@ fn tokens_are_renewed_during_a_transfer(cloud: &Cloud<'_>) -> Result<()> {
         cloud.workspace.write(format!("slow/{number}"), random_bytes(1000))?;
     }
     let spec = "from $DIR/slow/\nto az://cloud/raw/slow/\nmax_rate 1000\n";
-    cloud.workspace.run(spec)?.expect(0, "complete: 4 files")?;
+    cloud.workspace.run(spec)?.expect(exit::OK, "complete: 4 files")?;
     ensure!(cloud.store.get("raw/slow/3")?.body == random_bytes(1000));
     ensure!(requests.load(Relaxed) >= 3, "one outage and at least two tokens");
     Ok(())
@@ -134,7 +134,7 @@ fn tokens_are_renewed_during_a_transfer(cloud: &Cloud<'_>) -> Result<()> {
 fn sas_needs_only_the_documented_permissions(cloud: &Cloud<'_>, account: &AzureAccount) -> Result<()> {
     let workspace = &cloud.workspace;
     cloud.connect("", &account.container_sas("raw", "rl"))?;
-    let denied = cloud.upload("denied", &[])?.expect(77, "403")?;
+    let denied = cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "403")?;
     ensure!(!denied.stderr.contains("sig="), "{denied:?}");
 
     workspace.write("tree/a", "1")?;
@@ -145,7 +145,7 @@ fn sas_needs_only_the_documented_permissions(cloud: &Cloud<'_>, account: &AzureA
         ("rl", "from az://cloud/raw/tree/\nto $DIR/back/\n"),
     ] {
         cloud.connect("", &account.container_sas("raw", permissions))?;
-        workspace.run(spec)?.expect(0, "complete: 1 file")?;
+        workspace.run(spec)?.expect(exit::OK, "complete: 1 file")?;
     }
     ensure!(workspace.read("back/a")? == b"1");
     Ok(())
@@ -156,9 +156,12 @@ fn anonymous_access_reads_public_containers(cloud: &Cloud<'_>, account: &AzureAc
     account.request("PUT", "public?restype=container", &public, &[])?.ensure_success()?;
     account.put("public/a", &[], b"open")?;
     cloud.connect("auth=anonymous", "")?;
-    cloud.workspace.run("from az://cloud/public/\nto $DIR/public/\n")?.expect(0, "complete: 1 file")?;
+    cloud
+        .workspace
+        .run("from az://cloud/public/\nto $DIR/public/\n")?
+        .expect(exit::OK, "complete: 1 file")?;
     ensure!(cloud.workspace.read("public/a")? == b"open");
-    cloud.upload("denied", &[])?.expect(77, "").map(drop)
+    cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "").map(drop)
 }
 
 #[test]
@@ -171,15 +174,15 @@ fn tables_work_with_a_token_and_with_a_table_sas() -> Result<()> {
     let workspace = &cloud.workspace;
     cloud.connect(&format!("{PRINCIPAL} authority={}", serve(None, issue_token)?), "right")?;
     workspace.write("in.csv", "PartitionKey,RowKey,item\np,1,tea\n")?;
-    workspace.run("from $DIR/in.csv\nto aztable://cloud/orders\n")?.expect(0, "complete")?;
+    workspace.run("from $DIR/in.csv\nto aztable://cloud/orders\n")?.expect(exit::OK, "complete")?;
     let accept = ["Accept: application/json;odata=nometadata"];
     ensure!(account.request("GET", "orders()", &accept, &[])?.text().contains("tea"));
 
     let sas = account.table_sas("orders", "r");
     cloud.connect("", &sas)?;
-    workspace.test_connection("cloud")?.expect(0, "")?;
-    workspace.run("from aztable://cloud/orders\nto $DIR/out.csv\n")?.expect(0, "complete")?;
+    workspace.test_connection("cloud")?.expect(exit::OK, "")?;
+    workspace.run("from aztable://cloud/orders\nto $DIR/out.csv\n")?.expect(exit::OK, "complete")?;
     ensure!(String::from_utf8(workspace.read("out.csv")?)?.contains("tea"));
     cloud.connect("", &sas.replace("se=2099", "se=2098"))?;
-    workspace.test_connection("cloud")?.expect(77, "403").map(drop)
+    workspace.test_connection("cloud")?.expect(exit::ACCESS_DENIED, "403").map(drop)
 }

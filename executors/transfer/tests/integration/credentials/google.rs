@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::lines;
 use super::token_service::{Response, serve};
-use crate::support::{Workspace, stdout_of};
+use crate::support::{Workspace, exit, stdout_of};
 
 #[test]
 fn requests_carry_token_of_metadata_server_or_service_account() -> Result<()> {
@@ -27,9 +27,9 @@ fn requests_carry_token_of_metadata_server_or_service_account() -> Result<()> {
         workspace.connect("cloud", &format!("{settings}\n{secret}\n"))?;
         workspace.run("from gs://cloud/raw/\nto $DIR/out/\nallow_empty true\n")
     };
-    list("auth=anonymous", "")?.expect(77, "HTTP 401")?;
-    list(&format!("auth=metadata authority={url}"), "")?.expect(0, "complete")?;
+    list("auth=anonymous", "")?.expect(exit::ACCESS_DENIED, "HTTP 401")?;
+    list(&format!("auth=metadata authority={url}"), "")?.expect(exit::OK, "complete")?;
     let key = stdout_of(Command::new("openssl").args(["genpkey", "-algorithm", "RSA"]))?;
     let account = json!({ "private_key": key, "private_key_id": "1", "client_email": "etl@example.com" });
-    list("", &account.to_string())?.expect(0, "complete").map(drop)
+    list("", &account.to_string())?.expect(exit::OK, "complete").map(drop)
 }

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 
 use super::servers::Databases;
-use crate::support::{Azurite, ObjectStore as _};
+use crate::support::{Azurite, ObjectStore as _, exit};
 
 /// Starts the emulator and adds the connection `lake`.
 fn start(databases: &Databases) -> Result<Option<Azurite>> {
@@ -26,46 +26,50 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
             FROM generate_series(1, 2500) n;
         INSERT INTO wide VALUES ('it''s é', '', -9223372036854775808, '', -0.1, -5, false, '\x', gen_random_uuid(), '1970-01-01 02:00+02');
         INSERT INTO wide VALUES ('', 'nothing')"#)?;
-    databases.copy("from aztable://lake/wide\nto pg://crm/back\n", 66, "does not exist")?;
-    databases.copy("from pg://crm/wide\nto aztable://lake/wide\n", 0, "complete: 2502 rows")?;
+    databases.copy("from aztable://lake/wide\nto pg://crm/back\n", exit::NOT_FOUND, "does not exist")?;
+    databases.copy("from pg://crm/wide\nto aztable://lake/wide\n", exit::OK, "complete: 2502 rows")?;
     databases.copy(
         "from aztable://lake/wide\nto pg://crm/back\ndrop Timestamp\n",
-        0,
+        exit::OK,
         "complete: 2502 rows",
     )?;
     let lost = databases.pg(
         "SELECT coalesce(string_agg(x::text, E'\n'), '') FROM (TABLE wide EXCEPT TABLE back LIMIT 3) x",
     )?;
     ensure!(lost.is_empty(), "{lost}");
-    databases.copy("from aztable://lake/wide\nto mysql://shop/wide\n", 79, "create the table first: ")?;
+    databases.copy(
+        "from aztable://lake/wide\nto mysql://shop/wide\n",
+        exit::REJECTED,
+        "create the table first: ",
+    )?;
 
     // Rows that are not in the source are deleted by `replace` and preserved by `merge`.
     databases.pg("DELETE FROM wide WHERE id > 100")?;
     databases.copy(
         "from pg://crm/wide\nto aztable://lake/wide\nverify read_back\n",
-        0,
+        exit::OK,
         "complete: 102 rows",
     )?;
-    databases.copy("from aztable://lake/wide\nto aztable://lake/again\n", 0, "complete: 102 rows")?;
+    databases.copy("from aztable://lake/wide\nto aztable://lake/again\n", exit::OK, "complete: 102 rows")?;
     let file = databases.home.path().join("rows.csv");
     fs::write(&file, "name,id\na,7\nb,x\n1/2,8\nc,9\n")?;
     let load = format!(
         "from {}\nto aztable://lake/again\nrows merge\nrename name=RowKey\nadd PartitionKey=p\n",
         file.display()
     );
-    databases.copy(&load, 79, "`x` is not a number")?;
-    databases.copy(&format!("{load}bad_rows 2\n"), 0, "complete: ")?;
+    databases.copy(&load, exit::REJECTED, "`x` is not a number")?;
+    databases.copy(&format!("{load}bad_rows 2\n"), exit::OK, "complete: ")?;
     databases.copy(
         &format!("from {}\nto aztable://lake/again\n", file.display()),
-        64,
+        exit::INVALID,
         "requires a column `PartitionKey`",
     )?;
     let some =
         "from aztable://lake/again\nto pg://crm/few\ndrop Timestamp\nquery PartitionKey eq 'p' and id gt 7\n";
-    databases.copy(some, 0, "complete: 1 rows")?;
+    databases.copy(some, exit::OK, "complete: 1 rows")?;
     let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\ncast Timestamp=round\n";
-    databases.copy(newer, 0, "complete: 10")?;
-    databases.copy(newer, 0, "complete: 10")?;
+    databases.copy(newer, exit::OK, "complete: 10")?;
+    databases.copy(newer, exit::OK, "complete: 10")?;
     ensure!(databases.pg("SELECT string_agg(\"RowKey\", ',') FROM few")? == "c");
     Ok(())
 }

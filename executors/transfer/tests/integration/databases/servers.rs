@@ -131,7 +131,7 @@ pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
     let port = free_port();
     let data = home.join("postgres");
     fs::create_dir(&data)?;
-    let user = User::from_name("postgres")?.filter(|_| Uid::effective().is_root());
+    let user = if Uid::effective().is_root() { User::from_name("postgres")? } else { None };
     if let Some(user) = &user {
         chown(&data, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
     }
@@ -160,7 +160,9 @@ fn start_mariadb(program: &Path, home: &Path, further: &[String]) -> Result<Serv
     // Servers that share a temporary directory interfere with each other's temporary tables.
     let mut arguments =
         vec!["--no-defaults".to_owned(), format!("--datadir={data_dir}"), format!("--tmpdir={data_dir}")];
-    if let Some(user) = User::from_name("nobody")?.filter(|_| Uid::effective().is_root()) {
+    if Uid::effective().is_root()
+        && let Some(user) = User::from_name("nobody")?
+    {
         chown(&data, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
         arguments.push("--user=nobody".to_owned());
     }

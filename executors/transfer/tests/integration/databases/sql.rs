@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::servers::Databases;
-use crate::support::{Run, documents, wait_for};
+use crate::support::{Run, documents, exit, wait_for};
 
 struct Database<'a> {
     servers: &'a Databases,
@@ -90,26 +90,29 @@ fn binds_values_and_returns_outputs(database: &Database<'_>) -> Result<()> {
     );
     let statements = [&insert, "SELECT note, day, price, NULL AS nothing, 1 + 1 FROM orders WHERE id = «1»"];
     for expected in ["statement 1 of 2: 2 rows", "an earlier attempt has committed"] {
-        let run = database.run("first", &statements)?.expect(0, expected)?.expect_output("note", note)?;
+        let run =
+            database.run("first", &statements)?.expect(exit::OK, expected)?.expect_output("note", note)?;
         let run = run.expect_output("day", "2026-12-22")?.expect_output("price", "12345678901234567.50")?;
         ensure!(run.outputs.keys().eq(["day", "note", "nothing", "price", "rows"]), "{run:?}");
         ensure!(database.query("SELECT count(*) FROM orders")? == "2");
     }
     let several = database.run("several", &["SELECT id FROM orders"])?.expect_output("rows", 2)?;
     ensure!(several.outputs.len() == 1, "{several:?}");
-    database.run("quoted", &["SELECT '«1»'"])?.expect(64, "cannot be inside quotes").map(drop)
+    database.run("quoted", &["SELECT '«1»'"])?.expect(exit::INVALID, "cannot be inside quotes").map(drop)
 }
 
 fn rolls_back_on_error(database: &Database<'_>) -> Result<()> {
     let insert = "INSERT INTO orders (note) VALUES ('failed')";
     let duplicate = "INSERT INTO orders (id) VALUES (1)";
     let maintenance = if database.is_postgres() { "VACUUM orders" } else { "CREATE TABLE other (id int)" };
-    database.run("failed", &[insert, duplicate])?.expect(79, "cannot run statement 2")?;
-    database.run("failed", &[insert, maintenance])?.expect(64, "set `transaction: false`")?;
-    database.run("failed", &[insert, "SELECT 'a\nb=c' AS note"])?.expect(79, "not a single line")?;
+    database.run("failed", &[insert, duplicate])?.expect(exit::REJECTED, "cannot run statement 2")?;
+    database.run("failed", &[insert, maintenance])?.expect(exit::INVALID, "set `transaction: false`")?;
+    database
+        .run("failed", &[insert, "SELECT 'a\nb=c' AS note"])?
+        .expect(exit::REJECTED, "not a single line")?;
     ensure!(database.count("failed")? == "0");
     Run::of(&mut database.task("failed", false, &[insert, maintenance, duplicate])?)?
-        .expect(79, "statement 3")?;
+        .expect(exit::REJECTED, "statement 3")?;
     ensure!(database.count("failed")? == "1");
     Ok(())
 }
@@ -117,7 +120,7 @@ fn rolls_back_on_error(database: &Database<'_>) -> Result<()> {
 fn reports_changes_that_outlive_the_rollback(database: &Database<'_>) -> Result<()> {
     let statements = ["INSERT INTO visits VALUES (1)", "SIGNAL SQLSTATE '40001' SET MESSAGE_TEXT = 'busy'"];
     for (engine, code, text, rows) in
-        [("InnoDB", 69, "busy", "0"), ("MyISAM", 79, "were not rolled back", "1")]
+        [("InnoDB", exit::UNAVAILABLE, "busy", "0"), ("MyISAM", exit::REJECTED, "were not rolled back", "1")]
     {
         database
             .query(&format!("DROP TABLE IF EXISTS visits; CREATE TABLE visits (id int) ENGINE = {engine}"))?;
@@ -131,7 +134,9 @@ fn cancels_the_statement_when_stopped(database: &Database<'_>) -> Result<()> {
     let mut child = database.start_sleeping("stopped", "3600")?;
     kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM)?;
     let status = wait_for("the task to stop", || child.try_wait().ok().flatten())?;
-    ensure!(status.code() == Some(75) && !database.is_sleeping()? && database.count("stopped")? == "0");
+    ensure!(
+        status.code() == Some(exit::STOPPED) && !database.is_sleeping()? && database.count("stopped")? == "0"
+    );
     Ok(())
 }
 
@@ -140,7 +145,7 @@ fn applies_once_despite_kills(database: &Database<'_>) -> Result<()> {
     let mut first = database.start_sleeping("overlap", "2")?;
     database
         .run("overlap", &["INSERT INTO orders (note) VALUES ('overlap')"])?
-        .expect(0, "an earlier attempt")?;
+        .expect(exit::OK, "an earlier attempt")?;
     ensure!(first.wait()?.success() && database.count("overlap")? == "1");
     // Each kill follows a line of the log, so some come before the commit and some after it.
     let statements = ["INSERT INTO orders (note) VALUES ('killed')"; 2];
@@ -151,7 +156,7 @@ fn applies_once_despite_kills(database: &Database<'_>) -> Result<()> {
         lines.as_mut().and_then(|lines| lines.nth(run % 3)).transpose()?;
         child.kill()?;
         child.wait()?;
-        database.run(&name, &statements)?.expect(0, "")?;
+        database.run(&name, &statements)?.expect(exit::OK, "")?;
     }
     ensure!(database.count("killed")? == "40");
     Ok(())
@@ -167,7 +172,7 @@ fn applies_again_when_rerun(database: &Database<'_>) -> Result<()> {
         sql.attempt.rerun = rerun;
         let mut command = database.servers.command_for(&Document::Sql(sql))?;
         command.env("BERTH_RUN_ID", "rerun");
-        Run::of(&mut command)?.expect(0, "")?.expect_output("n", count)?;
+        Run::of(&mut command)?.expect(exit::OK, "")?.expect_output("n", count)?;
     }
     ensure!(database.count("rerun")? == "3");
     Ok(())
@@ -178,19 +183,20 @@ fn detects_hidden_transaction_control(database: &Database<'_>) -> Result<()> {
     let insert = "INSERT INTO orders (note) VALUES ('hidden')";
     let run_without_transaction =
         |statements: &[&str]| Run::of(&mut database.task("open", false, statements)?);
-    run_without_transaction(&["BEGIN", insert])?.expect(64, "left a transaction open")?;
+    run_without_transaction(&["BEGIN", insert])?.expect(exit::INVALID, "left a transaction open")?;
     if database.is_postgres() {
         let ended = "has ended the task's transaction";
-        database.run("hidden", &[insert, "ROLLBACK", insert])?.expect(64, ended)?;
-        database.run("hidden", &[insert, "ROLLBACK AND CHAIN", insert])?.expect(64, ended)?;
+        database.run("hidden", &[insert, "ROLLBACK", insert])?.expect(exit::INVALID, ended)?;
+        database.run("hidden", &[insert, "ROLLBACK AND CHAIN", insert])?.expect(exit::INVALID, ended)?;
         // The receipt is committed, but must not make the next attempt succeed.
-        database.run("hidden", &["COMMIT", insert])?.expect(64, ended)?;
-        database.run("hidden", &[insert])?.expect(64, ended)?;
+        database.run("hidden", &["COMMIT", insert])?.expect(exit::INVALID, ended)?;
+        database.run("hidden", &[insert])?.expect(exit::INVALID, ended)?;
     } else {
-        run_without_transaction(&["SET autocommit = 0", insert])?.expect(64, "left a transaction open")?;
+        run_without_transaction(&["SET autocommit = 0", insert])?
+            .expect(exit::INVALID, "left a transaction open")?;
     }
     ensure!(database.count("hidden")? == "0");
-    run_without_transaction(&[insert, "SELECT count(*) FROM orders"])?.expect(0, "")?;
+    run_without_transaction(&[insert, "SELECT count(*) FROM orders"])?.expect(exit::OK, "")?;
     ensure!(database.count("hidden")? == "1");
     Ok(())
 }
@@ -199,9 +205,11 @@ fn commits_no_output_that_the_servers_would_reject(database: &Database<'_>) -> R
     // The servers treat every line of a connection as a secret.
     let select = "SELECT 'kind=pg kind=mysql' AS line";
     let statements = ["INSERT INTO orders (note) VALUES ('secret')", select];
-    database.run("secret", &statements)?.expect(79, "the secret of the connection")?;
+    database.run("secret", &statements)?.expect(exit::REJECTED, "the secret of the connection")?;
     ensure!(database.count("secret")? == "0");
-    Run::of(&mut database.task("secret", false, &statements)?)?.expect(79, "have been committed").map(drop)
+    Run::of(&mut database.task("secret", false, &statements)?)?
+        .expect(exit::REJECTED, "have been committed")
+        .map(drop)
 }
 
 fn reads_without_permission_to_write(database: &Database<'_>) -> Result<()> {
@@ -216,8 +224,9 @@ fn reads_without_permission_to_write(database: &Database<'_>) -> Result<()> {
         )?;
         Run::of(&mut command)
     };
-    run("SELECT max(id) AS id FROM orders")?.expect(0, "read-only")?.expect_output("id", 2)?;
-    run("INSERT INTO orders (note) VALUES ('unrecorded')")?.expect(77, "cannot run statement 1")?;
+    run("SELECT max(id) AS id FROM orders")?.expect(exit::OK, "read-only")?.expect_output("id", 2)?;
+    run("INSERT INTO orders (note) VALUES ('unrecorded')")?
+        .expect(exit::ACCESS_DENIED, "cannot run statement 1")?;
     ensure!(database.count("unrecorded")? == "0");
     Ok(())
 }

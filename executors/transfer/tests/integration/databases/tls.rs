@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use anyhow::{Result, ensure};
 
 use super::servers::Databases;
-use crate::support::{PrivateCa, Run, ServerFiles, Workspace, wait_for};
+use crate::support::{PrivateCa, Run, ServerFiles, Workspace, exit, wait_for};
 
 /// Reaches the loopback interface on Linux, but gets the defaults of a remote host.
 const REMOTE_HOST: &str = "0.0.0.0";
@@ -50,7 +50,7 @@ impl Database<'_> {
     }
 
     fn is_encrypted(&self, host: &str, rest: &str) -> Result<bool> {
-        self.run(host, rest)?.expect(0, "complete")?;
+        self.run(host, rest)?.expect(exit::OK, "complete")?;
         Ok(String::from_utf8(self.workspace.read("tls.csv")?)?.contains("yes"))
     }
 }
@@ -61,9 +61,9 @@ fn plaintext_is_used_only_if_allowed_or_on_loopback() -> Result<()> {
     let workspace = Workspace::new()?;
     let ca = PrivateCa::new()?.setting();
     for database in Database::both(&servers, &workspace)? {
-        database.run(REMOTE_HOST, "")?.expect(77, "--tls disable")?;
+        database.run(REMOTE_HOST, "")?.expect(exit::ACCESS_DENIED, "--tls disable")?;
         for settings in ["tls=verify\n", "tls=require\n", &ca] {
-            database.run("127.0.0.1", settings)?.expect(77, "does not offer it")?;
+            database.run("127.0.0.1", settings)?.expect(exit::ACCESS_DENIED, "does not offer it")?;
         }
         for (host, settings) in
             [(REMOTE_HOST, "tls=disable\n"), (REMOTE_HOST, "tls=prefer\n"), ("127.0.0.1", "")]
@@ -92,12 +92,12 @@ fn servers_and_clients_are_verified_against_a_private_ca() -> Result<()> {
             ensure!(database.is_encrypted("127.0.0.1", settings)?, "{settings}");
         }
         ensure!(!database.is_encrypted("127.0.0.1", "tls=disable\n")?);
-        database.run("127.0.0.1", "tls=verify\n")?.expect(77, "--ca")?;
-        database.run("127.0.0.1", &PrivateCa::new()?.setting())?.expect(77, "--ca")?;
-        database.run(REMOTE_HOST, &trusted)?.expect(77, "host name")?;
+        database.run("127.0.0.1", "tls=verify\n")?.expect(exit::ACCESS_DENIED, "--ca")?;
+        database.run("127.0.0.1", &PrivateCa::new()?.setting())?.expect(exit::ACCESS_DENIED, "--ca")?;
+        database.run(REMOTE_HOST, &trusted)?.expect(exit::ACCESS_DENIED, "host name")?;
 
         let holder = format!("{trusted}account=holder\n");
-        database.run("127.0.0.1", &holder)?.expect(77, "")?;
+        database.run("127.0.0.1", &holder)?.expect(exit::ACCESS_DENIED, "")?;
         ensure!(
             database.is_encrypted("127.0.0.1", &format!("{holder}{}\n{}", client.setting(), client.key))?
         );

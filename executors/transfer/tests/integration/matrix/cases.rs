@@ -7,6 +7,7 @@ use super::cell::Cell;
 use super::routes::{Kind, Mode, Route};
 use super::rows::{self, BEYOND_DOUBLE, Change, LATER_VERSION, Row};
 use super::stores::Store;
+use crate::support::exit;
 
 const FIRST_RUN: u32 = 1;
 const SECOND_RUN: u32 = 2;
@@ -88,10 +89,13 @@ impl Group<'_> {
         self.change_source(&Change::upsert(rows::awkward()))?;
         self.step("first load", |cell| {
             if !cell.route.is_supported() {
-                return cell.attempt(FIRST_RUN, "", 64).map(drop).context("it is listed as unsupported");
+                return cell
+                    .attempt(FIRST_RUN, "", exit::INVALID)
+                    .map(drop)
+                    .context("it is listed as unsupported");
             }
             cell.destination.prepare(&cell.table)?;
-            cell.attempt(FIRST_RUN, "", 0)?;
+            cell.attempt(FIRST_RUN, "", exit::OK)?;
             cell.expect_rows(rows::awkward())
         });
         self.cells.retain(|cell| cell.route.is_supported());
@@ -121,7 +125,7 @@ fn values_survive_two_loads(group: &mut Group<'_>, route: Route) -> Result<()> {
     group.load_awkward_rows()?;
     let expected = group.advance_source(route, 2)?;
     group.step("second load", |cell| {
-        cell.attempt(SECOND_RUN, "", 0)?;
+        cell.attempt(SECOND_RUN, "", exit::OK)?;
         cell.expect_rows(expected.clone())
     });
     Ok(())
@@ -134,7 +138,7 @@ fn killed_loads_neither_lose_nor_duplicate_rows(group: &mut Group<'_>, route: Ro
     group.step("kill at the first writes", |cell| cell.kill_at_first_writes(SECOND_RUN));
     for name in ["retry", "attempt after success"] {
         group.step(name, |cell| {
-            cell.attempt(SECOND_RUN, "", 0)?;
+            cell.attempt(SECOND_RUN, "", exit::OK)?;
             cell.expect_rows(expected.clone())
         });
     }
@@ -144,12 +148,12 @@ fn killed_loads_neither_lose_nor_duplicate_rows(group: &mut Group<'_>, route: Ro
 fn row_below_the_watermark_is_found(group: &mut Group<'_>) -> Result<()> {
     group.load_awkward_rows()?;
     group.step("load from the watermark", |cell| {
-        cell.attempt(SECOND_RUN, "", 0)?.expect_output("rows", 1).map(drop)
+        cell.attempt(SECOND_RUN, "", exit::OK)?.expect_output("rows", 1).map(drop)
     });
     let change = Change::upsert(vec![Row::new("late", 1), Row::new("punctual", LATER_VERSION)]);
     group.change_source(&change)?;
     group.step("load with a late row", |cell| {
-        cell.attempt(THIRD_RUN, "", 0)?;
+        cell.attempt(THIRD_RUN, "", exit::OK)?;
         cell.expect_rows(change.applied_to(rows::awkward()))
     });
     Ok(())
@@ -169,11 +173,11 @@ fn rounding_needs_a_cast(group: &mut Group<'_>) -> Result<()> {
         if cell.route.to == Kind::Azure {
             return cell.destination.apply(&cell.table, &Change::upsert(vec![row_with(0)]));
         }
-        cell.attempt(FIRST_RUN, &options(cell), 79)?;
+        cell.attempt(FIRST_RUN, &options(cell), exit::REJECTED)?;
         cell.expect_rows(Vec::new())
     });
     group.step("with a cast", |cell| {
-        cell.attempt(SECOND_RUN, &format!("{}cast big=round\n", options(cell)), 0)?
+        cell.attempt(SECOND_RUN, &format!("{}cast big=round\n", options(cell)), exit::OK)?
             .expect_output("altered", 1)?;
         cell.expect_rows(vec![row_with(2)])
     });
@@ -184,22 +188,26 @@ fn plan_writes_nothing_and_verification_detects_tampering(group: &mut Group<'_>)
     group.change_source(&Change::upsert(rows::awkward()))?;
     group.step("plan", |cell| {
         cell.destination.prepare(&cell.table)?;
-        cell.attempt(FIRST_RUN, "only plan\n", 0)?.expect(0, "5 rows would be read")?;
+        cell.attempt(FIRST_RUN, "only plan\n", exit::OK)?.expect(exit::OK, "5 rows would be read")?;
         // Most clients fail to read a table that does not exist.
         ensure!(cell.destination.read(&cell.table).unwrap_or_default().is_empty(), "it wrote rows");
         Ok(())
     });
     group.step("load with read-back", |cell| {
-        cell.attempt(FIRST_RUN, "verify read_back\n", 0)?;
+        cell.attempt(FIRST_RUN, "verify read_back\n", exit::OK)?;
         cell.expect_rows(rows::awkward())
     });
     let overwrite = |row: Row| Change::upsert(vec![row]);
     for (name, change, code) in [
-        ("intact rows", Change::default(), 0),
-        ("rounded integer", overwrite(Row { big: Some(BEYOND_DOUBLE - 1), ..rows::full() }), 79),
-        ("lost leading zero", overwrite(Row { zip: Some("2134".to_owned()), ..rows::full() }), 79),
-        ("missing row", Change { deleted_ids: vec![rows::full().id], ..Change::default() }, 79),
-        ("restored row", overwrite(rows::full()), 0),
+        ("intact rows", Change::default(), exit::OK),
+        ("rounded integer", overwrite(Row { big: Some(BEYOND_DOUBLE - 1), ..rows::full() }), exit::REJECTED),
+        (
+            "lost leading zero",
+            overwrite(Row { zip: Some("2134".to_owned()), ..rows::full() }),
+            exit::REJECTED,
+        ),
+        ("missing row", Change { deleted_ids: vec![rows::full().id], ..Change::default() }, exit::REJECTED),
+        ("restored row", overwrite(rows::full()), exit::OK),
     ] {
         group.step(name, |cell| {
             cell.destination.apply(&cell.table, &change)?;

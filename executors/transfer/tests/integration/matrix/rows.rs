@@ -36,7 +36,7 @@ impl Row {
         record["id"] = record[key].clone();
         for name in ["version", "big", "ratio"] {
             let may_be_text = is_untyped || record[format!("{name}@odata.type")].is_string();
-            if let Some(text) = record[name].as_str().filter(|_| may_be_text) {
+            if may_be_text && let Some(text) = record[name].as_str() {
                 let number: Value = serde_json::from_str(text).with_context(|| record.to_string())?;
                 record[name] = number;
             }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::{ANY_STORE, Case, Fixture, GZIP, LARGE, cases, ensure_headers};
-use crate::support::{Azurite, ObjectStore as _, random_bytes, stdout_of};
+use crate::support::{Azurite, ObjectStore as _, exit, random_bytes, stdout_of};
 
 mod server_side;
 mod tiers;
@@ -93,7 +93,7 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
     ensure_properties(fixture, "raw/single", GZIP)?;
     fixture
         .run("$RAW/site/index.html", "index.html", "")?
-        .expect(0, "content encoding")?
+        .expect(exit::OK, "content encoding")?
         .expect_output("altered", 1)?;
     ensure!(fixture.workspace.read("index.html")? == GZIP);
     Ok(())
@@ -159,12 +159,12 @@ fn skips_only_empty_directory_markers(fixture: &Fixture<'_>) -> Result<()> {
             &format!("$RAW/marked-{mode}/"),
             &format!("server_side {mode}\nverify read_back"),
         )?;
-        run.expect(0, "skipped folder/")?.expect_output("files", 3)?.expect_output("skipped", 1)?;
+        run.expect(exit::OK, "skipped folder/")?.expect_output("files", 3)?.expect_output("skipped", 1)?;
         for (name, content) in [("file", "nine byte"), ("full", "content"), ("dir/", "four")] {
             ensure!(fixture.store.get(&format!("raw/marked-{mode}/{name}"))?.text() == content);
         }
     }
-    fixture.run("$RAW/marked/", "marked/", "")?.expect(79, "dir/")?;
+    fixture.run("$RAW/marked/", "marked/", "")?.expect(exit::REJECTED, "dir/")?;
     ensure!(fixture.workspace.read("marked/file")? == b"nine byte");
     Ok(())
 }
@@ -178,7 +178,7 @@ fn takes_over_unfinished_upload_only_on_request(fixture: &Fixture<'_>) -> Result
             .store
             .request("PUT", &format!("{path}?comp=block&blockid=QUFB"), &[], b"x")?
             .ensure_success()?;
-        fixture.run("taken", &to, "")?.expect(79, "take_over")?;
+        fixture.run("taken", &to, "")?.expect(exit::REJECTED, "take_over")?;
         fixture.copy("taken", &to, "take_over true")?;
         ensure!(fixture.store.get(&path)?.body == random_bytes(size));
     }
@@ -194,15 +194,13 @@ fn signs_metadata_in_the_order_of_the_service(fixture: &Fixture<'_>) -> Result<(
 }
 
 fn mirror_continues_after_a_protected_blob(fixture: &Fixture<'_>) -> Result<()> {
-    const REJECTED: i32 = 79;
-
     fixture.workspace.write("protected/a", "1")?;
     fixture.store.put("raw/protected/x", &[], b"2")?;
     fixture.store.put("raw/protected/y", &[], b"3")?;
     fixture.store.request("PUT", "raw/protected/x?comp=snapshot", &[], &[])?.ensure_success()?;
 
     let run = fixture.run("protected/", "$RAW/protected/", "mirror 100")?;
-    run.expect(REJECTED, "protected/x: HTTP 409 (SnapshotsPresent)")?;
+    run.expect(exit::REJECTED, "protected/x: HTTP 409 (SnapshotsPresent)")?;
     ensure!(fixture.store.rclone(&["lsf", "store:raw/protected"])? == "a\nx\n");
     Ok(())
 }
@@ -210,7 +208,7 @@ fn mirror_continues_after_a_protected_blob(fixture: &Fixture<'_>) -> Result<()> 
 fn rejects_only_the_invalid_name(fixture: &Fixture<'_>) -> Result<()> {
     fixture.workspace.write("odd/a\u{8}b", "1")?;
     fixture.workspace.write("odd/z", "2")?;
-    fixture.run("odd/", "$RAW/odd/", "")?.expect(79, "control character")?;
+    fixture.run("odd/", "$RAW/odd/", "")?.expect(exit::REJECTED, "control character")?;
     ensure!(fixture.store.rclone(&["lsf", "store:raw/odd"])? == "z\n");
     Ok(())
 }
@@ -248,7 +246,7 @@ fn downloads_blob_with_read_permission(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/one", &[], b"1")?;
     fixture.copy("az://r/raw/one", "one", "")?;
     ensure!(fixture.workspace.read("one")? == b"1");
-    fixture.run("az://r/raw/none", "none", "")?.expect(66, "does not exist").map(drop)
+    fixture.run("az://r/raw/none", "none", "")?.expect(exit::NOT_FOUND, "does not exist").map(drop)
 }
 
 fn uploads_to_drop_box(fixture: &Fixture<'_>) -> Result<()> {
@@ -257,7 +255,7 @@ fn uploads_to_drop_box(fixture: &Fixture<'_>) -> Result<()> {
         fixture.copy("drop", "az://cw/raw/drop", "verify none")?;
         ensure!(fixture.store.get("raw/drop")?.body == random_bytes(size));
     }
-    fixture.run("drop", "az://cw/raw/drop", "")?.expect(77, "--no-verify").map(drop)
+    fixture.run("drop", "az://cw/raw/drop", "")?.expect(exit::ACCESS_DENIED, "--no-verify").map(drop)
 }
 
 fn uploads_without_read_permission(fixture: &Fixture<'_>) -> Result<()> {
@@ -269,7 +267,9 @@ fn uploads_without_read_permission(fixture: &Fixture<'_>) -> Result<()> {
 
 fn tests_connection_with_container_sas(fixture: &Fixture<'_>) -> Result<()> {
     fixture.connect("wrong", &fixture.store.connection().replace("\n\n", "\n\nQUFB"))?;
-    for (name, code) in [("lake", 0), ("racwdl", 0), ("r", 0), ("wrong", 77)] {
+    for (name, code) in
+        [("lake", exit::OK), ("racwdl", exit::OK), ("r", exit::OK), ("wrong", exit::ACCESS_DENIED)]
+    {
         fixture.workspace.test_connection(name)?.expect(code, "")?;
     }
     Ok(())

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{Fixture, GZIP, LARGE, azure, ensure_headers, s3};
-use crate::support::{Azurite, ObjectStore as _, SeaweedFs, random_bytes};
+use crate::support::{Azurite, ObjectStore as _, SeaweedFs, exit, random_bytes};
 
 #[test]
 fn translates_properties_and_reports_the_rest() -> Result<()> {
@@ -23,12 +23,16 @@ fn translates_properties_and_reports_the_rest() -> Result<()> {
     }
 
     blobs.store.request("PUT", "raw/log", &["x-ms-blob-type: AppendBlob"], &[])?.ensure_success()?;
-    blobs.run("$RAW/log", "s3://s3/raw/log", "")?.expect(0, "blob type")?.expect_output("altered", 1)?;
-    blobs.run("$RAW/log", "s3://s3/raw/log", "exact true")?.expect(79, "blob type")?;
+    blobs
+        .run("$RAW/log", "s3://s3/raw/log", "")?
+        .expect(exit::OK, "blob type")?
+        .expect_output("altered", 1)?;
+    blobs.run("$RAW/log", "s3://s3/raw/log", "exact true")?.expect(exit::REJECTED, "blob type")?;
 
     seaweed.put("raw/named", &["x-amz-meta-made-by: me", "x-amz-tagging: mail=a%40b&ok=1"], b"1")?;
     let run = blobs.run("s3://s3/raw/named", "$RAW/named", "verify read_back")?;
-    run.expect(0, "`made-by` (now `made_by`), tags with the key `mail`")?.expect_output("altered", 1)?;
+    run.expect(exit::OK, "`made-by` (now `made_by`), tags with the key `mail`")?
+        .expect_output("altered", 1)?;
     ensure_headers(&blobs.store.get("raw/named")?, &["x-ms-meta-made_by: me"])?;
     ensure!(blobs.store.get("raw/named?comp=tags")?.text().contains("<Key>ok</Key>"));
     Ok(())

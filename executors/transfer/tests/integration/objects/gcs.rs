@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::proxy::Proxy;
-use crate::support::{Azurite, FakeGcs, ObjectStore, Workspace, random_bytes, stdout_of, wait_for};
+use crate::support::{Azurite, FakeGcs, ObjectStore, Workspace, exit, random_bytes, stdout_of, wait_for};
 
 const PART_SIZE: usize = 8 << 20;
 const LARGE: usize = PART_SIZE + 1000;
@@ -51,10 +51,12 @@ fn files_with_awkward_names_make_a_round_trip() -> Result<()> {
     for (name, size) in files {
         workspace.write(format!("in/{name}"), random_bytes(size))?;
     }
-    workspace.run(&format!("{UPLOAD}verify read_back\nexact true\n"))?.expect(0, "complete: 4 files")?;
+    workspace
+        .run(&format!("{UPLOAD}verify read_back\nexact true\n"))?
+        .expect(exit::OK, "complete: 4 files")?;
     ensure!(names(&gcs, "")?.len() == files.len(), "{:?}", names(&gcs, "")?);
     workspace.run(UPLOAD)?.expect_output("copied", 0)?;
-    workspace.run(&format!("{DOWNLOAD}exact true\n"))?.expect(0, "complete: 4 files")?;
+    workspace.run(&format!("{DOWNLOAD}exact true\n"))?.expect(exit::OK, "complete: 4 files")?;
     for (name, size) in files {
         ensure!(content(&gcs, &format!("d/{name}"))? == random_bytes(size), "{name}");
         let modified = |dir: &str| fs::metadata(workspace.path(dir).join(name))?.modified();
@@ -70,7 +72,7 @@ fn changes_of_same_size_and_deletions_arrive() -> Result<()> {
     for text in ["old", "new"] {
         workspace.write("in/a", text)?;
         for spec in [UPLOAD, WITHIN, DOWNLOAD] {
-            workspace.run(spec)?.expect(0, "complete: 2 files")?;
+            workspace.run(spec)?.expect(exit::OK, "complete: 2 files")?;
         }
         ensure!(content(&gcs, "copy/a")? == text.as_bytes() && workspace.read("out/a")? == text.as_bytes());
     }
@@ -92,7 +94,7 @@ fn objects_keep_their_properties_and_encoded_bytes() -> Result<()> {
         gcs.insert(&described(&format!("d/{name}")), &workspace.read(format!("{name}.gz"))?)?;
     }
     gcs.insert(&json!({ "name": "d/cold", "storageClass": "COLDLINE" }), b"x")?;
-    workspace.run(&format!("{WITHIN}verify read_back\nexact true\n"))?.expect(0, "complete")?;
+    workspace.run(&format!("{WITHIN}verify read_back\nexact true\n"))?.expect(exit::OK, "complete")?;
     for name in ["large", "small"] {
         let path = format!("copy/{name}");
         ensure!(content(&gcs, &path)? == workspace.read(format!("{name}.gz"))?);
@@ -106,7 +108,7 @@ fn objects_keep_their_properties_and_encoded_bytes() -> Result<()> {
         }
     }
     ensure!(gcs.objects("copy/cold")?[0]["storageClass"] == "COLDLINE");
-    workspace.run(DOWNLOAD)?.expect(0, "content encoding").map(drop)
+    workspace.run(DOWNLOAD)?.expect(exit::OK, "content encoding").map(drop)
 }
 
 #[test]
@@ -117,7 +119,7 @@ fn properties_cross_to_azure_and_back_or_are_reported() -> Result<()> {
     let mut object = json!({ "name": "d/a", "contentType": "text/x-a", "storageClass": "NEARLINE" });
     object["customTime"] = "2020-01-01T00:00:00Z".into();
     gcs.insert(&object, b"a")?;
-    workspace.run("from gs://g/raw/d/\nto az://az/raw/d/\n")?.expect(0, "custom time")?;
+    workspace.run("from gs://g/raw/d/\nto az://az/raw/d/\n")?.expect(exit::OK, "custom time")?;
     let blob = azure.request("HEAD", "raw/d/a", &[], &[])?;
     ensure!(
         blob.header("content-type") == "text/x-a" && blob.header("x-ms-access-tier") == "Cool",
@@ -125,9 +127,12 @@ fn properties_cross_to_azure_and_back_or_are_reported() -> Result<()> {
     );
     azure.put("raw/d/tagged", &["x-ms-tags: team=etl"], b"b")?;
     let back = "from az://az/raw/d/\nto gs://g/raw/back/\n";
-    workspace.run(back)?.expect(0, "tags with the key `team`")?.expect_output("altered", 1)?;
+    workspace.run(back)?.expect(exit::OK, "tags with the key `team`")?.expect_output("altered", 1)?;
     ensure!(gcs.objects("back/a")?[0]["storageClass"] == "NEARLINE");
-    workspace.run(&format!("{back}exact true\n"))?.expect(79, "tags with the key `team`").map(drop)
+    workspace
+        .run(&format!("{back}exact true\n"))?
+        .expect(exit::REJECTED, "tags with the key `team`")
+        .map(drop)
 }
 
 #[test]
@@ -135,9 +140,13 @@ fn storage_class_that_the_service_ignores_is_reported() -> Result<()> {
     let Some((gcs, workspace)) = start()? else { return Ok(()) };
     // The emulator ignores the class of an object that is assembled from parts, as Autoclass does for all.
     gcs.insert(&json!({ "name": "d/large", "storageClass": "ARCHIVE" }), &random_bytes(LARGE))?;
-    workspace.run(WITHIN)?.expect(0, "tier ARCHIVE")?;
+    workspace.run(WITHIN)?.expect(exit::OK, "tier ARCHIVE")?;
     // The source is now colder than its copy, as after a lifecycle rule has moved it.
-    workspace.run(WITHIN)?.expect(0, "complete")?.expect_output("copied", 0)?.expect_output("altered", 0)?;
+    workspace
+        .run(WITHIN)?
+        .expect(exit::OK, "complete")?
+        .expect_output("copied", 0)?
+        .expect_output("altered", 0)?;
     ensure!(content(&gcs, "copy/large")? == random_bytes(LARGE));
     Ok(())
 }
@@ -145,12 +154,14 @@ fn storage_class_that_the_service_ignores_is_reported() -> Result<()> {
 #[test]
 fn missing_objects_and_impossible_names_fail() -> Result<()> {
     let Some((gcs, workspace)) = start()? else { return Ok(()) };
-    workspace.run("from gs://g/raw/absent\nto $DIR/out\n")?.expect(66, "does not exist")?;
-    workspace.run("from gs://g/absent/\nto $DIR/out/\n")?.expect(66, "cannot list gs://g/absent")?;
+    workspace.run("from gs://g/raw/absent\nto $DIR/out\n")?.expect(exit::NOT_FOUND, "does not exist")?;
+    workspace
+        .run("from gs://g/absent/\nto $DIR/out/\n")?
+        .expect(exit::NOT_FOUND, "cannot list gs://g/absent")?;
     workspace.write("in/a\nb", "1")?;
     workspace.write("in/c", "2")?;
     let run = workspace.run(UPLOAD)?;
-    ensure!(run.code != 0 && run.stderr.contains("line break"), "{run:?}");
+    ensure!(run.code != exit::OK && run.stderr.contains("line break"), "{run:?}");
     ensure!(names(&gcs, "")? == ["d/c"]);
     Ok(())
 }
@@ -179,8 +190,8 @@ fn killed_upload_resumes_and_stays_invisible_until_complete() -> Result<()> {
     attempt.wait()?;
     ensure!(first_part?.ends_with(".berth-part"));
     proxy.reset();
-    workspace.run(&format!("{DOWNLOAD}allow_empty true\n"))?.expect(0, "complete: 0 files")?;
-    workspace.run(UPLOAD)?.expect(0, "complete: 1 file")?;
+    workspace.run(&format!("{DOWNLOAD}allow_empty true\n"))?.expect(exit::OK, "complete: 0 files")?;
+    workspace.run(UPLOAD)?.expect(exit::OK, "complete: 1 file")?;
     ensure!(proxy.large_requests() == 1, "{:?}", proxy.requests());
     ensure!(names(&gcs, "")? == ["d/large"] && content(&gcs, "d/large")? == bytes);
     Ok(())

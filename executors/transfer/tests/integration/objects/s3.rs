@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::{ANY_STORE, Case, Fixture, GZIP, LARGE, cases, ensure_headers};
-use crate::support::{ObjectStore as _, SeaweedFs, random_bytes};
+use crate::support::{ObjectStore as _, SeaweedFs, exit, random_bytes};
 
 /// The properties of an object, as the headers of an upload or a download.
 const PROPERTIES: [&str; 7] = [
@@ -72,7 +72,7 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
     }
     fixture
         .run("$RAW/site/index.html", "index.html", "")?
-        .expect(0, "content encoding")?
+        .expect(exit::OK, "content encoding")?
         .expect_output("altered", 1)?;
     ensure!(fixture.workspace.read("index.html")? == GZIP);
     Ok(())

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::service::{Fault, Request, Response, respond, serve};
 use super::{Task, has_received};
-use crate::support::wait_for;
+use crate::support::{exit, wait_for};
 
 const KEY: &str = "berth-a-1";
 const PAGE_SIZE: usize = 2;
@@ -109,8 +109,8 @@ fn job_is_found_on_any_page_after_lost_or_empty_response() -> Result<()> {
             let (jobs, url) = Jobs::start()?;
             let task = task(&url, lookup)?;
             task.set("submit", &(fault.proxy(&url)? + submit))?;
-            task.run()?.expect(0, "job 5 finished: done")?;
-            task.run()?.expect(0, "job 5 finished: done")?;
+            task.run()?.expect(exit::OK, "job 5 finished: done")?;
+            task.run()?.expect(exit::OK, "job 5 finished: done")?;
             ensure!(jobs.submissions() == 1, "{lookup:?}, {fault:?}");
         }
     }
@@ -120,8 +120,10 @@ fn job_is_found_on_any_page_after_lost_or_empty_response() -> Result<()> {
 #[test]
 fn unreliable_lookup_fails_before_submission() -> Result<()> {
     let (jobs, url) = Jobs::start()?;
-    task(&url, &[("find", "/list?from=0")])?.run()?.expect(64, "the list continues after 2 jobs")?;
-    task(&url, &[("find", "/mistyped")])?.run()?.expect(64, "HTTP 404 instead of a list")?;
+    task(&url, &[("find", "/list?from=0")])?
+        .run()?
+        .expect(exit::INVALID, "the list continues after 2 jobs")?;
+    task(&url, &[("find", "/mistyped")])?.run()?.expect(exit::INVALID, "HTTP 404 instead of a list")?;
     ensure!(jobs.submissions() == 0);
     Ok(())
 }
@@ -130,7 +132,7 @@ fn unreliable_lookup_fails_before_submission() -> Result<()> {
 fn job_addressed_by_key_needs_no_id() -> Result<()> {
     let (jobs, url) = Jobs::start()?;
     let settings = [("submit", "/accept"), ("status", "/named/{key}"), ("cancel", "/named/{key}")];
-    task(&url, &settings)?.run()?.expect(0, "job berth-a-1 finished: done")?;
+    task(&url, &settings)?.run()?.expect(exit::OK, "job berth-a-1 finished: done")?;
     ensure!(jobs.submissions() == 1);
     Ok(())
 }
@@ -146,7 +148,7 @@ fn reused_id_is_neither_reported_nor_cancelled() -> Result<()> {
             if state == "running" {
                 attempt.signal(Signal::SIGTERM)?;
             }
-            attempt.expect(73, "job 5 is unknown to the service")?;
+            attempt.expect(exit::CONFLICT, "job 5 is unknown to the service")?;
             ensure!(jobs.submissions() == 0 && jobs.lock()[5].state == state);
         }
     }
@@ -162,7 +164,7 @@ fn stop_cancels_job() -> Result<()> {
     attempt.signal(Signal::SIGTERM)?;
     wait_for("the cancellation", || has_received(&socket, r#""remote_job":"cancelled""#).then_some(()))?;
     drop(socket);
-    attempt.expect(75, "cancelled job 5")?;
+    attempt.expect(exit::STOPPED, "cancelled job 5")?;
     ensure!(jobs.lock()[5].state == "killed");
     Ok(())
 }

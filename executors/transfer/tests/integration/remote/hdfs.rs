@@ -15,7 +15,7 @@ use serde_json::json;
 use super::service::{Request, Response, respond, serve, serve_tls};
 use super::{JVM_OPTIONS, exclusive_jvm};
 use crate::databases::servers::start_postgres;
-use crate::support::{Server, Workspace, random_bytes, wait_for};
+use crate::support::{Server, Workspace, exit, random_bytes, wait_for};
 
 const PART_SIZE: usize = 8 << 20;
 const SETTINGS: [(&str, &str); 11] = [
@@ -124,11 +124,11 @@ fn tree_survives_a_round_trip(cluster: &Cluster) -> Result<()> {
     }
     workspace.write("in/a,b+c/large %41", random_bytes(2 * PART_SIZE + 1))?;
     workspace.sh("cd in; mkdir dir; : > empty; chmod 640 a-b; touch -d '2001-02-03 04:05:06Z' a-b")?;
-    workspace.run("from in/\nto hdfs://lake/tree/\nverify read_back")?.expect(0, "12 files")?;
+    workspace.run("from in/\nto hdfs://lake/tree/\nverify read_back")?.expect(exit::OK, "12 files")?;
     cluster.ensure_equal("/tree", &workspace, "in")?;
     ensure!(cluster.shell(&["-stat", "%u %a %y", "/tree/a-b"])? == "etl 640 2001-02-03 04:05:06\n");
-    workspace.run("from hdfs://lake/tree/\nto out/\n")?.expect(0, "12 files")?;
-    workspace.run("from hdfs://lake/tree/1+1\nto hdfs://lake/single\n")?.expect(0, "1 file")?;
+    workspace.run("from hdfs://lake/tree/\nto out/\n")?.expect(exit::OK, "12 files")?;
+    workspace.run("from hdfs://lake/tree/1+1\nto hdfs://lake/single\n")?.expect(exit::OK, "1 file")?;
     ensure!(cluster.shell(&["-cat", "/single"])? == "1+1");
     workspace.sh("diff -r in out >&2").map(drop)
 }
@@ -137,18 +137,18 @@ fn only_changes_are_copied(cluster: &Cluster) -> Result<()> {
     let workspace = cluster.workspace()?;
     let copy = |options: &str| workspace.run(&format!("from in/\nto hdfs://lake/sync/\n{options}"));
     workspace.sh("mkdir -p in/old; cd in; for n in a b c d old/e; do echo 1 > $n; done")?;
-    copy("")?.expect(0, "")?.expect_output("copied", 5)?;
-    copy("")?.expect(0, "")?.expect_output("copied", 0)?;
+    copy("")?.expect(exit::OK, "")?.expect_output("copied", 5)?;
+    copy("")?.expect(exit::OK, "")?.expect_output("copied", 0)?;
 
     // Neither change shows in the size or the time.
     workspace.sh("echo 2 > new; touch -r in/a new; mv new in/a; echo 3 > other; touch -r in/b other")?;
     cluster.shell(&["-put", "-f", "-p", &workspace.path("other").to_string_lossy(), "/sync/b"])?;
-    copy("overwrite never")?.expect(0, "it differs")?.expect_output("copied", 0)?;
+    copy("overwrite never")?.expect(exit::OK, "it differs")?.expect_output("copied", 0)?;
     workspace.sh("rm -r in/old in/c; mkdir in/c; echo 4 > in/c/f")?;
-    copy("mirror 100")?.expect(0, "")?;
+    copy("mirror 100")?.expect(exit::OK, "")?;
     cluster.ensure_equal("/sync", &workspace, "in")?;
 
-    let download = || workspace.run("from hdfs://lake/sync/\nto out/\n")?.expect(0, "");
+    let download = || workspace.run("from hdfs://lake/sync/\nto out/\n")?.expect(exit::OK, "");
     download()?.expect_output("copied", 4)?;
     cluster.shell(&["-appendToFile", &workspace.path("other").to_string_lossy(), "/sync/d"])?;
     download()?.expect_output("copied", 1)?;
@@ -159,14 +159,16 @@ fn only_changes_are_copied(cluster: &Cluster) -> Result<()> {
 fn archives_and_backups_work(cluster: &Cluster) -> Result<()> {
     let workspace = cluster.workspace()?;
     workspace.write("in/a/b", "first")?;
-    workspace.run("from in/\nto hdfs://lake/in.zip\narchive pack")?.expect(0, "")?;
-    workspace.run("from hdfs://lake/in.zip\nto hdfs://lake/unpacked/\narchive unpack")?.expect(0, "")?;
+    workspace.run("from in/\nto hdfs://lake/in.zip\narchive pack")?.expect(exit::OK, "")?;
+    workspace
+        .run("from hdfs://lake/in.zip\nto hdfs://lake/unpacked/\narchive unpack")?
+        .expect(exit::OK, "")?;
     cluster.ensure_equal("/unpacked", &workspace, "in")?;
     let backup = "from in/\nto hdfs://lake/backup/\ngenerations 1\nverify read_back";
-    workspace.run(backup)?.expect(0, "")?;
+    workspace.run(backup)?.expect(exit::OK, "")?;
     workspace.write("in/a/b", "second")?;
-    workspace.run(backup)?.expect(0, "")?.expect_output("deleted", 1)?;
-    workspace.run("from hdfs://lake/backup/\nto out/\nrestore latest")?.expect(0, "")?;
+    workspace.run(backup)?.expect(exit::OK, "")?.expect_output("deleted", 1)?;
+    workspace.run("from hdfs://lake/backup/\nto out/\nrestore latest")?.expect(exit::OK, "")?;
     workspace.sh("diff -r in out >&2").map(drop)
 }
 
@@ -176,11 +178,11 @@ fn tables_are_exported_and_loaded(cluster: &Cluster) -> Result<()> {
     let postgres = start_postgres(&programs, workspace.dir())?;
     let endpoint = format!("127.0.0.1:{}/postgres", postgres.port);
     workspace.connect("crm", &format!("kind=pg\nendpoint={endpoint}\naccount=postgres\n\n"))?;
-    wait_for("PostgreSQL", || workspace.test_connection("crm").ok().filter(|run| run.code == 0))?;
+    wait_for("PostgreSQL", || workspace.test_connection("crm").ok().filter(|run| run.code == exit::OK))?;
     let rows = "id,name\n1,Ann\n";
     cluster.shell(&["-put", &workspace.write("a.csv", rows)?.to_string_lossy(), "/a.csv"])?;
-    workspace.run("from hdfs://lake/a.csv\nto pg://crm/a\n")?.expect(0, "")?;
-    workspace.run("from pg://crm/a\nto hdfs://lake/export/a.csv\nverify read_back")?.expect(0, "")?;
+    workspace.run("from hdfs://lake/a.csv\nto pg://crm/a\n")?.expect(exit::OK, "")?;
+    workspace.run("from pg://crm/a\nto hdfs://lake/export/a.csv\nverify read_back")?.expect(exit::OK, "")?;
     ensure!(cluster.shell(&["-cat", "/export/*"])? == rows);
     Ok(())
 }
@@ -188,7 +190,11 @@ fn tables_are_exported_and_loaded(cluster: &Cluster) -> Result<()> {
 fn open_file_is_not_truncated(cluster: &Cluster) -> Result<()> {
     cluster.shell(&["leave-open"])?;
     ensure!(cluster.shell(&["-cat", "/open/log.csv"])? == "n\n1\n");
-    cluster.workspace()?.run("from hdfs://lake/open/\nto out/\n")?.expect(79, "still being written").map(drop)
+    cluster
+        .workspace()?
+        .run("from hdfs://lake/open/\nto out/\n")?
+        .expect(exit::REJECTED, "still being written")
+        .map(drop)
 }
 
 fn completed_parts_are_kept(cluster: &Cluster) -> Result<()> {
@@ -205,7 +211,7 @@ fn completed_parts_are_kept(cluster: &Cluster) -> Result<()> {
     written?;
     // The first part becomes the file, so its group shows whether it was written again.
     cluster.shell(&["-chgrp", "marked", first_part])?;
-    workspace.run(spec)?.expect(0, "")?;
+    workspace.run(spec)?.expect(exit::OK, "")?;
     ensure!(cluster.shell(&["-stat", "%g", "/resumed/large"])? == "marked\n");
     cluster.ensure_equal("/resumed", &workspace, "in")
 }
@@ -213,21 +219,21 @@ fn completed_parts_are_kept(cluster: &Cluster) -> Result<()> {
 fn errors_name_a_remedy(cluster: &Cluster) -> Result<()> {
     let workspace = cluster.workspace()?;
     let copy = |from: &str, to: &str| workspace.run(&format!("from {from}\nto {to}\n"));
-    workspace.test_connection("lake")?.expect(0, "")?;
+    workspace.test_connection("lake")?.expect(exit::OK, "")?;
     workspace.write("large", random_bytes(PART_SIZE))?;
     workspace.write("odd/a:b", "")?;
     cluster.shell(&["-mkdir", "-p", "/locked", "/taken/large"])?;
-    copy("large", "hdfs://lake/locked/")?.expect(77, "Permission denied: user=etl")?;
-    copy("large", "hdfs://lake/taken/")?.expect(64, "is a directory")?;
-    copy("odd/", "hdfs://lake/odd/")?.expect(79, "does not allow `:`")?;
-    copy("hdfs://lake/missing/", "out/")?.expect(66, "does not exist")?;
-    copy("hdfs://lake/single/", "out/")?.expect(64, "it is a file")?;
-    copy("hdfs://lake/a/../b", "out/")?.expect(64, "without `//`")?;
+    copy("large", "hdfs://lake/locked/")?.expect(exit::ACCESS_DENIED, "Permission denied: user=etl")?;
+    copy("large", "hdfs://lake/taken/")?.expect(exit::INVALID, "is a directory")?;
+    copy("odd/", "hdfs://lake/odd/")?.expect(exit::REJECTED, "does not allow `:`")?;
+    copy("hdfs://lake/missing/", "out/")?.expect(exit::NOT_FOUND, "does not exist")?;
+    copy("hdfs://lake/single/", "out/")?.expect(exit::INVALID, "it is a file")?;
+    copy("hdfs://lake/a/../b", "out/")?.expect(exit::INVALID, "without `//`")?;
     workspace.connect("lake", &connection(&format!("{}/other", cluster.urls[1])))?;
-    copy("hdfs://lake/tree/", "out/")?.expect(64, "HTTP address of a NameNode")?;
+    copy("hdfs://lake/tree/", "out/")?.expect(exit::INVALID, "HTTP address of a NameNode")?;
     workspace.connect("lake", &connection(&cluster.urls[0]))?;
     let standby = workspace.test_connection("lake")?;
-    ensure!(standby.code != 0 && standby.stderr.contains("is a standby"), "{standby:?}");
+    ensure!(standby.code != exit::OK && standby.stderr.contains("is a standby"), "{standby:?}");
     Ok(())
 }
 
@@ -253,7 +259,7 @@ fn killed_uploads_leave_nothing_missing(cluster: &Cluster) -> Result<()> {
         child.wait()?;
         changed?;
     }
-    workspace.run(spec)?.expect(0, "61 files")?;
+    workspace.run(spec)?.expect(exit::OK, "61 files")?;
     cluster.ensure_equal("/killed", &workspace, "in")
 }
 
@@ -288,10 +294,10 @@ fn token_goes_only_to_the_name_node_and_never_leaves_tls() -> Result<()> {
     };
     let (secure, ca) = serve_tls(name_node.clone())?;
     let secure = format!("endpoint={secure}\nca={}", BASE64.encode(ca));
-    download(&secure, "s3cret")?.expect(77, "without TLS")?;
-    download(&secure, "expired")?.expect(77, "Kerberos is not supported")?;
+    download(&secure, "s3cret")?.expect(exit::ACCESS_DENIED, "without TLS")?;
+    download(&secure, "expired")?.expect(exit::ACCESS_DENIED, "Kerberos is not supported")?;
     ensure!(targets.try_recv().is_err());
-    download(&format!("endpoint={}", serve(name_node)?), "s3cret")?.expect(0, "")?;
+    download(&format!("endpoint={}", serve(name_node)?), "s3cret")?.expect(exit::OK, "")?;
     ensure!(workspace.read("f")? == b"data" && !targets.try_recv()?.contains("s3cret"));
     Ok(())
 }

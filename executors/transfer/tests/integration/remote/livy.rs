@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::service::{Fault, serve_tls};
 use super::{JVM_OPTIONS, Task, exclusive_jvm, get_json};
-use crate::support::{Server, Workspace, stdout_of, wait_for};
+use crate::support::{Server, Workspace, exit, stdout_of, wait_for};
 
 /// Runs Python files with Spark. Any other batch is a shell script, which costs no JVM.
 const SPARK_SUBMIT: &str = r#"#!/bin/sh
@@ -131,9 +131,9 @@ fn forgotten_batch_is_not_confused_with_its_successor(livy: &mut Livy) -> Result
     let url = format!("{}/batches/0", livy.url);
     wait_for("the other batch", || get_json(&url).ok().filter(|batch| batch["state"] == "success"))?;
     attempt.signal(Signal::SIGCONT)?;
-    attempt.expect(73, "job 0 is unknown to the service")?;
+    attempt.expect(exit::CONFLICT, "job 0 is unknown to the service")?;
     task.set("submitted", "true")?;
-    task.run()?.expect(73, "is unknown to the service")?;
+    task.run()?.expect(exit::CONFLICT, "is unknown to the service")?;
     livy.ensure_started_once("berth-forgotten")
 }
 
@@ -142,7 +142,7 @@ fn lost_messages_do_not_start_second_batch(livy: &Livy) -> Result<()> {
         let key = format!("berth-fault-{index}");
         let task = livy.task(&key, "true")?;
         task.set("url", &fault.proxy(&livy.url)?)?;
-        let run = task.run()?.expect(0, "finished: success")?;
+        let run = task.run()?.expect(exit::OK, "finished: success")?;
         run.expect_output("id", &get_json(&format!("{}/batches/{key}", livy.url))?["id"])?;
         livy.ensure_started_once(&key)?;
     }
@@ -154,14 +154,14 @@ fn next_attempt_reattaches(livy: &Livy) -> Result<()> {
     drop(task.start(": running")?);
     let second = task.start(": running")?;
     livy.home.write("released", "")?;
-    second.expect(0, "finished: success")?;
+    second.expect(exit::OK, "finished: success")?;
     livy.ensure_started_once("berth-killed")
 }
 
 fn failure_shows_log_and_is_not_resubmitted(livy: &Livy) -> Result<()> {
     let task = livy.task("berth-failed", "echo no such table; exit 3")?;
-    task.run()?.expect(1, "finished: dead")?;
-    task.run()?.expect(1, "finished: dead: no such table")?;
+    task.run()?.expect(exit::FAILED, "finished: dead")?;
+    task.run()?.expect(exit::FAILED, "finished: dead: no such table")?;
     livy.ensure_started_once("berth-failed")
 }
 
@@ -169,7 +169,7 @@ fn stop_kills_batch(livy: &Livy) -> Result<()> {
     let attempt = livy.task("berth-stopped", &until_exists("never"))?.start(": running")?;
     let process = wait_for("the batch", || livy.processes("berth-stopped").pop())?;
     attempt.signal(Signal::SIGTERM)?;
-    attempt.expect(75, "cancelled job")?;
+    attempt.expect(exit::STOPPED, "cancelled job")?;
     wait_for("the batch to end", || fs::metadata(format!("/proc/{process}")).err()).map(drop)
 }
 
@@ -178,16 +178,16 @@ fn private_ca_is_required_and_sufficient(livy: &Livy) -> Result<()> {
     let upstream = livy.url.clone();
     let (url, ca) = serve_tls(move |request| request.forward(&upstream))?;
     task.set("url", &url)?;
-    task.run()?.expect(77, "`ca`")?;
+    task.run()?.expect(exit::ACCESS_DENIED, "`ca`")?;
     task.set("ca", &ca)?;
-    task.run()?.expect(0, "finished: success")?;
+    task.run()?.expect(exit::OK, "finished: success")?;
     livy.ensure_started_once("berth-tls")
 }
 
 fn name_in_body_is_rejected(livy: &Livy) -> Result<()> {
     let task = livy.task("berth-named", "true")?;
     task.set("body", r#"{"file": "a.py", "name": "orders"}"#)?;
-    task.run()?.expect(64, "cannot set `name`").map(drop)
+    task.run()?.expect(exit::INVALID, "cannot set `name`").map(drop)
 }
 
 fn spark_computes_result(livy: &Livy) -> Result<()> {
@@ -195,7 +195,7 @@ fn spark_computes_result(livy: &Livy) -> Result<()> {
     let conf = json!({ "spark.ui.enabled": "false", "spark.local.dir": livy.home.dir() });
     let task = livy.task("berth-spark", "")?;
     task.set("body", &json!({ "file": file, "args": ["sum"], "conf": conf }).to_string())?;
-    task.run()?.expect(0, "finished: success")?;
+    task.run()?.expect(exit::OK, "finished: success")?;
     ensure!(livy.home.read("sum")? == b"5050\n");
     Ok(())
 }

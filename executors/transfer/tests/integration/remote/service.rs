@@ -31,7 +31,11 @@ pub(crate) struct Response {
 
 /// A handler's result. `None` closes the connection without a response.
 pub(crate) fn respond(status: u16, body: impl ToString) -> Option<Response> {
-    Some(Response { status, headers: String::new(), body: body.to_string() }).filter(|_| status > 0)
+    if status == 0 {
+        return None;
+    }
+
+    Some(Response { status, headers: String::new(), body: body.to_string() })
 }
 
 /// Starts a service and returns its URL.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::service::{Fault, Response, serve};
 use super::{JVM_OPTIONS, Task, exclusive_jvm, get_json};
-use crate::support::{Server, Workspace, stdout_of, wait_for};
+use crate::support::{Server, Workspace, exit, stdout_of, wait_for};
 
 const ADDRESSES: [&str; 7] = [
     "resourcemanager.address",
@@ -135,7 +135,7 @@ fn next_attempt_reattaches(yarn: &Yarn) -> Result<()> {
     drop(task.start("was submitted")?);
     let second = task.start("ACCEPTED")?;
     yarn.home.write("released", "")?;
-    second.expect(0, "finished: SUCCEEDED")?;
+    second.expect(exit::OK, "finished: SUCCEEDED")?;
     let application = yarn.only_application("berth-killed")?;
     ensure!(application["user"] == "etl", "{application}");
     ensure!(application["applicationTags"].to_string().contains("nightly"), "{application}");
@@ -147,8 +147,9 @@ fn lost_messages_do_not_start_second_application(yarn: &Yarn) -> Result<()> {
         let key = format!("berth-fault-{index}");
         let task = yarn.task(&key, "exit 42")?;
         task.set("url", &format!("{}?user.name=etl", fault.proxy(&yarn.url)?))?;
-        let run = task.run()?.expect(1, "finished: FAILED")?.expect(1, "exitCode: 42")?;
-        run.expect(1, yarn.only_application(&key)?["id"].as_str().context("no ID")?)?;
+        let run =
+            task.run()?.expect(exit::FAILED, "finished: FAILED")?.expect(exit::FAILED, "exitCode: 42")?;
+        run.expect(exit::FAILED, yarn.only_application(&key)?["id"].as_str().context("no ID")?)?;
     }
     Ok(())
 }
@@ -161,7 +162,7 @@ fn finished_is_not_success(yarn: &Yarn) -> Result<()> {
         Some(Response { status: 307, headers, body: String::new() })
     })?;
     task.set("url", &format!("{standby}?user.name=etl"))?;
-    task.run()?.expect(1, "finished: FAILED: said the master")?;
+    task.run()?.expect(exit::FAILED, "finished: FAILED: said the master")?;
     ensure!(yarn.only_application("berth-failed")?["state"] == "FINISHED");
     Ok(())
 }
@@ -171,7 +172,7 @@ fn stop_kills_application(yarn: &Yarn) -> Result<()> {
     let attempt = task.start("ACCEPTED")?;
     wait_for("the container", || yarn.home.read("berth-stopped").ok())?;
     attempt.signal(Signal::SIGTERM)?;
-    attempt.expect(75, "cancelled job application_")?;
+    attempt.expect(exit::STOPPED, "cancelled job application_")?;
     ensure!(yarn.only_application("berth-stopped")?["state"] == "KILLED");
     Ok(())
 }
@@ -179,7 +180,7 @@ fn stop_kills_application(yarn: &Yarn) -> Result<()> {
 fn forgotten_application_is_not_resubmitted(yarn: &Yarn) -> Result<()> {
     let task = yarn.task("berth-killed", "true")?;
     task.set("submitted", "true")?;
-    task.run()?.expect(73, "is unknown to the service")?;
+    task.run()?.expect(exit::CONFLICT, "is unknown to the service")?;
     ensure!(yarn.only_application("berth-killed")?.is_null());
     Ok(())
 }

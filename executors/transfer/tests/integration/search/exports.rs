@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::faults::{Action, with_proxy};
 use super::server::SearchServer;
 use super::tables::Source;
+use crate::support::exit;
 
 /// Adds the documents `0..count`, each with its number in `n`.
 fn fill(server: &SearchServer, index: &str, count: u32) -> Result<()> {
@@ -35,7 +36,7 @@ pub(super) fn all_shards_are_read_from_one_snapshot(server: &SearchServer) -> Re
         Ok(Action::LoseResponse)
     };
     let export = || workspace.run("from es://proxy/parts\nto out.ndjson.gz\nverify read_back\n");
-    with_proxy(server, &workspace, decide, export)?.expect(0, "")?.expect_output("rows", 6600)?;
+    with_proxy(server, &workspace, decide, export)?.expect(exit::OK, "")?.expect_output("rows", 6600)?;
     let text = workspace.sh("gunzip < out.ndjson.gz")?;
     ensure!(text.lines().count() == 6600 && text.lines().collect::<BTreeSet<_>>().len() == 4500);
     Ok(())
@@ -46,17 +47,19 @@ pub(super) fn documents_keep_their_ids_and_digits(server: &SearchServer) -> Resu
         Source::start(server.workspace()?, "CREATE TABLE t (id text PRIMARY KEY, n numeric)")?;
     fill(server, "origin", 3)?;
     server.request("PUT", "/origin/_doc/x?refresh", b"{\n\"n\": 9007199254740993\n}")?;
-    workspace.run("from es://search/origin\nto es://search/origin-copy\n")?.expect(0, "4 rows")?;
+    workspace.run("from es://search/origin\nto es://search/origin-copy\n")?.expect(exit::OK, "4 rows")?;
     ensure!(server.source("origin-copy", "x")? == r#"{"n":9007199254740993}"#);
     workspace
         .run("from es://search/origin\nto pg://crm/t\nquery n:>1\nrename _id=id\n")?
-        .expect(0, "2 rows")?;
+        .expect(exit::OK, "2 rows")?;
     ensure!(
         database
             .sql("SELECT string_agg(id || '=' || n, ' ' ORDER BY n) FROM t")?
             .contains("2=2 x=9007199254740993")
     );
-    workspace.run("from es://search/origin\nto out/\nquery {\"term\":{\"n\":1}}\n")?.expect(0, "1 row")?;
+    workspace
+        .run("from es://search/origin\nto out/\nquery {\"term\":{\"n\":1}}\n")?
+        .expect(exit::OK, "1 row")?;
     ensure!(workspace.read("out/documents.ndjson")? == b"{\"_id\":\"1\",\"n\":1}\n");
     Ok(())
 }
@@ -71,15 +74,15 @@ pub(super) fn incomplete_exports_are_never_silent(server: &SearchServer) -> Resu
         server.put(&format!("/{index}"), &json!({ "mappings": { "_source": source } }))?;
         fill(server, index, 1)?;
     }
-    export("search/unstored", "")?.expect(64, "disables `_source`")?;
-    export("search/partial", "exact true\n")?.expect(79, "does not store whole documents")?;
-    export("search/partial", "query n:7\n")?.expect(66, "allow_empty")?;
-    export("search/absent", "")?.expect(66, "no such index")?;
+    export("search/unstored", "")?.expect(exit::INVALID, "disables `_source`")?;
+    export("search/partial", "exact true\n")?.expect(exit::REJECTED, "does not store whole documents")?;
+    export("search/partial", "query n:7\n")?.expect(exit::NOT_FOUND, "allow_empty")?;
+    export("search/absent", "")?.expect(exit::NOT_FOUND, "no such index")?;
     let page = json!({ "timed_out": false, "_shards": { "failed": 1 }, "hits": { "hits": [] } }).to_string();
     let decide =
         |path: &str| Ok(if path == "/_search" { Action::Reply(200, page.clone()) } else { Action::Forward });
     with_proxy(server, &workspace, decide, || export("proxy/partial", ""))?
-        .expect(69, "shards did not answer")?;
+        .expect(exit::UNAVAILABLE, "shards did not answer")?;
     ensure!(!workspace.path("out.ndjson").exists());
     Ok(())
 }

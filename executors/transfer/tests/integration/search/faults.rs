@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use super::server::SearchServer;
-use crate::support::{Run, Workspace, wait_for};
+use crate::support::{Run, Workspace, exit, wait_for};
 
 /// What the proxy does with a request.
 pub(super) enum Action {
@@ -99,7 +99,7 @@ pub(super) fn throttling_and_lost_responses_are_retried(server: &SearchServer) -
             Ok(action.unwrap_or(Action::Forward))
         };
         let spec = format!("from a.csv\nto es://proxy/busy\nid id\nrows {rows}\n");
-        with_proxy(server, &workspace, decide, || workspace.run(&spec))?.expect(0, "2 rows")?;
+        with_proxy(server, &workspace, decide, || workspace.run(&spec))?.expect(exit::OK, "2 rows")?;
         ensure!(bulk.is_empty() && server.count("busy", "*")? == 2 && server.indexes("busy")? == 1);
     }
     Ok(())
@@ -121,7 +121,7 @@ pub(super) fn killed_replace_leaves_the_index_unchanged(server: &SearchServer) -
     let workspace = server.workspace()?;
     workspace.write("old.csv", "n\n1\n")?;
     workspace.write("new.csv", "n\n2\n3\n")?;
-    workspace.run("from old.csv\nto es://search/killed\n")?.expect(0, "complete")?;
+    workspace.run("from old.csv\nto es://search/killed\n")?.expect(exit::OK, "complete")?;
     let (reached, wait) = std::sync::mpsc::sync_channel(1);
     let decide = |path: &str| {
         if path != "/_aliases" {
@@ -138,7 +138,7 @@ pub(super) fn killed_replace_leaves_the_index_unchanged(server: &SearchServer) -
         waited
     })?;
     ensure!(server.sum("killed", "n")? == 1.0 && server.indexes("killed")? == 2);
-    workspace.run("from new.csv\nto es://search/killed\n")?.expect(0, "complete")?;
+    workspace.run("from new.csv\nto es://search/killed\n")?.expect(exit::OK, "complete")?;
     ensure!(server.sum("killed", "n")? == 5.0 && server.indexes("killed")? == 1);
     Ok(())
 }
@@ -152,12 +152,13 @@ pub(super) fn overtaken_replace_is_not_published(server: &SearchServer) -> Resul
         let mut overtaking: Option<Run> = None;
         let decide = |path: &str| {
             if path.contains(moment) && overtaking.is_none() {
-                overtaking = Some(fast.run("from a.csv\nto es://search/raced\n")?.expect(0, "complete")?);
+                overtaking =
+                    Some(fast.run("from a.csv\nto es://search/raced\n")?.expect(exit::OK, "complete")?);
             }
             Ok(Action::Forward)
         };
         with_proxy(server, &slow, decide, || slow.run("from a.csv\nto es://proxy/raced\n"))?
-            .expect(73, "another transfer")?;
+            .expect(exit::CONFLICT, "another transfer")?;
         ensure!(server.sum("raced", "n")? == 2.0 && server.indexes("raced")? == 1);
     }
     Ok(())
@@ -166,7 +167,7 @@ pub(super) fn overtaken_replace_is_not_published(server: &SearchServer) -> Resul
 pub(super) fn read_back_detects_a_lost_write(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
     workspace.write("a.csv", "id,n\n1,1\n")?;
-    workspace.run("from a.csv\nto es://search/lost\nid id\n")?.expect(0, "complete")?;
+    workspace.run("from a.csv\nto es://search/lost\nid id\n")?.expect(exit::OK, "complete")?;
     workspace.write("a.csv", "id,n\n1,2\n")?;
     for (options, expected) in
         [("rows merge\nverify read_back\n", "`1` differs"), ("", "the new index has 0")]
@@ -175,7 +176,7 @@ pub(super) fn read_back_detects_a_lost_write(server: &SearchServer) -> Result<()
             Ok(if path.contains("/_bulk") { reply_to_each("index", 1, 200) } else { Action::Forward })
         };
         let spec = format!("from a.csv\nto es://proxy/lost\nid id\n{options}");
-        with_proxy(server, &workspace, decide, || workspace.run(&spec))?.expect(79, expected)?;
+        with_proxy(server, &workspace, decide, || workspace.run(&spec))?.expect(exit::REJECTED, expected)?;
     }
     ensure!(server.sum("lost", "n")? == 1.0 && server.indexes("lost")? == 1);
     Ok(())
@@ -188,10 +189,10 @@ pub(super) fn credentials_and_certificate_are_checked(server: &SearchServer) -> 
     let workspace = Workspace::new()?;
     workspace.write("a.csv", "n\n1\n")?;
     workspace.connect("search", &server.connection("wrong-password"))?;
-    let run = workspace.run("from a.csv\nto es://search/denied\n")?.expect(77, "401")?;
+    let run = workspace.run("from a.csv\nto es://search/denied\n")?.expect(exit::ACCESS_DENIED, "401")?;
     ensure!(!run.stderr.contains("wrong-password"));
     workspace.connect("search", &format!("kind=es\nendpoint={}\n\n", server.url))?;
     let run = workspace.run("from a.csv\nto es://search/denied\n")?;
-    ensure!(run.code != 0 && run.stderr.contains("certificate"), "{run:?}");
+    ensure!(run.code != exit::OK && run.stderr.contains("certificate"), "{run:?}");
     Ok(())
 }

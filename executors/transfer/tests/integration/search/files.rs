@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::server::SearchServer;
-use crate::support::{Run, Workspace, stdout_of};
+use crate::support::{Run, Workspace, exit, stdout_of};
 
 /// Runs a spec as a task of the given run.
 fn run_as(workspace: &Workspace, run: &str, spec: &str) -> Result<Run> {
@@ -18,13 +18,13 @@ pub(super) fn identical_rows_stay_apart(server: &SearchServer) -> Result<()> {
     workspace.write("sales.csv", format!("day,item,n\n{}", "2026-01-01,tea,1\n".repeat(3)))?;
     for _ in 0..2 {
         let run = workspace.run("from sales.csv\nto es://search/sales\nverify read_back\n")?;
-        run.expect(0, "and read back")?.expect_output("rows", 3)?;
+        run.expect(exit::OK, "and read back")?.expect_output("rows", 3)?;
         ensure!(server.count("sales", "item:tea")? == 3 && server.indexes("sales")? == 1);
     }
-    workspace.run("from sales.csv\nto es://search/sales\nrows merge\n")?.expect(64, "set `id`")?;
+    workspace.run("from sales.csv\nto es://search/sales\nrows merge\n")?.expect(exit::INVALID, "set `id`")?;
     workspace
         .run("from sales.csv\nto es://search/sales\nrows merge\nid day\n")?
-        .expect(64, "loaded with no key")?;
+        .expect(exit::INVALID, "loaded with no key")?;
     Ok(())
 }
 
@@ -38,12 +38,14 @@ pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
     workspace.write("b.ndjson", line)?;
     let spec = "to es://search/prices\nid id\nverify read_back\n";
     let csv = format!("from in/\n{spec}types at=date\n");
-    workspace.run(&format!("{csv}exact true\n"))?.expect(79, "`at`: an empty string became null")?;
+    workspace
+        .run(&format!("{csv}exact true\n"))?
+        .expect(exit::REJECTED, "`at`: an empty string became null")?;
     ensure!(server.indexes("prices")? == 0);
     workspace.run(&csv)?.expect_output("rows", 2501)?.expect_output("altered", 1)?;
     workspace
         .run(&format!("from b.ndjson\n{spec}rows merge\n"))?
-        .expect(0, "`odd`: stored, but not searchable")?;
+        .expect(exit::OK, "`odd`: stored, but not searchable")?;
     server.expect_types("prices", &[("id", "long"), ("price", "double"), ("zip", "text"), ("at", "date")])?;
     ensure!(server.sum("prices", "price")? == 25_000.75 && server.sum("prices", "size.w")? == 2.5);
     ensure!(
@@ -57,7 +59,7 @@ pub(super) fn other_delimiter_is_detected(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
     workspace.write("items.csv", "id;item\n1;tea\n")?;
     let spec = "from items.csv\nto es://search/items\nid id\n";
-    workspace.run(spec)?.expect(0, "1 row")?;
+    workspace.run(spec)?.expect(exit::OK, "1 row")?;
     ensure!(server.source("items", "1")? == r#"{"id":1,"item":"tea"}"#);
     Ok(())
 }
@@ -68,7 +70,7 @@ pub(super) fn duplicate_ids_are_rejected(server: &SearchServer) -> Result<()> {
     let spec = "from a.csv\nto es://search/twins\nid id\nrows merge\n";
     workspace
         .run(&format!("{spec}bad_rows 2\n"))?
-        .expect(79, "line 4: an earlier row has the same document ID `1`")?;
+        .expect(exit::REJECTED, "line 4: an earlier row has the same document ID `1`")?;
     ensure!(server.count("twins", "*")? == 0);
     let run = workspace.run(&format!("{spec}bad_rows 3\n"))?;
     run.expect_output("rows", 2)?.expect_output("bad", 3)?.expect_output("skipped", 3)?;
@@ -100,7 +102,7 @@ pub(super) fn existing_mapping_never_changes_values_silently(server: &SearchServ
     ];
     workspace.write("a.ndjson", lines.join("\n"))?;
     let spec = "from a.ndjson\nto es://search/lossy\nid id\nrows merge\n";
-    workspace.run(spec)?.expect(79, "the `long` field `n` cannot hold 10.5")?;
+    workspace.run(spec)?.expect(exit::REJECTED, "the `long` field `n` cannot hold 10.5")?;
     ensure!(server.count("lossy", "*")? == 0);
     let run = workspace
         .run(&format!("{spec}bad_rows 3\n"))?
@@ -112,7 +114,7 @@ pub(super) fn existing_mapping_never_changes_values_silently(server: &SearchServ
     ensure!(server.count("lossy", "*")? == 1 && server.sum("lossy", "n")? == 7.0);
     workspace
         .run("from a.ndjson\nto es://search/lossy\nid id\ntypes n=double\nbad_rows 2\n")?
-        .expect(0, "")?;
+        .expect(exit::OK, "")?;
     ensure!(server.sum("lossy", "n")? == 17.5);
     Ok(())
 }
@@ -127,7 +129,7 @@ pub(super) fn replace_keeps_settings_mappings_and_aliases(server: &SearchServer)
     let workspace = server.workspace()?;
     for (rows, score) in [("1,Ann,1\n2,Bo,2\n", "long"), ("1,Ann,1.5\n", "double")] {
         workspace.write("a.csv", format!("id,name,score\n{rows}"))?;
-        workspace.run("from a.csv\nto es://search/people\nid id\n")?.expect(0, "complete")?;
+        workspace.run("from a.csv\nto es://search/people\nid id\n")?.expect(exit::OK, "complete")?;
         server.expect_types("people", &[("score", score)])?;
         ensure!(
             server.count("people", "*")? == rows.lines().count() as u64 && server.count("anns", "*")? == 1
@@ -141,7 +143,7 @@ pub(super) fn replace_keeps_settings_mappings_and_aliases(server: &SearchServer)
 
     // An index that someone else has put behind the alias is not deleted.
     server.put("/crew-v1", &json!({ "aliases": { "crew": {} } }))?;
-    workspace.run("from a.csv\nto es://search/crew\n")?.expect(0, "complete")?;
+    workspace.run("from a.csv\nto es://search/crew\n")?.expect(exit::OK, "complete")?;
     ensure!(server.count("crew", "*")? == 1 && server.definition("crew-v1")?["aliases"] == json!({}));
     Ok(())
 }
@@ -157,7 +159,7 @@ pub(super) fn replace_applies_templates(server: &SearchServer) -> Result<()> {
             &json!({ "index_patterns": [pattern], "template": template }),
         )?;
         for _ in 0..2 {
-            workspace.run(&format!("from a.csv\nto es://search/{name}\n"))?.expect(0, "complete")?;
+            workspace.run(&format!("from a.csv\nto es://search/{name}\n"))?.expect(exit::OK, "complete")?;
             server.expect_types(name, &[("code", "keyword")])?;
             ensure!(server.count(&alias, "*")? == 1);
         }
@@ -169,13 +171,13 @@ pub(super) fn replace_refuses_an_empty_source(server: &SearchServer) -> Result<(
     let workspace = server.workspace()?;
     let spec = "from a.csv\nto es://search/stock\nid id\nbad_rows 1\n";
     workspace.write("a.csv", "id,n\n1,1\n")?;
-    workspace.run(spec)?.expect(0, "complete")?;
+    workspace.run(spec)?.expect(exit::OK, "complete")?;
     for text in ["", "id,n\n,1\n", "id,n\n"] {
         workspace.write("a.csv", text)?;
-        workspace.run(spec)?.expect(79, "allow_empty")?;
+        workspace.run(spec)?.expect(exit::REJECTED, "allow_empty")?;
         ensure!(server.count("stock", "*")? == 1 && server.indexes("stock")? == 1);
     }
-    workspace.run(&format!("{spec}allow_empty true\n"))?.expect(0, "0 rows")?;
+    workspace.run(&format!("{spec}allow_empty true\n"))?.expect(exit::OK, "0 rows")?;
     ensure!(server.count("stock", "*")? == 0);
     Ok(())
 }
@@ -190,8 +192,8 @@ pub(super) fn transforms_apply_to_json(server: &SearchServer) -> Result<()> {
     )?;
     let spec = "from a.ndjson\nto es://search/masked\nid _id\nmask_key key\ndrop pin\nrename tags=labels\nadd day=2026-01-31\n\
                 lookup regions.csv\nby region\ntake country\n";
-    workspace.run(&format!("{spec}mask email\n"))?.expect(64, "`email`")?;
-    workspace.run(&format!("{spec}mask mail\n"))?.expect(0, "2 rows")?;
+    workspace.run(&format!("{spec}mask email\n"))?.expect(exit::INVALID, "`email`")?;
+    workspace.run(&format!("{spec}mask mail\n"))?.expect(exit::OK, "2 rows")?;
     let [first, second] = ["1", "2"].map(|id| server.get(&format!("/masked/_source/{id}")));
     let first = first?;
     let second = second?;
@@ -203,7 +205,9 @@ pub(super) fn transforms_apply_to_json(server: &SearchServer) -> Result<()> {
     ensure!(second["mail"].as_str().is_some_and(|mail| !mail.contains('@')), "{second}");
 
     workspace.write("a.ndjson", "{\"user.pin\":1}\n{\"user\":{\"pin\":2}}\n")?;
-    workspace.run("from a.ndjson\nto es://search/masked\ndrop user.pin\n")?.expect(64, "only top-level")?;
+    workspace
+        .run("from a.ndjson\nto es://search/masked\ndrop user.pin\n")?
+        .expect(exit::INVALID, "only top-level")?;
     Ok(())
 }
 
@@ -211,17 +215,17 @@ pub(super) fn append_adds_rows_once_per_run(server: &SearchServer) -> Result<()>
     let workspace = server.workspace()?;
     let spec = "from a.csv\nto es://search/visits\nrows append\n";
     workspace.write("a.csv", "page\nhome\nhome\n")?;
-    run_as(&workspace, "1", spec)?.expect(0, "2 rows")?;
-    run_as(&workspace, "2", spec)?.expect(0, "2 rows")?;
-    run_as(&workspace, "1", spec)?.expect(0, "already appended")?;
-    workspace.run(spec)?.expect(0, "2 rows")?;
+    run_as(&workspace, "1", spec)?.expect(exit::OK, "2 rows")?;
+    run_as(&workspace, "2", spec)?.expect(exit::OK, "2 rows")?;
+    run_as(&workspace, "1", spec)?.expect(exit::OK, "already appended")?;
+    workspace.run(spec)?.expect(exit::OK, "2 rows")?;
     ensure!(server.count("visits", "*")? == 6);
 
     let keyed = "from a.csv\nto es://search/orders\nrows append\nid id\n";
     workspace.write("a.csv", "id,n\n1,1\n")?;
-    workspace.run(keyed)?.expect(0, "1 row")?;
+    workspace.run(keyed)?.expect(exit::OK, "1 row")?;
     workspace.write("a.csv", "id,n\n1,2\n")?;
-    workspace.run(keyed)?.expect(79, "a different document with the ID `1` exists")?;
+    workspace.run(keyed)?.expect(exit::REJECTED, "a different document with the ID `1` exists")?;
     ensure!(server.sum("orders", "n")? == 1.0);
     Ok(())
 }
@@ -232,18 +236,18 @@ pub(super) fn data_stream_has_no_duplicates_after_a_rollover(server: &SearchServ
     let rows = "at,n\n2026-01-31T02:00:00.000001Z,1\n2026-01-31T02:00:00.000001Z,1\n";
     // The first attempt fails after the valid rows, because only the server can tell that one has no time.
     workspace.write("a.csv", format!("{rows},0.5\n"))?;
-    run_as(&workspace, "1", spec)?.expect(79, "timestamp")?;
+    run_as(&workspace, "1", spec)?.expect(exit::REJECTED, "timestamp")?;
     server.call("POST", "/events/_rollover", &Value::Null)?;
     workspace.write("a.csv", format!("{rows}2026-02-01T00:00:00Z,0.5\n"))?;
-    run_as(&workspace, "1", &format!("{spec}verify read_back\nexact true\n"))?.expect(0, "3 rows")?;
+    run_as(&workspace, "1", &format!("{spec}verify read_back\nexact true\n"))?.expect(exit::OK, "3 rows")?;
     server.call("POST", "/events/_rollover", &Value::Null)?;
-    run_as(&workspace, "1", spec)?.expect(0, "already appended")?;
+    run_as(&workspace, "1", spec)?.expect(exit::OK, "already appended")?;
     ensure!(server.count("events", "*")? == 3 && server.sum("events", "n")? == 2.5);
     ensure!(server.get("/_resolve/index/events")?["data_streams"][0]["name"] == "events");
-    workspace.run("from a.csv\nto es://search/events\n")?.expect(64, "it is a data stream")?;
+    workspace.run("from a.csv\nto es://search/events\n")?.expect(exit::INVALID, "it is a data stream")?;
     workspace
         .run("from a.csv\nto es://search/events\nrows append\ndata_stream true\n")?
-        .expect(64, "`@timestamp`")?;
+        .expect(exit::INVALID, "`@timestamp`")?;
     Ok(())
 }
 
@@ -254,7 +258,7 @@ pub(super) fn ambiguous_destinations_are_refused(server: &SearchServer) -> Resul
     let workspace = server.workspace()?;
     workspace.write("a.csv", "n\n1\n")?;
     for name in ["years", "view", "year-*", "year-1,year-2", "_all", ""] {
-        workspace.run(&format!("from a.csv\nto es://search/{name}\n"))?.expect(64, "index")?;
+        workspace.run(&format!("from a.csv\nto es://search/{name}\n"))?.expect(exit::INVALID, "index")?;
     }
     ensure!(server.indexes("year")? == 2);
     Ok(())

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::tables::Source;
 use super::{Case, run_cases};
 use crate::pages::write_site;
-use crate::support::wait_for;
+use crate::support::{exit, wait_for};
 use server::SolrServer;
 
 pub(crate) mod server;
@@ -43,7 +43,7 @@ fn fields_hold_all_values(server: &SolrServer) -> Result<()> {
         json!({ "id": "a,b &c", "price": 10.5, "at": "2026-01-31T02:00:00+02:00", "tags": ["b", "c"] });
     workspace.write("a.ndjson", format!("{first}\n{second}\n"))?;
     let spec = "from a.ndjson\nto solr://solr/shapes\ntypes tags=string\nexact true\nverify read_back\n";
-    workspace.run(spec)?.expect(0, "2 rows")?;
+    workspace.run(spec)?.expect(exit::OK, "2 rows")?;
     let expected = json!([
         { "id": "1", "price": 10.0, "user.name": "Ann Lee", "user.set": 1, "tags": ["a"] },
         { "id": "a,b &c", "price": 10.5, "at": "2026-01-31T00:00:00Z", "tags": ["b", "c"] },
@@ -52,10 +52,12 @@ fn fields_hold_all_values(server: &SolrServer) -> Result<()> {
     ensure!(
         server.count("shapes", "price:{10 TO 11}")? == 1 && server.count("shapes", "user.name:lee")? == 1
     );
-    workspace.run("from a.ndjson\nto solr://solr/shapes\ntypes price=plong\n")?.expect(64, "`pdouble`")?;
+    workspace
+        .run("from a.ndjson\nto solr://solr/shapes\ntypes price=plong\n")?
+        .expect(exit::INVALID, "`pdouble`")?;
     workspace
         .run("from a.ndjson\nto solr://solr/shapes\ntypes prize=plong\n")?
-        .expect(64, "no such field")?;
+        .expect(exit::INVALID, "no such field")?;
     Ok(())
 }
 
@@ -68,7 +70,7 @@ fn fields_follow_column_types(server: &SolrServer) -> Result<()> {
     )?;
     workspace
         .run("from pg://crm/t\nto solr://solr/columns\nexact true\nverify read_back\n")?
-        .expect(0, "1 row")?;
+        .expect(exit::OK, "1 row")?;
     let expected = json!([{
         "id": "7", "sku": 7, "price": 10.0, "zip": "123", "ok": true, "at": "2026-01-31T00:00:00Z",
         "data": "YWI=", "sizes": [1, 2], "extra.a": 1.5,
@@ -84,17 +86,17 @@ fn replace_deletes_and_merge_keeps_other_documents(server: &SolrServer) -> Resul
         workspace.write("a.csv", content)?;
         workspace.run(&format!("from a.csv\nto solr://solr/modes\n{options}"))
     };
-    load(&numbered(0..4500, 1), "")?.expect(0, "")?;
-    load(&numbered(4490..4510, 2), "rows merge\n")?.expect(0, "20 rows")?;
+    load(&numbered(0..4500, 1), "")?.expect(exit::OK, "")?;
+    load(&numbered(4490..4510, 2), "rows merge\n")?.expect(exit::OK, "20 rows")?;
     ensure!(server.count("modes", "version:1")? == 4490 && server.count("modes", "version:2")? == 20);
     server.post("/modes/update", &json!([{ "id": "uncommitted" }]))?;
-    load(&numbered(0..3, 3), "")?.expect(0, "3 rows")?;
+    load(&numbered(0..3, 3), "")?.expect(exit::OK, "3 rows")?;
     ensure!(server.count("modes", "*:*")? == 3 && server.count("modes", "version:3")? == 3);
-    load("id,version\n", "")?.expect(79, "allow_empty")?;
+    load("id,version\n", "")?.expect(exit::REJECTED, "allow_empty")?;
     ensure!(server.count("modes", "*:*")? == 3);
-    load("version\n4\n4\n", "")?.expect(0, "2 rows")?;
+    load("version\n4\n4\n", "")?.expect(exit::OK, "2 rows")?;
     ensure!(server.count("modes", "version:4")? == 2, "identical rows without a key stay apart");
-    load("id,version\n", "allow_empty true\n")?.expect(0, "")?;
+    load("id,version\n", "allow_empty true\n")?.expect(exit::OK, "")?;
     ensure!(server.count("modes", "*:*")? == 0);
     Ok(())
 }
@@ -111,17 +113,19 @@ fn values_never_change_silently(server: &SolrServer) -> Result<()> {
         (r#""first name":"Ann""#, "use `rename`"),
         (r#""_version_":-1"#, "reserved"),
     ] {
-        load(document, "")?.expect(79, message)?;
+        load(document, "")?.expect(exit::REJECTED, message)?;
     }
     let lossy =
         [r#""a_s":"""#, r#""ignored_a":1"#, r#""at":"2026-01-31T00:00:00.0001Z""#, r#""a":[{"b":1}]"#];
     for document in lossy {
-        load(document, "exact true\n")?.expect(79, "cannot make an exact copy")?;
+        load(document, "exact true\n")?.expect(exit::REJECTED, "cannot make an exact copy")?;
     }
     server.post("/values/update", &json!({ "commit": {} }))?;
     ensure!(server.count("values", "*:*")? == 0, "nothing is written before all rows are checked");
-    load(&lossy.join(","), "verify read_back\n")?.expect(0, "")?.expect_output("altered", lossy.len())?;
-    load(r#""trimmed":" a ""#, "verify read_back\n")?.expect(79, "the document `1` differs")?;
+    load(&lossy.join(","), "verify read_back\n")?
+        .expect(exit::OK, "")?
+        .expect_output("altered", lossy.len())?;
+    load(r#""trimmed":" a ""#, "verify read_back\n")?.expect(exit::REJECTED, "the document `1` differs")?;
     Ok(())
 }
 
@@ -134,8 +138,8 @@ fn rejected_batches_are_bisected(server: &SolrServer) -> Result<()> {
         (0..40).fold("id,a_s\n".to_owned(), |text, id| text + &format!("{id},{}\n", value(id))),
     )?;
     let spec = "from a.csv\nto solr://solr/bisected\nverify read_back\n";
-    workspace.run(spec)?.expect(79, "a.csv, line 9")?;
-    workspace.run(&format!("{spec}bad_rows 2\n"))?.expect(0, "38 rows")?.expect_output("bad", 2)?;
+    workspace.run(spec)?.expect(exit::REJECTED, "a.csv, line 9")?;
+    workspace.run(&format!("{spec}bad_rows 2\n"))?.expect(exit::OK, "38 rows")?.expect_output("bad", 2)?;
     ensure!(server.count("bisected", "*:*")? == 38 && server.count("bisected", "id:(7 27)")? == 0);
     ensure!(String::from_utf8(workspace.read("bad-rows.csv")?)?.contains("a.csv, line 29"));
     Ok(())
@@ -145,9 +149,9 @@ fn unique_key_is_never_overwritten(server: &SolrServer) -> Result<()> {
     let workspace = server.workspace(&["keys"])?;
     workspace.write("a.csv", "id,sku\n1,a\n1,b\n")?;
     let spec = "from a.csv\nto solr://solr/keys\n";
-    workspace.run(spec)?.expect(79, "the same document ID `1`")?;
-    workspace.run(&format!("{spec}id sku\n"))?.expect(79, "the collection's unique key")?;
-    workspace.run(&format!("{spec}id sku\nrename id=n_i\n"))?.expect(0, "2 rows")?;
+    workspace.run(spec)?.expect(exit::REJECTED, "the same document ID `1`")?;
+    workspace.run(&format!("{spec}id sku\n"))?.expect(exit::REJECTED, "the collection's unique key")?;
+    workspace.run(&format!("{spec}id sku\nrename id=n_i\n"))?.expect(exit::OK, "2 rows")?;
     let expected = json!([{ "id": "a", "n_i": 1, "sku": "a" }, { "id": "b", "n_i": 1, "sku": "b" }]);
     assert_eq!(server.documents("keys")?, expected);
     Ok(())
@@ -170,7 +174,7 @@ fn killed_loads_leave_nothing_missing_or_duplicated(server: &SolrServer) -> Resu
         started?;
     }
     workspace.write("a.csv", numbered(20..20 + ROWS, 20))?;
-    workspace.run(spec)?.expect(0, "")?;
+    workspace.run(spec)?.expect(exit::OK, "")?;
     ensure!(
         server.count("killed", "*:*")? == u64::from(ROWS)
             && server.count("killed", "version:20")? == u64::from(ROWS)
@@ -180,13 +184,15 @@ fn killed_loads_leave_nothing_missing_or_duplicated(server: &SolrServer) -> Resu
 
 fn errors_name_a_remedy(server: &SolrServer) -> Result<()> {
     let workspace = server.workspace(&["errors"])?;
-    workspace.test_connection("solr")?.expect(0, "")?;
+    workspace.test_connection("solr")?.expect(exit::OK, "")?;
     workspace.write("a.csv", "id,a\n1,2\n")?;
-    workspace.run("from a.csv\nto solr://solr/missing\n")?.expect(66, "solr create -c")?;
-    workspace.run("from a.csv\nto solr://solr/a/b\n")?.expect(64, "solr://CONNECTION/COLLECTION")?;
+    workspace.run("from a.csv\nto solr://solr/missing\n")?.expect(exit::NOT_FOUND, "solr create -c")?;
+    workspace
+        .run("from a.csv\nto solr://solr/a/b\n")?
+        .expect(exit::INVALID, "solr://CONNECTION/COLLECTION")?;
     workspace
         .run("from a.csv\nto solr://solr/errors\ntypes a=nothing\n")?
-        .expect(64, "'nothing' not found")?;
+        .expect(exit::INVALID, "'nothing' not found")?;
     Ok(())
 }
 
@@ -201,13 +207,16 @@ fn pages_are_joined_and_searchable(server: &SolrServer) -> Result<()> {
     let steps = "lookup authors.csv\nby path\ntake author\nrename path=url\n";
     workspace
         .run(&format!("{spec}to solr://solr/pages\n{steps}"))?
-        .expect(0, "2 rows")?
+        .expect(exit::OK, "2 rows")?
         .expect_output("bad", 1)?;
     ensure!(server.count("pages", r#"+id:"news/ferry.html" +text:harbor +author:ann +language:en"#)? == 1);
     ensure!(
         server.count("pages", "title:café")? == 1 && server.count("pages", "text:(homepage imprint)")? == 0
     );
-    workspace.run(&format!("{spec}to pg://crm/pages\n"))?.expect(0, "2 rows")?.expect_output("bad", 1)?;
+    workspace
+        .run(&format!("{spec}to pg://crm/pages\n"))?
+        .expect(exit::OK, "2 rows")?
+        .expect_output("bad", 1)?;
     ensure!(database.sql("SELECT title FROM pages WHERE language = 'fr'")?.contains("Café"));
     Ok(())
 }
@@ -215,31 +224,31 @@ fn pages_are_joined_and_searchable(server: &SolrServer) -> Result<()> {
 fn collections_are_read_completely(server: &SolrServer) -> Result<()> {
     let workspace = server.workspace(&["origin", "copy"])?;
     workspace.write("a.csv", numbered(0..2500, 1))?;
-    workspace.run("from a.csv\nto solr://solr/origin\n")?.expect(0, "")?;
-    workspace.run("from solr://solr/origin\nto solr://solr/copy\nexact true\n")?.expect(0, "")?;
+    workspace.run("from a.csv\nto solr://solr/origin\n")?.expect(exit::OK, "")?;
+    workspace.run("from solr://solr/origin\nto solr://solr/copy\nexact true\n")?.expect(exit::OK, "")?;
     ensure!(
         server.count("copy", "version:1")? == 2500
             && server.documents("copy")? == server.documents("origin")?
     );
 
     let nothing = "from solr://solr/origin\nto solr://solr/copy\nquery version:2\nexact true\n";
-    workspace.run(&format!("{nothing}rows merge\n"))?.expect(0, "0 rows")?;
-    workspace.run(nothing)?.expect(79, "allow_empty")?;
+    workspace.run(&format!("{nothing}rows merge\n"))?.expect(exit::OK, "0 rows")?;
+    workspace.run(nothing)?.expect(exit::REJECTED, "allow_empty")?;
 
     let spec = "from solr://solr/origin\nto out.ndjson\n";
-    workspace.run(&format!("{spec}query id:42\n"))?.expect(0, "1 row")?;
+    workspace.run(&format!("{spec}query id:42\n"))?.expect(exit::OK, "1 row")?;
     ensure!(workspace.read("out.ndjson")? == b"{\"id\":\"42\",\"version\":1}\n");
-    workspace.run(&format!("{spec}query nothing:1\n"))?.expect(64, "undefined field")?;
+    workspace.run(&format!("{spec}query nothing:1\n"))?.expect(exit::INVALID, "undefined field")?;
     let unstored = json!({ "name": "body", "type": "text_general", "stored": false });
     server.post("/origin/schema", &json!({ "add-field": unstored }))?;
     workspace
         .run(&format!("{spec}exact true\n"))?
-        .expect(79, "`body` of solr://solr/origin is not stored")?;
+        .expect(exit::REJECTED, "`body` of solr://solr/origin is not stored")?;
 
     // Together, these documents exceed the size of a page.
     let large = format!("{}\n", json!({ "blob": "-".repeat(1 << 20) }));
     workspace.write("large.ndjson", large.repeat(34))?;
-    workspace.run("from large.ndjson\nto solr://solr/copy\n")?.expect(0, "34 rows")?;
-    workspace.run("from solr://solr/copy\nto out.ndjson\n")?.expect(0, "34 rows")?;
+    workspace.run("from large.ndjson\nto solr://solr/copy\n")?.expect(exit::OK, "34 rows")?;
+    workspace.run("from solr://solr/copy\nto out.ndjson\n")?.expect(exit::OK, "34 rows")?;
     Ok(())
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::server::SearchServer;
 use crate::databases::servers::start_postgres;
-use crate::support::{Server, Workspace, stdout_of, wait_for};
+use crate::support::{Server, Workspace, exit, stdout_of, wait_for};
 
 pub(super) struct Postgres {
     psql: PathBuf,
@@ -52,7 +52,7 @@ pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> 
                '\x00ff', '{1,2}', E'{"a":\n1.5}', NULL), (2, 1, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL)"#,
     )?;
     let spec = "from pg://crm/goods\nto es://search/goods\nverify read_back\n";
-    workspace.run(&format!("{spec}exact true\n"))?.expect(0, "2 rows")?;
+    workspace.run(&format!("{spec}exact true\n"))?.expect(exit::OK, "2 rows")?;
     server.expect_types(
         "goods",
         &[("id", "long"), ("price", "double"), ("code", "text"), ("sold", "boolean")],
@@ -68,15 +68,15 @@ pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> 
 
     workspace.write("ids.csv", "id\n9007199254740993\n")?;
     let lookup = "lookup pg://crm/goods\nby id\ntake sold\ntake tags\n";
-    workspace.run(&format!("from ids.csv\nto es://search/joined\n{lookup}"))?.expect(0, "")?;
+    workspace.run(&format!("from ids.csv\nto es://search/joined\n{lookup}"))?.expect(exit::OK, "")?;
     server.expect_types("joined", &[("sold", "boolean"), ("tags", "long")])?;
 
     database.sql("UPDATE goods SET price = 0.5 WHERE id = 2")?;
-    workspace.run(&format!("{spec}rows merge\n"))?.expect(0, "2 rows")?;
+    workspace.run(&format!("{spec}rows merge\n"))?.expect(exit::OK, "2 rows")?;
     ensure!(server.count("goods", "*")? == 2 && server.sum("goods", "price")? == 10.5);
 
     database.sql("DELETE FROM goods WHERE id = 2; INSERT INTO goods (id, price) VALUES (3, 'NaN'), (4, 0.12345678901234567890123)")?;
-    workspace.run(spec)?.expect(79, "`price` cannot hold \"NaN\"")?;
+    workspace.run(spec)?.expect(exit::REJECTED, "`price` cannot hold \"NaN\"")?;
     ensure!(server.count("goods", "id:2")? == 1 && server.indexes("goods")? == 1);
     workspace.run(&format!("{spec}bad_rows 1\n"))?.expect_output("rows", 2)?.expect_output("altered", 1)?;
     ensure!(
@@ -95,13 +95,13 @@ pub(super) fn composite_keys_stay_distinct(server: &SearchServer) -> Result<()> 
     for rows in ["replace", "merge"] {
         workspace
             .run(&format!("from pg://crm/pairs\nto es://search/pairs\nrows {rows}\n"))?
-            .expect(0, "6 rows")?;
+            .expect(exit::OK, "6 rows")?;
         ensure!(server.count("pairs", "*")? == 6);
     }
     ensure!(server.get("/pairs/_source/%5B%22x%22%2C%22y%2Cz%22%5D")? == json!({ "a": "x", "b": "y,z" }));
     workspace
         .run("from pg://crm/pairs\nto es://search/pairs\nid a\n")?
-        .expect(79, "the same document ID `x`")?;
+        .expect(exit::REJECTED, "the same document ID `x`")?;
     Ok(())
 }
 

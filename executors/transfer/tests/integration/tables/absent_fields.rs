@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{Case, Servers, run_cases};
-use crate::support::Run;
+use crate::support::{Run, exit};
 
 const WITH_MAIL: &str = r#"{"id":1,"name":"Ann","mail":"ann@x"}"#;
 const WITHOUT_MAIL: &str = r#"{"id":1,"name":"Anna"}"#;
@@ -40,7 +40,7 @@ impl Users<'_> {
         servers.copy(
             &format!("{file} -> {scheme}://{connection}/{table}"),
             &format!("rows merge; {options}"),
-            0,
+            exit::OK,
             "",
         )
     }
@@ -84,9 +84,9 @@ fn field_of_an_earlier_load_becomes_null(servers: &Servers) -> Result<()> {
         users.expect("name, mail", "Anna|NULL;NULL|NULL")?;
     }
     let route = "users.ndjson -> pg://b/erased";
-    servers.copy(route, "rows merge; only verify", 0, "verified")?;
+    servers.copy(route, "rows merge; only verify", exit::OK, "verified")?;
     servers.sql("b", "UPDATE erased SET mail = 'stale@x'")?;
-    servers.copy(route, "rows merge; only verify", 79, "").map(drop)
+    servers.copy(route, "rows merge; only verify", exit::REJECTED, "").map(drop)
 }
 
 fn digits_in_a_path_do_not_make_another_source(servers: &Servers) -> Result<()> {
@@ -121,7 +121,7 @@ fn unwritten_column_keeps_its_value_and_default(servers: &Servers) -> Result<()>
 fn another_source_leaves_the_column_and_warns(servers: &Servers) -> Result<()> {
     for users in create_users(servers, "combined")? {
         users.merge("users.ndjson", WITH_MAIL, "")?;
-        let run = users.merge("names.ndjson", WITHOUT_MAIL, "")?.expect(0, "keeps its values")?;
+        let run = users.merge("names.ndjson", WITHOUT_MAIL, "")?.expect(exit::OK, "keeps its values")?;
         ensure!(run.stderr.contains("mail") && !run.stderr.contains("created_at"), "{run:?}");
         users.expect("name, mail", "Anna|ann@x")?;
     }
@@ -144,14 +144,16 @@ fn transformations_accept_an_absent_field(servers: &Servers) -> Result<()> {
     }
     // A misspelled name would leave the addresses unmasked.
     servers.write("users.ndjson", WITH_MAIL)?;
-    servers.copy("users.ndjson -> pg://b/masked", "rows merge; mask mial; mask_key key", 64, "mial").map(drop)
+    servers
+        .copy("users.ndjson -> pg://b/masked", "rows merge; mask mial; mask_key key", exit::INVALID, "mial")
+        .map(drop)
 }
 
 fn strings_stay_strings_in_a_json_column(servers: &Servers) -> Result<()> {
     for zip in ["10117", r#""10117""#, r#""SW1A""#, r#""true""#] {
         servers
             .write("zips.ndjson", &format!("{{\"id\":1,\"zip\":\"10115\"}}\n{{\"id\":2,\"zip\":{zip}}}\n"))?;
-        servers.copy("zips.ndjson -> pg://b/zips", "verify read_back", 0, "")?;
+        servers.copy("zips.ndjson -> pg://b/zips", "verify read_back", exit::OK, "")?;
         servers.expect("b", "SELECT zip FROM zips ORDER BY id", &format!("\"10115\";{zip}"))?;
     }
     Ok(())
@@ -180,7 +182,7 @@ fn required_column_has_a_remedy(servers: &Servers) -> Result<()> {
         servers.copy(
             &format!("users.ndjson -> {scheme}://{connection}/required"),
             "rows merge",
-            79,
+            exit::REJECTED,
             "in `drop`",
         )?;
         users.merge("users.ndjson", r#"{"id":2}"#, "drop mail")?;

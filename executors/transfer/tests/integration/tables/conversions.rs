@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::{Case, Servers, run_cases};
-use crate::support::stdout_of;
+use crate::support::{exit, stdout_of};
 
 pub(super) const CASES: &[Case] = &[
     widened_source_column_needs_a_cast,
@@ -30,17 +30,17 @@ fn widened_source_column_needs_a_cast(servers: &Servers) -> Result<()> {
     let route = "pg://a/p -> pg://b/p";
     servers
         .sql("a", "CREATE TABLE p (id int PRIMARY KEY, rate numeric(8,2)); INSERT INTO p VALUES (1, 1.5)")?;
-    servers.copy(route, "", 0, "1 rows")?;
+    servers.copy(route, "", exit::OK, "1 rows")?;
     servers.sql("a", "ALTER TABLE p ALTER rate TYPE numeric(12,6); INSERT INTO p VALUES (2, 0.004321)")?;
-    servers.copy(route, "verify read_back", 79, "`rate` from numeric(12,6) to numeric(8,2)")?;
-    servers.copy(route, "cast rate=round; exact true", 79, "cannot make an exact copy")?;
-    servers.copy(route, "cast rat=round", 64, "cannot cast column `rat`")?;
-    servers.copy(route, "cast rate=strip_nul", 64, "does not apply")?;
+    servers.copy(route, "verify read_back", exit::REJECTED, "`rate` from numeric(12,6) to numeric(8,2)")?;
+    servers.copy(route, "cast rate=round; exact true", exit::REJECTED, "cannot make an exact copy")?;
+    servers.copy(route, "cast rat=round", exit::INVALID, "cannot cast column `rat`")?;
+    servers.copy(route, "cast rate=strip_nul", exit::INVALID, "does not apply")?;
     servers.expect("b", "TABLE p", "1|1.50")?;
-    servers.copy(route, "bad_rows 1; verify read_back", 0, "1 skipped")?;
+    servers.copy(route, "bad_rows 1; verify read_back", exit::OK, "1 skipped")?;
     ensure!(servers.read("bad-rows.csv")?.contains("2,0.004321,"));
     servers
-        .copy(route, "cast rate=round; verify read_back", 0, "and read back")?
+        .copy(route, "cast rate=round; verify read_back", exit::OK, "and read back")?
         .expect_output("altered", 1)?;
     servers.expect("b", "TABLE p ORDER BY id", "1|1.50;2|0.00")
 }
@@ -64,8 +64,13 @@ fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
             servers.sql(connection, &format!("DROP TABLE IF EXISTS n; CREATE TABLE n (v {sql_type})"))?;
             let route = format!("pg://a -> {to}");
             let query = format!("query SELECT {value} AS v");
-            servers.copy(&route, &query, 79, "cannot convert column `v`")?;
-            servers.copy(&route, &format!("{query}; cast v={cast}; verify read_back"), 0, "1 altered")?;
+            servers.copy(&route, &query, exit::REJECTED, "cannot convert column `v`")?;
+            servers.copy(
+                &route,
+                &format!("{query}; cast v={cast}; verify read_back"),
+                exit::OK,
+                "1 altered",
+            )?;
             servers.expect(connection, "SELECT v FROM n", stored)?;
         }
     }
@@ -77,7 +82,7 @@ fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
         servers.copy(
             "pg://a -> pg://b/native",
             &format!("query SELECT {value} AS v; types v={sql_type}"),
-            79,
+            exit::REJECTED,
             error,
         )?;
     }
@@ -91,15 +96,15 @@ fn ambiguous_dates_need_a_format(servers: &Servers) -> Result<()> {
     {
         let route = format!("days.csv -> {to}");
         let options = format!("types at={sql_type}");
-        servers.copy(&route, &options, 79, "format=FORMAT")?;
+        servers.copy(&route, &options, exit::REJECTED, "format=FORMAT")?;
         servers.copy(
             &route,
             &format!("{options}; cast at=format=%d/%m/%Y; verify read_back"),
-            0,
+            exit::OK,
             "1 rows",
         )?;
         let short = format!("query SELECT '03/04/26' AS at; {options}; cast at=format=%d/%m/%Y");
-        servers.copy(&format!("pg://a -> {to}"), &short, 79, "does not match the `format`")?;
+        servers.copy(&format!("pg://a -> {to}"), &short, exit::REJECTED, "does not match the `format`")?;
         servers.expect(connection, "SELECT at FROM days", "2026-04-03 00:00:00")?;
     }
     Ok(())
@@ -112,18 +117,23 @@ fn bits_and_bytes_are_not_reinterpreted(servers: &Servers) -> Result<()> {
         servers.copy(
             &format!("{from} -> mysql://shop/bits"),
             &format!("verify read_back; {query}"),
-            0,
+            exit::OK,
             "1 rows",
         )?;
         servers.expect("shop", "SELECT v + 0 FROM bits", "5")?;
     }
     let route = "mysql://shop/bits -> pg://b/bits";
-    servers.copy(route, "types v=varbit; types raw=text; verify read_back", 0, "1 rows")?;
+    servers.copy(route, "types v=varbit; types raw=text; verify read_back", exit::OK, "1 rows")?;
     servers.expect("b", "TABLE bits", "00000101|hello")?;
     servers.sql("shop", "UPDATE bits SET raw = X'ff'")?;
-    servers.copy(route, "", 79, "is not text in UTF-8")?;
+    servers.copy(route, "", exit::REJECTED, "is not text in UTF-8")?;
     servers
-        .copy("pg://a -> mysql://shop/bits", "query SELECT B'101' AS v", 79, "another number of bits")
+        .copy(
+            "pg://a -> mysql://shop/bits",
+            "query SELECT B'101' AS v",
+            exit::REJECTED,
+            "another number of bits",
+        )
         .map(drop)
 }
 
@@ -149,7 +159,7 @@ fn postgres_does_not_guess_or_round_its_own_types(servers: &Servers) -> Result<(
         ("101", "varbit", Err("is not a bit string")),
     ] {
         servers.sql("b", &format!("DROP TABLE IF EXISTS own; CREATE TABLE own (v {sql_type})"))?;
-        let (code, text) = outcome.map_or_else(|error| (79, error), |_| (0, "1 rows"));
+        let (code, text) = outcome.map_or_else(|error| (exit::REJECTED, error), |_| (exit::OK, "1 rows"));
         servers.copy("pg://a -> pg://b/own", &format!("query SELECT {value} AS v"), code, text)?;
         servers.expect("b", "TABLE own", outcome.unwrap_or_default())?;
     }
@@ -170,11 +180,11 @@ fn mariadb_values_have_rules(servers: &Servers) -> Result<()> {
         ("`level`", "types level=smallint"),
         ("NUL character", "cast note=strip_nul"),
     ] {
-        servers.copy(route, &options, 79, error)?;
+        servers.copy(route, &options, exit::REJECTED, error)?;
         options = format!("{options}; {remedy}");
     }
-    servers.copy(route, &options, 0, "3 altered")?;
-    servers.copy(route, "types level=text", 64, "has it as smallint")?;
+    servers.copy(route, &options, exit::OK, "3 altered")?;
+    servers.copy(route, "types level=text", exit::INVALID, "has it as smallint")?;
     servers.expect("b", "TABLE odd", "NULL|t|2|ab")
 }
 
@@ -185,9 +195,9 @@ fn postgres_types_have_default_mappings(servers: &Servers) -> Result<()> {
          CREATE TABLE kinds (k text PRIMARY KEY, c char(3), n numeric, e mood, d price, l int[], i inet, v interval, m mood[]); \
          INSERT INTO kinds VALUES ('k', 'DE', 1.25, 'ok', 3.5, '{1,NULL}', '10.0.0.0/8', '1 day', '{ok}')",
     )?;
-    servers.copy("pg://a/kinds -> pg://b/kinds", "verify read_back", 0, "and read back")?;
+    servers.copy("pg://a/kinds -> pg://b/kinds", "verify read_back", exit::OK, "and read back")?;
     servers.expect("b", "TABLE kinds", "k|DE |1.25|ok|3.50|{1,NULL}|10.0.0.0/8|1 day|{ok}")?;
-    servers.copy("pg://a/kinds -> mysql://shop/kinds", "verify read_back", 0, "and read back")?;
+    servers.copy("pg://a/kinds -> mysql://shop/kinds", "verify read_back", exit::OK, "and read back")?;
     servers.expect(
         "shop",
         "SELECT k, c, n = 1.25, e, d, replace(l, ' ', ''), i, v, m FROM kinds",
@@ -200,7 +210,7 @@ fn postgres_types_have_default_mappings(servers: &Servers) -> Result<()> {
         "CREATE TABLE unparsed AS SELECT k, c, n, e, d, l, i, v FROM kinds WITH NO DATA; \
          ALTER TABLE unparsed ADD statement text DEFAULT current_query()",
     )?;
-    servers.copy("pg://a/kinds -> pg://b/unparsed", "verify read_back", 0, "and read back")?;
+    servers.copy("pg://a/kinds -> pg://b/unparsed", "verify read_back", exit::OK, "and read back")?;
     servers.expect("b", "SELECT e, d, statement LIKE '%binary%' FROM unparsed", "ok|3.50|t")
 }
 
@@ -210,10 +220,10 @@ fn new_columns_are_added_ignored_or_refused(servers: &Servers) -> Result<()> {
         [("b", "pg://a/grown -> pg://b/grown"), ("shop", "pg://a/grown -> mysql://shop/grown")]
     {
         servers.sql(connection, "CREATE TABLE grown (id int)")?;
-        servers.copy(route, "", 64, "no column `extra`")?;
-        servers.copy(route, "new_columns ignore", 0, "skipped column `extra`")?;
-        servers.copy(route, "only verify", 79, "no column `extra`")?;
-        servers.copy(route, "new_columns add", 0, "1 rows")?;
+        servers.copy(route, "", exit::INVALID, "no column `extra`")?;
+        servers.copy(route, "new_columns ignore", exit::OK, "skipped column `extra`")?;
+        servers.copy(route, "only verify", exit::REJECTED, "no column `extra`")?;
+        servers.copy(route, "new_columns add", exit::OK, "1 rows")?;
         servers.expect(connection, "SELECT * FROM grown", "1|x")?;
     }
     Ok(())
@@ -227,18 +237,18 @@ fn lookup_matches_like_a_join(servers: &Servers) -> Result<()> {
     )?;
     let route = "pg://a/visits -> pg://b/visits";
     let options = "lookup pg://a/countries; by cc; take country";
-    servers.copy(route, options, 0, "`cc` has no match")?.expect_output("altered", 1)?;
+    servers.copy(route, options, exit::OK, "`cc` has no match")?.expect_output("altered", 1)?;
     servers.expect("b", "SELECT country FROM visits ORDER BY cc", "Germany;NULL;NULL")?;
     servers.sql("a", "INSERT INTO countries VALUES ('DE', 'Denmark')")?;
-    servers.copy(route, options, 79, "the key `DE` has several rows").map(drop)
+    servers.copy(route, options, exit::REJECTED, "the key `DE` has several rows").map(drop)
 }
 
 fn mask_is_a_keyed_hash(servers: &Servers) -> Result<()> {
     let route = "pg://a -> pg://b/masked";
     let options = "query SELECT 'a@b' AS mail; mask mail";
-    servers.copy(route, options, 64, "`mask_key`")?;
+    servers.copy(route, options, exit::INVALID, "`mask_key`")?;
     servers.write("order/mask_key", "secret\n")?;
-    servers.copy(route, &format!("{options}; mask_key key"), 0, "1 rows")?;
+    servers.copy(route, &format!("{options}; mask_key key"), exit::OK, "1 rows")?;
     let script = "import hmac; print(hmac.new(b'secret', b'a@b', 'sha256').hexdigest()[:32])";
     servers.expect("b", "TABLE masked", stdout_of(Command::new("python3").args(["-c", script]))?.trim())
 }
@@ -247,21 +257,26 @@ fn verification_compares_values_between_databases(servers: &Servers) -> Result<(
     servers.sql("a", "CREATE TABLE v (id int PRIMARY KEY, x numeric, at timestamptz); INSERT INTO v VALUES (1, 1.5, now())")?;
     let route = "pg://a/v -> mysql://shop/v";
     let version =
-        servers.copy(route, "verify read_back", 0, "and read back")?.output("data_version").to_owned();
+        servers.copy(route, "verify read_back", exit::OK, "and read back")?.output("data_version").to_owned();
     let unchanged = format!("only verify; data_version {version}");
-    servers.copy(route, &unchanged, 0, "verified: 1 rows")?;
+    servers.copy(route, &unchanged, exit::OK, "verified: 1 rows")?;
     servers.sql("shop", "INSERT INTO v (id) VALUES (2)")?;
-    servers.copy(route, "only verify", 79, "1 are only in the destination")?;
-    servers.copy(route, "only verify; rows merge", 0, "verified: 1 rows")?;
+    servers.copy(route, "only verify", exit::REJECTED, "1 are only in the destination")?;
+    servers.copy(route, "only verify; rows merge", exit::OK, "verified: 1 rows")?;
     servers.sql("shop", "DELETE FROM v WHERE id = 2; UPDATE v SET x = 1.500001")?;
-    servers.copy(route, "only verify; rows merge", 79, "1 rows are missing or have other values")?;
-    servers.copy(route, &unchanged, 79, "changed since the transfer")?;
+    servers.copy(
+        route,
+        "only verify; rows merge",
+        exit::REJECTED,
+        "1 rows are missing or have other values",
+    )?;
+    servers.copy(route, &unchanged, exit::REJECTED, "changed since the transfer")?;
 
     // Reading back precedes the commit.
     servers.sql("shop", "CREATE TRIGGER bend BEFORE INSERT ON v FOR EACH ROW SET NEW.x = 0")?;
     servers.write("v.csv", "id,x\n5,1\n")?;
-    servers.copy("v.csv -> mysql://shop/v", "verify read_back", 79, "does not match")?;
-    servers.copy("v.csv -> mysql://shop/v", "only plan", 0, "1 rows would be read")?;
+    servers.copy("v.csv -> mysql://shop/v", "verify read_back", exit::REJECTED, "does not match")?;
+    servers.copy("v.csv -> mysql://shop/v", "only plan", exit::OK, "1 rows would be read")?;
     servers.expect("shop", "SELECT id FROM v", "1")?;
-    servers.copy("pg://a/v -> export.csv", "verify read_back", 0, "and read back").map(drop)
+    servers.copy("pg://a/v -> export.csv", "verify read_back", exit::OK, "and read back").map(drop)
 }

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::{Case, Servers, run_cases};
+use crate::support::exit;
 
 /// The scheme and the connection of each destination.
 const DATABASES: [(&str, &str); 2] = [("pg", "b"), ("mysql", "shop")];
@@ -28,7 +29,7 @@ fn unusable_names_are_replaced_alike_in_every_run(servers: &Servers) -> Result<(
     for (scheme, connection) in DATABASES {
         for file in ["first.csv", "second.csv"] {
             let route = format!("{file} -> {scheme}://{connection}/survey");
-            servers.copy(&route, "rows append; verify read_back", 0, "is named `score_2`")?;
+            servers.copy(&route, "rows append; verify read_back", exit::OK, "is named `score_2`")?;
         }
         servers.expect(
             connection,
@@ -48,7 +49,7 @@ fn numbers_in_any_notation_are_numbers(servers: &Servers) -> Result<()> {
     for (scheme, connection) in DATABASES {
         let route = format!("numbers.csv -> {scheme}://{connection}/numbers");
         servers
-            .copy(&route, "verify read_back", 0, "column `f` becomes text")?
+            .copy(&route, "verify read_back", exit::OK, "column `f` becomes text")?
             .expect_output("altered", 1)?;
 
         let query = "SELECT round(max(a) + max(b) + max(c) + max(d) + max(e)), count(c), max(f) FROM numbers";
@@ -61,7 +62,7 @@ fn column_in_another_case_keeps_its_type(servers: &Servers) -> Result<()> {
     servers.sql("shop", "CREATE TABLE spelled (Code json, Other json, Land text)")?;
     servers.write("land=NL/a.ndjson", r#"{"code":"123","old":"true"}"#)?;
 
-    servers.copy("land=NL/a.ndjson -> mysql://shop/spelled", "rename old=other; exact true", 0, "")?;
+    servers.copy("land=NL/a.ndjson -> mysql://shop/spelled", "rename old=other; exact true", exit::OK, "")?;
     servers.expect("shop", "SELECT * FROM spelled", r#""123"|"true"|NL"#)
 }
 
@@ -76,18 +77,20 @@ fn unused_json_column_does_not_get_its_default(servers: &Servers) -> Result<()> 
         servers.copy(&format!("pg://a -> docs/{file}"), &options, code, "")
     };
 
-    export("unused.ndjson", "1, 2", 0)?;
-    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "`doc` becomes NULL")?;
+    export("unused.ndjson", "1, 2", exit::OK)?;
+    servers.copy("docs/ -> pg://b/docs", "exact true", exit::OK, "`doc` becomes NULL")?;
     servers.expect("b", "TABLE docs ORDER BY id", "1|NULL|[];2|NULL|[]")?;
 
     servers.sql("b", "CREATE TABLE required_docs (id int, doc jsonb NOT NULL DEFAULT '{}')")?;
-    servers.copy("docs/ -> pg://b/required_docs", "exact true", 79, "in a NOT NULL column")?;
+    servers.copy("docs/ -> pg://b/required_docs", "exact true", exit::REJECTED, "in a NOT NULL column")?;
 
-    export("mixed.json", "2, 3", 0)?;
-    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "`doc` becomes JSON's null")?;
+    export("mixed.json", "2, 3", exit::OK)?;
+    servers.copy("docs/ -> pg://b/docs", "exact true", exit::OK, "`doc` becomes JSON's null")?;
     servers.expect("b", "SELECT doc FROM docs ORDER BY id", "NULL;NULL;NULL;null")?;
 
-    export("ambiguous.ndjson", "3", 79)?.expect(79, "cannot be told from NULL").map(drop)
+    export("ambiguous.ndjson", "3", exit::REJECTED)?
+        .expect(exit::REJECTED, "cannot be told from NULL")
+        .map(drop)
 }
 
 fn changes_to_documents_are_reported(servers: &Servers) -> Result<()> {
@@ -98,15 +101,15 @@ fn changes_to_documents_are_reported(servers: &Servers) -> Result<()> {
     let long = r#"{"amount": 12345678901234567.89}"#;
     let repeated = r#"{"a": 1, "a": 2}"#;
 
-    copy("[19.90, 1e3, 18446744073709551615]", "exact true; verify read_back", 0, "")?;
+    copy("[19.90, 1e3, 18446744073709551615]", "exact true; verify read_back", exit::OK, "")?;
     if !servers.is_mysql() {
-        copy(repeated, "exact true", 0, "")?;
-        copy(long, "exact true", 0, "")?;
+        copy(repeated, "exact true", exit::OK, "")?;
+        copy(long, "exact true", exit::OK, "")?;
         return servers.expect("shop", "SELECT doc FROM amounts", long);
     }
 
-    copy(repeated, "", 79, "several members with the same name")?;
-    copy(long, "exact true", 79, "altered column `doc`")?;
+    copy(repeated, "", exit::REJECTED, "several members with the same name")?;
+    copy(long, "exact true", exit::REJECTED, "altered column `doc`")?;
     servers.expect("shop", "SELECT json_length(doc) FROM amounts", "3")?;
-    copy(long, "verify read_back", 0, "altered column `doc`").map(drop)
+    copy(long, "verify read_back", exit::OK, "altered column `doc`").map(drop)
 }

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{Case, Servers, run_cases};
+use crate::support::exit;
 
 const READ_BACK: &str = "verify read_back";
 
@@ -34,7 +35,7 @@ fn every_format_matches_its_source(servers: &Servers) -> Result<()> {
         ("renamed.csv", "verify read_back; rename s=text; drop n; csv.encoding utf-16le"),
     ] {
         servers
-            .copy(&format!("pg://a/t -> {file}"), options, 0, "complete: 4 rows")?
+            .copy(&format!("pg://a/t -> {file}"), options, exit::OK, "complete: 4 rows")?
             .expect_output("rows", 4)?;
     }
     Ok(())
@@ -44,10 +45,10 @@ fn unusual_tables_match(servers: &Servers) -> Result<()> {
     servers
         .sql("shop", "SET sql_mode = ''; CREATE TABLE z (at datetime); INSERT INTO z VALUES (0), (NULL)")?;
     for file in ["u.csv", "u.ndjson", "u.json"] {
-        servers.copy(&format!("mysql://shop/z -> {file}"), READ_BACK, 0, "complete: 2 rows")?;
+        servers.copy(&format!("mysql://shop/z -> {file}"), READ_BACK, exit::OK, "complete: 2 rows")?;
         let options = format!("{READ_BACK}; query SELECT 1 AS \"a|b\" WHERE false");
         servers
-            .copy(&format!("pg://a -> {file}"), &options, 0, "complete: 0 rows")?
+            .copy(&format!("pg://a -> {file}"), &options, exit::OK, "complete: 0 rows")?
             .expect_output("skipped", 0)?;
     }
     Ok(())
@@ -59,7 +60,7 @@ fn other_values_are_not_published(servers: &Servers) -> Result<()> {
         servers.copy(
             &format!("pg://a -> {file}"),
             &options,
-            79,
+            exit::REJECTED,
             "1 rows are missing or have other values",
         )?;
         ensure!(servers.read(file).is_err(), "{file} was published");

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::{Case, Servers, run_cases, settings};
+use crate::support::exit;
 
 const INCREMENTAL: &str = "rows merge; newer_by at";
 
@@ -38,10 +39,10 @@ fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {
         )?;
         // Without the counts, only the watermark can find the new row.
         let options = format!("{INCREMENTAL}; verify none");
-        servers.copy(route, &options, 0, "complete: 4 rows")?;
+        servers.copy(route, &options, exit::OK, "complete: 4 rows")?;
         servers.sql(source, "INSERT INTO f VALUES (5, now())")?;
-        servers.copy(route, &options, 0, "complete: 4 rows")?;
-        servers.copy(route, &options, 0, "complete: 3 rows")?;
+        servers.copy(route, &options, exit::OK, "complete: 4 rows")?;
+        servers.copy(route, &options, exit::OK, "complete: 3 rows")?;
         servers.expect(destination, "SELECT count(*) FROM f_copy", "5")?;
     }
     Ok(())
@@ -52,7 +53,7 @@ fn outlier_does_not_stop_the_load(servers: &Servers) -> Result<()> {
         .sql("a", "CREATE TABLE o (id int PRIMARY KEY, at bigint); INSERT INTO o VALUES (1, 5), (2, 1e15)")?;
     for _load in 0..2 {
         servers.sql("a", "UPDATE o SET at = at + 1 WHERE id = 1")?;
-        servers.copy("pg://a/o -> pg://b/o", INCREMENTAL, 0, "complete")?;
+        servers.copy("pg://a/o -> pg://b/o", INCREMENTAL, exit::OK, "complete")?;
     }
     servers.expect("b", "SELECT min(at) FROM o", "7")
 }
@@ -69,20 +70,20 @@ fn late_rows_are_found(servers: &Servers) -> Result<()> {
             &format!("DROP TABLE IF EXISTS late; CREATE TABLE late (id int PRIMARY KEY, at {sql_type})"),
         )?;
         servers.sql("a", &format!("INSERT INTO late VALUES (1, {oldest}), (2, {newest})"))?;
-        servers.copy(route, INCREMENTAL, 0, "complete: 2 rows")?;
-        servers.copy(route, INCREMENTAL, 0, "complete: 1 rows")?;
+        servers.copy(route, INCREMENTAL, exit::OK, "complete: 2 rows")?;
+        servers.copy(route, INCREMENTAL, exit::OK, "complete: 1 rows")?;
         servers.sql("a", &format!("INSERT INTO late VALUES (3, {late})"))?;
-        servers.copy(route, &format!("{INCREMENTAL}; lookback {lookback}"), 0, "complete: 2 rows")?;
+        servers.copy(route, &format!("{INCREMENTAL}; lookback {lookback}"), exit::OK, "complete: 2 rows")?;
         // Beyond the lookback, the counts reveal the row.
         servers.sql("a", &format!("INSERT INTO late VALUES (4, {late})"))?;
-        servers.copy(route, INCREMENTAL, 0, "complete: 4 rows")?;
+        servers.copy(route, INCREMENTAL, exit::OK, "complete: 4 rows")?;
         // A late update is revealed only by reading back.
         servers.sql("a", &format!("UPDATE late SET at = {late} WHERE id = 1"))?;
-        servers.copy(route, &format!("{INCREMENTAL}; only verify"), 79, "1 rows are missing")?;
-        servers.copy(route, &format!("{INCREMENTAL}; verify read_back"), 0, "complete: 4 rows")?;
+        servers.copy(route, &format!("{INCREMENTAL}; only verify"), exit::REJECTED, "1 rows are missing")?;
+        servers.copy(route, &format!("{INCREMENTAL}; verify read_back"), exit::OK, "complete: 4 rows")?;
         servers.expect("b", "TABLE late ORDER BY id", &servers.sql("a", "TABLE late ORDER BY id")?)?;
     }
-    servers.copy(route, &format!("{INCREMENTAL}; lookback 1h"), 64, "must be a number").map(drop)
+    servers.copy(route, &format!("{INCREMENTAL}; lookback 1h"), exit::INVALID, "must be a number").map(drop)
 }
 
 fn each_source_has_its_own_watermark(servers: &Servers) -> Result<()> {
@@ -95,7 +96,7 @@ fn each_source_has_its_own_watermark(servers: &Servers) -> Result<()> {
         servers.copy(
             &format!("pg://a/{source} -> pg://b/both"),
             INCREMENTAL,
-            0,
+            exit::OK,
             &format!("complete: {rows} rows"),
         )?;
     }
@@ -106,7 +107,7 @@ fn each_source_has_its_own_watermark(servers: &Servers) -> Result<()> {
 fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
     for (connection, route) in [("b", "pg://a/c -> pg://b/c"), ("shop", "pg://a/c -> mysql://shop/c")] {
         let options = format!("{INCREMENTAL}; lookback 0; new_columns add");
-        let load = |rows: u32| servers.copy(route, &options, 0, &format!("complete: {rows} rows"));
+        let load = |rows: u32| servers.copy(route, &options, exit::OK, &format!("complete: {rows} rows"));
         servers.sql("a", "DROP TABLE IF EXISTS c; CREATE TABLE c (id int PRIMARY KEY, at int); INSERT INTO c VALUES (1, 10), (2, 20)")?;
         load(2)?;
         load(1)?;
@@ -125,7 +126,7 @@ fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
 fn rejected_rows_are_reported_until_they_are_stored(servers: &Servers) -> Result<()> {
     for (connection, route) in [("b", "pg://a/r -> pg://b/r"), ("shop", "pg://a/r -> mysql://shop/r")] {
         let options = format!("{INCREMENTAL}; lookback 0; bad_rows 5");
-        let load = |rows: u32| servers.copy(route, &options, 0, &format!("complete: {rows} rows"));
+        let load = |rows: u32| servers.copy(route, &options, exit::OK, &format!("complete: {rows} rows"));
         let table = "CREATE TABLE r (id int PRIMARY KEY, at int, n int";
         servers.sql(connection, &format!("{table}, CONSTRAINT small CHECK (n < 9))"))?;
         servers.sql(
@@ -156,8 +157,8 @@ fn wider_column_causes_a_full_load(servers: &Servers) -> Result<()> {
     servers.sql("b", &format!("{table} varchar(2))"))?;
     let route = "pg://a/w -> pg://b/w";
     let options = format!("{INCREMENTAL}; lookback 0; cast note=truncate");
-    servers.copy(route, &options, 0, "complete: 2 rows")?;
+    servers.copy(route, &options, exit::OK, "complete: 2 rows")?;
     servers.sql("b", "ALTER TABLE w ALTER note TYPE varchar(4)")?;
-    servers.copy(route, &options, 0, "complete: 2 rows")?;
+    servers.copy(route, &options, exit::OK, "complete: 2 rows")?;
     servers.expect("b", "SELECT note FROM w ORDER BY id", "abcd;a")
 }

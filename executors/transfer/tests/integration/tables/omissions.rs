@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::{Case, Servers, run_cases};
+use crate::support::exit;
 
 pub(super) const CASES: &[Case] = &[
     parent_includes_the_rows_of_its_descendants,
@@ -42,22 +43,22 @@ fn parent_includes_the_rows_of_its_descendants(servers: &Servers) -> Result<()> 
             servers.copy(
                 &format!("pg://a/family.parent -> {scheme}://{connection}/{table}"),
                 options,
-                0,
+                exit::OK,
                 "",
             )?;
             servers.expect(connection, &format!("SELECT count(*), sum(id) FROM {table}"), "100|5050")?;
         }
     }
     let route = "pg://a/family.parent -> pg://b/replaced";
-    servers.copy(route, "only plan", 0, "100 rows would be read")?;
+    servers.copy(route, "only plan", exit::OK, "100 rows would be read")?;
     servers.sql("a", "INSERT INTO family.grandchild VALUES (101)")?;
-    servers.copy(route, "only verify", 79, "").map(drop)
+    servers.copy(route, "only verify", exit::REJECTED, "").map(drop)
 }
 
 fn empty_parent_exports_the_rows_of_its_children(servers: &Servers) -> Result<()> {
     create_family(servers, "a", "chunks")?;
     servers.sql("a", "DELETE FROM ONLY chunks.parent")?;
-    servers.copy("pg://a/chunks.parent -> chunks.csv", "", 0, "")?;
+    servers.copy("pg://a/chunks.parent -> chunks.csv", "", exit::OK, "")?;
     let exported = servers.read("chunks.csv")?;
     let ids: Vec<&str> = exported.lines().skip(1).collect();
     servers.expect("a", "TABLE chunks.parent", &ids.join(";"))
@@ -68,19 +69,24 @@ fn schema_copy_has_each_inherited_row_once(servers: &Servers) -> Result<()> {
                     (SELECT count(*) FROM whole.grandchild)";
     let route = "pg://a/whole.* -> pg://b/whole.*";
     create_family(servers, "a", "whole")?;
-    servers.copy(route, "verify read_back", 0, "")?;
+    servers.copy(route, "verify read_back", exit::OK, "")?;
     servers.expect("b", own_rows, "1|89|10")?;
 
     servers.sql("b", "DROP SCHEMA whole CASCADE")?;
     create_family(servers, "b", "whole")?;
-    servers.copy(route, "verify read_back", 0, "")?;
-    servers.copy(route, "only verify", 0, "verified: 100 rows")?;
+    servers.copy(route, "verify read_back", exit::OK, "")?;
+    servers.copy(route, "only verify", exit::OK, "verified: 100 rows")?;
     servers.expect("b", own_rows, "1|89|10")
 }
 
 fn loading_a_parent_keeps_the_rows_of_its_children(servers: &Servers) -> Result<()> {
     create_family(servers, "b", "loaded")?;
-    servers.copy("pg://a -> pg://b/loaded.parent", "query SELECT 500 AS id; verify read_back", 0, "")?;
+    servers.copy(
+        "pg://a -> pg://b/loaded.parent",
+        "query SELECT 500 AS id; verify read_back",
+        exit::OK,
+        "",
+    )?;
     servers.expect("b", "SELECT id FROM ONLY loaded.parent", "500")?;
     servers.expect("b", "SELECT count(*) FROM loaded.child", "99")
 }
@@ -98,8 +104,8 @@ fn large_objects_are_reported(servers: &Servers) -> Result<()> {
         "pg://a/scans.doc -> doc.csv",
         "pg://a/by_domain -> pg://b/by_domain",
     ] {
-        servers.copy(route, "exact true", 79, "large objects")?;
-        servers.copy(route, "", 0, "large objects")?;
+        servers.copy(route, "exact true", exit::REJECTED, "large objects")?;
+        servers.copy(route, "", exit::OK, "large objects")?;
     }
     Ok(())
 }
@@ -114,11 +120,16 @@ fn table_formats_are_refused(servers: &Servers) -> Result<()> {
         // The listing decides, so no file is parsed.
         servers.write(&format!("{directory}/{log}"), "{}\n")?;
         servers.write(&format!("{directory}/{data}"), "PAR1")?;
-        servers.copy(&format!("{directory}/ -> pg://b/versions"), "include **/*.parquet", 64, format)?;
+        servers.copy(
+            &format!("{directory}/ -> pg://b/versions"),
+            "include **/*.parquet",
+            exit::INVALID,
+            format,
+        )?;
         servers.expect("b", "SELECT to_regclass('versions')", "NULL")?;
 
         // A copy of the files includes the log, and so loses nothing.
-        servers.copy(&format!("{directory}/ -> copies/{directory}/"), "", 0, "")?;
+        servers.copy(&format!("{directory}/ -> copies/{directory}/"), "", exit::OK, "")?;
         servers.read(&format!("copies/{directory}/{log}"))?;
     }
     Ok(())
@@ -128,7 +139,7 @@ fn ordinary_metadata_is_not_a_table_format(servers: &Servers) -> Result<()> {
     servers.write("spark/_SUCCESS", "")?;
     servers.write("spark/metadata/authors.json", "{}\n")?;
     servers.write("spark/part-0.csv", "id\n1\n")?;
-    servers.copy("spark/ -> pg://b/spark", "include *.csv", 0, "")?;
+    servers.copy("spark/ -> pg://b/spark", "include *.csv", exit::OK, "")?;
     servers.expect("b", "TABLE spark", "1")
 }
 
@@ -143,11 +154,11 @@ fn constraints_are_reported_when_the_table_is_created(servers: &Servers) -> Resu
              INSERT INTO teams VALUES (1); INSERT INTO staff VALUES (1, 7, 1)",
         )?;
         let route = |table: &str| format!("{scheme}://{connection}/{table} -> pg://b/{scheme}_{table}");
-        servers.copy(&route("teams"), "exact true", 0, "")?;
-        servers.copy(&route("staff"), "exact true", 79, "cannot make an exact copy")?;
-        servers.copy(&route("staff"), "", 0, "one_badge")?.expect(0, "known_team")?;
+        servers.copy(&route("teams"), "exact true", exit::OK, "")?;
+        servers.copy(&route("staff"), "exact true", exit::REJECTED, "cannot make an exact copy")?;
+        servers.copy(&route("staff"), "", exit::OK, "one_badge")?.expect(exit::OK, "known_team")?;
         // The constraints of an existing table are its owner's choice.
-        servers.copy(&route("staff"), "exact true", 0, "")?;
+        servers.copy(&route("staff"), "exact true", exit::OK, "")?;
         servers.expect("b", &format!("TABLE {scheme}_staff"), "1|7|1")?;
     }
     Ok(())

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::{Case, Servers, run_cases};
+use crate::support::exit;
 
 pub(super) const CASES: &[Case] = &[
     each_level_is_a_column,
@@ -32,14 +33,14 @@ fn each_level_is_a_column(servers: &Servers) -> Result<()> {
     for name in write_partitions(servers, "sales", &["country=DE/year=2025", "country=FR/year=2026/late"])? {
         for (scheme, connection) in [("pg", "b"), ("mysql", "shop")] {
             let route = format!("{name}/ -> {scheme}://{connection}/{name}");
-            servers.copy(&route, "exact true; verify read_back", 0, "")?;
+            servers.copy(&route, "exact true; verify read_back", exit::OK, "")?;
             servers.expect(
                 connection,
                 &format!("SELECT id, country, year FROM {name} ORDER BY id"),
                 "1|DE|2025;2|FR|2026",
             )?;
             servers.sql(connection, &format!("UPDATE {name} SET country = 'DE'"))?;
-            servers.copy(&route, "only verify", 79, "")?;
+            servers.copy(&route, "only verify", exit::REJECTED, "")?;
         }
     }
     Ok(())
@@ -48,7 +49,7 @@ fn each_level_is_a_column(servers: &Servers) -> Result<()> {
 fn values_are_decoded_and_keep_their_zeros(servers: &Servers) -> Result<()> {
     let partitions = ["city=S%C3%A3o Paulo%2FSP/zip=02134", "city=__HIVE_DEFAULT_PARTITION__/zip=90210"];
     for name in write_partitions(servers, "places", &partitions)? {
-        servers.copy(&format!("{name}/ -> pg://b/{name}"), "exact true", 0, "")?;
+        servers.copy(&format!("{name}/ -> pg://b/{name}"), "exact true", exit::OK, "")?;
         servers.expect(
             "b",
             &format!("SELECT city, zip FROM {name} ORDER BY id"),
@@ -62,7 +63,7 @@ fn partition_can_be_renamed_into_a_key(servers: &Servers) -> Result<()> {
     for name in write_partitions(servers, "visits", &["dt=2026-01-31", "dt=2026-02-01"])? {
         servers.sql("b", &format!("CREATE TABLE {name} (day date PRIMARY KEY, id int)"))?;
         servers.sql("b", &format!("INSERT INTO {name} VALUES ('2026-01-31', 0)"))?;
-        servers.copy(&format!("{name}/ -> pg://b/{name}"), "rows merge; rename dt=day", 0, "")?;
+        servers.copy(&format!("{name}/ -> pg://b/{name}"), "rows merge; rename dt=day", exit::OK, "")?;
         servers.expect("b", &format!("TABLE {name} ORDER BY day"), "2026-01-31|1;2026-02-01|2")?;
     }
     Ok(())
@@ -70,7 +71,7 @@ fn partition_can_be_renamed_into_a_key(servers: &Servers) -> Result<()> {
 
 fn column_may_also_be_in_the_file(servers: &Servers) -> Result<()> {
     for name in write_partitions(servers, "repeated", &["id=1", "id=2"])? {
-        servers.copy(&format!("{name}/ -> pg://b/{name}"), "", 0, "")?;
+        servers.copy(&format!("{name}/ -> pg://b/{name}"), "", exit::OK, "")?;
         servers.expect("b", &format!("TABLE {name} ORDER BY id"), "1;2")?;
     }
     Ok(())
@@ -80,7 +81,12 @@ fn single_partition_fills_its_column(servers: &Servers) -> Result<()> {
     for name in write_partitions(servers, "months", &["month=12", "month=01"])? {
         servers.sql("b", &format!("CREATE TABLE {name} (id int, month int NOT NULL)"))?;
         for source in ["", "month=01/"] {
-            servers.copy(&format!("{name}/{source} -> pg://b/{name}"), "rows append; exact true", 0, "")?;
+            servers.copy(
+                &format!("{name}/{source} -> pg://b/{name}"),
+                "rows append; exact true",
+                exit::OK,
+                "",
+            )?;
         }
         servers.expect("b", &format!("TABLE {name} ORDER BY id"), "1|12;2|1;2|1")?;
     }
@@ -89,16 +95,16 @@ fn single_partition_fills_its_column(servers: &Servers) -> Result<()> {
 
 fn transactional_table_is_refused(servers: &Servers) -> Result<()> {
     for (table, dir, code, message) in [
-        ("compacted", "base_0000005_v0000123", 64, "Hive ACID"),
-        ("inserted", "day=1/delta_0000006_0000006_0000", 64, "Hive ACID"),
-        ("deleted", "delete_delta_0000007_0000007", 64, "Hive ACID"),
-        ("dated", "delta_20260130_20260131", 0, ""),
+        ("compacted", "base_0000005_v0000123", exit::INVALID, "Hive ACID"),
+        ("inserted", "day=1/delta_0000006_0000006_0000", exit::INVALID, "Hive ACID"),
+        ("deleted", "delete_delta_0000007_0000007", exit::INVALID, "Hive ACID"),
+        ("dated", "delta_20260130_20260131", exit::OK, ""),
     ] {
         for name in write_partitions(servers, table, &[dir])? {
             servers.copy(&format!("{name}/ -> pg://b/{name}"), "", code, message)?;
-            servers.copy(&format!("{name}/{dir}/ -> pg://b/{name}"), "", 0, "")?;
+            servers.copy(&format!("{name}/{dir}/ -> pg://b/{name}"), "", exit::OK, "")?;
         }
     }
     servers.write("acid.parquet/base_0000005/000000_0", "PAR1")?;
-    servers.copy("acid.parquet/ -> pg://b/acid", "", 64, "Hive ACID").map(drop)
+    servers.copy("acid.parquet/ -> pg://b/acid", "", exit::INVALID, "Hive ACID").map(drop)
 }

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{Case, Servers, run_cases};
+use crate::support::exit;
 
 /// The scheme and the connection of each destination.
 const DATABASES: [(&str, &str); 2] = [("pg", "b"), ("mysql", "shop")];
@@ -32,12 +33,12 @@ fn leading_zeros_need_a_cast(servers: &Servers) -> Result<()> {
     servers.write("string.ndjson", "{\"zip\":\"02134\"}\n")?;
     for (scheme, connection) in DATABASES {
         let route = |file: &str| format!("{file} -> {scheme}://{connection}/zips");
-        servers.copy(&route("first.csv"), "", 0, "")?;
+        servers.copy(&route("first.csv"), "", exit::OK, "")?;
         for file in ["quoted.csv", "unquoted.csv", "string.ndjson"] {
-            servers.copy(&route(file), "rows append", 79, "leading zeros")?;
+            servers.copy(&route(file), "rows append", exit::REJECTED, "leading zeros")?;
         }
         servers
-            .copy(&route("quoted.csv"), "rows append; cast zip=round", 0, "")?
+            .copy(&route("quoted.csv"), "rows append; cast zip=round", exit::OK, "")?
             .expect_output("altered", 1)?;
         servers.expect(connection, "SELECT zip FROM zips ORDER BY zip", "2134;90210")?;
     }
@@ -47,10 +48,10 @@ fn leading_zeros_need_a_cast(servers: &Servers) -> Result<()> {
 fn verification_compares_with_the_source_value(servers: &Servers) -> Result<()> {
     servers.write("damaged.csv", "zip\n02134\n")?;
     servers.sql("b", "CREATE TABLE damaged AS SELECT 2134 AS zip")?;
-    servers.copy("damaged.csv -> pg://b/damaged", "only verify", 79, "")?;
+    servers.copy("damaged.csv -> pg://b/damaged", "only verify", exit::REJECTED, "")?;
     servers.sql("b", "CREATE TABLE rounded AS SELECT 1152921504606847000 AS n")?;
     servers
-        .copy("pg://a -> pg://b/rounded", "query SELECT 2::float8 ^ 60 AS n; only verify", 79, "")
+        .copy("pg://a -> pg://b/rounded", "query SELECT 2::float8 ^ 60 AS n; only verify", exit::REJECTED, "")
         .map(drop)
 }
 
@@ -62,7 +63,7 @@ fn ordinary_numbers_need_no_cast(servers: &Servers) -> Result<()> {
         servers.copy(
             &format!("prices.csv -> {scheme}://{connection}/prices"),
             "exact true; verify read_back",
-            0,
+            exit::OK,
             "",
         )?;
         servers.expect(
@@ -82,7 +83,7 @@ fn codes_that_are_equal_as_numbers_stay_text(servers: &Servers) -> Result<()> {
     let numeric_columns = "SELECT column_name FROM information_schema.columns \
                            WHERE table_name = 'codes' AND data_type IN ('numeric', 'decimal')";
     for (scheme, connection) in DATABASES {
-        servers.copy(&format!("codes.csv -> {scheme}://{connection}/codes"), "exact true", 0, "")?;
+        servers.copy(&format!("codes.csv -> {scheme}://{connection}/codes"), "exact true", exit::OK, "")?;
         servers.expect(
             connection,
             "SELECT code, edition FROM codes ORDER BY id",
@@ -100,7 +101,7 @@ fn bytes_outside_the_character_set_are_rejected(servers: &Servers) -> Result<()>
     )?;
     servers.expect("shop", "SELECT hex(name) FROM cafes", "436166E9")?;
     for destination in ["pg://b/cafes", "mysql://shop/cafes_copy", "cafes.csv"] {
-        servers.copy(&format!("mysql://shop/cafes -> {destination}"), "", 79, "")?;
+        servers.copy(&format!("mysql://shop/cafes -> {destination}"), "", exit::REJECTED, "")?;
     }
     Ok(())
 }
@@ -112,7 +113,7 @@ fn characters_in_the_character_set_are_kept(servers: &Servers) -> Result<()> {
         "CREATE TABLE menus (question varchar(9) CHARSET ascii, answer varchar(9) CHARSET latin1); \
          INSERT INTO menus VALUES ('Caf?', _latin1 x'436166E9')",
     )?;
-    servers.copy("mysql://shop/menus -> pg://b/menus", "", 0, "")?;
+    servers.copy("mysql://shop/menus -> pg://b/menus", "", exit::OK, "")?;
     servers.expect("b", "TABLE menus", "Caf?|Café")
 }
 
@@ -124,7 +125,7 @@ fn large_float_becomes_its_exact_integer(servers: &Servers) -> Result<()> {
         servers.copy(
             &format!("pg://a/powers -> {scheme}://{connection}/powers"),
             "exact true; verify read_back",
-            0,
+            exit::OK,
             "",
         )?;
         servers.expect(connection, "SELECT * FROM powers", "1152921504606846976|-1099511627776")?;
@@ -137,9 +138,11 @@ fn integer_must_fit_a_float_exactly(servers: &Servers) -> Result<()> {
         servers.sql(connection, "CREATE TABLE floats (n double precision)")?;
         let route = format!("pg://a -> {scheme}://{connection}/floats");
         // The first is how the last, 2^60, is printed as a double.
-        for (integer, code) in
-            [("1152921504606847000", 79), ("9007199254740993", 79), ("1152921504606846976", 0)]
-        {
+        for (integer, code) in [
+            ("1152921504606847000", exit::REJECTED),
+            ("9007199254740993", exit::REJECTED),
+            ("1152921504606846976", exit::OK),
+        ] {
             servers.copy(
                 &route,
                 &format!("query SELECT {integer}::bigint AS n; verify read_back"),
@@ -167,7 +170,7 @@ fn query_keeps_its_order(servers: &Servers) -> Result<()> {
             servers.copy(
                 &format!("{scheme}://{connection} -> ranks.csv"),
                 &format!("query {query}"),
-                0,
+                exit::OK,
                 "",
             )?;
             let exported = servers.read("ranks.csv")?;

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{Case, Servers, run_cases};
+use crate::support::exit;
 
 pub(super) const CASES: &[Case] = &[
     generated_columns_are_copied_unless_the_destination_computes_them,
@@ -31,11 +32,11 @@ fn id_is_the_key_of_a_new_table(servers: &Servers) -> Result<()> {
         let route = format!("keyed.csv -> {to}/keyed");
         for n in [1, 2] {
             servers.write("keyed.csv", &format!("region,number,n\neu,1,{n}\nus,1,0\n"))?;
-            servers.copy(&route, "rows merge; id region, number", 0, "2 rows")?;
+            servers.copy(&route, "rows merge; id region, number", exit::OK, "2 rows")?;
         }
         servers.expect(connection, "SELECT n FROM keyed ORDER BY region", "2;0")?;
-        servers.copy(&route, "rows merge; id region", 64, "has the key `region,number`")?;
-        servers.copy(&route, "id nothing", 64, "no such column")?;
+        servers.copy(&route, "rows merge; id region", exit::INVALID, "has the key `region,number`")?;
+        servers.copy(&route, "id nothing", exit::INVALID, "no such column")?;
     }
     Ok(())
 }
@@ -43,15 +44,20 @@ fn id_is_the_key_of_a_new_table(servers: &Servers) -> Result<()> {
 fn long_names_are_not_truncated(servers: &Servers) -> Result<()> {
     let name = "é".repeat(32);
     servers.write("long.csv", &format!("{name}\n1\n"))?;
-    servers.copy("long.csv -> pg://b/long", &format!("rename {name}={name}s"), 64, "allows 63 bytes")?;
+    servers.copy(
+        "long.csv -> pg://b/long",
+        &format!("rename {name}={name}s"),
+        exit::INVALID,
+        "allows 63 bytes",
+    )?;
     servers.copy(
         &format!("long.csv -> pg://b/{name}"),
         &format!("rename {name}=n"),
-        64,
+        exit::INVALID,
         "allows 63 bytes",
     )?;
     servers
-        .copy("long.csv -> pg://b/long", &format!("rename {name}={}", "n".repeat(63)), 0, "1 rows")
+        .copy("long.csv -> pg://b/long", &format!("rename {name}={}", "n".repeat(63)), exit::OK, "1 rows")
         .map(drop)
 }
 
@@ -67,8 +73,8 @@ fn column_privileges_do_not_hide_columns(servers: &Servers) -> Result<()> {
         .write("order/clerk.connection", &format!("kind=mysql\nendpoint={endpoint}\naccount=clerk\n\nx\n"))?;
     for (url, error) in [("pg://reader", "permission denied"), ("mysql://clerk", "cannot read all columns")] {
         let route = format!("{url}/part_granted -> pg://b/granted");
-        servers.copy(&route, "new_columns ignore", 77, error)?;
-        servers.copy(&route, "query SELECT id FROM part_granted", 0, "1 rows")?;
+        servers.copy(&route, "new_columns ignore", exit::ACCESS_DENIED, error)?;
+        servers.copy(&route, "query SELECT id FROM part_granted", exit::OK, "1 rows")?;
     }
     Ok(())
 }
@@ -89,7 +95,7 @@ fn replace_cannot_reach_other_tables(servers: &Servers) -> Result<()> {
         ("b", "pg://b/front", "is a view"),
         ("shop", "mysql://shop/front", "is a view"),
     ] {
-        servers.copy(&format!("pg://a -> {to}"), "query SELECT 2 AS id", 79, error)?;
+        servers.copy(&format!("pg://a -> {to}"), "query SELECT 2 AS id", exit::REJECTED, error)?;
         servers.expect(connection, "SELECT id FROM child", "1")?;
     }
     Ok(())
@@ -103,15 +109,15 @@ fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> 
         "{\"n\": 1, \"s\": \"1\", \"mixed\": 1}\n{\"n\": 1e-05, \"mixed\": \"1\"}\n",
     )?;
     let columns = "n integer, zip text, price number, at timestamp, ok boolean";
-    servers.copy("typed.csv -> pg://b/from_csv", "only plan", 0, columns)?;
+    servers.copy("typed.csv -> pg://b/from_csv", "only plan", exit::OK, columns)?;
     for to in ["pg://b", "mysql://shop"] {
         servers.copy(
             &format!("typed.csv -> {to}/from_csv"),
             "rename n=m; verify read_back",
-            0,
+            exit::OK,
             "5001 rows",
         )?;
-        servers.copy(&format!("typed.ndjson -> {to}/from_json"), "verify read_back", 0, "2 rows")?;
+        servers.copy(&format!("typed.ndjson -> {to}/from_json"), "verify read_back", exit::OK, "2 rows")?;
     }
     let types = "SELECT udt_name FROM information_schema.columns WHERE table_name LIKE 'from\\_%' \
                  ORDER BY table_name, ordinal_position";
@@ -119,7 +125,7 @@ fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> 
     let exported =
         r#"{"_id": {"$oid": "00ff"}, "at": {"$date": "2026-01-31T02:00:00Z"}, "n": {"$numberLong": "7"}}"#;
     servers.write("mongoexport.json", exported)?;
-    servers.copy("mongoexport.json -> pg://b/exported", "verify read_back", 0, "1 rows")?;
+    servers.copy("mongoexport.json -> pg://b/exported", "verify read_back", exit::OK, "1 rows")?;
     servers.expect("b", "SELECT _id, at, n + 1 FROM exported", "00ff|2026-01-31 02:00:00+00|8")?;
     servers.expect("b", "TABLE from_json", "1|1|1;0.00001|NULL|\"1\"")
 }
@@ -139,7 +145,7 @@ fn hidden_files_are_skipped(servers: &Servers) -> Result<()> {
         let run = servers.copy(
             &format!("{from} -> pg://b/spark"),
             &format!("types id=int; {include}"),
-            0,
+            exit::OK,
             "complete",
         )?;
         run.expect_output("skipped", skipped)?;
@@ -152,16 +158,21 @@ fn generated_columns_are_copied_unless_the_destination_computes_them(servers: &S
     let create = "CREATE TABLE o (id int PRIMARY KEY, qty int, price numeric(8,2), \
                   total numeric(10,2) GENERATED ALWAYS AS (qty * price) STORED)";
     servers.sql("a", &format!("{create}; INSERT INTO o VALUES (1, 2, 3.50)"))?;
-    servers.copy("pg://a/o -> o.csv", "", 0, "complete")?;
+    servers.copy("pg://a/o -> o.csv", "", exit::OK, "complete")?;
     ensure!(servers.read("o.csv")? == "id,qty,price,total\n1,2,3.50,7.00\n");
     for (connection, to) in [("b", "pg://b/o"), ("shop", "mysql://shop/o")] {
         servers.sql(connection, create)?;
-        servers.copy(&format!("pg://a/o -> {to}"), "verify read_back; exact true", 0, "and read back")?;
-        servers.copy(&format!("o.csv -> {to}"), "rows merge", 0, "the destination computes it")?;
-        servers.copy(&format!("{to} -> {to}_plain"), "", 0, "1 rows")?;
+        servers.copy(
+            &format!("pg://a/o -> {to}"),
+            "verify read_back; exact true",
+            exit::OK,
+            "and read back",
+        )?;
+        servers.copy(&format!("o.csv -> {to}"), "rows merge", exit::OK, "the destination computes it")?;
+        servers.copy(&format!("{to} -> {to}_plain"), "", exit::OK, "1 rows")?;
         servers.expect(connection, "SELECT o.total, p.total FROM o, o_plain p", "7.00|7.00")?;
         servers.sql(connection, "UPDATE o_plain SET total = NULL")?;
-        servers.copy(&format!("{to} -> {to}_plain"), "only verify", 79, "does not match")?;
+        servers.copy(&format!("{to} -> {to}_plain"), "only verify", exit::REJECTED, "does not match")?;
     }
     Ok(())
 }
@@ -169,12 +180,12 @@ fn generated_columns_are_copied_unless_the_destination_computes_them(servers: &S
 fn row_security_needs_consent(servers: &Servers) -> Result<()> {
     let route = "pg://reader/r -> pg://b/r";
     servers.sql("a", "CREATE TABLE r AS SELECT generate_series(1, 10) AS id; GRANT SELECT ON r TO reader")?;
-    servers.copy(route, "", 0, "10 rows")?;
+    servers.copy(route, "", exit::OK, "10 rows")?;
     servers.sql("a", "ALTER TABLE r ENABLE ROW LEVEL SECURITY; CREATE POLICY few ON r USING (id < 3)")?;
-    servers.copy(route, "verify read_back", 77, "`row_security`")?;
-    servers.copy("pg://reader -> r.csv", "query SELECT id FROM r", 77, "`row_security`")?;
+    servers.copy(route, "verify read_back", exit::ACCESS_DENIED, "`row_security`")?;
+    servers.copy("pg://reader -> r.csv", "query SELECT id FROM r", exit::ACCESS_DENIED, "`row_security`")?;
     servers.expect("b", "SELECT count(*) FROM r", "10")?;
-    servers.copy(route, "row_security true", 0, "2 rows")?;
+    servers.copy(route, "row_security true", exit::OK, "2 rows")?;
     servers.expect("b", "SELECT count(*) FROM r", "2")
 }
 
@@ -189,15 +200,15 @@ fn inherited_rows_stay_in_their_table(servers: &Servers) -> Result<()> {
     )?;
     servers.sql("b", &format!("{create}; INSERT INTO parted VALUES (4)"))?;
     for table in ["kid", "parted"] {
-        servers.copy(&format!("pg://a/{table} -> pg://b/{table}"), "verify read_back", 0, "1 rows")?;
+        servers.copy(&format!("pg://a/{table} -> pg://b/{table}"), "verify read_back", exit::OK, "1 rows")?;
     }
     servers.copy(
         "pg://a/par -> pg://b/par",
         "query TABLE ONLY par; verify read_back",
-        0,
+        exit::OK,
         "keep their rows",
     )?;
-    servers.copy("pg://a/parted -> pg://b/parted", "rows merge", 0, "1 rows")?;
+    servers.copy("pg://a/parted -> pg://b/parted", "rows merge", exit::OK, "1 rows")?;
     servers.expect(
         "b",
         "SELECT tableoid::regclass, id FROM par UNION SELECT tableoid::regclass, id FROM parted ORDER BY 2",
@@ -212,19 +223,24 @@ fn keys_that_collide_are_named(servers: &Servers) -> Result<()> {
     )?;
     servers.sql("shop", "CREATE TABLE k (code varchar(20) PRIMARY KEY, n int) COLLATE utf8mb4_general_ci")?;
     servers.sql("b", "CREATE EXTENSION citext; CREATE TABLE k (code citext PRIMARY KEY, n int)")?;
-    servers.copy("pg://a/k -> mysql://shop/k", "", 79, "the keys `Ab3X` and `aB3x` collide")?;
+    servers.copy("pg://a/k -> mysql://shop/k", "", exit::REJECTED, "the keys `Ab3X` and `aB3x` collide")?;
     for (connection, to) in [("b", "pg://b/k"), ("shop", "mysql://shop/k")] {
         let route = format!("pg://a/k -> {to}");
         let row = |n| format!("rows merge; query SELECT * FROM k WHERE n = {n}");
-        servers.copy(&route, "rows merge", 79, "the keys `Ab3X` and `aB3x` collide")?;
-        servers.copy(&route, &row(1), 0, "1 rows")?;
-        servers.copy(&route, &row(2), 79, "the keys `Ab3X` and `aB3x` collide")?;
+        servers.copy(&route, "rows merge", exit::REJECTED, "the keys `Ab3X` and `aB3x` collide")?;
+        servers.copy(&route, &row(1), exit::OK, "1 rows")?;
+        servers.copy(&route, &row(2), exit::REJECTED, "the keys `Ab3X` and `aB3x` collide")?;
         servers.write("twice.csv", "code,n\nz,1\nz,2\n")?;
-        servers.copy(&format!("twice.csv -> {to}"), "rows merge", 79, "the key `z` is a duplicate")?;
-        servers.copy(&format!("twice.csv -> {to}"), "rows merge; bad_rows 1", 0, "1 skipped")?;
+        servers.copy(
+            &format!("twice.csv -> {to}"),
+            "rows merge",
+            exit::REJECTED,
+            "the key `z` is a duplicate",
+        )?;
+        servers.copy(&format!("twice.csv -> {to}"), "rows merge; bad_rows 1", exit::OK, "1 skipped")?;
         servers.expect(connection, "SELECT * FROM k ORDER BY code", "aB3x|1;z|1")?;
     }
-    servers.copy("pg://a/k -> mysql://shop/created", "rows merge", 0, "2 rows")?;
+    servers.copy("pg://a/k -> mysql://shop/created", "rows merge", exit::OK, "2 rows")?;
     servers.expect("shop", "SELECT count(*) FROM created", "2")
 }
 
@@ -233,9 +249,9 @@ fn included_columns_are_not_part_of_the_key(servers: &Servers) -> Result<()> {
         "a",
         "CREATE TABLE inc (id int, x int, PRIMARY KEY (id) INCLUDE (x)); INSERT INTO inc VALUES (1, 1)",
     )?;
-    servers.copy("pg://a/inc -> pg://b/inc", "", 0, "1 rows")?;
+    servers.copy("pg://a/inc -> pg://b/inc", "", exit::OK, "1 rows")?;
     servers.sql("a", "UPDATE inc SET x = 2")?;
-    servers.copy("pg://a/inc -> pg://b/inc", "rows merge", 0, "1 rows")?;
+    servers.copy("pg://a/inc -> pg://b/inc", "rows merge", exit::OK, "1 rows")?;
     servers.expect("b", "TABLE inc", "1|2")
 }
 
@@ -245,7 +261,7 @@ fn sequences_continue_after_the_copied_rows(servers: &Servers) -> Result<()> {
         servers.sql("a", &format!("{create}; INSERT INTO u (n) VALUES ('a'), ('b')"))?;
         servers.sql("b", &create)?;
         for _run in 0..2 {
-            servers.copy("pg://a/u -> pg://b/u", &format!("rows {rows}"), 0, "2 rows")?;
+            servers.copy("pg://a/u -> pg://b/u", &format!("rows {rows}"), exit::OK, "2 rows")?;
         }
         servers.expect("b", "INSERT INTO u (n) VALUES ('c') RETURNING id", "3")?;
     }
@@ -262,13 +278,13 @@ fn triggers_cannot_drop_or_keep_rows_unnoticed(servers: &Servers) -> Result<()> 
     let route = "pg://a -> pg://b/t";
     let query = "query SELECT generate_series(1, 3) AS id";
     for option in ["rows replace", "rows merge", "bad_rows 1"] {
-        servers.copy(route, &format!("{query}; {option}"), 79, "stored 2 of 3 rows")?;
+        servers.copy(route, &format!("{query}; {option}"), exit::REJECTED, "stored 2 of 3 rows")?;
     }
     servers.sql(
         "b",
         "DROP TRIGGER even ON t; CREATE TRIGGER keep BEFORE DELETE ON t FOR EACH ROW EXECUTE FUNCTION skip()",
     )?;
-    servers.copy(route, query, 79, "kept some of them")?;
+    servers.copy(route, query, exit::REJECTED, "kept some of them")?;
     servers.expect("b", "TABLE t", "9")
 }
 
@@ -282,11 +298,11 @@ fn empty_source_does_not_empty_a_table(servers: &Servers) -> Result<()> {
         for (from, options) in
             [("pg://a/e", ""), ("zero.csv", ""), ("header.csv", ""), ("invalid.csv", "bad_rows 1")]
         {
-            servers.copy(&format!("{from} -> {to}"), options, 79, "`allow_empty`")?;
+            servers.copy(&format!("{from} -> {to}"), options, exit::REJECTED, "`allow_empty`")?;
         }
-        servers.copy(&format!("pg://a/e -> {to}"), "rows append", 0, "0 rows")?;
+        servers.copy(&format!("pg://a/e -> {to}"), "rows append", exit::OK, "0 rows")?;
         servers.expect(connection, "SELECT * FROM e", "1")?;
-        servers.copy(&format!("zero.csv -> {to}"), "allow_empty true", 0, "0 rows")?;
+        servers.copy(&format!("zero.csv -> {to}"), "allow_empty true", exit::OK, "0 rows")?;
         servers.expect(connection, "SELECT * FROM e", "")?;
     }
     Ok(())

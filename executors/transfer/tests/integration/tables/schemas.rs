@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{Case, Servers, run_cases};
-use crate::support::wait_for;
+use crate::support::{exit, wait_for};
 
 pub(super) const CASES: &[Case] = &[
     postgres_keeps_its_own_definitions,
@@ -43,10 +43,10 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
         )
     };
     let copy = |options, code, text| servers.copy("pg://a/own.* -> pg://b/own.*", options, code, text);
-    copy("exact true", 79, "cannot make an exact copy")?;
-    copy("only plan", 0, "5 rows would be read")?;
+    copy("exact true", exit::REJECTED, "cannot make an exact copy")?;
+    copy("only plan", exit::OK, "5 rows would be read")?;
     for rows in ["5 rows written", "6 rows written"] {
-        let run = copy("verify read_back", 0, rows)?.expect_output("files", 4)?;
+        let run = copy("verify read_back", exit::OK, rows)?.expect_output("files", 4)?;
         for skipped in
             ["view `recent`", "check constraint", "for `id` of `customers`", "partitioning of `log`"]
         {
@@ -56,13 +56,13 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
         ensure!(definitions("a")? == definitions("b")?, "{}", definitions("b")?);
         servers.sql("a", "INSERT INTO own.log VALUES (2)")?;
     }
-    copy("only verify; exclude log", 0, "verified: 4 rows")?;
-    copy("only verify", 79, "table `log`")?;
+    copy("only verify; exclude log", exit::OK, "verified: 4 rows")?;
+    copy("only verify", exit::REJECTED, "table `log`")?;
     let some = "include [col]*; exclude customers; exclude log";
     servers.copy(
         "pg://a/own.* -> pg://a/part.*",
         some,
-        0,
+        exit::OK,
         "the table `customers` that it references is not copied",
     )?;
     servers.expect(
@@ -70,10 +70,10 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
         "SELECT tablename FROM pg_tables WHERE schemaname = 'part' ORDER BY 1",
         "lines;orders",
     )?;
-    servers.copy("pg://a/public.* -> pg://reader/*", "", 64, "they are the same")?;
+    servers.copy("pg://a/public.* -> pg://reader/*", "", exit::INVALID, "they are the same")?;
     servers.sql("a", "CREATE SCHEMA \"none\"; CREATE TABLE \"none\".berth_sql_receipts AS SELECT 1 AS n")?;
-    servers.copy("pg://a/none.* -> pg://b/none.*", "", 66, "it has no tables")?;
-    servers.copy("pg://a/own.* -> pg://b/t", "", 64, "both sides must be schemas").map(drop)
+    servers.copy("pg://a/none.* -> pg://b/none.*", "", exit::NOT_FOUND, "it has no tables")?;
+    servers.copy("pg://a/own.* -> pg://b/t", "", exit::INVALID, "both sides must be schemas").map(drop)
 }
 
 fn schema_goes_to_mariadb_and_back(servers: &Servers) -> Result<()> {
@@ -83,13 +83,18 @@ fn schema_goes_to_mariadb_and_back(servers: &Servers) -> Result<()> {
             .copy(
                 "pg://a/trip.* -> mysql://shop/trip.*",
                 "types log.at=bigint",
-                0,
+                exit::OK,
                 "skipped index `by_lower`",
             )?
-            .expect(0, "altered foreign key `placed`")?
+            .expect(exit::OK, "altered foreign key `placed`")?
             .expect_output("skipped", 5)?;
-        servers.copy("mysql://shop/trip.* -> mysql://shop/twin.*", "exact true", 0, "5 rows written")?;
-        servers.copy("mysql://shop/twin.* -> pg://b/trip.*", "exact true", 0, "5 rows written")?;
+        servers.copy(
+            "mysql://shop/trip.* -> mysql://shop/twin.*",
+            "exact true",
+            exit::OK,
+            "5 rows written",
+        )?;
+        servers.copy("mysql://shop/twin.* -> pg://b/trip.*", "exact true", exit::OK, "5 rows written")?;
     }
     let create = |schema| {
         let show = format!("USE {schema}; SHOW CREATE TABLE orders; SHOW CREATE TABLE `lines`");
@@ -112,9 +117,13 @@ fn schema_goes_to_mariadb_and_back(servers: &Servers) -> Result<()> {
         "USE trip; CREATE FULLTEXT INDEX words ON customers (note); CREATE VIEW recent AS SELECT 1; \
          CREATE TRIGGER stamp BEFORE INSERT ON log FOR EACH ROW SET NEW.at = 0; CREATE TABLE old (n int DEFAULT 1) ENGINE = MyISAM",
     )?;
-    let run = servers.copy("mysql://shop/trip.* -> pg://b/trip.*", "", 0, "because it uses MyISAM")?;
-    run.expect(0, "trigger `stamp`")?.expect(0, "index `words`")?.expect_output("skipped", 4)?;
-    servers.copy("mysql://shop/trip.* -> mysql://shop/twin.*", "", 0, "")?.expect_output("skipped", 3)?;
+    let run = servers.copy("mysql://shop/trip.* -> pg://b/trip.*", "", exit::OK, "because it uses MyISAM")?;
+    run.expect(exit::OK, "trigger `stamp`")?
+        .expect(exit::OK, "index `words`")?
+        .expect_output("skipped", 4)?;
+    servers
+        .copy("mysql://shop/trip.* -> mysql://shop/twin.*", "", exit::OK, "")?
+        .expect_output("skipped", 3)?;
     servers.expect("shop", "SELECT count(*) FROM twin.customers WHERE MATCH (note) AGAINST ('word')", "0")
 }
 
@@ -123,7 +132,7 @@ fn violation_changes_no_table(servers: &Servers) -> Result<()> {
         let name = format!("kept_{scheme}");
         create_shop(servers, &name)?;
         let locations = format!("pg://a/{name}.* -> {scheme}://{connection}/{name}.*");
-        servers.copy(&locations, "", 0, "")?;
+        servers.copy(&locations, "", exit::OK, "")?;
         servers.sql(
             connection,
             &format!(
@@ -131,9 +140,9 @@ fn violation_changes_no_table(servers: &Servers) -> Result<()> {
                  INSERT INTO {name}.notes VALUES (10)"
             ),
         )?;
-        servers.copy(&locations, "", 0, "")?;
+        servers.copy(&locations, "", exit::OK, "")?;
         servers.sql("a", &format!("TRUNCATE {name}.orders CASCADE; CREATE TABLE {name}.added (n int)"))?;
-        servers.copy(&locations, "", 79, "foreign key")?;
+        servers.copy(&locations, "", exit::REJECTED, "foreign key")?;
         servers.expect(connection, &format!("SELECT count(*) FROM {name}.customers, {name}.notes"), "2")?;
         ensure!(servers.sql(connection, &format!("SELECT n FROM {name}.added")).is_err());
     }

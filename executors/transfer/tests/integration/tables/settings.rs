@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::Servers;
+use crate::support::exit;
 
 /// Puts `a` and MariaDB in New York, and `b` in Tokyo. In MariaDB, the clocks change once, on 2025-11-02.
 fn leave_utc(servers: &Servers) -> Result<()> {
@@ -34,18 +35,22 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
         )?;
         for query in ["", "query SELECT at, cast(at AS date) AS day FROM z"] {
             if connection == "shop" && servers.is_mysql() {
-                let rejected = 79;
-                servers.copy(&format!("{url}/zv -> z.csv"), query, rejected, "occurs twice")?;
+                servers.copy(&format!("{url}/zv -> z.csv"), query, exit::REJECTED, "occurs twice")?;
                 continue;
             }
 
-            servers.copy(&format!("{url}/zv -> z.csv"), query, 0, "4 rows")?;
+            servers.copy(&format!("{url}/zv -> z.csv"), query, exit::OK, "4 rows")?;
             let found = servers.read("z.csv")?;
             let expected = "at,day\n2025-11-02 02:00:00.000001+00,2025-11-01\n2025-11-02 05:30:00+00,2025-11-02\n\
                             2025-11-02 06:30:00+00,2025-11-02\n,\n";
             ensure!(found == expected, "{url}: {found}");
         }
-        servers.copy(&format!("pg://a -> {url}/zd"), "query SELECT 1 AS n; exact true", 0, "1 rows")?;
+        servers.copy(
+            &format!("pg://a -> {url}/zd"),
+            "query SELECT 1 AS n; exact true",
+            exit::OK,
+            "1 rows",
+        )?;
         servers.expect(connection, "SELECT count(*) FROM zd WHERE loaded < utc - INTERVAL '3' HOUR", "1")?;
     }
 
@@ -55,7 +60,7 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
         ("query SELECT unix_timestamp(at) AS at FROM z", "1762065000"),
         ("", "2025-11-02 05:30:00+00\n2025-11-02 06:30:00+00"),
     ] {
-        servers.copy("mysql://shop/z -> z.csv", query, 0, "rows")?;
+        servers.copy("mysql://shop/z -> z.csv", query, exit::OK, "rows")?;
         let found = servers.read("z.csv")?;
         ensure!(found.contains(expected), "{query}: {found}");
     }
@@ -63,15 +68,20 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
     servers.copy(
         "pg://a/z -> mysql://shop/zd",
         "verify read_back",
-        0,
+        exit::OK,
         "column `loaded` is evaluated in UTC",
     )?;
     servers.expect("shop", "SELECT count(DISTINCT at) FROM zd JOIN z USING (at)", "3")?;
     servers.sql("shop", "SET sql_mode = ''; INSERT INTO z VALUES (0)")?;
-    servers.copy("mysql://shop/z -> pg://b/z", "", 79, "is a zero date")?;
+    servers.copy("mysql://shop/z -> pg://b/z", "", exit::REJECTED, "is a zero date")?;
     let query = "query SELECT at, ARRAY[at] AS list, tstzrange(at, NULL) AS span, timestamptz 'infinity' AS never, \
                  timestamptz '0044-03-15 12:00+00 BC' AS ides FROM z";
-    servers.copy("pg://a -> pg://b/spans", &format!("{query}; bad_rows 1; verify read_back"), 0, "4 rows")?;
+    servers.copy(
+        "pg://a -> pg://b/spans",
+        &format!("{query}; bad_rows 1; verify read_back"),
+        exit::OK,
+        "4 rows",
+    )?;
     let stored = "SELECT max(lower(span)), max(never), max(ides) FROM spans";
     servers.expect("b", stored, "2025-11-02 06:30:00+00|infinity|0044-03-15 12:00:00+00 BC")
 }
@@ -91,9 +101,9 @@ pub(super) fn local_clock_bounds_the_watermark(servers: &Servers) -> Result<()> 
         let rows = format!("(1, 0, {}), (2, 0, {}), (3, 0, {})", at(-1), at(3), at(-2));
         servers.sql(connection, &format!("{create}; INSERT INTO l VALUES {rows}"))?;
         let route = format!("{url}/l -> pg://b/l");
-        servers.copy(&route, "rows merge; newer_by at", 0, "complete: 3 rows")?;
+        servers.copy(&route, "rows merge; newer_by at", exit::OK, "complete: 3 rows")?;
         servers.sql(connection, &format!("UPDATE l SET n = 1, at = {} WHERE id = 1", at(-1)))?;
-        servers.copy(&route, "rows merge; newer_by at", 0, "complete: 2 rows")?;
+        servers.copy(&route, "rows merge; newer_by at", exit::OK, "complete: 2 rows")?;
         servers.expect("b", "SELECT sum(n) FROM l", "1")?;
     }
     Ok(())
@@ -110,17 +120,17 @@ pub(super) fn repeated_hour_hides_no_update(servers: &Servers) -> Result<()> {
     let load = |code: i32, text: &str| {
         servers.copy("mysql://shop/fall_view -> pg://b/fall", "rows merge; newer_by at", code, text).map(drop)
     };
-    load(0, "complete: 2 rows")?;
+    load(exit::OK, "complete: 2 rows")?;
 
     // The lookback starts at 06:55 UTC, which is after both occurrences of 01:30, but between those of 01:57.
     servers.sql("shop", "UPDATE fall SET at = '2025-11-02 06:30' WHERE id = 1")?;
-    load(0, "complete: 1 rows")?;
+    load(exit::OK, "complete: 1 rows")?;
 
     servers.sql("shop", "UPDATE fall SET at = '2025-11-02 06:57' WHERE id = 1")?;
     if servers.is_mysql() {
-        return load(79, "occurs twice");
+        return load(exit::REJECTED, "occurs twice");
     }
-    load(0, "complete: 2 rows")?;
+    load(exit::OK, "complete: 2 rows")?;
     servers.expect("b", "SELECT at FROM fall WHERE id = 1", "2025-11-02 06:57:00+00")
 }
 
@@ -131,22 +141,22 @@ pub(super) fn server_limits_do_not_cut_results(servers: &Servers) -> Result<()> 
          SET GLOBAL sql_select_limit = 1, GLOBAL group_concat_max_len = 4, GLOBAL sql_mode = 'ANSI'",
     )?;
     let route = "mysql://shop/cut -> pg://b/cut";
-    servers.copy(route, "", 0, "3 rows")?;
+    servers.copy(route, "", exit::OK, "3 rows")?;
     servers.copy(
         route,
         "query SELECT group_concat(note) AS note FROM cut",
-        79,
+        exit::REJECTED,
         "raise the server's limit",
     )?;
     servers.expect("b", "SELECT count(note) FROM cut", "3")?;
-    servers.copy(route, "query SELECT \"note\" || 'd' AS note FROM cut", 0, "3 rows")?;
+    servers.copy(route, "query SELECT \"note\" || 'd' AS note FROM cut", exit::OK, "3 rows")?;
     servers.expect("b", "SELECT DISTINCT note FROM cut", "abcd")?;
 
     servers.sql("b", "ALTER DATABASE b SET array_nulls = off")?;
     servers.copy(
         "pg://a -> pg://b/nulls",
         "query SELECT ARRAY['a', NULL] AS list; bad_rows 1",
-        0,
+        exit::OK,
         "1 rows",
     )?;
     servers.expect("b", "SELECT list[2] IS NULL FROM nulls", "t")

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{Case, Servers, run_cases};
-use crate::support::{Run, wait_for};
+use crate::support::{Run, exit, wait_for};
 
 pub(super) const CASES: &[Case] = &[
     tasks_of_an_array_share_the_splits_and_one_snapshot,
@@ -186,17 +186,17 @@ fn tasks_that_run_one_after_another_append_once(servers: &Servers) -> Result<()>
         load.destination("CREATE TABLE $T (id int, n int, pad text)")?;
         for (index, rows) in [(2, 0), (0, 100), (1, 0), (0, 100)] {
             load.run("run", &format!("rows append; share {index}/3"))?
-                .expect(0, "")?
+                .expect(exit::OK, "")?
                 .expect_output("rows", rows)?;
             load.ensure_copied()?;
         }
-        load.run("next", "rows append; share 0/3")?.expect(0, "")?;
+        load.run("next", "rows append; share 0/3")?.expect(exit::OK, "")?;
         ensure!(load.destination("SELECT count(*) FROM $T")? == "200");
         // A rerun repeats an upstream deletion, so it must append again, but only once.
         for options in ["share 0/3; rerun 1", "rerun 0", "rerun 1"] {
             load.destination("DELETE FROM $T")?;
             for _attempt in 0..2 {
-                load.run("run", &format!("rows append; exact true; {options}"))?.expect(0, "")?;
+                load.run("run", &format!("rows append; exact true; {options}"))?.expect(exit::OK, "")?;
                 load.ensure_copied()?;
             }
         }
@@ -220,7 +220,8 @@ fn any_indexed_column_divides_the_rows(servers: &Servers) -> Result<()> {
         load.source(&format!(
             "ALTER TABLE $T DROP {key}, ADD k {sql_type}; UPDATE $T SET k = {value} WHERE n % 7 > 0; CREATE INDEX $T_k ON $T (k)"
         ))?;
-        let run = load.run("", "splits 7; exact true; verify read_back")?.expect(0, "300 rows written")?;
+        let run =
+            load.run("", "splits 7; exact true; verify read_back")?.expect(exit::OK, "300 rows written")?;
         // One for NULL, one above the last bound, and at least one for each of three values.
         ensure!((5..=8).any(|count| run.stderr.contains(&format!(", {count} splits read"))), "{run:?}");
         load.ensure_copied()?;
@@ -235,12 +236,17 @@ fn merge_reports_the_casts_of_all_splits(servers: &Servers) -> Result<()> {
             "CREATE TABLE $T (id int PRIMARY KEY, n int, pad varchar(5)); INSERT INTO $T VALUES (1, 0, ''), (10, 0, '')",
         )?;
         let options = "rows merge; cast pad=truncate; splits 4";
-        load.run("exact", &format!("{options}; exact true"))?.expect(79, "cannot make an exact copy")?;
-        load.run("run", &format!("{options}; share 1/2"))?.expect(0, "")?.expect_output("altered", 0)?;
-        load.run("run", &format!("{options}; share 0/2"))?.expect(0, "")?.expect_output("altered", 100)?;
+        load.run("exact", &format!("{options}; exact true"))?
+            .expect(exit::REJECTED, "cannot make an exact copy")?;
+        load.run("run", &format!("{options}; share 1/2"))?
+            .expect(exit::OK, "")?
+            .expect_output("altered", 0)?;
+        load.run("run", &format!("{options}; share 0/2"))?
+            .expect(exit::OK, "")?
+            .expect_output("altered", 100)?;
         ensure!(load.destination("SELECT count(*), sum(n) FROM $T")? == "101|5050");
         load.source("UPDATE $T SET n = 1")?;
-        load.run("run", &format!("{options}; share 0/2; rerun 1"))?.expect(0, "")?;
+        load.run("run", &format!("{options}; share 0/2; rerun 1"))?.expect(exit::OK, "")?;
         ensure!(load.destination("SELECT sum(n) FROM $T")? == "100");
     }
     Ok(())
@@ -248,11 +254,18 @@ fn merge_reports_the_casts_of_all_splits(servers: &Servers) -> Result<()> {
 
 fn count_without_effect_is_reported(servers: &Servers) -> Result<()> {
     servers.sql("a", "CREATE TABLE heap AS SELECT 1 AS n")?;
-    servers.copy("pg://a/heap -> pg://b/heap", "share 0/2", 0, "one task reads all of pg://a/heap")?;
+    servers.copy("pg://a/heap -> pg://b/heap", "share 0/2", exit::OK, "one task reads all of pg://a/heap")?;
     servers.expect("b", "TABLE heap", "1")?;
-    servers.copy("pg://a/heap -> heap.csv", "share 0/2", 0, "`count` has no effect")?;
-    servers.copy("pg://a -> pg://b/heap", "query SELECT 2 AS n; share 0/2", 0, "`count` has no effect")?;
-    servers.copy("pg://a -> pg://b/heap", "query SELECT 2 AS n; splits 2", 64, "`splits` requires").map(drop)
+    servers.copy("pg://a/heap -> heap.csv", "share 0/2", exit::OK, "`count` has no effect")?;
+    servers.copy(
+        "pg://a -> pg://b/heap",
+        "query SELECT 2 AS n; share 0/2",
+        exit::OK,
+        "`count` has no effect",
+    )?;
+    servers
+        .copy("pg://a -> pg://b/heap", "query SELECT 2 AS n; splits 2", exit::INVALID, "`splits` requires")
+        .map(drop)
 }
 
 fn twenty_kills_lose_no_finished_split(servers: &Servers) -> Result<()> {
@@ -268,7 +281,9 @@ fn twenty_kills_lose_no_finished_split(servers: &Servers) -> Result<()> {
         }
         // The splits are read in order, so the first 2,000 rows are staged. Reading them again would see this change.
         load.source("UPDATE $T SET n = -n WHERE n <= 2000")?;
-        load.run("run", "rows append; splits 64; share 0/2")?.expect(0, "")?.expect_output("rows", 6400)?;
+        load.run("run", "rows append; splits 64; share 0/2")?
+            .expect(exit::OK, "")?
+            .expect_output("rows", 6400)?;
         load.source("UPDATE $T SET n = abs(n); INSERT INTO $T VALUES (0, 0, '')")?;
         load.ensure_copied()?;
     }
@@ -281,21 +296,21 @@ fn row_whose_key_moves_between_attempts_is_kept(servers: &Servers) -> Result<()>
         load.interrupt("run", "splits 8")?;
         // The first split keeps its number of rows.
         load.source("UPDATE $T SET id = 15 WHERE id = 40000; UPDATE $T SET id = 99999 WHERE id = 20")?;
-        load.run("run", "splits 8")?.expect(0, "")?.expect_output("warnings", "")?;
+        load.run("run", "splits 8")?.expect(exit::OK, "")?.expect_output("warnings", "")?;
         load.ensure_copied()?;
-        load.run("run", "splits 8")?.expect(0, ", 0 splits read")?;
+        load.run("run", "splits 8")?.expect(exit::OK, ", 0 splits read")?;
 
         load.interrupt("", "splits 8; verify read_back")?;
         load.source("UPDATE $T SET n = -1 WHERE id = 10")?;
-        load.run("", "splits 8; verify read_back")?.expect(0, "and read back")?;
+        load.run("", "splits 8; verify read_back")?.expect(exit::OK, "and read back")?;
         load.ensure_copied()?;
 
         load.interrupt("", "splits 8")?;
-        load.run("", "splits 8")?.expect(0, "this continues a load of")?;
+        load.run("", "splits 8")?.expect(exit::OK, "this continues a load of")?;
 
         load.interrupt("altered", "splits 8; new_columns add")?;
         load.source("ALTER TABLE $T ADD extra int DEFAULT 1")?;
-        load.run("altered", "splits 8; new_columns add")?.expect(0, "")?;
+        load.run("altered", "splits 8; new_columns add")?.expect(exit::OK, "")?;
         ensure!(load.destination("SELECT sum(extra) FROM $T")? == "4000");
     }
     Ok(())
@@ -306,7 +321,7 @@ fn later_load_waits_for_a_running_one_and_discards_an_abandoned_one(servers: &Se
         let load = Load::new(servers, A, to, "rival", 4000)?;
         load.interrupt("abandoned", "splits 8")?;
         load.source("UPDATE $T SET n = n + 1")?;
-        load.run("later", options)?.expect(0, "")?;
+        load.run("later", options)?.expect(exit::OK, "")?;
         load.ensure_copied()?;
 
         // A stale attempt that is still running, its replacement, and another run.
@@ -324,15 +339,15 @@ fn failed_load_leaves_nothing(servers: &Servers) -> Result<()> {
     for to in [B, SHOP] {
         let load = Load::new(servers, A, to, "failed", 100)?;
         load.source("UPDATE $T SET n = 99999 WHERE n = 90")?;
-        load.run("run", "splits 4; types n=smallint")?.expect(79, "99999")?;
+        load.run("run", "splits 4; types n=smallint")?.expect(exit::REJECTED, "99999")?;
         load.ensure_clean()?;
         load.destination(
             "CREATE TABLE $T (id int, n int UNIQUE, pad text); INSERT INTO $T VALUES (0, 0, '')",
         )?;
         load.source("UPDATE $T SET n = 1 WHERE n = 99999")?;
-        load.run("run", "splits 4")?.expect(79, "uplicate")?;
+        load.run("run", "splits 4")?.expect(exit::REJECTED, "uplicate")?;
         load.source("DELETE FROM $T")?;
-        load.run("run", "splits 4")?.expect(79, "allow_empty")?;
+        load.run("run", "splits 4")?.expect(exit::REJECTED, "allow_empty")?;
         ensure!(load.destination("SELECT id FROM $T")? == "0");
         load.ensure_clean()?;
     }

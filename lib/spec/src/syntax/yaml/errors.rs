@@ -71,13 +71,16 @@ pub(super) fn to_diagnostic(source: &Source, at: Span, parser_message: &str) -> 
         .iter()
         .filter(|line| line.abs_diff(at.line) <= 1)
         .min_by_key(|line| (**line > at.line, line.abs_diff(at.line)));
-    if let Some(&near) = near.filter(|_| !is_json(source.text())) {
+    if let Some(&near) = near
+        && !is_json(source.text())
+    {
         return tab_error(source, near, &tabs);
     }
-    let (description, help) = KNOWN_ERRORS.iter().find(|(part, ..)| parser_message.contains(part)).map_or(
-        ("cannot parse this line", "check the indentation, quotes and brackets up to this point"),
-        |m| (m.1, m.2),
-    );
+
+    let (description, help) = match KNOWN_ERRORS.iter().find(|(part, ..)| parser_message.contains(part)) {
+        Some(&(_, description, help)) => (description, help),
+        None => ("cannot parse this line", "check the indentation, quotes and brackets up to this point"),
+    };
     Diagnostic::new(Code::Syntax, at, format!("invalid YAML: {description}"))
         .why("the rest of the file was not checked")
         .help(help)
@@ -88,6 +91,7 @@ fn tab_error(source: &Source, line: u32, all: &[u32]) -> Diagnostic {
     let at = text.chars().position(|c| c == '\t').unwrap_or(0);
     let span = Span { line, column: count(at + 1), length: 1 };
     let description = if at == 0 { "starts with a tab" } else { "has a tab in its indentation" };
+
     let mut diagnostic =
         Diagnostic::new(Code::Tab, span, format!("line {line} {description}; YAML allows only spaces"))
             .help("replace tabs with spaces");
@@ -109,10 +113,12 @@ fn tab_lines(source: &Source) -> Vec<u32> {
         if rest.trim().is_empty() {
             continue;
         }
+
         let spaces = line.len() - line.trim_start_matches(' ').len();
         if block.is_some_and(|parent| spaces > parent) {
             continue;
         }
+
         block = block_scalar_parent(line);
         if line[..line.len() - rest.len()].contains('\t') {
             lines.push(number);
@@ -129,6 +135,7 @@ fn block_scalar_parent(line: &str) -> Option<usize> {
     if !indicators.chars().all(|c| matches!(c, '+' | '-' | '1'..='9')) {
         return None;
     }
+
     let mut parent = before.len() - before.trim_start().len();
     // A key after `- ` is indented as if the dash were a space.
     while let Some(item) = before.get(parent..).and_then(|rest| rest.strip_prefix("- ")) {
@@ -148,6 +155,7 @@ pub(super) fn json_as_yaml(text: &str) -> Cow<'_, str> {
     if !is_json(text) || !(text.contains('\t') || text.contains("\\u")) {
         return Cow::Borrowed(text);
     }
+
     let mut plain = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
         let rest = line.trim_start_matches([' ', '\t']);

@@ -15,8 +15,10 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
     if let Some(field) = node_field(task) {
         return ensure(field, false, format_args!("cannot be used with `{kind}`, which runs on no node"));
     }
+
     let fits = size.is_none_or(|size| size <= CONTROL_ARRAY_MAX.into()) || task.boundary().is_some();
     ensure("count", fits, format_args!("must be at most {CONTROL_ARRAY_MAX} with `{kind}`"))?;
+
     let mut variables = control.templates().into_iter().flat_map(|template| template.variables());
     let unavailable = variables
         .find(|used| matches!(used, Variable::RunDir | Variable::NodeName) || used.stored_secret().is_some());
@@ -24,6 +26,7 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
         kind,
         unavailable.map(|used| format!("cannot use `{used}`, which is available only on a node")),
     )?;
+
     match control {
         Control::Approval(Approval { message, role, on_timeout }) => {
             at_most("approval.message", message.plain_len(), Approval::MESSAGE_BYTES_MAX)?;
@@ -57,36 +60,40 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
             )
         }
         Control::Group(boundary) => check_boundary(task, *boundary),
-        Control::Job(ChildJob { name, params, outputs_from, detached }) => {
-            if *detached {
-                ensure("job.outputs_from", outputs_from.is_none(), "cannot be used with `wait: false`")?;
-                ensure(
-                    "timeout",
-                    task.runtime.timeout.is_none(),
-                    "cannot be used with `wait: false`; set it on the child's job",
-                )?;
-            }
-            valid_name("job.name", name, NameKind::Object)?;
-            outputs_from.iter().try_for_each(|task| valid_task_name("job.outputs_from", task))?;
-            at_most("job.params", params.len(), PARAMS_MAX)?;
-            params.iter().try_for_each(|(name, _)| valid_name("job.params", name, NameKind::Object))?;
-            distinct("job.params", params.iter().map(|(name, _)| name))?;
-            let can_occur = |kind: &FailureKind| {
-                matches!(
-                    kind,
-                    FailureKind::Failed
-                        | FailureKind::TimedOut
-                        | FailureKind::StartFailed
-                        | FailureKind::PostconditionFailed
-                )
-            };
-            let impossible = task.retry.on.iter().chain(&task.retry.not_on).find(|kind| !can_occur(kind));
-            no_error(
-                "retry",
-                impossible.map(|kind| format!("a `job` task never ends with `{kind}`; use `failed`")),
-            )
-        }
+        Control::Job(child) => check_child_job(task, child),
     }
+}
+
+fn check_child_job(task: &TaskSpec, child: &ChildJob) -> Checked {
+    let ChildJob { name, params, outputs_from, detached } = child;
+    if *detached {
+        ensure("job.outputs_from", outputs_from.is_none(), "cannot be used with `wait: false`")?;
+        ensure(
+            "timeout",
+            task.runtime.timeout.is_none(),
+            "cannot be used with `wait: false`; set it on the child's job",
+        )?;
+    }
+
+    valid_name("job.name", name, NameKind::Object)?;
+    if let Some(source) = outputs_from {
+        valid_task_name("job.outputs_from", source)?;
+    }
+
+    at_most("job.params", params.len(), PARAMS_MAX)?;
+    for (name, _) in params {
+        valid_name("job.params", name, NameKind::Object)?;
+    }
+    distinct("job.params", params.iter().map(|(name, _)| name))?;
+
+    let possible = [
+        FailureKind::Failed,
+        FailureKind::TimedOut,
+        FailureKind::StartFailed,
+        FailureKind::PostconditionFailed,
+    ];
+    let impossible = task.retry.on.iter().chain(&task.retry.not_on).find(|kind| !possible.contains(kind));
+    no_error("retry", impossible.map(|kind| format!("a `job` task never ends with `{kind}`; use `failed`")))
 }
 
 /// Rejects the fields that a group does not have, or that belong to its other boundary.
@@ -104,6 +111,7 @@ fn check_boundary(task: &TaskSpec, boundary: Boundary) -> Checked {
         ("fail_fast", is_entry && flow.fail_fast),
         ("max_parallel", is_entry && task.placement.max_parallel.is_some()),
     ];
+
     let subject = if is_entry { "entry" } else { "exit" };
     fields.into_iter().try_for_each(|(field, is_set)| {
         ensure(field, !is_set, format_args!("cannot be set on the {subject} of a group"))

@@ -23,12 +23,14 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         is_postcondition,
         outputs: _,
     } = &task.flow;
+
     let is_independent = task.role == TaskRole::Main && after_each.is_empty();
     ensure(
         "setup",
         !setup || is_independent,
         "cannot be used in `on_failure`, in `finally` or in a group with `count` or `for_each`",
     )?;
+
     let reads_failures =
         task.templates().flat_map(Template::variables).any(|used| *used == Variable::FailedTasks);
     ensure(
@@ -36,8 +38,12 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         !reads_failures || task.role != TaskRole::Main,
         "uses `run.failed_tasks`, which is available only in `on_failure` and `finally`",
     )?;
+
+    if let Some(condition) = condition {
+        no_error("if", check_types(condition, task, params).err())?;
+    }
+
     let is_array = task.count != Count::Single;
-    no_error("if", condition.as_ref().and_then(|condition| check_types(condition, task, params).err()))?;
     ensure("fail_fast", !fail_fast || is_array, "requires `count` or `for_each`")?;
     let never_fails = *allow_failure == Some(AllowFailure::Always);
     ensure(
@@ -45,12 +51,14 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         !(*fail_fast && never_fails),
         "has no effect with `allow_failure: true`; remove one of the two",
     )?;
+
     let splits_gang = task.flow.is_per_item() && task.placement.gang;
     ensure(
         "gang",
         !splits_gang,
         "cannot be used in a mapped group, with `fail_fast` or with an `if` that reads the index or its value, because the indexes then start one by one",
     )?;
+
     let limit = match *allow_failure {
         None | Some(AllowFailure::Always) => None,
         Some(AllowFailure::Count(count)) => Some((count, limits::ARRAY_SIZE)),
@@ -64,6 +72,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         )?;
         in_range("allow_failure", Some(limit), bounds)?;
     }
+
     ensure("is_postcondition", !(*is_postcondition && is_array), "cannot be used in an array")?;
     for code in skip_exit_codes {
         in_range("skip_exit_codes", Some(code.cast_unsigned()), limits::RETRY_EXIT_CODE)?;

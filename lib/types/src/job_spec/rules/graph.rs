@@ -19,9 +19,15 @@ pub(super) fn check(tasks: &[TaskSpec]) -> Checked {
     let mut graph =
         Graph { tasks, limited, positions: BTreeMap::new(), ancestors: Vec::with_capacity(tasks.len()) };
     let at = |position| move |violation| Violation { task: Some(position), ..violation };
+
     // A name can hide one of an outer scope, so all of them must be known before any is resolved.
-    (0..tasks.len()).try_for_each(|position| graph.add_name(position).map_err(at(position)))?;
-    (0..tasks.len()).try_for_each(|position| graph.add(position).map_err(at(position)))
+    for position in 0..tasks.len() {
+        graph.add_name(position).map_err(at(position))?;
+    }
+    for position in 0..tasks.len() {
+        graph.add(position).map_err(at(position))?;
+    }
+    Ok(())
 }
 
 struct Graph<'a> {
@@ -45,10 +51,12 @@ impl Graph<'_> {
         resolve_name(&reader.name, name, |name| self.positions.get(name).copied())
     }
 
+    /// Checks the next task's dependencies, and records its ancestors.
     fn add(&mut self, position: usize) -> Checked {
         let task = &self.tasks[position];
         let is_in_order = self.tasks[..position].last().is_none_or(|previous| previous.role <= task.role);
         ensure("role", is_in_order, "must follow the order `tasks`, `on_failure`, `finally`")?;
+
         if task.after.is_empty() {
             ensure("after", task.role == TaskRole::Main, "must not be empty in `on_failure` or `finally`")?;
         }
@@ -56,16 +64,19 @@ impl Graph<'_> {
         ensure("tasks", has_dependencies || !task.is_exit(), "must not be empty")?;
         ensure("trigger_rule", has_dependencies || task.trigger == Trigger::default(), "requires `after`")?;
         distinct("after", &task.after)?;
+
         let mut own = TaskSet::new(self.tasks.len());
         for upstream in task.after.iter().copied().map(usize::from) {
             ensure("after", upstream < position, "must refer to an earlier task")?;
             own.insert(upstream);
             own.union_with(&self.ancestors[upstream]);
         }
+
         self.check_boundaries(position)?;
         self.check_items(task)?;
         self.check_outputs(task, &own)?;
         reachability::check(task, self.tasks, |name| self.find(task, name))?;
+
         let is_checked = |at: usize| {
             let checked = &self.tasks[at];
             at + 1 == position
@@ -79,6 +90,7 @@ impl Graph<'_> {
                 || matches!(Vec::from_iter(task.dependencies())[..], [at] if is_checked(at.into())),
             "the task must directly follow the task that it checks, and list only that task in `after`",
         )?;
+
         self.ancestors.push(own);
         Ok(())
     }
@@ -92,14 +104,17 @@ impl Graph<'_> {
             task.flow.group.is_some() || !needs_group,
             "names a group that lacks its entry or exit",
         )?;
+
         if task.is_entry() {
             let exit = self.positions.get(task.name.as_str()).map(|exit| &self.tasks[*exit]);
             let group = exit.filter(|exit| exit.is_exit()).and_then(|exit| exit.flow.group);
             let is_paired = group.is_some_and(|group| usize::from(group.entry) == position);
             ensure("name", is_paired, "a group must have exactly one entry and one exit")?;
         }
+
         let follows_entry = task.dependencies().any(|at| self.tasks[usize::from(at)].is_entry());
         ensure("after", !follows_entry, "must refer to the exit of a group, not to its entry")?;
+
         let Some(entry) = task.flow.group.map(|group| &self.tasks[usize::from(group.entry)]) else {
             return Ok(());
         };
@@ -114,12 +129,14 @@ impl Graph<'_> {
         if task.flow.after_each.is_empty() {
             return Ok(());
         }
+
         let groups =
             std::iter::successors(task.flow.group, |group| self.tasks[usize::from(group.entry)].flow.group);
         let mapped =
             groups.filter(|group| self.tasks[usize::from(group.entry)].count != Count::Single).last();
         let Some(group) = mapped else { return ensure("after", false, "has indexes outside a group") };
         let exit = &self.tasks[usize::from(group.exit)];
+
         if exit.name == task.name {
             let fits = exit.placement.max_parallel.is_none_or(|limit| limit <= GROUP_PARALLEL_MAX);
             return ensure(
@@ -128,6 +145,7 @@ impl Graph<'_> {
                 format_args!("must be at most {GROUP_PARALLEL_MAX} in a group"),
             );
         }
+
         let remedy = format_args!("counts the indexes of group `{}`; set it on that group", exit.name);
         ensure("allow_failure", task.flow.allow_failure.is_none_or(|it| it == AllowFailure::Always), remedy)?;
         ensure("fail_fast", !task.flow.fail_fast, remedy)?;
@@ -135,24 +153,23 @@ impl Graph<'_> {
         if exit.placement.max_parallel.is_none() {
             return Ok(());
         }
+
         // An item that waits for part of a limited group may hold the place that this part needs.
         let mut awaited = TaskSet::new(self.tasks.len());
         for at in task.after.iter().filter(|at| !task.flow.follows_items_of(**at)).copied().map(usize::from) {
             awaited.insert(at);
             awaited.union_with(&self.ancestors[at]);
         }
+
         let is_unfinished =
             |group: &&Group| awaited.contains(group.entry.into()) && !awaited.contains(group.exit.into());
-        self.limited.iter().find(is_unfinished).map_or(Ok(()), |group| {
-            ensure(
-                "after",
-                false,
-                format_args!(
-                    "waits for all indexes of a task in group `{}`, which its `max_parallel` keeps from starting; wait for the whole group, or remove the limit",
-                    self.tasks[usize::from(group.exit)].name
-                ),
-            )
-        })
+        let Some(group) = self.limited.iter().find(is_unfinished) else { return Ok(()) };
+
+        let message = format!(
+            "waits for all indexes of a task in group `{}`, which its `max_parallel` keeps from starting; wait for the whole group, or remove the limit",
+            self.tasks[usize::from(group.exit)].name
+        );
+        Err(Violation::new("after", message))
     }
 
     fn check_outputs(&self, task: &TaskSpec, ancestors: &TaskSet) -> Checked {
@@ -162,14 +179,17 @@ impl Graph<'_> {
                 format_args!("`{0}` is a group, which has no outputs; use `tasks.{0}.NAME`", source.name);
             ensure("", source.boundary().is_none(), remedy)
         };
+
         if let Count::LengthOf { task: source, .. } = &task.count {
             ensure("for_each", ancestors.contains(usize::from(*source)), "must refer to an upstream task")?;
             has_outputs(usize::from(*source))?;
         }
+
         let upstream = |name: &str| self.find(task, name).filter(|at| ancestors.contains(*at));
         for source in task.flow.condition.iter().flat_map(Predicate::sources) {
             ensure("if", upstream(source).is_some(), format_args!("`{source}` is not an upstream task"))?;
         }
+
         task.templates().flat_map(Template::variables).try_for_each(|variable| {
             let Variable::Output { task: source, .. } = variable else { return Ok(()) };
             let found = upstream(source);

@@ -113,11 +113,15 @@ fn check_wait(Wait { conditions, every, timeout, runs_anyway, skips }: &Wait) ->
 fn check_condition(Condition { kind, subject, settings }: &Condition) -> Checked {
     ensure("wait", !kind.finds_events(), "cannot wait for new files or messages; use `events` instead")?;
     no_error("wait", kind.subject_error(subject).map(|error| format!("`{}` {error}", kind.as_str())))?;
+
     for (name, value) in settings.iter() {
         let applies = (name == "status") == (*kind == ConditionKind::Http);
-        let bounds = bounds_of(name, &CONDITION_SETTINGS).filter(|_| applies).ok_or_else(|| {
-            Violation::new("wait", format_args!("`{name}` does not apply to `{}`", kind.as_str()))
-        })?;
+        let bounds = match bounds_of(name, &CONDITION_SETTINGS) {
+            Some(bounds) if applies => bounds,
+            _ => {
+                return Err(Violation::new("wait", format!("`{name}` does not apply to `{}`", kind.as_str())));
+            }
+        };
         number(format_args!("wait.{name}"), value, bounds)?;
     }
     distinct("wait", settings.iter().map(|(name, _)| name))

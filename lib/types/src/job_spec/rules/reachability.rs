@@ -21,13 +21,15 @@ const RESULTS: [StepResult; 5] = [
 
 /// Checks a task whose references are valid. `find` returns the position of the task that it means by a name.
 pub(super) fn check(task: &TaskSpec, tasks: &[TaskSpec], find: impl Fn(&str) -> Option<usize>) -> Checked {
+    let Some(condition) = &task.flow.condition else { return Ok(()) };
+
     // A handler counts results differently, and `has` would take an unknown value for a missing one.
-    let condition = task.flow.condition.as_ref().filter(|condition| {
-        condition.reads_results() && task.role == TaskRole::Main && !condition.text().contains("has(")
-    });
-    let Some(Ok(expression)) = condition.map(|condition| Expression::parse(condition.text())) else {
+    if !condition.reads_results() || task.role != TaskRole::Main || condition.text().contains("has(") {
         return Ok(());
-    };
+    }
+    let Ok(expression) = Expression::parse(condition.text()) else { return Ok(()) };
+
+    // Give a value to each test of a result that the trigger rules have already decided.
     let possible = possible_results(task, tasks);
     let mut deciding = task;
     let values = Vec::from_iter(expression.paths().iter().map(|path| {
@@ -35,10 +37,16 @@ pub(super) fn check(task: &TaskSpec, tasks: &[TaskSpec], find: impl Fn(&str) -> 
         // Testing the result of a service has an error of its own.
         let source = find(&name.join(".")).filter(|at| tasks[*at].service.is_none())?;
         let Possible { results, decided_by } = possible.get(&source)?;
+
         let is_known = results.len() == 1 || !results.contains(&tested);
-        deciding = if is_known { decided_by } else { deciding };
-        is_known.then(|| Value::Bool(results.contains(&tested)))
+        if !is_known {
+            return None;
+        }
+
+        deciding = *decided_by;
+        Some(Value::Bool(results.contains(&tested)))
     }));
+
     // In CEL, `&&` and `||` ignore an operand without a value if the other one decides.
     let is_false = |values| matches!(expression.evaluate(values, &mut 0), Ok(false));
     let unknown = Vec::from_iter(values.iter().map(|_| None));
@@ -67,6 +75,7 @@ fn possible_results<'a>(task: &'a TaskSpec, tasks: &'a [TaskSpec]) -> BTreeMap<u
     let mut started = Vec::from_iter(entries.map(|task| (task, task)));
     let mut possible = BTreeMap::new();
     let mut followed = 0;
+
     while let Some((reader, decided_by)) = started.pop() {
         for at in reader.dependencies().take(FOLLOWED_MAX - followed).map(usize::from) {
             followed += 1;
@@ -87,8 +96,12 @@ fn admits(reader: &TaskSpec, upstream: &TaskSpec, result: StepResult) -> bool {
     let own = ResultCounts::one(result);
     let is_tolerated = result == StepResult::Failed && upstream.flow.allow_failure.is_some();
     let own = if is_tolerated { reader.trigger.tolerate(own) } else { own };
+    let starts = |counts: ResultCounts| reader.trigger.decide(counts) == TriggerDecision::Start;
+    if starts(own) {
+        return true;
+    }
+
+    // The result of another upstream task, or of another task of the array, may still meet the rule.
     let has_others = reader.dependencies().nth(1).is_some() || upstream.count != Count::Single;
-    let others = RESULTS.into_iter().filter(|_| has_others).map(ResultCounts::one);
-    let mut totals = others.map(|other| [own, other].into_iter().sum()).chain([own]);
-    totals.any(|counts| reader.trigger.decide(counts) == TriggerDecision::Start)
+    has_others && RESULTS.into_iter().any(|other| starts([own, ResultCounts::one(other)].into_iter().sum()))
 }

@@ -26,7 +26,11 @@ const HOST_BYTES_MAX: usize = 255;
 
 /// Checks a spec whose tasks and graph are otherwise valid.
 pub(super) fn check(job: &JobSpec) -> Checked {
-    for_each_task(job, |_, task| task.service.iter().try_for_each(|service| check_process(task, service)))?;
+    for_each_task(job, |_, task| match &task.service {
+        Some(service) => check_process(task, service),
+        None => Ok(()),
+    })?;
+
     match &job.service {
         Some(service) => check_service(job, service),
         None => check_job(job),
@@ -48,6 +52,7 @@ fn none_set(fields: &[(&str, bool)], message: &str) -> Checked {
 fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
     let ServiceTask { ports, health, restart, metrics, recycle_memory, drain_timeout } = service;
     check_host_name(&task.name)?;
+
     let is_process = matches!(
         task.program,
         ProgramSpec::Exec { .. }
@@ -56,6 +61,7 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
             | ProgramSpec::Fake(_)
     );
     ensure("", is_process, "a service must use `exec`, `python` or `container`")?;
+
     let batch_fields = [
         ("role", task.role != TaskRole::Main),
         ("retry", task.retry != Retry::default()),
@@ -70,14 +76,17 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
         ("semaphores", !task.placement.semaphores.is_empty()),
     ];
     none_set(&batch_fields, "applies only to tasks that run to completion; remove it")?;
+
     check_ports(task, ports)?;
     check_health(service, health)?;
+
     duration("drain_timeout", *drain_timeout, limits::DRAIN_TIMEOUT)?;
     ensure(
         "drain_timeout",
         drain_timeout.is_none() || (!ports.is_empty() && task.runtime.stop_grace.0 > 0),
         "has no effect without `ports`, or with a `stop_grace` of 0; remove it",
     )?;
+
     duration("restart.initial", restart.initial, limits::RETRY_DELAY)?;
     duration("restart.max", restart.max, limits::RETRY_DELAY)?;
     ensure(
@@ -85,10 +94,12 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
         restart.initial <= restart.max,
         format_args!("must not be longer than `max` ({})", restart.max),
     )?;
+
     if let Some(MetricsEndpoint { port, path }) = metrics {
         check_port_name("metrics.port", service, port)?;
         check_path("metrics.path", path)?;
     }
+
     in_range("recycle.memory", *recycle_memory, limits::BYTES)?;
     let limit = task.memory_max.or(task.resources.get(MEMORY).copied());
     ensure(
@@ -110,6 +121,7 @@ fn check_host_name(name: &str) -> Checked {
             "must be a host name: at most {SERVICE_NAME_MAX} letters, digits and inner hyphens, starting with a letter"
         ),
     )?;
+
     ensure("name", !RESERVED_NAMES.contains(&name), format_args!("`{name}` is reserved; choose another name"))
 }
 
@@ -124,9 +136,11 @@ fn check_ports(task: &TaskSpec, ports: &[ServicePort]) -> Checked {
             "`proxy_protocol` requires `protocol: tcp`; with `http`, read the address from `X-Forwarded-For`",
         )?;
     }
+
     let variables: Vec<String> = ports.iter().map(ServicePort::env_name).collect();
     distinct("ports", &variables)?;
     distinct("ports", ports.iter().map(|port| port.port))?;
+
     ensure(
         "container.ports",
         task.container.ports.is_empty(),
@@ -146,6 +160,7 @@ fn check_health(service: &ServiceTask, health: &Health) -> Checked {
     in_range("health.failures", Some(*failures), limits::CHECK_FAILURES)?;
     duration("health.start_timeout", *start_timeout, limits::TIMEOUT)?;
     duration("health.replace_after", *replace_after, limits::TIMEOUT)?;
+
     let default = Health::default();
     let polling = [
         ("health.every", *interval != default.interval),
@@ -163,7 +178,9 @@ fn check_health(service: &ServiceTask, health: &Health) -> Checked {
         }
         HealthCheck::Tcp { port } => check_port_name("health.port", service, port),
         HealthCheck::Http { port, path, host, status } => {
-            host.as_deref().map_or(Ok(()), check_host_header)?;
+            if let Some(host) = host {
+                check_host_header(host)?;
+            }
             in_range("health.status", *status, limits::CHECK_STATUS)?;
             check_port_name("health.port", service, port)?;
             check_path("health.http", path)
@@ -184,6 +201,7 @@ fn check_port_name(field: &str, service: &ServiceTask, name: &str) -> Checked {
         !service.ports.is_empty(),
         "the service has no ports; add one, as in `ports: { http: 8080 }`",
     )?;
+
     let names: Vec<&str> = service.ports.iter().map(|port| port.name.as_str()).collect();
     ensure(
         field,
@@ -219,6 +237,7 @@ fn check_service(job: &JobSpec, service: &ServiceSpec) -> Checked {
         }
     };
     check_job_fields(job, task)?;
+
     match replicas {
         Replicas::Fixed(count) => in_range("replicas", Some(*count), limits::REPLICAS)?,
         Replicas::PerNode => none_set(
@@ -228,14 +247,19 @@ fn check_service(job: &JobSpec, service: &ServiceSpec) -> Checked {
         Replicas::Auto(scaling) => check_autoscaling(scaling, !process.ports.is_empty())?,
     }
     no_error("volumes", task.replicas_error(replicas.max()))?;
+
     check_update(update, task, replicas)?;
-    leader.iter().try_for_each(|leader| check_leader(leader, task, process))?;
+    if let Some(leader) = leader {
+        check_leader(leader, task, process)?;
+    }
     check_published_ports(job, task, process)?;
+
     duration("recycle.age", recycle.age, limits::INTERVAL)?;
-    service.crons().try_for_each(|(field, cron)| {
+    for (field, cron) in service.crons() {
         at_most(field, cron.expression.len(), PATTERN_BYTES_MAX)?;
-        at_most(field, cron.timezone.len(), ZONE_BYTES_MAX)
-    })
+        at_most(field, cron.timezone.len(), ZONE_BYTES_MAX)?;
+    }
+    Ok(())
 }
 
 fn check_leader(leader: &Leader, task: &TaskSpec, process: &ServiceTask) -> Checked {
@@ -247,16 +271,19 @@ fn check_leader(leader: &Leader, task: &TaskSpec, process: &ServiceTask) -> Chec
             "expected a key of 1 to {KEY_BYTES_MAX} bytes, without control characters or a leading slash"
         ),
     )?;
+
     let too_long = Leader::host_names(&task.name).into_iter().find(|name| name.len() > NAME_MAX);
     no_error(
         "leader",
         too_long.map(|name| format!("the host name `{name}` exceeds {NAME_MAX} characters; shorten `name`")),
     )?;
+
     ensure(
         "leader",
         matches!(task.runtime.network, Some(Network::Outbound) | None),
         "an instance needs an address of its own to acquire a lock; remove `network`",
     )?;
+
     publish.keys().try_for_each(|name| check_port_name("leader.publish", process, name))?;
     publish_replicas.keys().try_for_each(|name| check_port_name("leader.publish_replicas", process, name))
 }
@@ -293,6 +320,7 @@ fn check_job_fields(job: &JobSpec, task: &TaskSpec) -> Checked {
         ("if", task.flow.condition.is_some()),
     ];
     none_set(&fields, "applies only to `kind: Job`; remove it")?;
+
     let mut triggers = job.notify.iter().flatten().flat_map(|notify| &notify.on);
     let unused =
         triggers.find(|on| !matches!(on, NotificationTrigger::Failed | NotificationTrigger::Recovered));
@@ -300,6 +328,7 @@ fn check_job_fields(job: &JobSpec, task: &TaskSpec) -> Checked {
         "notify",
         unused.map(|on| format!("a service never sends `{}`; use `failed` or `recovered`", on.as_str())),
     )?;
+
     task.templates().flat_map(Template::variables).try_for_each(|variable| {
         let remedy = match variable {
             Variable::TaskIndex => "use `instance.index`",
@@ -321,6 +350,7 @@ fn check_autoscaling(
     in_range("replicas.max", Some(*max), limits::INSTANCES)?;
     ensure("replicas.min", min <= max, "must not be greater than `max`")?;
     duration("replicas.idle", *idle, limits::INTERVAL)?;
+
     let wakes = *min == 0 && has_ports;
     ensure("replicas.idle", wakes || *idle == Autoscaling::IDLE, "requires `min: 0` and `ports`")?;
     if schedule.is_empty() && !wakes {
@@ -331,6 +361,7 @@ fn check_autoscaling(
         )?;
         ensure("replicas", target.is_some(), "nothing would change the count; add `target` or `schedule`")?;
     }
+
     at_most("replicas.schedule", schedule.len(), SCALE_WINDOWS_MAX)?;
     for (index, window) in schedule.iter().enumerate() {
         duration(format_args!("replicas.schedule[{index}].for"), window.duration, limits::INTERVAL)?;
@@ -340,6 +371,7 @@ fn check_autoscaling(
             format_args!("must be above the service's `min` ({min}), and at most its `max` ({max})"),
         )?;
     }
+
     match target {
         None => Ok(()),
         Some(ScaleTarget::Cpu(percent)) => {
@@ -362,11 +394,12 @@ fn check_update(update: &UpdatePolicy, task: &TaskSpec, replicas: &Replicas) -> 
     in_range("update.max_parallel", Some(max_parallel), limits::INSTANCES)?;
     duration("update.min_healthy", min_healthy, limits::MIN_HEALTHY)?;
     ensure("update.canary", canary <= replicas.max(), "must not be greater than the number of replicas")?;
-    let conflict = task.overlap_conflict().filter(|_| overlap);
-    no_error(
-        "update.overlap",
-        conflict.map(|shared| format!("an instance cannot share {shared} with its replacement; remove it")),
-    )?;
+
+    if overlap && let Some(shared) = task.overlap_conflict() {
+        let message = format!("an instance cannot share {shared} with its replacement; remove it");
+        return Err(Violation::new("update.overlap", message));
+    }
+
     match task.on_disconnect {
         None => Ok(()),
         Some(OnDisconnect::StopAfter(_))
@@ -386,16 +419,21 @@ fn check_job(job: &JobSpec) -> Checked {
         let is_indexed = task.volumes.iter().any(VolumeMount::is_indexed);
         ensure("volumes", !is_indexed, "only a `kind: Service` can have a volume per instance")
     })?;
+
     let Some(services) = RunServices::of(job) else { return Ok(()) };
     let names: BTreeSet<&str> = job.tasks.iter().map(|task| task.name.as_str()).collect();
     let service_names: BTreeSet<&str> =
         job.tasks.iter().filter(|task| task.service.is_some()).map(|task| task.name.as_str()).collect();
     at_most("services", service_names.len(), RUN_SERVICES_MAX)?;
-    let used = services
-        .used_by((0u16..).zip(&job.tasks).filter(|(_, task)| task.service.is_none()).map(|(at, _)| at));
+
+    let batch_tasks = (0u16..).zip(&job.tasks).filter(|(_, task)| task.service.is_none());
+    let used = services.used_by(batch_tasks.map(|(at, _)| at));
+
     for_each_task(job, |position, task| {
         check_references(job, task, &names, &service_names)?;
         let Some(service) = &task.service else { return Ok(()) };
+
+        // The tasks of an array have host names such as `db-0`.
         let name = &task.name;
         let owner = name
             .rsplit_once('-')
@@ -404,6 +442,7 @@ fn check_job(job: &JobSpec) -> Checked {
             "name",
             owner.map(|(base, _)| format!("is also the host name of a task of `{base}`; rename one of them")),
         )?;
+
         ensure(
             "count",
             matches!(task.count, Count::Single | Count::Fixed(_)),
@@ -411,12 +450,14 @@ fn check_job(job: &JobSpec) -> Checked {
         )?;
         in_range("count", task.count.fixed_size(), limits::INSTANCES)?;
         ensure("if", !task.flow.is_per_item(), "cannot depend on `task.index` in a service")?;
+
         let publishes = service.ports.iter().any(|port| port.publish.is_some());
         ensure("ports", !publishes, "only a `kind: Service` can publish a port")?;
         none_set(
             &[("metrics", service.metrics.is_some()), ("recycle", service.recycle_memory.is_some())],
             "applies only to `kind: Service`; remove it",
         )?;
+
         ensure(
             "",
             services.contains(used, position),
@@ -438,26 +479,26 @@ fn check_references(
     let means_service = |name: &&str| {
         is_service(name) && resolve_name(&task.name, name, |full| names.get(full).copied()) == Some(*name)
     };
+
     let counted = if let Count::LengthOf { task, .. } = &task.count { Some(name_at(task)) } else { None };
     let read = task.templates().flat_map(Template::variables).filter_map(|variable| match variable {
         Variable::Output { task, .. } => Some(task.as_str()),
         _ => None,
     });
-    no_error(
-        "",
-        read.filter(means_service)
-            .chain(counted)
-            .find(is_service)
-            .map(|name| format!("service `{name}` has no outputs; connect to it by name")),
-    )?;
+    let source = read.filter(means_service).chain(counted).find(is_service);
+    no_error("", source.map(|name| format!("service `{name}` has no outputs; connect to it by name")))?;
+
+    // Handlers run after the services have stopped, so the remaining rules do not apply to them.
     if task.role != TaskRole::Main {
         return Ok(());
     }
+
     let tested = task.flow.condition.iter().flat_map(Predicate::sources).find(means_service);
     no_error(
         "if",
         tested.map(|name| format!("service `{name}` has no result while it runs; test it in `on_failure`")),
     )?;
+
     let Some(name) = task.after.iter().map(name_at).find(is_service) else { return Ok(()) };
     ensure("is_postcondition", !task.flow.is_postcondition, "a service has no postconditions")?;
     let waits = matches!(

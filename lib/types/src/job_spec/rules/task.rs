@@ -51,39 +51,47 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         service: _,
     } = task;
     let RuntimeOptions { timeout, stop_grace, stop, .. } = runtime;
+
     valid_task_name("name", name)?;
     check_templates(task, params)?;
     check_count(count, params)?;
     check_splats(task)?;
     check_item_fields(task)?;
+
     flow::check(task, params)?;
     program::check(program, container)?;
     match task.control() {
         Some(workload) => control::check(task, workload, count.fixed_size())?,
         None => check_resources(task)?,
     }
+
     in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;
     in_range("resources.disk_max", *disk_max, limits::BYTES)?;
     in_range("resources.processes", *processes, limits::PROCESSES)?;
     check_env(env)?;
+
     // A wait task's default policy has more attempts than a spec can ask for.
     if *retry != program.default_retry() {
         check_retry(retry)?;
     }
+
     duration("timeout", *timeout, limits::TIMEOUT)?;
     duration("stop_grace", *stop_grace, limits::STOP_GRACE)?;
     no_error("stop_signal", task.executor().and_then(|kind| stop.validation_error_for(kind)))?;
     let stop_after = on_disconnect.and_then(OnDisconnect::disconnect_timeout);
     duration("on_disconnect.stop_after", stop_after, limits::STOP_AFTER)?;
+
     at_most("constraints", constraints.len(), CONSTRAINTS_MAX)?;
     for constraint in constraints {
         let len = constraint.values.iter().chain([&constraint.attribute]).map(|text| text.len().max(1)).sum();
         at_most("constraints", len, CONSTRAINT_BYTES_MAX)?;
     }
+
     check_volumes(volumes)?;
     check_files(files)?;
     no_error("files", task.python().and_then(|python| python.files_error(files)))?;
     no_error("files", task.executor().and_then(|kind| TaskFile::list_error(files, kind)))?;
+
     in_range("security.user", security.user, limits::USER)?;
     no_error("security", task.executor().and_then(|kind| security.validation_error_for(kind)))?;
     check_placement(placement, count)?;
@@ -110,6 +118,7 @@ fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
         let too_long = format_args!("has an argument, variable or file of more than {TEXT_BYTES_MAX} bytes");
         ensure("", template.plain_len() <= TEXT_BYTES_MAX, too_long)?;
         no_nul("", template)?;
+
         for variable in template.variables() {
             let is_defined = match variable {
                 Variable::Param(name) => params.iter().any(|param| param.name == *name),
@@ -133,11 +142,13 @@ fn check_splats(task: &TaskSpec) -> Checked {
         ProgramSpec::Python { args, .. } => args,
         _ => &[],
     };
+
     ensure(
         "",
         arguments.iter().all(|argument| splats(argument) <= 1),
         "can use `[*]` only once per argument",
     )?;
+
     let files = task.files.iter().filter(|file| !matches!(file.content, FileContent::Download { .. }));
     let allowed =
         arguments.iter().chain(task.env.iter().map(|(_, value)| value)).chain(files.map(TaskFile::template));
@@ -156,12 +167,14 @@ fn check_item_fields(task: &TaskSpec) -> Checked {
         _ => None,
     });
     let paths: BTreeSet<&String> = paths.collect();
+
     let lookups: usize = paths.iter().map(|path| path.split('.').count()).sum();
     ensure(
         "",
         lookups <= ITEM_FIELDS_MAX,
         format_args!("uses more than {ITEM_FIELDS_MAX} fields of `task.value`"),
     )?;
+
     let Count::Each(values) = &task.count else { return Ok(()) };
     paths.into_iter().try_for_each(|path| {
         let missing = values.iter().position(|value| json::field(value, path).is_none());
@@ -186,6 +199,7 @@ fn check_count(count: &Count, params: &[Param]) -> Checked {
                 param.is_some(),
                 format_args!("`{name:.64}` is not a parameter of type `integer` or `list`"),
             )?;
+
             // The default of a list always has a valid size.
             let integer = param.filter(|param| param.kind == ParamKind::Integer && param.default.is_some());
             let is_valid = integer.is_none_or(|param| param.array_size(None).is_ok());
@@ -209,10 +223,12 @@ fn check_resources(task: &TaskSpec) -> Checked {
         };
         in_range(format_args!("resources.{name}"), Some(*amount), bounds)?;
     }
+
     // Without these requests, a task would neither be limited nor count against its tenant's quota.
     for name in [CPU, MEMORY] {
         ensure(format_args!("resources.{name}"), task.resources.contains_key(name), "missing")?;
     }
+
     in_range("resources.memory_max", task.memory_max, limits::BYTES)?;
     let covers_request = task.memory_max.is_none_or(|max| Some(&max) >= task.resources.get(MEMORY));
     ensure("resources.memory_max", covers_request, "must not be less than `memory`")
@@ -235,6 +251,7 @@ fn check_retry(Retry { max_attempts, initial, factor_milli, max, jitter, on, not
     duration("retry.backoff.max", *max, limits::RETRY_DELAY)?;
     duration("retry.backoff.jitter", *jitter, limits::JITTER)?;
     ensure("retry.backoff.initial", initial <= max, "must not be longer than `max`")?;
+
     for (field, causes) in [("retry.on", on), ("retry.not_on", not_on)] {
         at_most(field, causes.len(), CAUSES_MAX)?;
         for cause in causes {
@@ -277,18 +294,23 @@ fn check_placement(
     count: &Count,
 ) -> Checked {
     check_permits(semaphores)?;
+
     duration("gang_timeout", *gang_timeout, limits::TIMEOUT)?;
     ensure("gang_timeout", *gang || gang_timeout.is_none(), "it applies only to a gang")?;
     let fits_gang = !gang || count.fixed_size().is_none_or(|size| size <= u64::from(GANG_MAX));
     ensure("gang", fits_gang, format_args!("a gang can have at most {GANG_MAX} tasks"))?;
+
     in_range("max_parallel", *max_parallel, limits::ARRAY_SIZE)?;
-    let misuse = || PlacementOptions::max_parallel_error(*count != Count::Single, *gang);
-    no_error("max_parallel", max_parallel.and_then(|_| misuse()))?;
+    if max_parallel.is_some() {
+        no_error("max_parallel", PlacementOptions::max_parallel_error(*count != Count::Single, *gang))?;
+    }
+
     let Some(Spread { over, shares }) = spread else { return Ok(()) };
     ensure("spread.over", Spread::attribute(over).is_some(), "invalid attribute name")?;
     at_most("spread.shares", shares.len(), SHARES_MAX)?;
-    shares.iter().try_for_each(|(value, share)| {
+    for (value, share) in shares {
         at_most("spread.shares", value.len(), CONSTRAINT_BYTES_MAX)?;
-        in_range("spread.shares", Some(*share), limits::SPREAD_SHARE)
-    })
+        in_range("spread.shares", Some(*share), limits::SPREAD_SHARE)?;
+    }
+    Ok(())
 }

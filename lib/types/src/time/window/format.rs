@@ -110,13 +110,18 @@ pub(super) fn read(format: &str, text: &str) -> Option<(u64, Size)> {
     let is_at_end = |rest: &str| rest.is_empty() || rest.starts_with('/');
     let mut pieces = format.split('*').peekable();
     let mut state = read_piece(pieces.next()?, (text.trim_end_matches('/'), [1970, 1, 1, 0, 0], 0))?;
-    while let Some(piece) = pieces.next().filter(|_| !state.0.is_empty()) {
+    while let Some(piece) = pieces.next() {
         let (rest, values, smallest) = state;
+        if rest.is_empty() {
+            break;
+        }
+
         let is_last = pieces.peek().is_none();
         let mut candidates = (0..=rest.find('/').unwrap_or(rest.len()))
             .filter_map(|skipped| read_piece(piece, (rest.get(skipped..)?, values, smallest)));
         state = candidates.find(|(rest, ..)| !is_last || is_at_end(rest))?;
     }
+
     let (rest, values, smallest) = state;
     let [year, month, day, hour, minute] = values;
     let is_whole = smallest > 0 && is_at_end(rest);

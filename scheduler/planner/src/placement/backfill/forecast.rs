@@ -20,6 +20,7 @@ use crate::placement::fair_share::Share;
 /// A search examines this many of the nodes that are closest to fitting, and as many others.
 const NODES_EXAMINED: usize = 16;
 
+/// Where and when a blocked step is expected to fit.
 #[derive(Default)]
 pub(super) struct Forecast {
     /// The node of each task, in ascending order.
@@ -44,6 +45,7 @@ impl Forecast {
 
 pub(super) struct Forecaster<'pass> {
     now: Timestamp,
+    /// When the step first reserved capacity.
     since: Timestamp,
     /// The number of tasks for which each node is already reserved.
     reserved: BTreeMap<Slot, usize>,
@@ -90,6 +92,7 @@ impl<'a> Occupant<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Opening {
     at: Timestamp,
+    /// Whether the step has not reserved this room yet.
     is_new: bool,
     shortfall: Share,
     node: Slot,
@@ -105,12 +108,13 @@ impl<'pass> Forecaster<'pass> {
         grants: &'pass [Grant],
     ) -> Self {
         let mut reserved = BTreeMap::new();
-        for node in
-            recorded.iter().flat_map(|recorded| &recorded.nodes).filter_map(|node| model.hosts.slot(*node))
-        {
+        let recorded_nodes = recorded.iter().flat_map(|recorded| &recorded.nodes);
+        for node in recorded_nodes.filter_map(|node| model.hosts.slot(*node)) {
             *reserved.entry(node).or_default() += 1;
         }
-        Forecaster { now, since: recorded.map_or(now, |recorded| recorded.since), reserved, grants }
+
+        let since = recorded.map_or(now, |recorded| recorded.since);
+        Forecaster { now, since, reserved, grants }
     }
 
     /// Chooses those of `nodes` on which the next task or gang is expected to fit first. Returns `None` if it would not
@@ -141,11 +145,9 @@ impl<'pass> Forecaster<'pass> {
             in_time.extend(times.into_iter().filter(|at| *at <= shadow_time).map(|at| (at, node)));
         }
         in_time.sort();
-        let Some(nodes) =
-            model.first_feasible(pending, in_time.iter().rev().map(|(_, node)| *node).collect())
-        else {
-            return Some(forecast);
-        };
+
+        let latest_first = in_time.iter().rev().map(|(_, node)| *node).collect();
+        let Some(nodes) = model.first_feasible(pending, latest_first) else { return Some(forecast) };
         Some(self.forecast(model, pending, nodes, &mut occupants))
     }
 
@@ -185,16 +187,18 @@ impl<'pass> Forecaster<'pass> {
             return nodes.iter().collect();
         }
 
-        let start =
-            usize::try_from(hash::checksum(&(self.now.0 / 1000)).below(all.len() as u64)).unwrap_or(0);
+        let second = self.now.0 / 1000;
+        let start = usize::try_from(hash::checksum(&second).below(all.len() as u64)).unwrap_or(0);
         let mut chosen: BTreeSet<Slot> =
             all.iter().cycle().skip(start).take(count).map(|(_, node)| *node).collect();
+
         let (closest, ..) = all.select_nth_unstable(count);
         chosen.extend(closest.iter().map(|(_, node)| *node));
         chosen.extend(self.reserved.keys().filter(|node| nodes.contains(**node)));
         chosen
     }
 
+    /// Returns the batch attempts on each of `nodes`, including those that this pass has assigned.
     fn occupants<'a>(&self, model: &ClusterModel<'a>, nodes: BTreeSet<Slot>) -> Occupants<'a> {
         let state = model.state;
         let occupant = |step, placed| Occupant::new(state, step, placed, self.now);
@@ -207,6 +211,7 @@ impl<'pass> Forecaster<'pass> {
             });
             all.insert(node, running.collect());
         }
+
         for grant in self.grants {
             if let Some(on_node) = all.get_mut(&grant.node) {
                 on_node.extend(occupant(state.step(grant.step), self.now));
@@ -215,6 +220,7 @@ impl<'pass> Forecaster<'pass> {
         all
     }
 
+    /// Returns when a node is expected to have room for each further task.
     fn openings(
         &self,
         model: &ClusterModel<'_>,
@@ -244,6 +250,7 @@ impl<'pass> Forecaster<'pass> {
             .collect()
     }
 
+    /// Predicts when the tasks will fit on `nodes`, which lists a node once for each task.
     fn forecast(
         &self,
         model: &ClusterModel<'_>,
@@ -252,17 +259,23 @@ impl<'pass> Forecaster<'pass> {
         occupants: &mut Occupants<'_>,
     ) -> Forecast {
         nodes.sort_unstable();
+
+        // Returns when the last task fits, given a way to estimate the end of an occupant.
         let mut all_fit_at = |end: &dyn Fn(&Occupant<'_>) -> Timestamp| {
             let times = nodes.chunk_by(Slot::eq).map(|tasks| {
-                let occupants = occupants.entry(tasks[0]).or_default();
-                fit_times(model, pending, tasks[0], tasks.len(), occupants, end)[tasks.len() - 1]
+                let node = tasks[0];
+                let occupants = occupants.entry(node).or_default();
+                fit_times(model, pending, node, tasks.len(), occupants, end)[tasks.len() - 1]
             });
             times.fold(self.now, Timestamp::max)
         };
-        let free_at = Some(all_fit_at(&|occupant| occupant.deadline)).filter(|at| *at < Timestamp::MAX);
+
+        let certain_at = all_fit_at(&|occupant| occupant.deadline);
+        let free_at = (certain_at < Timestamp::MAX).then_some(certain_at);
         let likely_at = all_fit_at(&|occupant| self.likely_end(occupant));
         let expected_wait =
             all_fit_at(&|occupant| occupant.expected_end(self.since, self.now)).since(self.now);
+
         let on_nodes = nodes.chunk_by(Slot::eq).flat_map(|tasks| &occupants[&tasks[0]]);
         let shadow_time = free_at.or_else(|| {
             self.estimated_shadow_time(model.state, pending.group.gang_size, likely_at, on_nodes)
@@ -278,7 +291,7 @@ impl<'pass> Forecaster<'pass> {
         Forecast { nodes, withheld, free_at, shadow_time, expected_wait, accumulates }
     }
 
-    /// What will be released in time need not be free now.
+    /// Subtracts the capacity that will be released by the shadow time from `withheld`, since it need not be free now.
     fn deduct_releases(
         &self,
         withheld: &mut BTreeMap<Slot, Resources>,
@@ -286,9 +299,11 @@ impl<'pass> Forecaster<'pass> {
         free_at: Option<Timestamp>,
         shadow_time: Option<Timestamp>,
     ) {
+        let Some(shadow_time) = shadow_time else { return };
+
         for (node, amounts) in withheld {
             for occupant in &occupants[node] {
-                if shadow_time.is_some_and(|at| self.counted_end(occupant, free_at) <= at) {
+                if self.counted_end(occupant, free_at) <= shadow_time {
                     amounts.saturating_sub(occupant.request);
                 }
             }
@@ -344,6 +359,7 @@ pub(super) fn withheld_by(
         let node = tasks[0];
         let Some(record) = state.tables().nodes().get(node) else { continue };
         let needed = state.request_of(step).times(u32::try_from(tasks.len()).unwrap_or(u32::MAX));
+
         let running = state.index().attempts_on(node).filter_map(|attempt| {
             Occupant::new(state, state.step_of_attempt(attempt), state.attempt(attempt).placed, now)
         });
@@ -369,12 +385,9 @@ pub(super) fn withheld_by(
         likely_at,
         occupants.values().flatten(),
     );
-    forecaster.deduct_releases(
-        &mut withheld,
-        &occupants,
-        reservation.free_at,
-        reservation.free_at.or(estimate),
-    );
+    let shadow_time = reservation.free_at.or(estimate);
+    forecaster.deduct_releases(&mut withheld, &occupants, reservation.free_at, shadow_time);
+
     withheld.into_iter().map(|(slot, amounts)| (by_node[slot][0], amounts)).collect()
 }
 
@@ -434,9 +447,10 @@ fn needs_several(
     let Some((first, _)) = short.clone().next() else { return false };
     let is_one_node = short.clone().nth(1).is_none();
 
+    // A task or gang that frees enough by itself must run on every node that is short, so look only at the first.
     let steps: BTreeMap<_, _> =
         occupants[first].iter().map(|occupant| (occupant.step.first_task, occupant)).collect();
-    !steps.into_iter().any(|(step, occupant)| {
+    let one_suffices = steps.into_iter().any(|(step, occupant)| {
         if !model.state.task_spec(occupant.step).placement.gang {
             return is_one_node && fits_after(model, *first, &needed[first], occupant.request);
         }
@@ -445,7 +459,8 @@ fn needs_several(
             let members = occupants[node].iter().map(|other| u32::from(other.step.first_task == step)).sum();
             fits_after(model, *node, amounts, &occupant.request.times(members))
         })
-    })
+    });
+    !one_suffices
 }
 
 fn fits_after(model: &ClusterModel<'_>, node: Slot, needed: &Resources, released: &Resources) -> bool {

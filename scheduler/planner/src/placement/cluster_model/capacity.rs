@@ -28,9 +28,11 @@ impl FreeCapacity {
     pub(in crate::placement) fn set(&mut self, node: Slot, free: i128) {
         let before = band(self.free(node));
         let after = band(free);
+
         self.free.resize(self.free.len().max(node + 1), 0);
         self.above.resize(self.above.len().max(after), NodeSet::default());
         self.free[node] = free;
+
         for set in &mut self.above[before.min(after)..before.max(after)] {
             set.set(node, after > before);
         }
@@ -39,6 +41,8 @@ impl FreeCapacity {
     /// Retains the nodes with at least `amount` free. `amount` must be positive.
     pub(super) fn retain_fitting(&self, nodes: &mut NodeSet, amount: u64) {
         let amount = i128::from(amount);
+
+        // Only the nodes in the same band as `amount` need an exact comparison.
         let certain = self.above(band(amount - 1));
         let possible = self.above(band(amount) - 1);
         nodes.retain(certain, possible, |node| self.free(node) >= amount);
@@ -50,8 +54,10 @@ impl FreeCapacity {
         nodes.retain_least_nested(self.above.get(band(amount.into())..).unwrap_or_default());
     }
 
+    /// Returns the node with the most free capacity, among up to [`COMPARED_MAX`] in the highest band.
     pub(super) fn emptiest(&self, mut nodes: NodeSet) -> Option<Slot> {
-        if let Some(below) = self.above.partition_point(|set| set.intersects(&nodes)).checked_sub(1) {
+        let highest_band = self.above.partition_point(|set| set.intersects(&nodes));
+        if let Some(below) = highest_band.checked_sub(1) {
             nodes.intersect(&self.above[below]);
         }
         nodes.iter().take(COMPARED_MAX).min_by_key(|node| Reverse(self.free(*node)))
@@ -93,12 +99,15 @@ mod tests {
                 room.set(node, amount);
                 free[node] = amount;
             }
+
             let mut nodes: NodeSet = (0..3000).collect();
             room.retain_fitting(&mut nodes, asked);
             let fitting: Vec<Slot> = (0..3000).filter(|node| free[*node] >= asked.into()).collect();
             prop_assert_eq!(&nodes.iter().collect::<Vec<_>>(), &fitting);
+
             let amounts = || fitting.iter().map(|node| free[*node]);
             prop_assert_eq!(room.emptiest(nodes.clone()).map(|node| free[node]), amounts().max());
+
             let mut choice = Candidates::among(&nodes);
             room.retain_fullest(&mut choice, asked);
             let lowest = fitting.iter().copied().filter(|node| Some(band(free[*node])) == amounts().map(band).min());

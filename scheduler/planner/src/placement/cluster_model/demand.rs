@@ -131,6 +131,7 @@ impl Demand {
     /// Refreshes all marked steps.
     pub(in crate::placement) fn refresh(&mut self, state: &State) {
         self.dirty.extend(&self.with_volumes);
+
         self.served.sort_unstable();
         self.served.dedup();
         let is_unchanged = |step: &StepHandle| {
@@ -138,6 +139,7 @@ impl Demand {
                 && state.tables().steps().get(*step).is_some_and(|step| state.placeable(step) > 0)
         };
         self.dirty.extend(self.served.drain(..).filter(|step| !is_unchanged(step)));
+
         for step in std::mem::take(&mut self.dirty) {
             self.update(state, step);
         }
@@ -154,9 +156,13 @@ impl Demand {
 
     fn update(&mut self, state: &State, handle: StepHandle) {
         let queued = state.queue_key(handle).map(|key| Queued::of(state, key));
-        if queued.as_ref() != self.queued.get(&handle) {
-            self.remove(handle);
-            queued.into_iter().for_each(|queued| self.insert(handle, queued));
+        if queued.as_ref() == self.queued.get(&handle) {
+            return;
+        }
+
+        self.remove(handle);
+        if let Some(queued) = queued {
+            self.insert(handle, queued);
         }
     }
 
@@ -164,7 +170,11 @@ impl Demand {
         if let Some(run) = queued.unbound {
             self.unbound.entry(run).or_default().insert(handle);
         }
-        self.with_volumes.extend(queued.follows_volumes.then_some(handle));
+        if queued.follows_volumes {
+            self.with_volumes.insert(handle);
+        }
+
+        // Steps with equal requirements share one allocation.
         let queue = self.queues.entry(queued.group.tenant).or_default();
         if let Some((shared, _)) = queue.groups.get_key_value(&queued.group) {
             queued.group = Arc::clone(shared);
@@ -176,11 +186,13 @@ impl Demand {
     fn remove(&mut self, handle: StepHandle) {
         let Some(queued) = self.queued.remove(&handle) else { return };
         self.with_volumes.remove(&handle);
+
         let queue = self.queues.get_mut(&queued.group.tenant).expect("a queued step is in a queue");
         queue.change(&queued.group, |steps| steps.remove(&(queued.rank, handle)));
         if queue.groups.is_empty() {
             self.queues.remove(&queued.group.tenant);
         }
+
         let Some(run) = queued.unbound else { return };
         if let Some(steps) = self.unbound.get_mut(&run) {
             steps.remove(&handle);
@@ -198,15 +210,19 @@ impl Demand {
 }
 
 impl Queue {
+    /// Changes the steps of a group, and keeps `heads` up to date.
     fn change(&mut self, group: &Arc<Group>, change: impl FnOnce(&mut BTreeSet<Position>) -> bool) {
         let steps = self.groups.entry(Arc::clone(group)).or_default();
         if let Some(head) = steps.first() {
             self.heads.remove(head);
         }
+
         change(steps);
-        match steps.first() {
-            Some(head) => drop(self.heads.insert(*head, Arc::clone(group))),
-            None => drop(self.groups.remove(group)),
+
+        if let Some(head) = steps.first() {
+            self.heads.insert(*head, Arc::clone(group));
+        } else {
+            self.groups.remove(group);
         }
     }
 }
@@ -222,6 +238,7 @@ impl Queued {
         let spec = state.task_spec(step);
         let run = state.run(step.run);
         let is_replica = run.cause.instance_index().is_some() && state.pinned_node(step.run).is_none();
+
         let group = Group {
             tenant: key.tenant,
             class: state.step_class(step),
@@ -239,6 +256,7 @@ impl Queued {
             spreads: spec.placement.spread.is_some(),
             service: is_replica.then_some(run.job),
         };
+
         let unbound = (group.affinity == Affinity::Any && group.writes.run_dir).then_some(step.run);
         let follows_volumes = state.volumes_for(step).next().is_some();
         Queued { group: Arc::new(group), rank: key.rank, unbound, follows_volumes }
@@ -251,9 +269,11 @@ fn affinity_of(state: &State, step: &Step) -> Affinity {
         let record = state.tables().nodes().get(node);
         record.is_some_and(|record| affinities.iter().all(|tie| tie.is_accessible_from(node, record)))
     };
+
     if let Some(node) = state.pinned_node(step.run) {
         return if affinities.is_empty() || meets(node) { Affinity::Node(node) } else { Affinity::Nowhere };
     }
+
     let Some(first) = affinities.first() else { return Affinity::Any };
     // Start from a constraint that names a single node, if there is one, and check that the others are
     // satisfied there.

@@ -94,13 +94,13 @@ impl Hosts {
     /// Refreshes all marked nodes from the state.
     pub(in crate::placement) fn refresh(&mut self, state: &State) {
         [self.cpu, self.memory] = [CPU, MEMORY].map(|name| state.index().resources().get(name).copied());
-        let sets = self
-            .with_requirement
-            .len()
-            .max(self.for_class.len())
-            .max(self.by_value.len())
-            .max(self.capacity_of.len());
-        let mut needs_rebuild = self.handles.len() > 2 * state.tables().nodes().len() || sets > SETS_MAX;
+
+        // Only a rebuild frees the slots of removed nodes, and the cached sets that nothing uses anymore.
+        let cache_sizes =
+            [self.with_requirement.len(), self.for_class.len(), self.by_value.len(), self.capacity_of.len()];
+        let is_sparse = self.handles.len() > 2 * state.tables().nodes().len();
+        let mut needs_rebuild = is_sparse || cache_sizes.iter().any(|sets| *sets > SETS_MAX);
+
         for handle in std::mem::take(&mut self.dirty) {
             if self.handles.last().is_none_or(|last| *last < handle) {
                 self.handles.push(handle);
@@ -111,11 +111,13 @@ impl Hosts {
                 None => needs_rebuild |= state.tables().nodes().get(handle).is_some(),
             }
         }
+
         if needs_rebuild {
             *self = Hosts::of(state);
         }
     }
 
+    /// Updates one node's entries from the state.
     fn read(&mut self, state: &State, slot: Slot) {
         let handle = self.handles[slot];
         let node = state.tables().nodes().get(handle).filter(|node| node.state == NodeState::Ready);
@@ -124,6 +126,7 @@ impl Hosts {
         if node.map(version) != self.records[slot].as_ref().map(version) {
             self.replace(state, slot, node);
         }
+
         self.usage_by_tenant.remove(&slot);
         let is_idle_instance = node.is_some_and(|node| state.tables().instances().get(&node.name).is_some())
             && state.index().attempts_on(handle).all(|attempt| state.is_per_node(attempt));
@@ -140,10 +143,12 @@ impl Hosts {
         }
     }
 
+    /// Replaces a node's record and all that is derived from it. `node` is `None` if it is lost or removed.
     fn replace(&mut self, state: &State, slot: Slot, node: Option<&Arc<Node>>) {
         if let Some(before) = std::mem::replace(&mut self.records[slot], node.cloned()) {
             self.total.saturating_sub(&before.capacity);
         }
+
         self.over_disk_quota.remove(&slot);
         self.tenant_bound.remove(&slot);
         if let Some(node) = node {
@@ -155,14 +160,21 @@ impl Hosts {
             for (resource, capacity_index) in &mut self.when_empty {
                 capacity_index.set(slot, node.capacity.get(*resource).into());
             }
+
             self.spreading.set(slot, state.packing_of(node) == Packing::Spread);
-            self.over_disk_quota.extend((!node.facts.over_disk_quota.is_empty()).then_some(slot));
-            self.tenant_bound.extend((!node.facts.tenants.is_empty()).then_some(slot));
+            if !node.facts.over_disk_quota.is_empty() {
+                self.over_disk_quota.insert(slot);
+            }
+            if !node.facts.tenants.is_empty() {
+                self.tenant_bound.insert(slot);
+            }
         }
+
         self.schedulable.set(slot, node.is_some_and(|node| node.unschedulable_reason().is_none()));
         for (requirement, nodes) in &mut self.with_requirement {
             nodes.set(slot, node.is_some_and(|node| requirement.is_met_by(node)));
         }
+
         self.for_class.clear();
         self.capacity_of.clear();
         self.unfit_classes.clear();
@@ -193,7 +205,9 @@ impl Hosts {
 
     fn total_of(&self, nodes: &NodeSet) -> Resources {
         let mut total = Resources::NONE;
-        nodes.iter().for_each(|node| total.add(&self.node(node).capacity));
+        for node in nodes.iter() {
+            total.add(&self.node(node).capacity);
+        }
         total
     }
 
@@ -260,11 +274,16 @@ impl Hosts {
     /// Returns the nodes that satisfy a constraint. The constraint is evaluated once per distinct attribute
     /// value, since many nodes share a value.
     fn meeting(&mut self, constraint: &Constraint) -> NodeSet {
-        let without = constraint.accepts(None);
-        let mut nodes: NodeSet = self.connected().take_while(|_| without).collect();
+        // Start as if no node had the attribute, and then correct the nodes whose value gives the other answer.
+        let accepts_absent = constraint.accepts(None);
+        let mut nodes = if accepts_absent { self.connected().collect() } else { NodeSet::default() };
+
         for (value, with_value) in self.by_value(&constraint.attribute).iter() {
-            if constraint.accepts(Some(value)) != without {
-                with_value.iter().for_each(|node| nodes.set(node, !without));
+            let accepts = constraint.accepts(Some(value));
+            if accepts != accepts_absent {
+                for node in with_value.iter() {
+                    nodes.set(node, accepts);
+                }
             }
         }
         nodes
@@ -275,6 +294,7 @@ impl Hosts {
         if let Some(nodes) = self.for_class.get(&handle) {
             return nodes.clone();
         }
+
         let mut nodes = self.meeting_class(state, handle, self.schedulable.clone());
         for (resource, amount) in state.class(handle).resources.iter() {
             self.when_empty
@@ -282,6 +302,7 @@ impl Hosts {
                 .unwrap_or(&FreeCapacity::default())
                 .retain_fitting(&mut nodes, amount);
         }
+
         self.for_class.insert(handle, nodes.clone());
         nodes
     }
@@ -317,15 +338,10 @@ impl Hosts {
         mut nodes: NodeSet,
     ) -> NodeSet {
         let class = state.class(handle);
-        for requirement in class
-            .constraints
-            .iter()
-            .cloned()
-            .map(Requirement::Meets)
-            .chain([Requirement::Executor(class.executor)])
-        {
-            nodes.intersect(self.with_requirement(requirement));
+        for constraint in class.constraints.iter() {
+            nodes.intersect(self.with_requirement(Requirement::Meets(constraint.clone())));
         }
+        nodes.intersect(self.with_requirement(Requirement::Executor(class.executor)));
         nodes
     }
 
@@ -348,8 +364,8 @@ impl Hosts {
 
     /// Returns the total free amount on the schedulable nodes.
     pub(super) fn total_free(&self, resource: ResourceHandle) -> u64 {
-        u64::try_from(self.schedulable.iter().map(|node| self.free(node, resource).max(0)).sum::<i128>())
-            .unwrap_or(u64::MAX)
+        let total: i128 = self.schedulable.iter().map(|node| self.free(node, resource).max(0)).sum();
+        u64::try_from(total).unwrap_or(u64::MAX)
     }
 
     /// Allocates resources on a node until the next refresh. The node may become overcommitted.
@@ -394,7 +410,9 @@ impl Hosts {
     pub(in crate::placement) fn cache_if_unfit(&mut self, state: &State, class: ClassHandle) {
         let mut nodes = self.for_class(state, class);
         self.retain_fitting(&mut nodes, &state.class(class).resources);
-        self.unfit_classes.extend(nodes.is_empty().then_some(class));
+        if nodes.is_empty() {
+            self.unfit_classes.insert(class);
+        }
     }
 
     /// Notes that a node has received a task in this pass.
@@ -422,11 +440,12 @@ impl Hosts {
         let mut standard_indexes =
             standard.iter().filter_map(|resource| self.free_capacity.get_key_value(resource.as_ref()?));
         if nodes.is_subset(&self.spreading) {
-            return standard_indexes
-                .next()
-                .map_or(&FreeCapacity::default(), |(_, capacity_index)| capacity_index)
-                .emptiest(nodes);
+            return match standard_indexes.next() {
+                Some((_, capacity_index)) => capacity_index.emptiest(nodes),
+                None => nodes.iter().next(),
+            };
         }
+
         nodes.remove(&self.spreading);
         let mut choice = Candidates::among(&nodes);
         for (resource, capacity_index) in devices.chain(standard_indexes) {

@@ -26,7 +26,9 @@ impl InstanceNodes {
             let step = run.step(0);
             let Some(index) = run.cause.instance_index() else { continue };
             let nodes = state.nodes_of(state.step(step)).chain(state.kept_nodes(step).iter().copied());
-            nodes.filter_map(|node| hosts.slot(node)).for_each(|node| instances.add(index, node));
+            for node in nodes.filter_map(|node| hosts.slot(node)) {
+                instances.add(index, node);
+            }
         }
         instances
     }
@@ -70,6 +72,7 @@ impl InstanceNodes {
         if !vacant.is_empty() {
             return vacant;
         }
+
         let fewest = nodes.iter().map(|node| self.others_on(node, index)).min();
         nodes.iter().filter(|node| Some(self.others_on(*node, index)) == fewest).collect()
     }

@@ -1,3 +1,5 @@
+//! Sets of nodes as bitsets, so that placement filters 64 nodes per instruction.
+
 /// The number of bitset words processed without branching, which allows the loop to be vectorized.
 const BLOCK: usize = 16;
 
@@ -72,6 +74,8 @@ impl NodeSet {
             if covers(certain.0.get(first..).unwrap_or_default(), words) {
                 continue;
             }
+
+            // Clear the bit of each uncertain node that fails, without a branch.
             for (at, word) in (first..).zip(words) {
                 for bit in bits(*word & !certain.word(at)) {
                     *word ^= u64::from(!passes(at * 64 + bit)) << bit;
@@ -96,7 +100,8 @@ impl NodeSet {
 
     /// Drops trailing zero words to shorten later scans.
     fn trim(&mut self) {
-        self.0.truncate(self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1));
+        let len = self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);
+        self.0.truncate(len);
     }
 
     fn word(&self, at: usize) -> u64 {
@@ -122,10 +127,15 @@ impl Candidates {
 
     /// Retains the nodes that are in the fewest of these sets. Each set must be a subset of the previous one.
     pub(super) fn retain_least_nested(&mut self, mut sets: &[NodeSet]) {
-        while !sets.is_empty() && !matches!(self.0[..], [(_, word)] if word.is_power_of_two()) {
+        // This is a binary search for the first set that leaves out some candidate.
+        while !sets.is_empty() && !self.is_single() {
             let middle = sets.len() / 2;
             sets = if self.prefer_outside(&sets[middle]) { &sets[..middle] } else { &sets[middle + 1..] };
         }
+    }
+
+    fn is_single(&self) -> bool {
+        matches!(self.0[..], [(_, word)] if word.is_power_of_two())
     }
 
     /// Retains only the nodes outside `set` and returns true. If there are no such nodes, changes nothing and
@@ -134,6 +144,7 @@ impl Candidates {
         let Some(first) = self.0.iter().position(|(at, word)| word & !set.word(*at) != 0) else {
             return false;
         };
+
         let mut len = 0;
         for from in first..self.0.len() {
             let (at, word) = self.0[from];
@@ -162,7 +173,11 @@ fn covers(all: &[u64], some: &[u64]) -> bool {
 /// Iterates over the positions of the set bits, lowest first.
 fn bits(mut word: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
-        let bit = (word != 0).then(|| word.trailing_zeros() as usize)?;
+        if word == 0 {
+            return None;
+        }
+
+        let bit = word.trailing_zeros() as usize;
         word &= word - 1;
         Some(bit)
     })

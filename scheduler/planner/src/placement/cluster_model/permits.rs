@@ -44,9 +44,10 @@ impl<'a> FreePermits<'a> {
     pub(in crate::placement) fn keep_for(&mut self, group: &Group) {
         for (name, count) in &group.semaphores {
             let needed = u64::from(*count) * u64::from(group.gang_size);
-            if self.free(group.tenant, name) < needed
-                && needed <= self.state.total_permits(group.tenant, name)
-            {
+            let is_short = self.free(group.tenant, name) < needed;
+
+            // Waiting cannot help a group that needs more permits than exist.
+            if is_short && needed <= self.state.total_permits(group.tenant, name) {
                 self.changed.entry(group.tenant).or_default().insert(name.clone(), 0);
             }
         }

@@ -41,13 +41,14 @@ impl Spreader {
     ) -> Spreader {
         let values = hosts.by_value(&spread.over);
         let mut tasks = vec![0; values.len()];
-        for found in
-            running.filter_map(|node| Constraint::value_of(&spread.over, &node.name, &node.facts.attributes))
-        {
-            if let Ok(at) = values.binary_search_by_key(&found, |(value, _)| value) {
+        for node in running {
+            if let Some(found) = Constraint::value_of(&spread.over, &node.name, &node.facts.attributes)
+                && let Ok(at) = values.binary_search_by_key(&found, |(value, _)| value)
+            {
                 tasks[at] += 1;
             }
         }
+
         let counts = values.iter().enumerate().filter_map(|(at, (value, _))| {
             let share = if spread.shares.is_empty() { 1 } else { *spread.shares.get(value)? };
             (share > 0).then(|| ValueCount::new(at, tasks[at], share.into()))
@@ -59,8 +60,9 @@ impl Spreader {
     /// nodes must have room for the task. Nodes whose value has no weight are used last.
     pub(in crate::placement) fn narrow(&mut self, nodes: &mut NodeSet) {
         while let Some(ValueCount { value, tasks, share, .. }) = self.order.pop_first() {
-            if nodes.intersects(&self.values[value].1) {
-                nodes.intersect(&self.values[value].1);
+            let (_, with_value) = &self.values[value];
+            if nodes.intersects(with_value) {
+                nodes.intersect(with_value);
                 self.order.insert(ValueCount::new(value, tasks + 1, share));
                 break;
             }

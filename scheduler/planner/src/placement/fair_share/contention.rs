@@ -68,7 +68,8 @@ impl Rivals {
 /// the tenants outside its subtree, and those of any other party are all other tenants.
 pub(super) fn uncontended_usage(state: &State, hosts: &mut Hosts) -> BTreeMap<Party, Resources> {
     let mut usage: BTreeMap<Party, Resources> = BTreeMap::new();
-    if state.waiting_tenants(TenantHandle(0)).nth(1).is_none() {
+    let several_wait = state.waiting_tenants(TenantHandle(0)).nth(1).is_some();
+    if !several_wait {
         return usage;
     }
 
@@ -80,6 +81,7 @@ pub(super) fn uncontended_usage(state: &State, hosts: &mut Hosts) -> BTreeMap<Pa
         tenants.add(tenant, nodes.clone());
         subtrees.add(quotas.top(tenant), nodes);
 
+        // Once every node is contended, the remaining tenants cannot change the result.
         if hosts.schedulable().is_subset(&subtrees.by_several) {
             return usage;
         }

@@ -42,6 +42,7 @@ impl FairQueue<'_> {
             return None;
         }
 
+        // A winner that already runs something in the shared pool needs no extra turn.
         let is_served =
             shared.nodes.iter().any(|node| hosts.usage_by_tenant(state, node).keys().any(belongs));
         (!is_served).then(|| private.clone())
@@ -55,7 +56,7 @@ impl FairQueue<'_> {
         siblings.extend(keys.map(|Reverse(key)| Reverse(SortKey { lost_lottery: true, ..key })));
     }
 
-    /// The result depends only on the state, and changes with each placement.
+    /// Draws a member by weight. The result depends only on the state, and changes with each placement.
     fn draw(&self, pool: &Pool) -> Option<usize> {
         let ticket = hash::checksum(&self.state.tables().header.next.attempt).below(self.total_weight(pool));
         let mut tickets = 0;

@@ -37,6 +37,7 @@ pub(super) fn steps_of(
 ) -> Vec<(StepHandle, Overdue)> {
     let is_old = |since: &Timestamp| state.time().since(*since) >= OVERDUE_AFTER;
     let old_since = |step| state.step(step).times.ready().filter(is_old);
+
     if old_since(first).is_none() || state.queue_of(tenant).nth(QUEUE_MAX).is_some() {
         return Vec::new();
     }

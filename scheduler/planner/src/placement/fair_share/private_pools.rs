@@ -41,8 +41,9 @@ impl FairQueue<'_> {
                 rivals.iter().copied().filter(|at| wanted[*at].contains(first)).collect();
             members.sort_unstable();
 
-            let is_private = (2..rivals.len()).contains(&members.len())
-                && bars_someone(self.state, self.state.node(hosts.handle(first)));
+            let is_for_some_rivals = (2..rivals.len()).contains(&members.len());
+            let is_private =
+                is_for_some_rivals && bars_someone(self.state, self.state.node(hosts.handle(first)));
             if is_private {
                 self.discount(&members, &usage_on(self.state, hosts, &nodes));
             }
@@ -117,7 +118,9 @@ fn usage_on(state: &State, hosts: &mut Hosts, nodes: &NodeSet) -> BTreeMap<Party
     for node in nodes.iter() {
         for (&tenant, used) in hosts.usage_by_tenant(state, node) {
             let path = state.index().quotas.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor));
-            path.chain([Party::Own(tenant)]).for_each(|party| usage.entry(party).or_default().add(used));
+            for party in path.chain([Party::Own(tenant)]) {
+                usage.entry(party).or_default().add(used);
+            }
         }
     }
     usage

@@ -87,29 +87,35 @@ impl<'a> VictimSearch<'a> {
     ) -> Option<Vec<(AttemptHandle, PreemptionCause)>> {
         self.work += SEARCH_WORK;
         let tenant = pending.group.tenant;
+
         // Preempting other tenants cannot help a tenant that is at its own limit. Forcing a limit below
         // current usage does not cause preemption either.
         let is_leaf = model.quotas.children(tenant).next().is_none();
-        if model
-            .excess(pending)
-            .is_some_and(|excess| (is_leaf && excess.owner == Some(tenant)) || excess.used > excess.limit)
-        {
-            return None;
+        if let Some(excess) = model.excess(pending) {
+            let is_own_limit = is_leaf && excess.owner == Some(tenant);
+            if is_own_limit || excess.used > excess.limit {
+                return None;
+            }
         }
+
         let before = pending.assigned.len();
         let mut victims = Vec::new();
-        let assigned =
-            (0..pending.group.gang_size).try_for_each(|_| self.assign(model, pending, except, &mut victims));
-        if assigned.and_then(|()| self.free_quota(model, pending, &mut victims)).is_none() {
-            victims.iter().for_each(|victim| self.restore(model, victim));
+        let is_assigned =
+            (0..pending.group.gang_size).all(|_| self.assign(model, pending, except, &mut victims).is_some());
+        if !is_assigned || self.free_quota(model, pending, &mut victims).is_none() {
+            for victim in &victims {
+                self.restore(model, victim);
+            }
             model.unassign(pending, before);
             return None;
         }
+
         self.restore_unneeded(model, &mut victims, |model, node| {
             model.excess(pending).is_none()
                 && (!pending.assigned[before..].contains(&node)
                     || overcommitted_on(model, pending, node).is_empty())
         });
+
         model.charge(pending, pending.group.gang_size);
         self.victims.extend(&victims);
         Some(victims.iter().map(|victim| (victim.occupant.attempt.0, victim.decision.cause)).collect())
@@ -129,22 +135,26 @@ impl<'a> VictimSearch<'a> {
             model.assign(pending, node);
             return Some(());
         }
+
         nodes.remove(self.infeasible.entry(pending.handle).or_default());
         let mut candidates = Vec::new();
         for node in self.in_order(nodes.iter()) {
             // When the budget runs low, take the first feasible node.
-            if candidates.len() >= if self.is_half_used() { 1 } else { CANDIDATES_MAX }
-                || !self.load(model, pending, node)
-            {
+            let candidates_max = if self.is_half_used() { 1 } else { CANDIDATES_MAX };
+            if candidates.len() >= candidates_max || !self.load(model, pending, node) {
                 break;
             }
+
             match self.try_node(model, pending, node) {
                 Some(found) => candidates.push((found, node)),
                 None => self.infeasible.entry(pending.handle).or_default().set(node, true),
             }
         }
+
         let (found, node) = cheapest(candidates)?;
-        found.iter().for_each(|victim| self.stop(model, victim));
+        for victim in &found {
+            self.stop(model, victim);
+        }
         victims.extend(found);
         model.assign(pending, node);
         Some(())
@@ -157,10 +167,12 @@ impl<'a> VictimSearch<'a> {
         pending: &PendingStep<'a>,
         node: Slot,
     ) -> Option<Vec<Victim<'a>>> {
+        // Overcommit the node, and then stop attempts until it is no longer overcommitted.
         model.hosts.allocate(node, pending.request);
         let contested = overcommitted_on(model, pending, node);
         let mut victims = Vec::new();
         let mut short = contested.clone();
+
         while !short.is_empty()
             && let Some(victim) =
                 self.best(&[node], |occupant| evaluate(model, pending, occupant, &contested, &short))
@@ -169,12 +181,16 @@ impl<'a> VictimSearch<'a> {
             victims.push(victim);
             short = overcommitted_on(model, pending, node);
         }
+
         if short.is_empty() && victims.len() > 1 {
             self.restore_unneeded(model, &mut victims, |model, _| {
                 overcommitted_on(model, pending, node).is_empty()
             });
         }
-        victims.iter().for_each(|victim| self.restore(model, victim));
+
+        for victim in &victims {
+            self.restore(model, victim);
+        }
         model.hosts.release(node, pending.request);
         short.is_empty().then_some(victims)
     }
@@ -192,25 +208,41 @@ impl<'a> VictimSearch<'a> {
             };
             let short: Vec<_> =
                 pending.request.iter().map(|(resource, _)| resource).filter(is_short).collect();
+
             // Preempting on an unschedulable node would not add to the capacity that tenants can borrow.
-            let nodes = self.in_order(
-                model
-                    .hosts
-                    .connected()
-                    .filter(|node| excess.rule != Rule::Lending || model.hosts.is_schedulable(*node)),
-            );
-            let evaluate = |occupant: &Occupant<'a>| {
+            let can_help = |node: &Slot| excess.rule != Rule::Lending || model.hosts.is_schedulable(*node);
+            let nodes = self.in_order(model.hosts.connected().filter(can_help));
+
+            let victim = self.first_victim(model, pending, &nodes, |occupant| {
+                if !model.quotas.is_within(occupant.tenant, excess.owner) {
+                    return None;
+                }
                 evaluate(model, pending, occupant, &short, &short)
-                    .filter(|_| model.quotas.is_within(occupant.tenant, excess.owner))
-            };
-            let searched = nodes.chunks(CANDIDATES_MAX).map_while(|nodes| {
-                nodes.iter().all(|node| self.load(model, pending, *node)).then(|| self.best(nodes, evaluate))
-            });
-            let victim = searched.flatten().next()?;
+            })?;
             self.stop(model, &victim);
             victims.push(victim);
         }
         Some(())
+    }
+
+    /// Searches the nodes in batches, and returns the best victim of the first batch that has one. Gives up when the budget
+    /// is exhausted.
+    fn first_victim(
+        &mut self,
+        model: &ClusterModel<'a>,
+        pending: &PendingStep<'a>,
+        nodes: &[Slot],
+        evaluate: impl Fn(&Occupant<'a>) -> Option<Decision>,
+    ) -> Option<Victim<'a>> {
+        for batch in nodes.chunks(CANDIDATES_MAX) {
+            if !batch.iter().all(|node| self.load(model, pending, *node)) {
+                return None;
+            }
+            if let Some(victim) = self.best(batch, &evaluate) {
+                return Some(victim);
+            }
+        }
+        None
     }
 
     /// Removes the victims that turn out to be unnecessary, last one first, and restores them in the model.
@@ -223,13 +255,10 @@ impl<'a> VictimSearch<'a> {
     ) {
         for at in (0..victims.len()).rev() {
             self.restore(model, &victims[at]);
-            if victims[at]
-                .occupant
-                .members(model)
-                .into_iter()
-                .filter_map(|(_, node)| node)
-                .all(|node| fits(model, node))
-            {
+
+            let members = victims[at].occupant.members(model);
+            let is_unneeded = members.into_iter().filter_map(|(_, node)| node).all(|node| fits(model, node));
+            if is_unneeded {
                 victims.remove(at);
             } else {
                 self.stop(model, &victims[at]);
@@ -244,25 +273,32 @@ impl<'a> VictimSearch<'a> {
         evaluate: impl Fn(&Occupant<'a>) -> Option<Decision>,
     ) -> Option<Victim<'a>> {
         let mut decisions = BTreeMap::new();
-        let occupants = nodes.iter().flat_map(|node| &self.occupants[node]).inspect(|_| self.work += 1);
-        let victims = occupants.filter(|occupant| !self.stopped.contains(&occupant.attempt.0)).filter_map(
-            |&occupant| {
-                let decision = (*decisions
-                    .entry((occupant.tenant, occupant.class, occupant.was_preempted, occupant.is_protected))
-                    .or_insert_with(|| evaluate(&occupant)))?;
-                Some(Victim {
-                    is_service: occupant.is_service,
-                    is_slow: occupant.is_slow,
-                    decision,
-                    occupant,
-                })
-            },
-        );
-        let best = victims.min();
+        let mut best: Option<Victim<'a>> = None;
+
+        for &occupant in nodes.iter().flat_map(|node| &self.occupants[node]) {
+            self.work += 1;
+            if self.stopped.contains(&occupant.attempt.0) {
+                continue;
+            }
+
+            // The decision depends only on these fields, so similar attempts are evaluated once.
+            let key = (occupant.tenant, occupant.class, occupant.was_preempted, occupant.is_protected);
+            let Some(decision) = *decisions.entry(key).or_insert_with(|| evaluate(&occupant)) else {
+                continue;
+            };
+
+            let victim =
+                Victim { is_service: occupant.is_service, is_slow: occupant.is_slow, decision, occupant };
+            if best.is_none_or(|best| victim < best) {
+                best = Some(victim);
+            }
+        }
+
         self.work += decisions.len() * EVALUATE_WORK;
         best
     }
 
+    /// Rotates nodes that are in ascending order, so that they begin at `start`.
     fn in_order(&self, nodes: impl Iterator<Item = Slot>) -> Vec<Slot> {
         let mut nodes: Vec<Slot> = nodes.collect();
         let first = nodes.partition_point(|node| *node < self.start);
@@ -272,16 +308,13 @@ impl<'a> VictimSearch<'a> {
 
     /// Loads a node's attempts. Returns false if the budget is exhausted.
     fn load(&mut self, model: &ClusterModel<'a>, pending: &PendingStep<'a>, node: Slot) -> bool {
-        if self.work
-            >= if pending.group.gang_size > 1 && !pending.assigned.is_empty() {
-                GANG_WORK_MAX
-            } else {
-                WORK_MAX
-            }
-        {
+        let is_partial_gang = pending.group.gang_size > 1 && !pending.assigned.is_empty();
+        let work_max = if is_partial_gang { GANG_WORK_MAX } else { WORK_MAX };
+        if self.work >= work_max {
             self.start = node;
             return false;
         }
+
         self.work += READ_WORK;
         self.occupants.entry(node).or_insert_with(|| {
             let index = model.state.index();
@@ -321,10 +354,9 @@ impl<'a> VictimSearch<'a> {
 /// that a tenant cannot shift preemptions to others by raising its own.
 fn cheapest(candidates: Vec<(Vec<Victim<'_>>, Slot)>) -> Option<(Vec<Victim<'_>>, Slot)> {
     let last_resorts = |victims: &[Victim<'_>]| {
-        (
-            victims.iter().filter(|victim| victim.is_service).count(),
-            victims.iter().any(|victim| victim.is_slow),
-        )
+        let services = victims.iter().filter(|victim| victim.is_service).count();
+        let has_slow = victims.iter().any(|victim| victim.is_slow);
+        (services, has_slow)
     };
     let fewest = candidates.iter().map(|(victims, _)| last_resorts(victims)).min()?;
     let candidates: Vec<_> =
@@ -422,10 +454,13 @@ impl<'a> Occupant<'a> {
         let attempt = state.attempt(handle);
         let step = state.step_of_attempt(handle);
         let run = state.run(step.run);
+
         let was_preempted =
             attempt.previous.get().is_some_and(|before| state.tables().preemptions().get(&before).is_some());
-        let protection =
-            Millis(PROTECTION.0.saturating_mul(2u64.saturating_pow(attempt.number.saturating_sub(2))));
+        // The second attempt is the first that can follow a preemption.
+        let doublings = attempt.number.saturating_sub(2);
+        let protection = Millis(PROTECTION.0.saturating_mul(2u64.saturating_pow(doublings)));
+
         Occupant {
             attempts: if state.task_spec(step).placement.gang { step.live } else { 1 },
             rank: Reverse(run.queue_rank(state.spec(run.spec).priority)),
@@ -453,28 +488,42 @@ pub(super) fn evaluate(
 ) -> Option<Decision> {
     let quotas = &model.quotas;
     let tenant = pending.group.tenant;
+
+    // Compare the two branches of the tenant tree just below the point at which they part.
     let our_side = quotas.side(tenant, occupant.tenant).last()?;
     let their_side = quotas.side(occupant.tenant, tenant).last()?;
     let mut ours = quotas.balance(our_side).clone();
     let theirs = quotas.balance(their_side);
-    short.iter().find(|&&resource| {
+
+    let borrows_needed_resource = short.iter().any(|&resource| {
         occupant.request.get(resource) > 0
             && ours.guarantee.get(resource) > 0
             && quotas.borrows(occupant.tenant, tenant, resource)
-    })?;
+    });
+    if !borrows_needed_resource {
+        return None;
+    }
+
     ours.used.add(&pending.request.times(pending.group.gang_size));
     let share = |balance, party| Share::borrowed(balance, model.hosts.total(), weight_of(model.state, party));
     let borrowed = share(theirs, their_side);
+
     let mut guaranteed = contested
         .iter()
         .filter(|&&resource| ours.guarantee.get(resource) > 0 || theirs.guarantee.get(resource) > 0);
-    let cause = match guaranteed.all(|resource| ours.borrowed(*resource) == 0) {
-        true if !(occupant.was_preempted && may_cause_cycle(model, pending, &ours)) => {
-            PreemptionCause::Reclaim
+    let stays_within_guarantee = guaranteed.all(|resource| ours.borrowed(*resource) == 0);
+    let cause = if stays_within_guarantee {
+        if occupant.was_preempted && may_cause_cycle(model, pending, &ours) {
+            return None;
         }
-        false if !occupant.is_protected && share(&ours, our_side) < borrowed => PreemptionCause::FairShare,
-        _ => return None,
+        PreemptionCause::Reclaim
+    } else {
+        if occupant.is_protected || share(&ours, our_side) >= borrowed {
+            return None;
+        }
+        PreemptionCause::FairShare
     };
+
     let own = share(quotas.balance(Party::Own(occupant.tenant)), Party::Tree(occupant.tenant));
     Some(Decision { cause, borrowed: Reverse((borrowed, own)) })
 }
@@ -485,9 +534,13 @@ fn may_cause_cycle(model: &ClusterModel<'_>, pending: &PendingStep<'_>, after: &
     let state = model.state;
     let guaranteed = model.quotas.guaranteed();
     let next = state.index().ready_tasks_of(pending.step).next();
-    next.and_then(|task| state.task(task).latest_attempt())
-        .is_some_and(|attempt| state.tables().preemptions().get(&attempt).is_some())
-        && pending.request.iter().any(|(resource, _)| {
-            after.borrowed(resource) > 0 && guaranteed.get(resource) > after.guarantee.get(resource)
-        })
+    let previous = next.and_then(|task| state.task(task).latest_attempt());
+    let was_preempted = previous.is_some_and(|attempt| state.tables().preemptions().get(&attempt).is_some());
+    if !was_preempted {
+        return false;
+    }
+
+    pending.request.iter().any(|(resource, _)| {
+        after.borrowed(resource) > 0 && guaranteed.get(resource) > after.guarantee.get(resource)
+    })
 }

@@ -16,6 +16,7 @@ impl SnapshotStore {
         if self.find_equivalent(manifest)?.is_some() {
             return Ok(None);
         }
+
         let encoded = manifest.encode();
         self.transaction(OPERATION, Durability::Immediate, |transaction| {
             let mut partial =
@@ -24,6 +25,8 @@ impl SnapshotStore {
                 .get(index)
                 .map_err(|error| Error::new(OPERATION, error))?
                 .is_some_and(|existing| existing.value() == encoded);
+
+            // Forget every other unfinished fetch, and then delete its chunks.
             let mut dropped = Vec::new();
             partial
                 .retain(|other, _| {
@@ -38,6 +41,7 @@ impl SnapshotStore {
                 dropped.push(index);
                 partial.insert(index, encoded.as_slice()).map_err(|error| Error::new(OPERATION, error))?;
             }
+
             let mut chunks = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
             for other in dropped {
                 chunks
@@ -46,6 +50,7 @@ impl SnapshotStore {
             }
             Ok(())
         })?;
+
         self.next_missing(manifest)
     }
 
@@ -61,6 +66,7 @@ impl SnapshotStore {
         if number >= manifest.chunks || !chunk.is_valid() {
             return Err(Error::BadChunk { number });
         }
+
         self.transaction(OPERATION, durability_of(number), |transaction| {
             check_in_progress(transaction, manifest, OPERATION)?;
             let mut chunks = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
@@ -69,6 +75,7 @@ impl SnapshotStore {
                 .map_err(|error| Error::new(OPERATION, error))?;
             Ok(())
         })?;
+
         self.next_missing(manifest)
     }
 
@@ -81,10 +88,12 @@ impl SnapshotStore {
         if let Some(existing) = self.find_equivalent(manifest)? {
             return Ok(existing);
         }
+
         const OPERATION: &str = "finishing a fetch";
         let in_progress =
             |transaction: &WriteTransaction| check_in_progress(transaction, manifest, OPERATION);
         self.transaction(OPERATION, Durability::None, in_progress)?;
+
         // Check again, because another fetch may have started and deleted these chunks.
         self.mark_complete(manifest, in_progress)?;
         Ok(manifest.clone())
@@ -97,6 +106,7 @@ impl SnapshotStore {
         if existing.header == manifest.header {
             return Ok(Some(existing));
         }
+
         tracing::error!(
             log.index = index,
             "a peer's snapshot differs from the local snapshot at the same index"
@@ -109,6 +119,7 @@ impl SnapshotStore {
         let index = manifest.header.entry.index;
         let transaction = self.database.begin_read().map_err(|error| Error::new(OPERATION, error))?;
         let table = transaction.open_table(CHUNKS).map_err(|error| Error::new(OPERATION, error))?;
+
         // Chunks arrive in order, so the first missing chunk follows the last stored one.
         let last = table
             .range((index, 0)..=(index, u32::MAX))

@@ -30,7 +30,9 @@ fn open(disk: &SimDisk) -> SnapshotStore {
 fn fetch(from: &SnapshotStore, to: &SnapshotStore, manifest: &Manifest, limit: u32) -> Result<u32, Error> {
     let mut next = to.receive(manifest)?;
     let mut moved = 0;
-    while let Some(number) = next.filter(|_| moved < limit) {
+    while let Some(number) = next
+        && moved < limit
+    {
         let chunk = from.chunk(manifest.header.entry.index, number)?;
         next = to.receive_chunk(manifest, number, &chunk)?;
         moved += 1;

@@ -109,6 +109,7 @@ fn tenant_name(tenant: u8) -> String {
     ["default", "t0", "t1", "t2"][usize::from(tenant) % 4].to_owned()
 }
 
+/// Builds a job whose features follow from the bits and remainders of `shape`, so that one byte covers many combinations.
 fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     let retry = Retry { max_attempts: 1 + u32::from(shape % 3), initial: Millis(1000), ..Retry::default() };
     let mut first = TaskSpec {
@@ -119,6 +120,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     first.placement.max_parallel = (shape & 68 == 68).then_some(2);
     // A gang must fit on one node.
     first.placement.gang = shape & 68 == 4 && shape.is_multiple_of(2) && shape % 5 < 3;
+
     let listed = Count::LengthOf { task: 0, key: "k".into() };
     let second = TaskSpec {
         count: if shape & 8 == 0 { Count::Single } else { listed },
@@ -134,9 +136,11 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         },
         ..test_task("b", &[0])
     };
+
     let trigger = Trigger::ALL[usize::from(shape) % Trigger::ALL.len()];
     let third = TaskSpec { trigger, ..test_task("c", &[0, 1]) };
     let mut spec = test_job(&format!("j{job}"), vec![first, second, third, test_task("d", &[])]);
+
     if shape % 3 == 1 {
         let undo = TaskSpec {
             role: TaskRole::OnFailure,
@@ -156,6 +160,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     if job >= 2 {
         add_control_flow(&mut spec.tasks, shape);
     }
+
     spec.timeout = shape.is_multiple_of(7).then_some(Millis(9000));
     spec.queue_timeout = shape.is_multiple_of(11).then_some(Millis(6000));
     spec.tenant = tenant_name(tenant);
@@ -163,6 +168,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     spec.deadline = (shape & 2 != 0).then_some(Deadline { after: Millis(9000), cancel: shape & 1 != 0 });
     spec.notify = Some(vec![Notify::always("ops")]);
     spec.concurrency_limit = (shape & 128 != 0).then_some(1 + u32::from(shape % 2));
+
     if shape & 32 != 0 {
         let overlap =
             [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther]
@@ -179,6 +185,7 @@ fn add_control_flow(tasks: &mut [TaskSpec], shape: u8) {
     tasks[3].flow.skip_exit_codes = vec![1];
     tasks[0].flow.setup = shape & 4 != 0;
     tasks[0].flow.allow_failure = (shape & 16 != 0).then_some(AllowFailure::Always);
+
     if tasks[0].count != Count::Single {
         for position in [1, 2] {
             tasks[position].count = tasks[0].count.clone();
@@ -199,6 +206,15 @@ fn update_tenant(name: u8, limit: Option<u64>, paths: &[&str]) -> Command {
 
     // A limit on a resource that no node has needs `force`.
     Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(paths))], force: is_gpu, admin: None }
+}
+
+/// Chooses an item with an arbitrary number. Returns `None` if there are no items.
+fn choose<T: Copy>(items: &[T], pick: usize) -> Option<T> {
+    if items.is_empty() {
+        return None;
+    }
+
+    Some(items[pick % items.len()])
 }
 
 pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
@@ -232,14 +248,11 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Cancel(pick) => {
             let runs: Vec<_> = cluster.state.tables().runs().iter().map(|(_, run)| run.id).collect();
-            Command::CancelRun {
-                run: *runs.get(usize::from(*pick) % runs.len().max(1))?,
-                skip_finally: *pick >= 192,
-            }
+            Command::CancelRun { run: choose(&runs, usize::from(*pick))?, skip_finally: *pick >= 192 }
         }
         Step::Retry { run, from, current } => {
             let runs: Vec<_> = cluster.state.tables().runs().iter().map(|(_, run)| run.id).collect();
-            let run = *runs.get(usize::from(*run) % runs.len().max(1))?;
+            let run = choose(&runs, usize::from(*run))?;
             let from = from.iter().map(|task| ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned());
             Command::RetryRun(RetryRun {
                 run,
@@ -251,7 +264,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Mark { run, task, succeeded } => {
             let runs: Vec<_> = cluster.state.tables().runs().iter().map(|(_, run)| run.id).collect();
-            let run = *runs.get(usize::from(*run) % runs.len().max(1))?;
+            let run = choose(&runs, usize::from(*run))?;
             let task = ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned();
             Command::MarkTask(MarkTask { run, task, succeeded: *succeeded, note: String::new() })
         }
@@ -291,9 +304,10 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             bytes: Some(*bytes),
         }),
         Step::Deliver { notification, delivered } => {
-            let result = match delivered {
-                true => DeliveryResult::Delivered,
-                false => DeliveryResult::Failed { error: "500".into(), wait: Millis(0) },
+            let result = if *delivered {
+                DeliveryResult::Delivered
+            } else {
+                DeliveryResult::Failed { error: "500".into(), wait: Millis(0) }
             };
             Command::RecordDeliveries(vec![Delivery {
                 notification: NotificationHandle((*notification).into()),
@@ -314,7 +328,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         Step::PinImage { attempt, content } => {
             let attempts: Vec<_> =
                 cluster.state.tables().attempts().iter().map(|(handle, _)| handle).collect();
-            let attempt = *attempts.get(usize::from(*attempt) % attempts.len().max(1))?;
+            let attempt = choose(&attempts, usize::from(*attempt))?;
             Command::PinImage(image_report(attempt, *content))
         }
         Step::Advance => Command::Advance,
@@ -326,6 +340,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             return Some(reply);
         }
     };
+
     Some(cluster.execute(command))
 }
 
@@ -346,6 +361,7 @@ pub(crate) fn placement(cluster: &Cluster, pick: u16, node: u8) -> Option<Placem
     let queue: Vec<_> = cluster.state.index().queue().iter().collect();
     let node = cluster.state.node_named(&format!("n{node}")).unwrap_or(NodeHandle(77));
     let epoch = cluster.state.tables().nodes().get(node).map(|node| node.epoch).unwrap_or_default();
+
     let task = match queue.get(usize::from(pick) % (queue.len() + 1)) {
         Some(key) => {
             let step = cluster.state.step(key.step);
@@ -365,11 +381,15 @@ fn send_report(cluster: &mut Cluster, report: NodeReport) -> Option<Reply> {
     let ready = node.state == NodeState::Ready && node.epoch == report.epoch;
     let handle = report.node;
     let sequence = report.reports[0].sequence;
+
     let reply = cluster.execute(Command::Report(report));
-    let expected = match sequence {
-        _ if !ready => Reply::Rejected(Rejection::StaleEpoch),
-        sequence if sequence > known + 1 => Reply::Rejected(Rejection::ReportMissing { expected: known + 1 }),
-        sequence => Reply::Reported { up_to: known.max(sequence) },
+
+    let expected = if !ready {
+        Reply::Rejected(Rejection::StaleEpoch)
+    } else if sequence > known + 1 {
+        Reply::Rejected(Rejection::ReportMissing { expected: known + 1 })
+    } else {
+        Reply::Reported { up_to: known.max(sequence) }
     };
     assert_eq!(reply, expected);
     let rejected = matches!(reply, Reply::Rejected(_));
@@ -383,12 +403,14 @@ fn report(cluster: &Cluster, pick: u16, what: u8, stale: bool, ahead: u8) -> Opt
         cluster.state.tables().attempts().iter().map(|(handle, _)| handle).collect();
     let live: Vec<_> = attempts.iter().filter(|&&a| cluster.state.attempt(a).is_live()).copied().collect();
     let from = if live.is_empty() || what > 250 { attempts } else { live };
-    let attempt = *from.get(usize::from(pick) % from.len().max(1))?;
+    let attempt = choose(&from, usize::from(pick))?;
+
     let node = cluster.state.attempt(attempt).node;
     let record = cluster.state.tables().nodes().get(node)?;
     let epoch = NodeEpoch(record.epoch.0 + u64::from(stale));
     let journal = record.journal;
     let sequence = record.reported + u64::from(ahead);
+
     let at = cluster.now;
     let reason = match what % 6 {
         0 => EndReason::FailedExit(1),
@@ -417,15 +439,17 @@ fn report(cluster: &Cluster, pick: u16, what: u8, stale: bool, ahead: u8) -> Opt
                 .then(|| berth_types::model::Progress { done: at.0, ..Default::default() }),
         },
     };
+
     let reports = vec![AttemptReport { sequence, attempt, update }];
     Some(NodeReport { node, epoch, journal, reports })
 }
 
 fn make_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire> {
     let jobs: Vec<JobHandle> = cluster.state.tables().jobs().iter().map(|(handle, _)| handle).collect();
-    let job = *jobs.get(usize::from(job) % jobs.len().max(1))?;
+    let job = choose(&jobs, usize::from(job))?;
     let cursor = cluster.state.job(job).cursor?;
     let logical_date = cluster.state.job(job).next_fire().unwrap_or(cursor.last + Millis(behind + 1));
+
     Some(Fire {
         job,
         generation: cursor.generation,
@@ -467,6 +491,7 @@ pub(crate) fn settle(cluster: &mut Cluster) {
             notify: Vec::new(),
         }));
     }
+
     for node in 0..4u8 {
         let name = format!("n{node}");
         let journal = JournalId(100 + u128::from(node));
@@ -475,14 +500,17 @@ pub(crate) fn settle(cluster: &mut Cluster) {
         cluster.execute(Command::RemoveNode { node: name.clone(), dead: true });
         cluster.execute(Command::DrainNode { node: name, drain: None });
     }
+
     control::unblock(cluster);
     for _ in 0..500 {
         if cluster.state.index().active_runs().is_empty() {
             return;
         }
+
         cluster.sleep(Millis(10_000));
         cluster.start_control_tasks();
         cluster.resolve_conditions();
+
         // Each command checks the whole state, so use as few as possible.
         for node in 0..4 {
             let steps = (0..64).take(cluster.state.index().queue().len());
@@ -493,6 +521,7 @@ pub(crate) fn settle(cluster: &mut Cluster) {
         }
         complete_live_attempts(cluster);
     }
+
     let state = &cluster.state;
     let describe = |run: RunHandle| {
         let steps = state.run(run).step_handles().map(|step| format!("\n  {:?}", state.step(step)));
@@ -511,10 +540,12 @@ proptest! {
     ) {
         let mut cluster = Cluster::new();
         let mut twin = Cluster::new();
+
         for step in &steps {
             let reply = perform(&mut cluster, step);
             prop_assert_eq!(reply, perform(&mut twin, step));
         }
+
         prop_assert_eq!(cluster.state.hash(), twin.state.hash());
         settle(&mut cluster);
     }
@@ -531,12 +562,14 @@ proptest! {
             cluster.state.tables.header.state_memory = Some(TINY_MEMORY);
             cluster
         });
+
         for step in &steps {
             let reply = perform(&mut cluster, step);
             prop_assert_eq!(reply, perform(&mut twin, step));
             prop_assert_eq!(cluster.state.hash(), twin.state.hash());
             twin.restore();
         }
+
         settle(&mut cluster);
         cluster.sleep(Retention::DEFAULT.failed);
         cluster.advance_all();

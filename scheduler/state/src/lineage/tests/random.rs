@@ -71,7 +71,8 @@ fn perform(lake: &mut Lake, step: &Step) {
         Step::Apply(job, rebuilds) => return lake.apply(spec(job, rebuilds), &[]).unwrap(),
         Step::Snapshot => return lake.cluster.restore(),
         Step::Repair(job, day, own) => {
-            let reach = TenantScope(lake.cluster.state.tenant_named(&JOBS[job][..1]).filter(|_| own));
+            let tenant = if own { lake.cluster.state.tenant_named(&JOBS[job][..1]) } else { None };
+            let reach = TenantScope(tenant);
             Command::Repair(RepairRequest { scope: reach, ..Lake::request(&named(job, day)) })
         }
         Step::Control(id, action) => Command::ControlBatch { id, action: BatchAction::ALL[action] },

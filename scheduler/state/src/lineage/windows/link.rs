@@ -46,6 +46,7 @@ pub(crate) fn declare_data(
         unlink_job(cx, job);
         return Ok(());
     };
+
     if !facts.offsets.is_empty() {
         tables::zones::insert(cx.state, data.timezone.clone(), Arc::new(facts.offsets));
     }
@@ -53,6 +54,7 @@ pub(crate) fn declare_data(
     if spec.is_template() {
         return Ok(());
     }
+
     let dataset = match find_dataset(cx, job, data) {
         Some(dataset) => dataset,
         None => add_dataset(cx, job, data)?,
@@ -62,9 +64,11 @@ pub(crate) fn declare_data(
         let since = store::unique_timestamp(cx);
         tables::datasets::update(cx.state, &dataset, |dataset| dataset.since = since);
     }
+
     for (connection, store) in facts.stores {
         set_store(cx, tenant, connection, store)?;
     }
+
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.job = Some(job));
     link_and_check(cx, tenant, &[dataset])?;
     recheck_dataset(cx, dataset);
@@ -78,7 +82,10 @@ pub(crate) fn unlink_job(cx: &mut Change<'_>, job: JobHandle) {
     let revision = Arc::clone(cx.state.current_revision(dataset));
     cx.state.index.lineage.links.remove(cx.state.job(job).tenant, dataset, &revision);
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.job = None);
-    datasets_reading(cx, dataset).into_iter().for_each(|reader| link_eventually(cx, reader));
+
+    for reader in datasets_reading(cx, dataset) {
+        link_eventually(cx, reader);
+    }
     recheck_dataset(cx, dataset);
 }
 
@@ -93,8 +100,10 @@ pub(crate) fn set_store(
     if cx.state.tables.stores().get(&(tenant, connection.clone())) == Some(&store) {
         return Ok(());
     }
+
     store::check_share(cx.state, tenant, SharedResource::Memory, store_memory(&store))?;
     tables::stores::insert(cx.state, (tenant, connection.clone()), store);
+
     let uses_connection = |dataset: &DatasetHandle| {
         let spec = cx.state.dataset(*dataset).job.map(|job| cx.state.spec(cx.state.job(job).spec));
         spec.and_then(|spec| spec.data.as_ref()).is_some_and(|data| {
@@ -113,6 +122,7 @@ fn link_and_check(
     tenant: TenantHandle,
     datasets: &[DatasetHandle],
 ) -> Result<(), Rejection> {
+    // Relinking can change a dataset's outputs, so collect its readers both before and after.
     let mut readers = BTreeSet::new();
     for &dataset in datasets {
         readers.extend(datasets_reading(cx, dataset));
@@ -120,19 +130,26 @@ fn link_and_check(
         readers.extend(datasets_reading(cx, dataset));
         check_link_cost(cx)?;
     }
+
     let (own, foreign): (Vec<_>, Vec<_>) =
         readers.into_iter().partition(|reader| cx.state.dataset(*reader).tenant == tenant);
     for &reader in &own {
         link(cx, reader);
         check_link_cost(cx)?;
     }
+
     cx.with_separate_budget(cx.state.limits.transitions, |cx| {
-        foreign.into_iter().for_each(|reader| link_eventually(cx, reader));
+        for reader in foreign {
+            link_eventually(cx, reader);
+        }
     });
+
     for &dataset in datasets {
-        check_writes(cx, dataset).and_then(|()| check_cycles(cx, dataset)).map_err(Rejection::Invalid)?;
+        check_writes(cx, dataset).map_err(Rejection::Invalid)?;
+        check_cycles(cx, dataset).map_err(Rejection::Invalid)?;
         check_link_cost(cx)?;
     }
+
     // A downstream dataset in another tenant is not checked. It just loses its link.
     for &reader in own.iter().chain(datasets) {
         check_edges(cx, reader).map_err(Rejection::Invalid)?;
@@ -177,10 +194,12 @@ pub(super) fn intern_revision(cx: &mut Change<'_>, handle: DatasetHandle, spec: 
     let dataset = cx.state.dataset(handle);
     let (revision, _) = resolve_revision(cx.state, dataset.tenant, &dataset.name, spec);
     cx.spend_on_reads(resolve_cost(cx.state, dataset.tenant, spec, &revision));
+
     let known = || cx.state.tables.dataset_revisions().range((handle, 0)..=(handle, u16::MAX));
     if let Some(((_, number), _)) = known().rfind(|(_, known)| ***known == revision) {
         return *number;
     }
+
     // The revision number should never overflow, because `check_writes` rejects further changes to the
     // dataset's job well before that point.
     let Ok(number) = u16::try_from(known().count()) else { return cx.state.dataset(handle).revision };
@@ -191,14 +210,17 @@ pub(super) fn intern_revision(cx: &mut Change<'_>, handle: DatasetHandle, spec: 
 fn add_dataset(cx: &mut Change<'_>, job: JobHandle, data: &Data) -> Result<DatasetHandle, Rejection> {
     let tenant = cx.state.job(job).tenant;
     let name = cx.state.job(job).name.clone();
-    let number = u32::try_from(cx.state.tables.datasets().len())
-        .ok()
-        .filter(|_| datasets_of(cx.state, tenant).count() < DATASETS_MAX);
+
     let full = || Rejection::Full {
         what: "datasets per tenant, including those of deleted jobs".into(),
         limit: DATASETS_MAX as u64,
     };
-    let handle = DatasetHandle(number.ok_or_else(full)?);
+    if datasets_of(cx.state, tenant).count() >= DATASETS_MAX {
+        return Err(full());
+    }
+    let number = u32::try_from(cx.state.tables.datasets().len()).map_err(|_| full())?;
+    let handle = DatasetHandle(number);
+
     let size = data.size;
     let timezone = data.timezone.clone();
     let cost = Cost::default();
@@ -215,6 +237,7 @@ fn add_dataset(cx: &mut Change<'_>, job: JobHandle, data: &Data) -> Result<Datas
         since: cx.now,
         queued: 0,
     };
+
     let revision = DatasetRevision { reads: Vec::new(), writes: Vec::new() };
     tables::datasets::insert(cx.state, handle, dataset);
     tables::dataset_revisions::insert(cx.state, (handle, 0), Arc::new(revision));
@@ -228,11 +251,13 @@ fn datasets_reading(cx: &mut Change<'_>, dataset: DatasetHandle) -> BTreeSet<Dat
     let readers = &state.index.links().readers;
     let mut found = BTreeSet::new();
     let mut compared = 0;
+
     for write in &state.current_revision(dataset).writes {
         compared += datasets_near(readers, owner, &write.address).count();
         let allowed = write.readers.iter().filter_map(|name| state.tenant_named(name));
         found.extend(allowed.chain([owner]).flat_map(|tenant| datasets_at(readers, tenant, &write.address)));
     }
+
     cx.spend_on_reads(compared);
     found
 }
@@ -247,6 +272,7 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
     let Dataset { job: Some(job), revision: before, tenant, .. } = *cx.state.dataset(dataset) else {
         return;
     };
+
     let number = intern_revision(cx, dataset, &Arc::clone(cx.state.spec(cx.state.job(job).spec)));
     let [old, new] = [before, number].map(|number| Arc::clone(cx.state.revision(dataset, number)));
     cx.state.index.lineage.links.remove(tenant, dataset, &old);
@@ -254,7 +280,9 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
     if number == before {
         return;
     }
+
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.revision = number);
+
     let runs: Vec<RunHandle> = cx.state.index.waiting_runs_of(job, ALL_DATES).collect();
     cx.spend_saturating(runs.len());
     let mut revisions = BTreeMap::from([(cx.state.job(job).spec, number)]);
@@ -268,6 +296,7 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
             runs::set_target(cx, handle, TargetWindow { window, revision, started: None });
         }
     }
+
     recheck_dataset(cx, dataset);
 }
 
@@ -282,6 +311,7 @@ fn check_writes(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
             dataset.name
         ));
     }
+
     for write in &revision.writes {
         let conflicts = |other: &DatasetHandle| {
             let mut writes = state.current_revision(*other).writes.iter();
@@ -310,6 +340,7 @@ fn check_cycles(cx: &mut Change<'_>, handle: DatasetHandle) -> Result<(), String
     let revision = state.current_revision(handle);
     let upstream = state.with_upstream(revision.producers().collect::<Vec<_>>().into_iter());
     let has_cycle = upstream.contains(&handle);
+
     for read in &revision.reads {
         let is_own =
             read.lookback > 0 && revision.writes.iter().any(|write| overlaps(&write.address, &read.address));
@@ -321,6 +352,7 @@ fn check_cycles(cx: &mut Change<'_>, handle: DatasetHandle) -> Result<(), String
             ));
         }
     }
+
     let edges = upstream.iter().map(|dataset| 1 + state.current_revision(*dataset).producers().count());
     cx.spend_on_reads(edges.sum());
     Ok(())

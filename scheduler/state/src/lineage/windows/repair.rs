@@ -152,7 +152,7 @@ fn mark_plan(cx: &mut Change<'_>, plan: &RepairPlan, selected_cause: Option<Stal
     let since = store::unique_timestamp(cx);
     for (&window, input) in &plan.windows {
         let has_data = is_materialized(cx.state, window) || writer_of(cx.state, window).is_some();
-        if let Some(cause) = input.map(StaleCause::Input).or(selected_cause).filter(|_| has_data) {
+        if has_data && let Some(cause) = input.map(StaleCause::Input).or(selected_cause) {
             tables::stale::insert(cx.state, window, Stale { since, cause });
             notify_stale(cx, window);
             if !plan.is_complete {

@@ -40,7 +40,11 @@ pub(crate) fn target_window_for(
 /// Returns the reason a run cannot be retried yet. Retries adopted after a restore have already started and
 /// are never blocked.
 pub(crate) fn blocker_of_target(cx: &Change<'_>, target: TargetWindow) -> Option<Blocker> {
-    blocker(cx.state, target.window, target.revision).filter(|_| !cx.is_adopting)
+    if cx.is_adopting {
+        return None;
+    }
+
+    blocker(cx.state, target.window, target.revision)
 }
 
 /// Marks a run's time window as in progress. If a retry reuses results of earlier tasks, the run keeps its
@@ -64,24 +68,29 @@ pub(crate) fn is_wait_satisfied(cx: &Change<'_>, step: &Step) -> bool {
         .all(|condition| uris_to_check(cx.state, run, condition).is_some_and(|uris| uris.is_empty()))
 }
 
+/// Records what a finished run has done to its time window: materialized it, damaged it, or left it as it was.
 pub(crate) fn end_window(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
     let run = cx.state.run(handle);
     let Some(&TargetWindow { window, revision, started }) = run.target.as_deref() else { return };
+
     let no_downstream =
         run.no_downstream && !matches!(run.cause, RunCause::Inputs { .. } | RunCause::Repair { .. });
     let was_last_writer =
         materializations(cx.state, window).last().is_some_and(|record| record.run == run.id);
     let has_written =
         is_materialized(cx.state, window) && working_steps(cx.state, run).any(|step| step.attempts > 0);
+
     let spec = cx.state.spec(run.spec);
     // A run with parameters of its own may write only part of what the job's automatic runs do.
     let is_partial = runs::is_variant(cx.state, run) && (spec.schedule.is_some() || spec.after.is_some());
     let is_complete = succeeded && !is_partial && has_written_outputs(cx.state, run);
     let has_tried = |step: &Step| step.attempts > 0 && !cx.state.task_spec(step).flow.outputs.is_empty();
     let is_damaged = !succeeded || (!is_partial && cx.state.task_steps(run).any(has_tried));
+
     cx.enqueue_work(WorkItem::Check(window));
     let Some(started) = started else { return };
     wake_readers_later(cx, window, !no_downstream);
+
     if is_complete {
         record_success(cx, handle, window, revision, started);
     } else if was_last_writer || (has_written && is_damaged) {
@@ -105,23 +114,29 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
         ended,
         data_version,
     };
+
     let cost = cost_of(cx.state, run);
     tables::datasets::update(cx.state, &window.dataset, |dataset| {
+        // This is an exponential moving average, in which the new value has a weight of one quarter.
         let mean = |old: u64, new: u64| if old == 0 { new } else { old.midpoint(old.midpoint(new)) };
         dataset.cost = Cost {
             duration: Millis(mean(dataset.cost.duration.0, cost.duration.0)),
             core_ms: mean(dataset.cost.core_ms, cost.core_ms),
         };
     });
+
     // Skip the notification during a repair, which sends a single one for all windows of a dataset.
     if is_materialized(cx.state, window) && rebuilds_of(cx.state, window).next().is_none() {
         notify_rebuilt(cx, window.dataset, &window.numbers());
     }
     record_materialization(cx, window, record);
     mark_readers_later(cx, window);
+
     if cx.state.tables.stale().get(&window).is_some_and(|stale| stale.since < started) {
         tables::stale::remove(cx.state, &window);
     }
+
+    // If an input has changed during the run, the result is already out of date.
     let changed =
         inputs_of(cx.state, window, revision).find(|(input, _)| has_changed_since(cx.state, *input, started));
     if let Some((input, _)) = changed {
@@ -142,11 +157,15 @@ fn has_written_outputs(state: &State, run: &Run) -> bool {
             *is_written.entry(*output).or_default() |= has_worked(step);
         }
     }
+
+    if is_written.into_values().any(|is_written| !is_written) {
+        return false;
+    }
+
     let mut work = state.task_steps(run).filter(|step| state.task_spec(step).can_write_data()).peekable();
     // A job that only waits stands for data that something else writes.
     let only_waits = work.peek().is_none();
-    is_written.into_values().all(|is_written| is_written)
-        && if only_waits { state.task_steps(run).any(has_worked) } else { work.any(has_worked) }
+    if only_waits { state.task_steps(run).any(has_worked) } else { work.any(has_worked) }
 }
 
 /// Returns the steps of a run, excluding wait steps.
@@ -174,12 +193,13 @@ fn cost_of(state: &State, run: &Run) -> Cost {
             AttemptState::Starting | AttemptState::Running | AttemptState::Stopping(_) => None,
         });
         let mean = durations.fold(Millis(0), |sum, duration| sum + duration).0 / u64::from(sample);
+
         let cpu_milli = state.task_spec(step).resources.get(CPU).copied().unwrap_or_default();
+        let core_ms = mean.saturating_mul(cpu_milli).saturating_mul(step.size.into()) / 1000;
         cost.duration = cost.duration + Millis(mean);
-        cost.core_ms = cost
-            .core_ms
-            .saturating_add(mean.saturating_mul(cpu_milli).saturating_mul(step.size.into()) / 1000);
+        cost.core_ms = cost.core_ms.saturating_add(core_ms);
     }
+
     // Steps may have run in parallel, so cap the sum at the run's elapsed time.
     Cost { duration: cost.duration.min(state.time().since(run.created)), ..cost }
 }

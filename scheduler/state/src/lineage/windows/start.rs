@@ -85,13 +85,15 @@ pub(crate) fn start_queued(cx: &mut Change<'_>, dataset: DatasetHandle) {
         .range(Window::range(dataset, ALL_WINDOWS))
         .next()
         .map(|(window, ())| *window);
-    let Some(window) = first.filter(|_| may_start(cx, dataset) || cx.state.dataset(dataset).job.is_none())
-    else {
+    let Some(window) = first else { return };
+
+    if !may_start(cx, dataset) && cx.state.dataset(dataset).job.is_some() {
         return;
-    };
+    }
     if postpone_queue_if_full(cx, dataset) {
         return;
     }
+
     tables::queued_windows::remove(cx.state, &window);
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.queued -= 1);
     start_window(cx, window);

@@ -58,7 +58,7 @@ fn fire_for(cluster: &mut Cluster, minutes: u64) -> Vec<Timestamp> {
 fn every_scheduled_time_fires_once_across_a_reset() {
     for missed in [Missed::Skip, Missed::Latest, Missed::All] {
         let mut cluster = cluster();
-        let catch_up = CatchUp { missed, max: Some(5).filter(|_| missed == Missed::All), window: None };
+        let catch_up = CatchUp { missed, max: (missed == Missed::All).then_some(5), window: None };
         every_minute(&mut cluster, |schedule| schedule.catch_up = catch_up);
         let lead = Millis(20 * MINUTE.0);
         cluster.sleep(lead);

@@ -28,6 +28,7 @@ pub(super) fn adopt(cx: &mut Change<'_>, restore: &Restore, attempt: AttemptHand
     if !may_have_run(cx, node, &recovered) {
         return None;
     }
+
     // Replay the attempt at its original time, because by now the run may be past its `timeout`.
     let now = cx.state.time();
     cx.now = recovered.earliest_time().map_or(now, |began| began.min(now));
@@ -37,6 +38,7 @@ pub(super) fn adopt(cx: &mut Change<'_>, restore: &Restore, attempt: AttemptHand
     } else if let Some(step) = step_for(cx, restore, node, &recovered) {
         adopt_in_step(cx, restore, step, node, Arc::clone(&recovered));
     }
+
     // Cancel the run only after adopting its last recovered attempt, so that its successful tasks are
     // recorded.
     if cx.state.tables.latest_recovered().get(&cancel_key(&recovered)).is_some()
@@ -47,14 +49,18 @@ pub(super) fn adopt(cx: &mut Change<'_>, restore: &Restore, attempt: AttemptHand
         runs::cancel_run(cx, run, RecoveredAttempt::CANCELLED_BY);
     }
     runs::open_steps(cx);
+
     // The work item for this waits until the cluster resumes, but later attempts may depend on the end of the run.
     if let Some(run) = cx.state.run_with_id(recovered.labels.run) {
         services::sync_services(cx, run);
         runs::open_steps(cx);
     }
     hooks::propagate_results(cx);
+
     let at = cx.now;
-    (cx.now, cx.suppress_notifications) = (now, false);
+    cx.now = now;
+    cx.suppress_notifications = false;
+
     let run = cx.state.run_with_id(recovered.labels.run)?;
     let is_last = pending_recovered(cx, run_key(&recovered)).is_none();
     is_last.then_some(ReplayedRun { run, at, acknowledged: recovered.acknowledged, rounds: 0 })
@@ -70,11 +76,14 @@ fn adopt_in_step(
     // The records of blocked tasks must exist first.
     let step = cx.state.step(handle);
     runs::release_items(cx, handle, step.opened..step.size.min(recovered.labels.index.saturating_add(1)));
+
     let step = cx.state.step(handle);
     let index = recovered.labels.index;
     if index >= step.size || (index >= step.opened && (step.ready() == 0 || step.blocked > 0)) {
         return;
     }
+
+    // Records are created in index order, so handle the next index first, and put this attempt back for later.
     if index > step.opened {
         let lower = task_key(&recovered, &recovered.labels.task, Some(step.opened));
         match pending_recovered(cx, lower) {
@@ -86,10 +95,12 @@ fn adopt_in_step(
         insert_recovered(cx.state, node, recovered);
         return;
     }
+
     let task = step.task(index);
     if index < step.opened && !prepare_task_for(cx, handle, &recovered) {
         return;
     }
+
     runs::create_attempt(cx, recovered.attempt, handle, task, node);
     runs::renumber_attempt(cx, recovered.attempt, recovered.labels.number);
     replay(cx, node, &recovered);
@@ -110,6 +121,7 @@ fn prepare_task_for(cx: &mut Change<'_>, step: StepHandle, recovered: &Recovered
     let handle = cx.state.step(step).task(recovered.labels.index);
     let task = cx.state.tables.tasks().get(handle);
     let Some(task) = task.filter(|task| task.attempts <= recovered.labels.number) else { return false };
+
     match task.state {
         TaskState::Live if task.latest < recovered.attempt => runs::lose_attempt(cx, task.latest),
         TaskState::Blocked(_) | TaskState::Backoff { .. } => runs::ready_task(cx, handle),
@@ -141,44 +153,44 @@ fn step_for(
         // Do not recreate the run. The cluster may have created it after resuming, and deleted it since.
         None => return None,
     };
+
     let record = cx.state.run(run);
     if Some(record.logical_date.min(record.created)) > restore.resumed && !restore.is_frozen() {
         // The run was created after the cluster resumed, so it cannot have attempts from before the
         // restore.
         return None;
     }
-    let task = cx.state.spec(record.spec).task(&recovered.labels.task);
-    let step = record.step(task.filter(|(_, spec)| spec.control().is_none())?.0);
-    match record.state {
-        RunState::Ended { at, .. }
-            if restore.is_frozen()
-                && recovered.retries() > record.times_retried()
-                && at <= cx.now.max(restore.as_of) =>
-        {
-            // The retry must be complete before the next recovered attempt is processed, and no timer can run
-            // in between.
-            cx.with_separate_budget(usize::MAX, |cx| retry_for(cx, step, recovered));
-        }
-        RunState::Active
-            if restore.is_frozen()
-                && recovered.retries() > record.times_retried()
-                && cx.state.step(step).first_failure.is_some() =>
-        {
-            cx.with_separate_budget(usize::MAX, |cx| retry_for(cx, step, recovered));
-        }
-        RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } | RunState::Ended { .. } => {}
+
+    let (position, task) = cx.state.spec(record.spec).task(&recovered.labels.task)?;
+    if task.control().is_some() {
+        return None;
     }
+
+    let step = record.step(position);
+    let follows_retry = restore.is_frozen() && recovered.retries() > record.times_retried();
+    let needs_retry = match record.state {
+        RunState::Ended { at, .. } => follows_retry && at <= cx.now.max(restore.as_of),
+        RunState::Active => follows_retry && cx.state.step(step).first_failure.is_some(),
+        RunState::Waiting(_) | RunState::Cancelling { .. } => false,
+    };
+    if needs_retry {
+        // The retry must be complete before the next recovered attempt is processed, and no timer can run in between.
+        cx.with_separate_budget(usize::MAX, |cx| retry_for(cx, step, recovered));
+    }
+
     // The attempt shows that the run was admitted before the restore.
     if let RunState::Waiting(_) = cx.state.run(run).state {
         runs::start_run(cx, run);
     }
     runs::open_steps(cx);
+
     if restore.is_frozen() {
         assume_services_ready(cx, step, recovered);
     }
     if !cx.state.may_run(cx.state.step(step)) {
         return None;
     }
+
     if restore.is_frozen() {
         runs::restore_user_id(cx, run, recovered.user);
         open_for(cx, step, recovered);
@@ -196,6 +208,7 @@ fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAt
     if cx.state.is_template(job) || !services::may_adopt_run(cx, job, cause, recovered.is_live()) {
         return None;
     }
+
     let upstream = upstream.and_then(|id| cx.state.run_with_id(id));
     let request = RunRequest {
         params,
@@ -205,6 +218,7 @@ fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAt
         timezone: Timezone::Inherited(timezone),
         ..RunRequest::new(cause, logical_date)
     };
+
     let run = match cx.state.tables.job_versions().get(&(job, version)).cloned() {
         Some(earlier) => {
             let spec = runs::intern_spec(cx.state, &earlier.spec);
@@ -217,6 +231,7 @@ fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAt
             runs::create_run(cx, id, job, spec, version, request)?
         }
     };
+
     runs::start_run(cx, run);
     services::adopt_instance(cx, run, node, version);
     triggers::track_backfill_run(cx, run);
@@ -226,45 +241,60 @@ fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAt
 /// Replays a user's retry of the run. `recovered` is the first attempt after that retry.
 fn retry_for(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttempt) {
     let step = cx.state.step(handle).clone();
-    let run = recovered.labels.run;
+
     // If the retry is rejected, the run stays finished and the recovered attempt is dropped.
     if step.first_failure == Some(EndReason::UpstreamFailed) {
-        let spec = Arc::clone(cx.state.spec(cx.state.run(step.run).spec));
-        let own = &spec.tasks[usize::from(step.position)];
-        for upstream in blocking_tasks(cx, &step) {
-            let upstream = &spec.tasks[usize::from(upstream)];
-            let mut task = upstream.name.clone();
-            let outermost = |task| {
-                spec.groups_of(task)
-                    .filter(|group| spec.tasks[usize::from(group.entry)].count != Count::Single)
-                    .last()
-            };
-            if outermost(own).is_some() && outermost(own) == outermost(upstream) {
-                task = format!("{task}[{}]", recovered.labels.index);
-            }
-            let note = format!("downstream task `{}` had already started", recovered.labels.task);
-            let _ = runs::mark_task(cx, &MarkTask { run, task, succeeded: true, note });
-        }
+        replay_marks(cx, &step, recovered);
     } else {
-        // If a task that had already succeeded has a recovered attempt, it was either selected for the
-        // retry or is downstream of a task that was.
-        let record = cx.state.run(step.run);
-        let steps = cx.state.task_steps(record);
-        // A plain retry also repeats single items in the successful arrays that follow a failure.
-        let is_plain = step.state == StepState::Failed;
-        let names = steps
-            .filter(|step| {
-                !is_plain || runs::item_upstream_steps(cx.state, step).all(|upstream| upstream.size == 0)
-            })
-            .filter(|step| step.state == StepState::Succeeded && !step.released)
-            .map(|step| cx.state.task_spec(step).name.clone());
-        let is_recovered = |name: &String| {
-            *name == recovered.labels.task || pending_recovered(cx, task_key(recovered, name, None)).is_some()
-        };
-        let from = names.filter(is_recovered).collect();
-        let _ = runs::retry_run(cx, &RetryRun { run, from, current: false, downstream: false, repair: None });
+        replay_retry(cx, &step, recovered);
     }
+
     runs::raise_retry_count(cx, step.run, recovered.retries());
+}
+
+/// Marks the tasks that kept a step from starting as succeeded, because `recovered` shows that it has started since.
+fn replay_marks(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) {
+    let run = recovered.labels.run;
+    let spec = Arc::clone(cx.state.spec(cx.state.run(step.run).spec));
+    let own = &spec.tasks[usize::from(step.position)];
+
+    for upstream in blocking_tasks(cx, step) {
+        let upstream = &spec.tasks[usize::from(upstream)];
+        let mut task = upstream.name.clone();
+        let outermost = |task| {
+            spec.groups_of(task)
+                .filter(|group| spec.tasks[usize::from(group.entry)].count != Count::Single)
+                .last()
+        };
+        if outermost(own).is_some() && outermost(own) == outermost(upstream) {
+            task = format!("{task}[{}]", recovered.labels.index);
+        }
+
+        let note = format!("downstream task `{}` had already started", recovered.labels.task);
+        let _ = runs::mark_task(cx, &MarkTask { run, task, succeeded: true, note });
+    }
+}
+
+fn replay_retry(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) {
+    // If a task that had already succeeded has a recovered attempt, it was either selected for the
+    // retry or is downstream of a task that was.
+    let record = cx.state.run(step.run);
+    let steps = cx.state.task_steps(record);
+    // A plain retry also repeats single items in the successful arrays that follow a failure.
+    let is_plain = step.state == StepState::Failed;
+    let names = steps
+        .filter(|step| {
+            !is_plain || runs::item_upstream_steps(cx.state, step).all(|upstream| upstream.size == 0)
+        })
+        .filter(|step| step.state == StepState::Succeeded && !step.released)
+        .map(|step| cx.state.task_spec(step).name.clone());
+    let is_recovered = |name: &String| {
+        *name == recovered.labels.task || pending_recovered(cx, task_key(recovered, name, None)).is_some()
+    };
+    let from = names.filter(is_recovered).collect();
+
+    let run = recovered.labels.run;
+    let _ = runs::retry_run(cx, &RetryRun { run, from, current: false, downstream: false, repair: None });
 }
 
 /// Returns the positions of the tasks directly upstream of a step. A group stands for its failed tasks, and its entry for
@@ -279,6 +309,7 @@ fn blocking_tasks(cx: &Change<'_>, step: &Step) -> BTreeSet<u16> {
             );
         }
     }
+
     let tasks = &cx.state.spec(cx.state.run(step.run).spec).tasks;
     found.retain(|at| tasks[usize::from(*at)].boundary().is_none());
     found
@@ -291,6 +322,7 @@ fn assume_services_ready(cx: &mut Change<'_>, handle: StepHandle, recovered: &Re
     let Some(services) = cx.state.spec_record(cx.state.run(run).spec).services.clone() else {
         return;
     };
+
     for &at in services.positions() {
         let service = cx.state.run(run).step(at);
         let holds_step =
@@ -313,9 +345,11 @@ fn open_for(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttemp
     if step.state != StepState::Waiting {
         return;
     }
+
     if let Some(entry) = cx.state.entry_of(step) {
         open_for(cx, cx.state.run(step.run).step(entry.position), recovered);
     }
+
     let step = cx.state.step(handle);
     match (&cx.state.task_spec(step).count, &recovered.origin) {
         (Count::LengthOf { .. } | Count::Param(_), Some(origin)) => {
@@ -323,6 +357,8 @@ fn open_for(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttemp
         }
         _ => runs::open_step(cx, handle),
     }
+
+    // The attempt shows that the steps upstream of this one have succeeded, even if no node remembers them.
     let mut pending = vec![handle];
     while let Some(step) = pending.pop() {
         for upstream in implied_successes(cx, step, recovered) {
@@ -338,6 +374,7 @@ fn implied_successes(cx: &Change<'_>, handle: StepHandle, recovered: &RecoveredA
     let step = cx.state.step(handle);
     let run = cx.state.run(step.run);
     let spec = cx.state.task_spec(step);
+
     let is_unknown = |upstream: &StepHandle| {
         let upstream = cx.state.step(*upstream);
         let key = task_key(recovered, &cx.state.task_spec(upstream).name, None);

@@ -23,6 +23,7 @@ impl State {
             let what = format!("earlier run {} must start first: {}", head.id, self.run_wait_reason(head)?);
             return Some(WaitReason::Overlap { what });
         };
+
         let job = &self.job(run.job).name;
         let dependency = |what| WaitReason::Window { what };
         Some(match hold {
@@ -71,6 +72,7 @@ impl State {
     pub fn backfill_note(&self, id: u64) -> Option<String> {
         let batch = self.tables.batches().get(&id)?;
         let backfill = batch.backfill()?;
+
         if batch.state == BatchState::Failed {
             let (date, _) = backfill.dates.iter().find(|(_, state)| *state == DateState::Failed)?;
             return Some(format!(
@@ -78,12 +80,15 @@ impl State {
                 date.rfc3339()
             ));
         }
+
         let is_own = |run: &&Run| matches!(run.cause, RunCause::Backfill { id: own, .. } if own == id);
         if self.index.running_runs_of(backfill.job).any(|run| is_own(&self.run(run))) {
             return None;
         }
+
         let waiting = self.index.waiting_runs_of(backfill.job, Timestamp(0)..=Timestamp::MAX);
-        let reason = self.run_wait_reason(waiting.map(|run| self.run(run)).find(is_own)?)?;
+        let first_waiting = waiting.map(|run| self.run(run)).find(is_own)?;
+        let reason = self.run_wait_reason(first_waiting)?;
         Some(format!("waiting: {reason}"))
     }
 }
@@ -94,6 +99,7 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
     let required = required_dates(state, run, after, position).len();
     let unmet: Vec<(Timestamp, DateStatus)> = unmet_dates(state, run, after, position).collect();
     let tasks = after.tasks_of(name);
+
     let describe = |(date, status): &(Timestamp, DateStatus)| {
         let status = match status {
             DateStatus::Missing => "no run",
@@ -108,12 +114,15 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
     if unmet.len() > LISTED_DATES_MAX {
         listed.push(format!("and {} more", unmet.len() - LISTED_DATES_MAX));
     }
+
     let scope = match required {
         1 => String::new(),
         _ => format!("{} of {required} scheduled times: ", unmet.len()),
     };
     let part = if tasks.is_empty() { String::new() } else { format!("task {} of ", tasks.join(" or ")) };
     let mut text = format!("{part}upstream job {name} has not succeeded for {scope}{}", listed.join(", "));
+
+    // Suggest the command that would provide the dates.
     let mut absent = unmet
         .iter()
         .filter(|(date, status)| {
@@ -133,6 +142,7 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
     } else if tasks.is_empty() && unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
         text += &format!("; run `berth repair {name} --stale`");
     }
+
     if matches!(run.cause, RunCause::Manual(_)) && run.retries.is_none() {
         text += "; to start without it, cancel this run and use `--force`";
     }

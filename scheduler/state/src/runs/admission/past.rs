@@ -33,7 +33,11 @@ pub(super) fn past_hold(state: &State, run: &Run, reads: &mut usize) -> Option<H
     if !depends_on_past(state, job) || run.forced || is_ad_hoc(state, run) || logical_date.0 == 0 {
         return None;
     }
-    unmet_past_date(state, run, reads).map(Hold::Past).or_else(|| gap_hold(state, run, reads))
+
+    if let Some(date) = unmet_past_date(state, run, reads) {
+        return Some(Hold::Past(date));
+    }
+    gap_hold(state, run, reads)
 }
 
 /// Holds a run if the previous scheduled time is not in its job's history yet.
@@ -46,14 +50,19 @@ fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
     {
         return None;
     }
+
     let sources = date_sources(state, run.job);
     *reads += 2 * sources.len();
-    sources.first()?;
+    if sources.is_empty() {
+        return None;
+    }
+
     let Some(interval) = &run.interval else { return Some(Hold::Interval) };
     let previous = interval.previous.filter(|date| Some(*date) > state.job(run.job).evicted_until)?;
     if state.tables.outcomes().get(&(run.job, previous)).is_some() {
         return None;
     }
+
     // The gap before a scheduled run is a pause, or the time before the job existed.
     let mut history = state.tables.outcomes().range((run.job, Timestamp(0))..(run.job, previous));
     let leaves_gap = run.cause.root() != RootCause::Schedule
@@ -66,17 +75,23 @@ fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
 
 /// Returns true if the upstream runs for a date have been requested, and will give the job a run or a skip for it.
 fn has_pending_upstream_run(state: &State, job: JobHandle, date: Timestamp) -> bool {
-    let is_recent = |source: JobHandle| {
-        let outcome =
-            state.tables.outcomes().get(&(source, date)).filter(|outcome| !outcome.no_downstream)?;
-        let OutcomeKind::Run(id) = outcome.kind else { return None };
-        Some(state.run_with_id(id).is_some_and(|run| match state.run(run).state {
+    let mut has_recent_run = false;
+    for source in date_sources(state, job) {
+        let Some(outcome) = state.tables.outcomes().get(&(source, date)) else { return false };
+        let OutcomeKind::Run(id) = outcome.kind else { return false };
+        if outcome.no_downstream {
+            return false;
+        }
+
+        // A run that ended before the job was last applied may not have triggered it.
+        let Some(run) = state.run_with_id(id) else { continue };
+        has_recent_run |= match state.run(run).state {
             RunState::Ended { at, .. } => at >= state.job(job).updated,
             RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => true,
-        }))
-    };
-    let runs: Option<Vec<bool>> = date_sources(state, job).into_iter().map(is_recent).collect();
-    runs.is_some_and(|runs| runs.contains(&true))
+        };
+    }
+
+    has_recent_run
 }
 
 /// Returns the date in the job's history that a run has to wait for, or its own if that date is no longer known.
@@ -84,6 +99,7 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
     let Run { job, logical_date, .. } = *run;
     let evicted = state.job(job).evicted_until.filter(|evicted| *evicted < logical_date);
     let history = state.tables.outcomes().range((job, evicted.unwrap_or_default())..(job, logical_date));
+
     let key = params_key(state, run);
     let sequence = sequence_of(state, run);
     let previous = history
@@ -92,6 +108,7 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
         .filter(|(_, outcome)| !outcome.ad_hoc && was_meant_to_run(state, job, outcome.kind))
         .find_map(|((_, date), _)| Some((*date, outcome_in_sequence(state, job, sequence, *date)?)))
         .map(|(date, outcome)| (date, status_of(state, Some(outcome))));
+
     let since = match previous {
         Some((date, DateStatus::Succeeded)) => date,
         Some((date, _)) => return Some(date),
@@ -99,16 +116,20 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
         None if state.job(job).evicted_until.is_some() => return evicted.or(Some(logical_date)),
         None => Timestamp(0),
     };
+
     // A date that has succeeded may be about to run again.
     let dates = since..=logical_date - Millis(1);
     let unfinished = state.index.running_runs_of(job).chain(state.index.waiting_runs_of(job, dates.clone()));
-    unfinished
-        .map(|other| state.run(other))
-        .inspect(|other| *reads += 1 + value_reads(other.params.as_deref()))
-        .filter(|other| !has_own_sequence(run) || !has_own_sequence(other) || params_key(state, other) == key)
-        .filter(|other| !is_ad_hoc(state, other))
-        .map(|other| other.logical_date)
-        .find(|date| dates.contains(date))
+    for other in unfinished.map(|other| state.run(other)) {
+        *reads += 1 + value_reads(other.params.as_deref());
+
+        let is_same_sequence =
+            !has_own_sequence(run) || !has_own_sequence(other) || params_key(state, other) == key;
+        if is_same_sequence && !is_ad_hoc(state, other) && dates.contains(&other.logical_date) {
+            return Some(other.logical_date);
+        }
+    }
+    None
 }
 
 /// Returns the outcome of an earlier date in a sequence, or `None` if it has run only with other parameters.
@@ -144,6 +165,7 @@ pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String
             run_for(date)
         );
     }
+
     let outcome = outcome_in_sequence(state, run.job, sequence_of(state, run), date);
     let remedy = match status_of(state, outcome) {
         DateStatus::Unfinished(_) | DateStatus::Succeeded => None,
@@ -158,6 +180,7 @@ pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String
             Some(run_command(name, date, outcome.and_then(|outcome| values_of(state, run.job, outcome))))
         }
     };
+
     let status = remedy.map_or("has not finished".to_owned(), |remedy| {
         format!(
             "has not succeeded; run `{remedy}`, or continue without it with `{} --force`",

@@ -139,6 +139,7 @@ impl<'a> LaunchContext<'a> {
         self.charge_in_advance()?;
         let within =
             |what, bytes, max| if bytes <= max { Ok(()) } else { Err(Error::InputTooLong { what, max }) };
+
         match self.spec.control().ok_or(Error::NoNode)? {
             Control::Approval(approval) => {
                 let message = self.render(&approval.message)?;
@@ -168,11 +169,13 @@ impl<'a> LaunchContext<'a> {
 
     pub(super) fn launch(&self) -> Result<Launch, Error> {
         let mut launch = self.launch_without_identity()?;
+
         let mut env = Vec::with_capacity(IDENTITY_ENV.len() + launch.env.len());
         for (name, value) in IDENTITY_ENV {
             env.push((name.to_owned(), value(self)?));
         }
         env.append(&mut launch.env);
+
         if let Program::Container { image, .. } = &launch.program {
             launch.image_digest =
                 pinned_digest(self.state, self.step.run, image).map(|digest| digest.to_string());
@@ -185,6 +188,7 @@ impl<'a> LaunchContext<'a> {
     pub(super) fn launch_without_identity(&self) -> Result<Launch, Error> {
         let spec = self.spec;
         self.charge_in_advance()?;
+
         let mut launch = Launch {
             program: self.program()?,
             env: Vec::new(),
@@ -224,9 +228,11 @@ impl<'a> LaunchContext<'a> {
             needs_inputs: false,
             service: self.spec.service.clone(),
         };
+
         self.add_env(&mut launch)?;
         launch.needs_inputs = !self.deferred.borrow().is_empty()
             || launch.files.iter().any(|file| matches!(file.source, FileSource::Output { .. }));
+
         self.budget.reach_bytes(stored::encoded_len(&launch) + IDENTITY_ENV_BYTES)?;
         Ok(launch)
     }
@@ -235,6 +241,7 @@ impl<'a> LaunchContext<'a> {
     fn charge_in_advance(&self) -> Result<(), Error> {
         let pieces: usize = self.spec.templates().map(|template| template.pieces().len()).sum();
         self.budget.add_work(pieces * PIECE_WORK)?;
+
         let params = self.run.params.iter().flat_map(|params| params.values());
         let copied =
             params.chain(self.spec.container.entrypoint.iter().flatten()).chain(&self.spec.security.devices);
@@ -277,18 +284,9 @@ impl<'a> LaunchContext<'a> {
     }
 
     fn files(&self) -> Result<Vec<LaunchFile>, Error> {
-        let files = &self.spec.files;
-        let file = |file: &'a TaskFile| -> Result<LaunchFile, Error> {
-            let source = match &file.content {
-                FileContent::Text(text) => self.render_file(text, Syntax::Plain)?,
-                FileContent::Output { directory, .. } => return self.output_file(file, *directory),
-                FileContent::Download { url, sha256, unpack } => {
-                    FileSource::Download { url: self.render(url)?, sha256: sha256.clone(), unpack: *unpack }
-                }
-            };
-            Ok(LaunchFile { path: file.path.clone(), executable: file.executable, source })
-        };
-        let mut files = files.iter().map(file).collect::<Result<Vec<_>, _>>()?;
+        let mut files = self.spec.files.iter().map(|file| self.file(file)).collect::<Result<Vec<_>, _>>()?;
+
+        // Built-in tasks receive their options as files.
         match &self.spec.program {
             ProgramSpec::Transfer(transfer) => files.extend(self.transfer_files(transfer)?),
             ProgramSpec::Wait(wait) => files.extend(self.wait_files(wait)?),
@@ -301,6 +299,18 @@ impl<'a> LaunchContext<'a> {
             | ProgramSpec::Control(_) => {}
         }
         Ok(files)
+    }
+
+    fn file(&self, file: &'a TaskFile) -> Result<LaunchFile, Error> {
+        let source = match &file.content {
+            FileContent::Text(text) => self.render_file(text, Syntax::Plain)?,
+            FileContent::Output { directory, .. } => return self.output_file(file, *directory),
+            FileContent::Download { url, sha256, unpack } => {
+                FileSource::Download { url: self.render(url)?, sha256: sha256.clone(), unpack: *unpack }
+            }
+        };
+
+        Ok(LaunchFile { path: file.path.clone(), executable: file.executable, source })
     }
 
     fn volumes(&self) -> Vec<Volume> {
@@ -374,6 +384,7 @@ impl<'a> LaunchContext<'a> {
         if self.spec.role != TaskRole::Main {
             env.push(("BERTH_RUN_OUTCOME".to_owned(), self.outcome().to_owned()));
         }
+
         if let Some(&TargetWindow { window, revision, .. }) = self.run.target.as_deref() {
             let reads = self.state.revision(window.dataset, revision).reads.iter();
             let read: Vec<String> = reads.flat_map(|read| self.state.uris_read(window, read)).collect();
@@ -381,11 +392,10 @@ impl<'a> LaunchContext<'a> {
             env.push(("BERTH_WINDOW_START".to_owned(), self.value(&Variable::WindowStart)?));
             env.push(("BERTH_WINDOW_END".to_owned(), self.value(&Variable::WindowEnd)?));
             env.push(("BERTH_READS".to_owned(), read.join("\n")));
-            env.push((
-                "BERTH_WRITES".to_owned(),
-                Vec::from_iter(self.state.uris_written(window, revision)).join("\n"),
-            ));
+            let written = Vec::from_iter(self.state.uris_written(window, revision));
+            env.push(("BERTH_WRITES".to_owned(), written.join("\n")));
         }
+
         if self.spec.uses_run_dir() {
             env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()?));
         }
@@ -394,6 +404,7 @@ impl<'a> LaunchContext<'a> {
             self.budget.add_bytes(value.len())?;
             env.push((param.env_name(), value));
         }
+
         let standard = env.len();
         for (name, template) in &self.spec.env {
             // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
@@ -402,12 +413,14 @@ impl<'a> LaunchContext<'a> {
             {
                 continue;
             }
+
             if template.has_secret() {
                 launch.secret_env.push((name.clone(), self.render_parts(template, Syntax::Plain)?));
             } else {
                 env.push((name.clone(), self.render(template)?));
             }
         }
+
         launch.env = env;
         Ok(())
     }
@@ -415,11 +428,11 @@ impl<'a> LaunchContext<'a> {
     /// Returns the outcome of the tasks in the lists that precede this task's list.
     fn outcome(&self) -> &'static str {
         let is_earlier = |step: &_| self.state.task_spec(self.state.step(*step)).role < self.spec.role;
-        match outcome_of(self.state, self.run, self.run.step_handles().filter(is_earlier), self.state.time())
-        {
-            reason @ (EndReason::Succeeded | EndReason::Cancelled(_) | EndReason::TimedOut) => {
-                reason.as_str()
-            }
+        let earlier_steps = self.run.step_handles().filter(is_earlier);
+
+        let reason = outcome_of(self.state, self.run, earlier_steps, self.state.time());
+        match reason {
+            EndReason::Succeeded | EndReason::Cancelled(_) | EndReason::TimedOut => reason.as_str(),
             _ => "failed",
         }
     }
@@ -432,6 +445,7 @@ impl<'a> LaunchContext<'a> {
                 arguments.push(self.render(template)?);
                 continue;
             };
+
             let prefix = self.render(&prefix)?;
             let suffix = self.render(&suffix)?;
             for item in self.default_if_running(self.or_defer(self.items(list), Vec::new))? {
@@ -439,6 +453,7 @@ impl<'a> LaunchContext<'a> {
                 if argument.len() > TEXT_BYTES_MAX {
                     return Err(Error::TextTooLong);
                 }
+
                 self.budget.add_bytes(argument.len() + ARGUMENT_BYTES)?;
                 arguments.push(argument);
             }
@@ -473,6 +488,7 @@ impl<'a> LaunchContext<'a> {
         let mut text = String::new();
         let mut parts = Vec::new();
         let mut copied = 0;
+
         for piece in template.pieces() {
             let before = text.len();
             match piece {
@@ -495,11 +511,13 @@ impl<'a> LaunchContext<'a> {
                     text.push_str(&self.default_if_running(value)?);
                 }
             }
+
             if text.len() > TEXT_BYTES_MAX {
                 return Err(Error::TextTooLong);
             }
             self.budget.add_bytes(text.len() - before)?;
         }
+
         parts.push(Part::Text(text.split_off(copied)));
         Ok(parts)
     }

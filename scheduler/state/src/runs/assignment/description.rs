@@ -36,6 +36,8 @@ pub fn describe(
     if let Some(attempt) = state.tables().attempts().get(attempt) {
         return LaunchContext::new(state, attempt, format_date).describe();
     }
+
+    // The task has been compacted, so its records must be rebuilt.
     let (task, attempt) = expand_done_task(state, step, index).ok_or(Error::Deleted)?;
     LaunchContext::of_task(state, &task, &attempt, format_date).describe()
 }
@@ -55,24 +57,21 @@ impl LaunchContext<'_> {
             }
             Program::Fake { .. } | Program::Transfer => (Vec::new(), None),
         };
+
         let mut settings = self.builtin_settings()?;
         settings.extend(image.map(|image| ("image".to_owned(), image)));
-        Ok(Description {
-            command: [self.spec.container.entrypoint.clone().unwrap_or_default(), command].concat(),
-            settings,
-            env: self
-                .spec
-                .env
-                .iter()
-                .map(|(name, value)| self.entry(name, value))
-                .collect::<Result<_, _>>()?,
-            retried_since: self
-                .run
-                .retries
-                .as_ref()
-                .zip(self.attempt)
-                .is_some_and(|(retries, attempt)| retries.at > attempt.placed),
-        })
+
+        let mut env = Vec::new();
+        for (name, value) in &self.spec.env {
+            env.push(self.entry(name, value)?);
+        }
+
+        let retried_since = match (&self.run.retries, self.attempt) {
+            (Some(retries), Some(attempt)) => retries.at > attempt.placed,
+            _ => false,
+        };
+        let entrypoint = self.spec.container.entrypoint.clone().unwrap_or_default();
+        Ok(Description { command: [entrypoint, command].concat(), settings, env, retried_since })
     }
 
     fn builtin_settings(&self) -> Result<Vec<(String, String)>, Error> {
@@ -80,8 +79,9 @@ impl LaunchContext<'_> {
             ProgramSpec::Transfer(transfer) => {
                 let mut entries = vec![self.entry("from", &transfer.from)?, self.entry("to", &transfer.to)?];
                 entries.extend(self.option_entries("", &transfer.options)?);
-                entries
-                    .extend(transfer.only.as_ref().map(|only| ("only".to_owned(), only.as_str().to_owned())));
+                if let Some(only) = &transfer.only {
+                    entries.push(("only".to_owned(), only.as_str().to_owned()));
+                }
                 Ok(entries)
             }
             ProgramSpec::Wait(wait) => wait
@@ -91,10 +91,11 @@ impl LaunchContext<'_> {
                 .collect(),
             ProgramSpec::Remote(remote) => self.option_entries("", &remote.settings),
             ProgramSpec::Sql(sql) => {
-                let statements = sql.statements.iter().map(|statement| self.entry("statement", statement));
-                std::iter::once(Ok(("connection".to_owned(), sql.connection.clone())))
-                    .chain(statements)
-                    .collect()
+                let mut entries = vec![("connection".to_owned(), sql.connection.clone())];
+                for statement in &sql.statements {
+                    entries.push(self.entry("statement", statement)?);
+                }
+                Ok(entries)
             }
             ProgramSpec::Python { python, .. } => {
                 let file = python.dependencies.iter().map(|path| ("dependencies", path));

@@ -57,9 +57,11 @@ fn find_pending_approval(
     let run = cx.state.run(cx.state.run_with_id(request.run).ok_or("the run has finished")?);
     let found = cx.state.spec(run.spec).task(&request.task).filter(|(_, spec)| spec.approval().is_some());
     let step = cx.state.step(run.step(found.ok_or("it is not an approval")?.0));
+
     let index = request.index.or((step.size <= 1).then_some(0)).ok_or("it is an array; add `--index`")?;
-    let attempt = cx.state.control_attempt(step.task(index)).filter(|_| index < step.size);
+    let attempt = if index < step.size { cx.state.control_attempt(step.task(index)) } else { None };
     let attempt = attempt.ok_or("it is not waiting for approval")?;
+
     match (&attempt.ended, &attempt.subject) {
         (Some((EndReason::Succeeded, _)), ControlSubject::Approval { decision: Some(decision), .. }) => {
             Err(format!("{} has already approved it", decision.by))

@@ -40,14 +40,17 @@ pub(super) fn start_child(
     let parent = run_of_task(cx.state, task).clone();
     let job = cx.state.job_named(cx.state.job(parent.job).tenant, &spec.name);
     let job = job.ok_or("it does not exist; register it with `berth job apply`")?;
+
     let cause = RunCause::Parent { run: parent.id, root: parent.root_cause() };
     let run =
         retried_child(cx.state, task, job, &params).unwrap_or_else(|| child_id(cx.state, task, job, cause));
+
     if !cx.state.has_run(run) {
         let child = cx.state.spec(cx.state.job(job).spec);
         // Checking a parameter reads all of its options.
         let options: usize = child.params.iter().map(|param| param.options.len()).sum();
         cx.spend_on_reads(child.tasks.len() + options);
+
         check_child(cx.state, &parent, job, spec, &params)?;
         if !spec.detached {
             let mut reads = 0;
@@ -56,6 +59,7 @@ pub(super) fn start_child(
             checked?;
         }
         check_waiting_runs(cx, job).map_err(|rejection| rejection.to_string())?;
+
         let request = RunRequest {
             params,
             ad_hoc: parent.ad_hoc,
@@ -67,6 +71,7 @@ pub(super) fn start_child(
         };
         request_run_with_id(cx, run, job, request);
     }
+
     if !spec.detached && cx.state.run_result(run).is_some() {
         cx.enqueue_work(WorkItem::SyncChild(task));
     }
@@ -77,18 +82,19 @@ pub(super) fn start_child(
 pub(crate) fn sync_child(cx: &mut Change<'_>, task: TaskHandle) {
     let subject = cx.state.live_control_attempt(task).map(|attempt| attempt.subject.clone());
     let Some(ControlSubject::Child { run, stop }) = subject else { return };
-    cx.state.run_with_id(run).into_iter().for_each(|child| spend_on_steps(cx, child));
+    let child = cx.state.run_with_id(run);
+    if let Some(child) = child {
+        spend_on_steps(cx, child);
+    }
+
     let result = cx.state.run_result(run);
-    match (cx.state.run_with_id(run).filter(|_| result.is_none()), stop) {
+    let unfinished_child = if result.is_none() { child } else { None };
+    match (unfinished_child, stop) {
         (Some(_), None) => {}
         (Some(child), Some((_, how))) => {
             let by = format!("parent run {}", run_of_task(cx.state, task).id);
-            terminate_run(
-                cx,
-                child,
-                &by,
-                Termination::Cancel { skip_finally: how >= ChildStop::SkipFinally },
-            );
+            let skip_finally = how >= ChildStop::SkipFinally;
+            terminate_run(cx, child, &by, Termination::Cancel { skip_finally });
             if how == ChildStop::Kill {
                 kill_attempts_of(cx, child);
             }
@@ -115,9 +121,11 @@ fn child_outputs(cx: &mut Change<'_>, task: TaskHandle, child: RunId) -> Result<
     let Some(source) = spec.and_then(|spec| spec.outputs_from.clone()) else {
         return Ok(Outputs::default());
     };
+
     let error = |cause: &str| format!("cannot take the outputs of task `{source}` from run {child}: {cause}");
     let run = state.run(state.run_with_id(child).ok_or_else(|| error("they have expired"))?);
     let (position, _) = state.spec(run.spec).task(&source).ok_or_else(|| error("it has no such task"))?;
+
     let mut merged = Outputs::default();
     let mut bytes = 0;
     for outputs in state.outputs_of(state.step(run.step(position))) {
@@ -127,6 +135,7 @@ fn child_outputs(cx: &mut Change<'_>, task: TaskHandle, child: RunId) -> Result<
         }
         merged.append(outputs).map_err(|cause| error(&cause))?;
     }
+
     cx.spend_on_reads(usize::from(position) + bytes / 16);
     if bytes > OUTPUT_BYTES_MAX {
         Err(error(&format!("they exceed {OUTPUT_BYTES_MAX} bytes")))
@@ -159,7 +168,9 @@ fn rejecter_of(state: &State, run: RunId) -> Option<String> {
 fn retried_child(state: &State, task: TaskHandle, job: JobHandle, params: &Values) -> Option<RunId> {
     let previous = state.control_attempt(task)?;
     let child = state.run(state.run_with_id(previous.child()?)?);
-    let is_retried = child.retries.as_ref()?.at >= previous.ended.as_ref()?.1;
+    let (_, attempt_ended) = previous.ended.as_ref()?;
+
+    let is_retried = child.retries.as_ref()?.at >= *attempt_ended;
     let is_same_work = child.job == job && child.params.as_deref().unwrap_or(&Values::new()) == params;
     (is_retried && is_same_work && state.run_result(child.id).is_none_or(EndReason::is_success))
         .then_some(child.id)
@@ -181,12 +192,14 @@ fn check_child(
     if let Some(error) = request.mismatch(spec).or_else(|| job_spec::params_error(&spec.params, params)) {
         return Err(error);
     }
+
     // An ancestor that does not wait for its child may have been compacted.
     let find = |id: RunId| match state.run_with_id(id).map(|run| state.run(run)) {
         Some(run) => Some((id, run.job, run.cause)),
         None => state.tables.summaries().get(&id).map(|summary| (id, summary.job, summary.cause)),
     };
     let ancestors = std::iter::successors(find(parent.id), |(.., cause)| find(cause.parent()?));
+
     for (depth, (id, ancestor, _)) in ancestors.enumerate() {
         if ancestor == job {
             return Err(format!("its run {id} is an ancestor of this one, and jobs cannot be recursive"));
@@ -212,6 +225,7 @@ fn check_no_semaphore_cycle(
     if search.stuck.is_empty() {
         return Ok(());
     }
+
     let job = state.job(child);
     match search.blocked_by(job.tenant, state.spec(job.spec).all_semaphores(), 0) {
         // A semaphore of an ancestor has its own message.
@@ -228,6 +242,7 @@ fn check_no_semaphore_cycle(
 fn check_no_deadlock(state: &State, parent: &Run, child: JobHandle, reads: &mut usize) -> Result<(), String> {
     let waiting: Vec<&Run> = with_waiting_ancestors(state, parent).collect();
     check_no_semaphore_cycle(state, &waiting, child, reads)?;
+
     let mut pending = vec![child];
     let mut seen = BTreeSet::new();
     let mut followed = 0;
@@ -236,6 +251,7 @@ fn check_no_deadlock(state: &State, parent: &Run, child: JobHandle, reads: &mut 
         let spec = state.spec(record.spec);
         let subject =
             if job == child { "it".to_owned() } else { format!("its upstream job `{}`", record.name) };
+
         for run in &waiting {
             let id = run.id;
             let held = &state.spec(run.spec).semaphores;
@@ -249,25 +265,28 @@ fn check_no_deadlock(state: &State, parent: &Run, child: JobHandle, reads: &mut 
                 ));
             }
         }
+
         let Some(after) = &spec.after else { continue };
         let needs_dates =
             after.join == JoinPolicy::Window || (after.join == JoinPolicy::SameRun && !parent.ad_hoc);
         if job == child && !(needs_dates && after.on == UpstreamResult::Succeeded) {
             continue;
         }
+
         followed += after.jobs.len();
         if followed > DEPENDENCIES_SEARCHED_MAX {
             return Err(format!(
                 "it has over {DEPENDENCIES_SEARCHED_MAX} unmet dependencies; run its upstream jobs first"
             ));
         }
+
         for name in &after.jobs {
             *reads += 1 + after.tasks_of(name).len();
-            let upstream = state.job_named(record.tenant, name);
-            let Some(upstream) = upstream.filter(|job| !provides(state, *job, parent.logical_date, after))
-            else {
+            let Some(upstream) = state.job_named(record.tenant, name) else { continue };
+            if provides(state, upstream, parent.logical_date, after) {
                 continue;
-            };
+            }
+
             if waiting.iter().any(|run| run.job == upstream) {
                 return Err(format!(
                     "{subject} runs after job `{name}`, which would wait for it; change `after`, or set `wait: false`"
@@ -304,6 +323,7 @@ impl CycleSearch<'_> {
                 let Holder::Run(run) = holder else { break };
                 let run = state.run(run);
                 let Some(rest) = self.path_from(run, depth) else { continue };
+
                 available = available.saturating_sub(held.into());
                 if available < u64::from(*permits) {
                     let step =
@@ -321,11 +341,13 @@ impl CycleSearch<'_> {
             return known.clone();
         }
         self.stuck.insert(run.id, None);
+
         let state = self.state;
         *self.reads += usize::from(run.steps);
         if depth > CYCLE_DEPTH_MAX || *self.reads > DEPENDENCIES_SEARCHED_MAX {
             return None;
         }
+
         let steps = || run.step_handles().map(|step| state.step(step)).filter(|step| !step.is_ended());
         let calls = steps().filter(|step| state.task_spec(step).child_job().is_some());
         let tasks = calls.flat_map(|step| state.index.open_tasks_of(step)).take(CYCLE_CHILDREN_MAX);
@@ -335,15 +357,16 @@ impl CycleSearch<'_> {
             let unfinished =
                 child.step_handles().map(|step| state.step(step)).filter(|step| !step.is_ended());
             let of_tasks = unfinished.flat_map(|step| &state.task_spec(step).placement.semaphores);
-            let of_run = state
-                .spec(child.spec)
-                .semaphores
-                .iter()
-                .filter(|_| matches!(child.state, RunState::Waiting(_)));
+
+            // A run that has started already holds its own semaphores.
+            let is_waiting = matches!(child.state, RunState::Waiting(_));
+            let of_run = is_waiting.then_some(&state.spec(child.spec).semaphores).into_iter().flatten();
+
             let tenant = state.job(child.job).tenant;
             self.blocked_by(tenant, of_run.chain(of_tasks), depth + 1)
                 .or_else(|| self.path_from(child, depth + 1))
         });
+
         self.stuck.insert(run.id, path.clone());
         path
     }

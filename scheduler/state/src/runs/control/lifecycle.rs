@@ -39,6 +39,7 @@ pub(crate) fn start_control_tasks(cx: &mut Change<'_>, starts: Vec<ControlStart>
             queues.entry(Some(tenant)).or_default().push_back((step, start));
         }
     }
+
     cx.take_turns(queues.into_iter().collect(), |cx, queue| {
         while cx.has_budget()
             && let Some((step, start)) = queue.pop_front()
@@ -56,6 +57,7 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
     if halt_ready_task(cx, handle, task) {
         return;
     }
+
     let step = cx.state.step(handle);
     let run = cx.state.run(step.run);
     let job_spec = Arc::clone(cx.state.spec(run.spec));
@@ -67,12 +69,14 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
     {
         return;
     }
+
     if let Err(rejection) = store::check_overdraft(cx.state, cx.state.tenant_of_step(step)) {
         // Waiting could deadlock, and failing tasks one by one would add a record for each. If the budget runs out, the
         // leader proposes the remaining tasks again.
         sweep_step(cx, handle, &EndReason::StartFailed(rejection.to_string().into()));
         return;
     }
+
     enter_attempt(cx, handle, task, Task::NO_ATTEMPT);
     let started = match (control, start.input) {
         (Control::Approval(_), ControlInput::Message(message)) => Ok(request_approval(cx, task, message)),
@@ -94,10 +98,14 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
             ControlInput::Message(_) | ControlInput::Params(_) | ControlInput::Date(_) | ControlInput::Delay,
         ) => Err(EndReason::StartFailed("the input is for another kind of task".into())),
     };
+
     let expires = spec.delay().or(spec.runtime.timeout).map(|duration| cx.now + duration);
     let subject = started.clone().unwrap_or(ControlSubject::None);
     store_control_attempt(cx, task, ControlAttempt { started: cx.now, expires, ended: None, subject });
-    expires.into_iter().for_each(|at| cx.arm(at, Timer::ControlTimeout(task)));
+    if let Some(at) = expires {
+        cx.arm(at, Timer::ControlTimeout(task));
+    }
+
     if let Err(reason) = started {
         end_control_task(cx, task, reason);
     } else if spec.child_job().is_some_and(|job| job.detached) {
@@ -129,8 +137,11 @@ pub(in crate::runs) fn wake_date_waiter(cx: &mut Change<'_>, job: JobHandle, dat
 
 /// Wakes the tasks that wait for the logical dates of a time window, which another date's run may have rebuilt.
 pub(crate) fn wake_window_waiters(cx: &mut Change<'_>, window: Window) {
-    let job = cx.state.dataset(window.dataset).job;
-    let Some(job) = job.filter(|_| !cx.state.index.awaited_dates().is_empty()) else { return };
+    let Some(job) = cx.state.dataset(window.dataset).job else { return };
+    if cx.state.index.awaited_dates().is_empty() {
+        return;
+    }
+
     let grid = cx.state.grid(window.dataset);
     let mut from = grid.range(window.number).end;
     while let Some(&(other, date, _)) =
@@ -149,12 +160,14 @@ pub(super) fn store_control_attempt(cx: &mut Change<'_>, task: TaskHandle, attem
     let step = cx.state.task(task).step;
     let run = cx.state.step(step).run;
     let tenant = cx.state.tenant_of_step(cx.state.step(step));
+
     let added = attempt.memory();
     let removed =
         tables::control_attempts::insert(cx.state, task, Arc::new(attempt)).map_or(0, |old| old.memory());
     cx.state.index.charge(tenant, added);
     cx.state.index.refund(tenant, removed);
     tables::runs::update(cx.state, run, |run| run.output_memory = run.output_memory + added - removed);
+
     if cx.events.last() != Some(&StateEvent::StepUpdated(step)) {
         cx.emit(StateEvent::StepUpdated(step));
     }
@@ -164,15 +177,20 @@ pub(super) fn store_control_attempt(cx: &mut Change<'_>, task: TaskHandle, attem
 pub(in crate::runs) fn end_control_task(cx: &mut Change<'_>, task: TaskHandle, reason: EndReason) {
     let Some(attempt) = cx.state.live_control_attempt(task).cloned() else { return };
     let reason = reason.truncate_text(REASON_TEXT_MAX);
-    attempt.expires.into_iter().for_each(|at| cx.disarm(at, Timer::ControlTimeout(task)));
+    if let Some(at) = attempt.expires {
+        cx.disarm(at, Timer::ControlTimeout(task));
+    }
+
     // Starting another child run would undo the cancellation of this one.
     let is_cancelled = attempt.stop().is_none()
         && matches!(attempt.child().and_then(|run| cx.state.run_result(run)), Some(EndReason::Cancelled(_)));
+
     let ended = Some((reason.clone(), cx.now));
     store_control_attempt(cx, task, ControlAttempt { ended, ..attempt.clone() });
     if let ControlSubject::Date { job, date } = attempt.subject {
         wake_date_waiter(cx, job, date);
     }
+
     let is_final = reason.is_success()
         || is_cancelled
         || matches!(reason, EndReason::Rejected(_))
@@ -186,8 +204,12 @@ pub(super) fn complete_control_task(cx: &mut Change<'_>, task: TaskHandle, outpu
     let stored = outputs.and_then(|outputs| {
         if outputs == Outputs::default() { Ok(()) } else { store_outputs(cx, task, outputs) }
     });
-    let failure = stored.err().map(|cause| EndReason::PostconditionFailed(cause.into()));
-    end_control_task(cx, task, failure.unwrap_or(EndReason::Succeeded));
+
+    let reason = match stored {
+        Ok(()) => EndReason::Succeeded,
+        Err(cause) => EndReason::PostconditionFailed(cause.into()),
+    };
+    end_control_task(cx, task, reason);
 }
 
 /// Returns true if a control task is live, and is not being stopped at least as harshly as `how`.
@@ -207,6 +229,7 @@ pub(in crate::runs) fn stop_control_task(
     let ControlSubject::Child { stop, .. } = &mut attempt.subject else {
         return end_control_task(cx, task, reason);
     };
+
     let (_, current) = stop.get_or_insert((reason, how));
     *current = how.max(*current);
     store_control_attempt(cx, task, attempt);
@@ -219,6 +242,7 @@ pub(crate) fn time_out_control_task(cx: &mut Change<'_>, task: TaskHandle) {
     if spec.delay().is_some() {
         return end_control_task(cx, task, EndReason::Succeeded);
     }
+
     match spec.approval().map(|approval| approval.on_timeout) {
         Some(ApprovalTimeout::Approve) => complete_control_task(cx, task, Ok(approval::outputs("", ""))),
         Some(ApprovalTimeout::Skip) => end_control_task(cx, task, EndReason::Skipped(SkipReason::Timeout)),

@@ -15,6 +15,7 @@ pub(super) fn control_tasks_can_progress(state: &State) -> Check {
             format!("{handle:?} {task:?}")
         })?;
     }
+
     for (&handle, attempt) in state.tables.control_attempts().iter() {
         let task = state.tables.tasks().get(handle);
         let details = || format!("{handle:?} {attempt:?}");
@@ -24,11 +25,19 @@ pub(super) fn control_tasks_can_progress(state: &State) -> Check {
             task.is_some_and(|task| (task.state == TaskState::Live) == is_live),
             details,
         )?;
-        if let Some(at) = attempt.expires.filter(|_| attempt.stop().is_none()) {
+
+        if let Some(at) = attempt.expires
+            && attempt.stop().is_none()
+        {
             let is_armed = state.tables.timers().get(&(at, Timer::ControlTimeout(handle))).is_some();
             ensure("a live control task has its timeout armed", is_armed == is_live, details)?;
         }
-        let Some(child) = attempt.child().filter(|_| is_live) else { continue };
+
+        if !is_live {
+            continue;
+        }
+
+        let Some(child) = attempt.child() else { continue };
         let is_in_sync = match state.run_with_id(child).map(|run| &state.run(run).state) {
             Some(RunState::Waiting(_) | RunState::Active) => attempt.stop().is_none(),
             Some(RunState::Cancelling { .. }) => true,

@@ -23,11 +23,19 @@ pub(super) fn check_after(
     existing: Option<JobHandle>,
     spec: &JobSpec,
 ) -> Result<(), Rejection> {
-    let error = find_after_error(cx.state, tenant, spec).map(|(_, error)| error);
-    error
-        .or_else(|| find_removed_task(cx.state, existing?, spec))
-        .or_else(|| find_broken_callers(cx.state, existing?, spec).next().map(|(_, error)| error))
-        .map_or(Ok(()), |error| Err(Rejection::Invalid(error)))
+    if let Some((_, error)) = find_after_error(cx.state, tenant, spec) {
+        return Err(Rejection::Invalid(error));
+    }
+
+    // Only a change to an existing job can break the jobs that depend on it.
+    let Some(job) = existing else { return Ok(()) };
+    if let Some(error) = find_removed_task(cx.state, job, spec) {
+        return Err(Rejection::Invalid(error));
+    }
+    if let Some((_, error)) = find_broken_callers(cx.state, job, spec).next() {
+        return Err(Rejection::Invalid(error));
+    }
+    Ok(())
 }
 
 /// Returns the downstream jobs that need this job. An idle draft does not, and is validated again when it is applied.
@@ -44,14 +52,14 @@ pub(super) fn check_no_downstream_jobs(cx: &Change<'_>, handle: JobHandle) -> Re
         .map(|downstream| format!("`{}`", cx.state.job(downstream).name))
         .collect();
     if downstream_jobs.is_empty() {
-        Ok(())
-    } else {
-        let name = &cx.state.job(handle).name;
-        let by = downstream_jobs.join(", ");
-        Err(Rejection::JobHasDownstream(format!(
-            "downstream jobs ({by}) would never run again without job `{name}`"
-        )))
+        return Ok(());
     }
+
+    let name = &cx.state.job(handle).name;
+    let by = downstream_jobs.join(", ");
+    Err(Rejection::JobHasDownstream(format!(
+        "downstream jobs ({by}) would never run again without job `{name}`"
+    )))
 }
 
 /// Returns the jobs with a task that runs or waits for this job.
@@ -66,14 +74,14 @@ pub(in crate::runs) fn check_not_called(state: &State, job: JobHandle) -> Result
     let record = state.job(job);
     // Between two instances, this was checked for their templates.
     let caller = callers_of(state, job).find(|caller| caller.template.is_none() || record.template.is_none());
-    caller.map_or(Ok(()), |caller| {
-            Err(Rejection::InUse(format!(
-                "cannot delete job `{}`: a task of job `{}/{}` runs it or waits for it; change or delete that job first",
-                record.name,
-                state.tenant(caller.tenant).name,
-                caller.name
-            )))
-        })
+    let Some(caller) = caller else { return Ok(()) };
+
+    Err(Rejection::InUse(format!(
+        "cannot delete job `{}`: a task of job `{}/{}` runs it or waits for it; change or delete that job first",
+        record.name,
+        state.tenant(caller.tenant).name,
+        caller.name
+    )))
 }
 
 /// Returns the jobs that can run a job as a child now, but could not run its new version, each with an error message.
@@ -86,6 +94,7 @@ pub fn find_broken_callers<'a>(
     // Unless the interface has changed, there is no need to read the callers.
     let may_break = old.params != spec.params
         || !old.tasks.iter().map(|task| &task.name).eq(spec.tasks.iter().map(|task| &task.name));
+
     callers_of(state, job).take_while(move |_| may_break).filter_map(move |caller| {
         let calls = state.spec(caller.spec).tasks.iter().filter_map(|task| task.child_job());
         let mut working = calls.filter(|call| call.name == spec.name && call.mismatch(old).is_none());
@@ -128,6 +137,7 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
         );
         return Some((0, message));
     }
+
     let window = after.join == JoinPolicy::Window;
     if window != spec.schedule.is_some() {
         let message = if window {
@@ -141,48 +151,13 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
     if after.allow_gaps && !window {
         return Some((0, "`allow_gaps` applies only to `join: window`; remove it".to_owned()));
     }
+
     for (position, upstream) in after.jobs.iter().enumerate() {
-        if *upstream == spec.name {
-            return Some((
-                position,
-                "a job cannot depend on itself; to wait for its previous run, set `depends_on_past: true`"
-                    .to_owned(),
-            ));
-        }
-        let Some(handle) = state.job_named(tenant, upstream) else {
-            return Some((position, format!("job `{upstream}` not found in this tenant; submit it first")));
-        };
-        if state.service(handle).is_some() {
-            return Some((
-                position,
-                format!("`{upstream}` is a service, which never finishes; remove it from `after`"),
-            ));
-        }
-        if state.is_template(handle) != spec.is_template() {
-            return Some((
-                position,
-                format!(
-                    "this job and `{upstream}` would run in different tenants; set `for_each_tenant` in both or in neither"
-                ),
-            ));
-        }
-        if let Some(task) = missing_task(state.spec(state.job(handle).spec), after.tasks_of(upstream)) {
-            return Some((position, format!("job `{upstream}` has no task `{task}` in its `tasks`")));
-        }
-        if window && state.spec(state.job(handle).spec).schedule.is_none() {
-            return Some((
-                position,
-                format!("`join: window` requires upstream job `{upstream}` to have a schedule"),
-            ));
-        }
-        let others = state.downstream_of(handle).filter(|other| state.job(*other).name != spec.name);
-        if others.count() >= AFTER_MAX {
-            return Some((
-                position,
-                format!("job `{upstream}` already has the maximum of {AFTER_MAX} downstream jobs"),
-            ));
+        if let Some(message) = find_upstream_error(state, tenant, spec, after, upstream) {
+            return Some((position, message));
         }
     }
+
     // Only new dependencies of a job that has downstream jobs can close a cycle. Even a new job can have some,
     // because a draft may name a job that was deleted.
     let edge = |downstream| (tenant, spec.name.clone(), JobHandle(downstream));
@@ -193,7 +168,49 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
     if !has_downstream || after.jobs.iter().all(|name| before.contains(name)) {
         return None;
     }
+
     find_cycle(state, tenant, &spec.name, after).map(|message| (0, message))
+}
+
+/// Returns an error message if a job cannot run after the job named `upstream`.
+fn find_upstream_error(
+    state: &State,
+    tenant: TenantHandle,
+    spec: &JobSpec,
+    after: &UpstreamJobs,
+    upstream: &str,
+) -> Option<String> {
+    if upstream == spec.name {
+        let message =
+            "a job cannot depend on itself; to wait for its previous run, set `depends_on_past: true`";
+        return Some(message.to_owned());
+    }
+
+    let Some(handle) = state.job_named(tenant, upstream) else {
+        return Some(format!("job `{upstream}` not found in this tenant; submit it first"));
+    };
+    if state.service(handle).is_some() {
+        return Some(format!("`{upstream}` is a service, which never finishes; remove it from `after`"));
+    }
+    if state.is_template(handle) != spec.is_template() {
+        return Some(format!(
+            "this job and `{upstream}` would run in different tenants; set `for_each_tenant` in both or in neither"
+        ));
+    }
+
+    let upstream_spec = state.spec(state.job(handle).spec);
+    if let Some(task) = missing_task(upstream_spec, after.tasks_of(upstream)) {
+        return Some(format!("job `{upstream}` has no task `{task}` in its `tasks`"));
+    }
+    if after.join == JoinPolicy::Window && upstream_spec.schedule.is_none() {
+        return Some(format!("`join: window` requires upstream job `{upstream}` to have a schedule"));
+    }
+
+    let others = state.downstream_of(handle).filter(|other| state.job(*other).name != spec.name);
+    if others.count() >= AFTER_MAX {
+        return Some(format!("job `{upstream}` already has the maximum of {AFTER_MAX} downstream jobs"));
+    }
+    None
 }
 
 /// Searches for a path from the job's upstream jobs back to the job. Returns an error message if there is one, or if
@@ -204,6 +221,7 @@ fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJo
     let mut visited: BTreeMap<&str, &str> =
         after.jobs.iter().map(|upstream| (upstream.as_str(), job)).collect();
     let mut pending: Vec<&str> = visited.keys().copied().collect();
+
     while let Some(name) = pending.pop() {
         let Some(handle) = state.job_named(tenant, name) else { continue };
         for next in state.spec(state.job(handle).spec).after.iter().flat_map(|after| &after.jobs) {
@@ -214,6 +232,7 @@ fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJo
                      {DEPENDENCIES_SEARCHED_MAX} dependencies; add this dependency before those of its downstream jobs"
                 ));
             }
+
             if next == job {
                 let mut path = vec![job, name];
                 while let Some(downstream) = visited.get(path[path.len() - 1]).filter(|name| **name != job) {
@@ -226,6 +245,7 @@ fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJo
                 }
                 return Some(format!("dependency cycle between jobs: {}", path.join(" after ")));
             }
+
             if !visited.contains_key(next.as_str()) {
                 visited.insert(next, name);
                 pending.push(next);

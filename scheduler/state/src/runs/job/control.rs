@@ -97,11 +97,8 @@ pub(in crate::runs) fn resume_job(cx: &mut Change<'_>, handle: JobHandle, from: 
     }
     disarm_resume_timer(cx, handle);
     tables::jobs::update(cx.state, handle, |job| job.pause = None);
-    let schedule = cx.state.spec(cx.state.job(handle).spec).schedule.clone();
-    if cx.state.job(handle).enabled {
-        hooks::begin_schedule(cx, handle, schedule.as_ref(), from);
-    }
-    hooks::job_resumed(cx, handle);
+    hooks::pause_ended(cx, handle, from);
+
     wake_job(cx, handle);
     sync_instances_later(cx, handle);
     cx.emit(StateEvent::JobPaused(handle));

@@ -126,11 +126,7 @@ pub(crate) fn record_skipped_outcome(
 ) {
     let kind = outcome.kind;
     record_outcome(cx, job, logical_date, outcome);
-    hooks::arm_missed_run_deadline(cx, job, logical_date, kind);
-    if let OutcomeKind::Skipped(reason) = kind {
-        hooks::observe_skip(cx, job, reason);
-    }
-    hooks::skip_downstream_jobs_later(cx, job, logical_date);
+    hooks::date_skipped(cx, job, logical_date, kind);
 }
 
 /// Stores an outcome, and evicts an older one if the job has too many.
@@ -178,11 +174,16 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     if is_allowed && (count <= OUTCOMES_MIN || store::has_memory(cx.state, tenant)) {
         return;
     }
-    let first = evicted_until.filter(|_| !is_old).map_or(Timestamp(0), |until| until + Millis(1));
+
+    let first = match evicted_until {
+        Some(until) if !is_old => until + Millis(1),
+        Some(_) | None => Timestamp(0),
+    };
     let dates = cx.state.tables.outcomes().range((job, first)..).map(|((_, date), _)| *date);
     let mut dates = dates.filter(|date| !is_old || *date != logical_date);
     let oldest = dates.next().expect("the job has too many outcomes");
     drop(dates);
+
     *cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default() -= 1;
     let evicted = tables::outcomes::remove(cx.state, &(job, oldest)).expect("the outcome was just found");
     if !is_old {

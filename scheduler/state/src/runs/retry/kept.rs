@@ -35,7 +35,8 @@ pub(super) fn still_kept(state: &State, run: &Run, actions: &[StepAction]) -> BT
     let is_kept = |kept: &KeptResult| {
         keeps_result(state, state.step(run.step(kept.position)), &actions[usize::from(kept.position)])
     };
-    run.retries.iter().flat_map(|retries| &retries.kept).copied().filter(is_kept).collect()
+    let Some(retries) = &run.retries else { return BTreeSet::new() };
+    retries.kept.iter().copied().filter(is_kept).collect()
 }
 
 /// Returns the kept results that a new run of `current` might not reproduce. Adds the records visited to `reads`.
@@ -107,6 +108,7 @@ fn has_image_tag(task: &TaskSpec) -> bool {
 fn has_new_child_job(state: &State, run: &Run, step: &Step, reads: &mut usize) -> bool {
     let Some(child) = state.task_spec(step).child_job() else { return false };
     let tenant = state.job(run.job).tenant;
+
     // An array can have results from before the retry that last made it ready.
     let since = if step.size == 1 { step.times.ready().unwrap_or(run.created) } else { run.created };
 

@@ -34,11 +34,14 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
     let (position, item) = plan::find_task(cx.state, &run, &request.task)?;
     let step = run.step(position);
     check_markable(cx, &run, cx.state.step(step), item, request)?;
+
     let message = format!("marked by {}: {}", cx.actor, request.note);
     let reason =
         if request.succeeded { EndReason::Succeeded } else { EndReason::PostconditionFailed(message.into()) };
     let halted =
         if request.succeeded { halted_steps(cx.state, cx.state.step(step)) } else { BTreeSet::new() };
+
+    // The plan depends on the new result, so the mark is rolled back if the plan is rejected.
     let plan = cx.atomically(|cx| {
         match item {
             Some(index) => mark_item(cx, step, index, reason),
@@ -47,6 +50,7 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
         let actions = revise_downstream(cx, &run, position, item, &halted)?;
         Plan::complete(cx.state, &run, &Versions::new(cx.state, &run, false)?, actions)
     })?;
+
     restart_run(cx, handle, &plan, false);
     let exits = exits_of(cx.state, cx.state.step(step)).map(|exit| run.step(exit.position));
     for changed in Vec::from_iter(std::iter::once(step).chain(exits)) {
@@ -68,6 +72,7 @@ fn check_markable(
         let cause = format!("`{name}` is a group, whose result follows from its tasks; mark those instead");
         return Err(reject(run, &cause));
     }
+
     let has_that_result = match item.map(|index| (index, cx.state.tables.tasks().get(step.task(index)))) {
         None if !step.is_ended() => return Err(plan::still_running(run, name)),
         None if request.succeeded => step.state == StepState::Succeeded,
@@ -87,26 +92,27 @@ fn check_markable(
         let result = if request.succeeded { "succeeded" } else { "failed" };
         return Err(Rejection::Invalid(format!("task `{name}` has already {result}")));
     }
+
     // An attempt that was recovered after a restore shows that the approval was given.
     if cx.is_adopting {
         return Ok(());
     }
-    let is_mixed = item.is_none() && step.mark.is_none() && (1..step.failed).contains(&step.not_run);
-    match missing_approval(cx.state, step, item) {
-        None if is_mixed && request.succeeded => Err(reject(
-            run,
-            &format!(
-                "`{name}` has indexes that never started, which would count as done; mark the failed ones, as in `{name}[0]`"
-            ),
-        )),
-        Some(approval) => Err(reject(
-            run,
-            &format!(
-                "the tasks after `{name}` would run without approval; retry `{approval}`, and approve it"
-            ),
-        )),
-        None => Ok(()),
+
+    if let Some(approval) = missing_approval(cx.state, step, item) {
+        let cause = format!(
+            "the tasks after `{name}` would run without approval; retry `{approval}`, and approve it"
+        );
+        return Err(reject(run, &cause));
     }
+
+    let is_mixed = item.is_none() && step.mark.is_none() && (1..step.failed).contains(&step.not_run);
+    if is_mixed && request.succeeded {
+        let cause = format!(
+            "`{name}` has indexes that never started, which would count as done; mark the failed ones, as in `{name}[0]`"
+        );
+        return Err(reject(run, &cause));
+    }
+    Ok(())
 }
 
 fn mark_step(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason, note: &str) {
@@ -124,6 +130,7 @@ fn mark_item(cx: &mut Change<'_>, handle: StepHandle, index: u32, reason: EndRea
     discard_result(cx, handle, index);
     tables::tasks::update(cx.state, task, |task| task.state = TaskState::Ended(reason.clone()));
     tables::steps::update(cx.state, handle, |step| step.add_result(&reason));
+
     let step = cx.state.step(handle);
     if step.is_ended() {
         let state = step.final_state();
@@ -145,11 +152,16 @@ fn revise_downstream(
     let mut actions = vec![StepAction::Keep; run.steps.into()];
     let mut changes = Changes::from([(marked, item)]);
     let name = &cx.state.task_spec(cx.state.step(run.step(marked))).name;
-    changes.extend(
-        deciding_step(cx.state, run, name).filter(|check| *check != marked).map(|check| (check, None)),
-    );
+    if let Some(check) = deciding_step(cx.state, run, name)
+        && check != marked
+    {
+        changes.insert(check, None);
+    }
+
     let mut examined = 0;
-    for position in halted.first().map_or(marked + 1, |first| *first.min(&(marked + 1)))..run.steps {
+    let after_marked = marked + 1;
+    let first_affected = halted.first().map_or(after_marked, |first| after_marked.min(*first));
+    for position in first_affected..run.steps {
         let step = cx.state.step(run.step(position));
         let task = cx.state.task_spec(step);
         let is_discarded = |at: &u16| actions[usize::from(*at)] != StepAction::Keep;
@@ -160,6 +172,7 @@ fn revise_downstream(
         if !has_new_inputs && !is_halted && !task.after.iter().any(is_changed) {
             continue;
         }
+
         let follows_rerun = task.after.iter().any(is_discarded);
         actions[usize::from(position)] = if step.state == StepState::Waiting
             || (follows_rerun && (never_started(step) || task.role == TaskRole::Finally))
@@ -174,7 +187,9 @@ fn revise_downstream(
             let before = step.result(task);
             replace_end_reason(cx, run.step(position), reason);
             let step = cx.state.step(run.step(position));
-            changes.extend((step.result(cx.state.task_spec(step)) != before).then_some((position, None)));
+            if step.result(cx.state.task_spec(step)) != before {
+                changes.insert(position, None);
+            }
             StepAction::Keep
         } else if has_new_inputs
             || !matches!(step.skip_reason, Some(SkipReason::Condition | SkipReason::NoItems))
@@ -201,10 +216,12 @@ fn revise_exit(
     let exit = cx.state.step(handle);
     let task = cx.state.task_spec(exit);
     let awaits_members = task.after.iter().any(|at| actions[usize::from(*at)] != StepAction::Keep);
+
     if exit.has_one_result() {
         if awaits_members || has_upstream_items(cx.state, exit) || decide_again(cx.state, exit).is_none() {
             return Ok(StepAction::Reset);
         }
+
         replace_end_reason(cx, handle, group_result(cx.state, exit, None));
         let exit = cx.state.step(handle);
         let tolerated = exit.state == StepState::Failed && is_failure_allowed(cx.state, exit);
@@ -212,29 +229,30 @@ fn revise_exit(
         changes.insert(position, None);
         return Ok(StepAction::Keep);
     }
+
     let mut indexes = plan::retried_items(task, actions);
     indexes.extend(task.after.iter().filter_map(|at| *changes.get(at)?));
     let changes_all = task.after.iter().any(|at| changes_all_items(task, *at, actions, changes));
     if exit.is_ended() && (changes_all || exit.opened < exit.size) {
         return Ok(StepAction::Reset);
     }
+
     let mut scan = ItemScan::new(cx.state, run, examined);
     let finished = if changes_all {
         scan.select(exit, 0..exit.opened, |_, _| true)?
     } else {
         scan.select(exit, indexes.into_iter(), |_, _| true)?
     };
-    match finished.first().copied() {
-        Some(index)
-            if finished.len() == 1 && !awaits_members && decide_item(cx.state, exit, index).is_some() =>
-        {
-            mark_item(cx, handle, index, group_result(cx.state, exit, Some(index)));
-            changes.insert(position, Some(index));
-            Ok(StepAction::Keep)
-        }
-        Some(_) => scan.repeat(exit, finished, true),
-        None => Ok(StepAction::Keep),
+    let Some(&index) = finished.first() else { return Ok(StepAction::Keep) };
+
+    // A single item that waits for nothing gets its new result at once.
+    if finished.len() == 1 && !awaits_members && decide_item(cx.state, exit, index).is_some() {
+        mark_item(cx, handle, index, group_result(cx.state, exit, Some(index)));
+        changes.insert(position, Some(index));
+        return Ok(StepAction::Keep);
     }
+
+    scan.repeat(exit, finished, true)
 }
 
 /// Changes the result of a finished step that has had no tasks.
@@ -258,11 +276,13 @@ fn revise_items(
     if !task.flow.is_per_item() || step.has_one_result() || (step.is_ended() && step.opened < step.size) {
         return Ok(StepAction::Keep);
     }
+
     let is_unstarted = |attempts, reason: &EndReason| match reason {
         EndReason::UpstreamFailed
         | EndReason::Skipped(SkipReason::Upstream | SkipReason::NotApproved | SkipReason::Condition) => true,
         _ => attempts == 0 && is_caused_by_others(reason),
     };
+
     let mut indexes: BTreeSet<u32> = plan::retried_items(task, actions);
     indexes.extend(task.flow.after_each.iter().filter_map(|at| *changes.get(at)?));
     let indexes = if is_halted
@@ -288,11 +308,12 @@ fn changes_all_items(task: &TaskSpec, position: u16, actions: &[StepAction], cha
 /// Returns the positions of the steps in which a failure of this one has made `fail_fast` stop items.
 fn halted_steps(state: &State, step: &Step) -> BTreeSet<u16> {
     let counted = limiting_exit(state, step).unwrap_or(step);
+    if !has_failed_fast(state, counted) {
+        return BTreeSet::new();
+    }
+
     let affected = std::iter::once(step).chain(state.members_of(counted));
-    affected
-        .filter(|step| has_failed_fast(state, counted) && step.not_run > 0)
-        .map(|step| step.position)
-        .collect()
+    affected.filter(|step| step.not_run > 0).map(|step| step.position).collect()
 }
 
 /// Returns true if a step has ended before any of its tasks got a record, and through no fault of its own.
@@ -312,17 +333,19 @@ fn is_caused_by_others(reason: &EndReason) -> bool {
 
 /// Returns the name of an approval that was not granted, and that a task which never started has been waiting for.
 fn missing_approval<'a>(state: &'a State, step: &'a Step, item: Option<u32>) -> Option<&'a str> {
-    let result = |step: &Step, item: Option<u32>| match item {
-        Some(index) => state.item_result(step, index),
-        None => step.result(state.task_spec(step)),
-    };
     // The API checks who may mark an approval itself.
-    let mut pending =
-        Vec::from_iter(Some((step, item)).filter(|_| state.task_spec(step).approval().is_none()));
+    if state.task_spec(step).approval().is_some() {
+        return None;
+    }
+
+    let mut pending = vec![(step, item)];
     let mut seen = BTreeSet::new();
     while let Some((step, item)) = pending.pop() {
         let task = state.task_spec(step);
-        let result = result(step, item);
+        let result = match item {
+            Some(index) => state.item_result(step, index),
+            None => step.result(task),
+        };
         let has_unstarted_items =
             item.is_none() && step.mark.is_none() && step.not_run + step.not_approved > 0;
         // The failure of a group can stand for a rejection too.
@@ -331,15 +354,19 @@ fn missing_approval<'a>(state: &'a State, step: &'a Step, item: Option<u32>) -> 
         if has_run || !seen.insert((step.position, item)) {
             continue;
         }
+
         if task.approval().is_some()
             || (step.rejected > 0 && !task.is_exit() && result == Some(StepResult::Rejected))
         {
             return Some(&task.name);
         }
+
         // A task that has skipped itself did start.
         if step.skip_reason != Some(SkipReason::ExitCode) {
-            let item_in = |upstream: &Step| item.filter(|_| task.flow.follows_items_of(upstream.position));
-            pending.extend(upstream_steps(state, step).map(|upstream| (upstream, item_in(upstream))));
+            for upstream in upstream_steps(state, step) {
+                let upstream_item = if task.flow.follows_items_of(upstream.position) { item } else { None };
+                pending.push((upstream, upstream_item));
+            }
         }
     }
     None

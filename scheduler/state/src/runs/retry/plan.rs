@@ -31,7 +31,7 @@ const READS_PER_ITEM: usize = 16;
 /// The results of one step that a retry discards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StepAction {
-    /// None.
+    /// No results are discarded.
     Keep,
     /// Those of its failed tasks, and of its tasks whose item is retried in an upstream array. Only in a finished run.
     Reopen,
@@ -73,35 +73,23 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(state: &State, run: &Run, retry: &RetryRun) -> Result<Plan, Rejection> {
         let versions = Versions::new(state, run, retry.current)?;
-        let mut requests = Requests::new();
-        for name in &retry.from {
-            let (position, item) = find_task(state, run, name)?;
-            let step = state.step(run.step(position));
-            let positions = match (own_group(state, step), item) {
-                (None, _) => vec![position],
-                (Some(group), None) => vec![group.entry],
-                (Some(group), Some(_)) => {
-                    let steps =
-                        std::iter::once(state.step(run.step(group.entry))).chain(state.members_of(step));
-                    steps.filter(|step| !step.has_one_result()).map(|step| step.position).collect()
-                }
-            };
-            for position in positions {
-                requests.entry(position).or_default().insert(item);
-            }
-        }
+        let requests = resolve_requests(state, run, retry)?;
+
         let actions = step_actions(state, run, &versions, &requests)?;
         if actions.iter().all(|action| *action == StepAction::Keep) && run.state == RunState::Active {
             return Err(Rejection::RunNotFinished(run.id));
         }
+
         let plan = Plan::complete(state, run, &versions, actions)?;
         if plan.actions.iter().all(|action| *action == StepAction::Keep) {
             return Err(Rejection::NothingFailed(run.id));
         }
+
         versions.check_kept_results(&plan.actions)?;
         for position in requests.into_keys().filter(|position| !versions.has_new_gate(*position)) {
             plan.check_would_start(state, run, position)?;
         }
+
         let from_start = plan.actions.iter().all(|action| *action == StepAction::Reset);
         Ok(Plan { downstream: retry.downstream, from_start, ..plan })
     }
@@ -115,40 +103,16 @@ impl Plan {
     ) -> Result<Plan, Rejection> {
         let tasks = &versions.spec().tasks;
         let setup = setup::plan(state, run, tasks, &mut actions)?;
-        let must_finish_first = |at: &u16| {
-            let step = state.step(run.step(*at));
-            match actions[usize::from(*at)] {
-                StepAction::Reset => step.state == StepState::Open,
-                // A task cannot rejoin the running tasks of its gang.
-                StepAction::Items(_) => step.live > 0 && state.task_spec(step).placement.gang,
-                StepAction::Keep | StepAction::Reopen => false,
-            }
-        };
-        if let Some(at) = (0..run.steps).find(must_finish_first) {
-            return Err(still_running(run, &tasks[usize::from(at)].name));
-        }
+        check_steps_have_finished(state, run, tasks, &actions)?;
+
         let is_live = run.state == RunState::Active;
-        if let Some(at) = setup.first().filter(|_| is_live) {
+        if is_live && let Some(at) = setup.first() {
             let name = &tasks[usize::from(*at)].name;
-            return Err(reject(
-                run,
-                &format!("`{name}` has to be repeated first; wait until the run has finished"),
-            ));
+            let cause = format!("`{name}` has to be repeated first; wait until the run has finished");
+            return Err(reject(run, &cause));
         }
-        // An earlier item would be admitted beside those that are in progress.
-        let repeated =
-            run.step_handles().zip(&actions).filter(|(_, action)| matches!(action, StepAction::Items(_)));
-        let limited =
-            repeated.map(|(step, _)| state.step(step)).filter(|step| state.group_limit(step).is_some());
-        if let Some(exit) =
-            limited.filter_map(|step| limiting_exit(state, step)).find(|exit| exit.state == StepState::Open)
-        {
-            let name = &state.task_spec(exit).name;
-            return Err(reject(
-                run,
-                &format!("group `{name}` could exceed its `max_parallel`; wait until it has finished"),
-            ));
-        }
+        check_group_limits(state, run, &actions)?;
+
         let directory = if is_live || actions.iter().all(|action| *action == StepAction::Keep) {
             DirAction::Reuse
         } else {
@@ -165,6 +129,7 @@ impl Plan {
         if self.setup.binary_search(&position).is_ok() {
             return 0;
         }
+
         let tasks = &state.spec(self.spec).tasks;
         let task = &tasks[usize::from(position)];
         let reports = |at: &&u16| {
@@ -188,15 +153,11 @@ impl Plan {
         {
             return Ok(());
         }
-        let cause = |step: &&Step| {
-            upstream_steps(state, step)
-                .find(|upstream| upstream.is_ended() && upstream.state != StepState::Succeeded)
+
+        let remedy = match blocking_origin(state, step) {
+            Some(origin) => format!("use `--from {}`", state.task_spec(origin).name),
+            None => "start a new run".to_owned(),
         };
-        let origin =
-            std::iter::successors(cause(&step), |step| cause(step).filter(|_| step.size == 0)).last();
-        let remedy = origin.map_or("start a new run".to_owned(), |step| {
-            format!("use `--from {}`", state.task_spec(step).name)
-        });
         let obstacle = match state.entry_of(step).filter(|entry| entry.state != StepState::Succeeded) {
             Some(entry) => format!("its group `{}` did not", state.task_spec(entry).name),
             None => format!("its rule `{}` is not met", task.trigger.as_str()),
@@ -205,8 +166,86 @@ impl Plan {
     }
 }
 
+/// Rejects discarding the results of a step that is still running.
+fn check_steps_have_finished(
+    state: &State,
+    run: &Run,
+    tasks: &[TaskSpec],
+    actions: &[StepAction],
+) -> Result<(), Rejection> {
+    for position in 0..run.steps {
+        let step = state.step(run.step(position));
+        let must_finish_first = match actions[usize::from(position)] {
+            StepAction::Reset => step.state == StepState::Open,
+            // A task cannot rejoin the running tasks of its gang.
+            StepAction::Items(_) => step.live > 0 && state.task_spec(step).placement.gang,
+            StepAction::Keep | StepAction::Reopen => false,
+        };
+
+        if must_finish_first {
+            return Err(still_running(run, &tasks[usize::from(position)].name));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects repeating items of a running group with `max_parallel`, because they would start beside those in progress.
+fn check_group_limits(state: &State, run: &Run, actions: &[StepAction]) -> Result<(), Rejection> {
+    for (handle, action) in run.step_handles().zip(actions) {
+        if !matches!(action, StepAction::Items(_)) {
+            continue;
+        }
+
+        let step = state.step(handle);
+        if state.group_limit(step).is_some()
+            && let Some(exit) = limiting_exit(state, step)
+            && exit.state == StepState::Open
+        {
+            let name = &state.task_spec(exit).name;
+            let cause = format!("group `{name}` could exceed its `max_parallel`; wait until it has finished");
+            return Err(reject(run, &cause));
+        }
+    }
+    Ok(())
+}
+
+/// Follows the unsuccessful steps upstream of `step` until one has had tasks, or has no such upstream step itself.
+fn blocking_origin<'a>(state: &'a State, step: &'a Step) -> Option<&'a Step> {
+    let is_unsuccessful = |upstream: &&Step| upstream.is_ended() && upstream.state != StepState::Succeeded;
+
+    let mut origin = upstream_steps(state, step).find(is_unsuccessful)?;
+    while origin.size == 0 {
+        let Some(upstream) = upstream_steps(state, origin).find(is_unsuccessful) else { break };
+        origin = upstream;
+    }
+    Some(origin)
+}
+
 /// The steps that a user has asked to rerun. `None` stands for all items.
 type Requests = BTreeMap<u16, BTreeSet<Option<u32>>>;
+
+/// Resolves the names in `--from`. A group stands for its entry, and an item of a group for that item in all its arrays.
+fn resolve_requests(state: &State, run: &Run, retry: &RetryRun) -> Result<Requests, Rejection> {
+    let mut requests = Requests::new();
+    for name in &retry.from {
+        let (position, item) = find_task(state, run, name)?;
+        let step = state.step(run.step(position));
+        let positions = match (own_group(state, step), item) {
+            (None, _) => vec![position],
+            (Some(group), None) => vec![group.entry],
+            (Some(group), Some(_)) => {
+                let entry = state.step(run.step(group.entry));
+                let steps = std::iter::once(entry).chain(state.members_of(step));
+                steps.filter(|step| !step.has_one_result()).map(|step| step.position).collect()
+            }
+        };
+
+        for position in positions {
+            requests.entry(position).or_default().insert(item);
+        }
+    }
+    Ok(requests)
+}
 
 /// Resolves `load` or `load[3]` to a position and an index.
 pub(super) fn find_task(state: &State, run: &Run, text: &str) -> Result<(u16, Option<u32>), Rejection> {
@@ -215,8 +254,12 @@ pub(super) fn find_task(state: &State, run: &Run, text: &str) -> Result<(u16, Op
     let Some((position, step)) = found.filter(|(_, step)| index.is_none_or(|index| index < step.size)) else {
         return Err(Rejection::Invalid(format!("run {} has no task `{text}`", run.id)));
     };
+
     let task = state.task_spec(step);
-    let index = index.filter(|_| task.count != Count::Single);
+    if task.count == Count::Single {
+        return Ok((position, None));
+    }
+
     if index.is_some() && (step.mark.is_some() || task.flow.setup || task.service.is_some()) {
         return Err(reject(
             run,
@@ -244,27 +287,33 @@ fn step_actions(
     let tasks = &versions.spec().tasks;
     let selects_items = requests.values().flatten().any(Option::is_some);
     let failures = if selects_items { BTreeSet::new() } else { failures_to_retry(state, run) };
+
     // Tasks that are still running could fail while a reopened step is being scanned.
     let is_itemized = selects_items || run.state == RunState::Active;
+
     let services = hooks::run_services(state, run);
     let failed_tasks = failures.iter().copied().filter(|at| {
         tasks[usize::from(*at)].service.is_none() && state.step(run.step(*at)).state == StepState::Failed
     });
     let used = services.map(|services| services.used_by(failed_tasks)).unwrap_or_default();
+
     let mut examined = 0;
     let mut items = ItemScan::new(state, run, &mut examined);
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
     let mut requested: Vec<bool> = Vec::with_capacity(tasks.len());
     // The reopened steps in which a retried item may have succeeded.
     let mut repeating = BTreeSet::new();
+
     for (position, task) in (0u16..).zip(tasks) {
         let step = state.step(run.step(position));
         let request = requests.get(&position);
         let is_requested = request.is_some() || task.after.iter().any(|at| requested[usize::from(*at)]);
         requested.push(is_requested);
+
         if request.is_some() && step.state == StepState::Waiting {
             return Err(still_running(run, &task.name));
         }
+
         let is_affected = task.after.iter().any(|at| actions[usize::from(*at)] != StepAction::Keep);
         let has_failed =
             failures.contains(&position) && (step.state == StepState::Failed || !step.is_ended());
@@ -282,15 +331,14 @@ fn step_actions(
             && (step.succeeded > 0 || !versions.has_new_gate(position))
             && is_admitted
             && follows_retried_items(task, &actions);
-        let action = if request.is_some_and(|request| request.contains(&None))
+
+        let must_reset = request.is_some_and(|request| request.contains(&None))
             || (versions.has_new_gate(position) && !has_results(state, step))
-            || (reruns_members && !is_admitted)
-        {
+            || (reruns_members && !is_admitted);
+        let is_untouched = !is_affected && request.is_none();
+        let action = if must_reset {
             StepAction::Reset
-        } else if !is_affected
-            && request.is_none()
-            && (!has_failed || serves_retry || setup::is_pending(run, step))
-        {
+        } else if is_untouched && (!has_failed || serves_retry || setup::is_pending(run, step)) {
             // `setup::plan` repeats a failed setup step without its downstream steps.
             StepAction::Keep
         } else if !may_keep_items {
@@ -312,17 +360,17 @@ fn step_actions(
             if repeats && !can_repeat_items(state, step, task) {
                 StepAction::Reset
             } else {
-                repeating.extend(repeats.then_some(position));
+                if repeats {
+                    repeating.insert(position);
+                }
                 StepAction::Reopen
             }
         } else {
             StepAction::Reopen
         };
-        if action == StepAction::Reset
-            && (is_affected || !is_admitted)
-            && !is_requested
-            && task.boundary().is_none()
-        {
+
+        let is_side_effect = (is_affected || !is_admitted) && !is_requested;
+        if action == StepAction::Reset && is_side_effect && task.boundary().is_none() {
             check_may_repeat(run, step, task)?;
         }
         actions.push(action);
@@ -336,10 +384,15 @@ pub(super) fn has_results(state: &State, step: &Step) -> bool {
         || (state.task_spec(step).is_entry() && state.members_of(step).any(|member| member.succeeded > 0))
 }
 
-/// Returns true unless a mark may have changed the decision that opened a step. Its tasks can then be retried without another.
+/// Returns true if the decision that opened a step still stands, so that its tasks can be retried without deciding again.
+/// Only a mark can have changed it.
 fn is_still_admitted(state: &State, run: &Run, step: &Step) -> bool {
     let flow = &state.task_spec(step).flow;
     let is_open_gate = state.task_spec(step).is_entry() && step.state == StepState::Succeeded;
+    if run.retries.is_none() || !step.is_ended() || (step.has_one_result() && !is_open_gate) {
+        return true;
+    }
+
     let reads_results = !flow.is_per_item() && flow.condition.as_ref().is_some_and(Predicate::reads_results);
     let is_marked_since =
         |at| state.step(run.step(at)).mark.as_ref().is_some_and(|mark| Some(mark.at) > step.times.ready());
@@ -347,11 +400,8 @@ fn is_still_admitted(state: &State, run: &Run, step: &Step) -> bool {
     let may_differ = reads_results
         && ((step.succeeded == 0 && !is_open_gate)
             || state.spec_record(run.spec).output_sources(step.position).any(is_marked_since));
-    let is_met = || decide_again(state, step).is_none_or(|decision| decision == TriggerDecision::Start);
-    run.retries.is_none()
-        || !step.is_ended()
-        || (step.has_one_result() && !is_open_gate)
-        || (!may_differ && is_met())
+
+    !may_differ && decide_again(state, step).is_none_or(|decision| decision == TriggerDecision::Start)
 }
 
 /// Rejects rerunning a step that nobody has asked for, if that would duplicate its work.
@@ -375,10 +425,13 @@ fn needs_confirmation(run: &Run, task: &TaskSpec, effect: &str) -> Rejection {
 
 /// Returns the items that are retried in the arrays that a task follows.
 pub(super) fn retried_items(task: &TaskSpec, actions: &[StepAction]) -> BTreeSet<u32> {
-    let of = |at: &u16| {
-        if let StepAction::Items(indexes) = &actions[usize::from(*at)] { Some(indexes) } else { None }
-    };
-    task.flow.after_each.iter().filter_map(of).flatten().copied().collect()
+    let mut items = BTreeSet::new();
+    for upstream in &task.flow.after_each {
+        if let StepAction::Items(indexes) = &actions[usize::from(*upstream)] {
+            items.extend(indexes.iter().copied());
+        }
+    }
+    items
 }
 
 /// Reads the records of single items, up to [`EXAMINED_ITEMS_MAX`].
@@ -411,14 +464,17 @@ impl<'a> ItemScan<'a> {
         is_wanted: impl Fn(u32, &EndReason) -> bool,
     ) -> Result<BTreeSet<u32>, Rejection> {
         self.charge(indexes.len() / READS_PER_ITEM)?;
-        let record =
-            |index: u32| self.state.tables.tasks().get(step.task(index)).filter(|_| index < step.opened);
-        let is_selected = |index: &u32| {
-            record(*index).is_some_and(
-                |task| matches!(&task.state, TaskState::Ended(reason) if is_wanted(task.attempts, reason)),
-            )
-        };
-        Ok(indexes.filter(is_selected).collect())
+
+        let mut selected = BTreeSet::new();
+        for index in indexes.filter(|index| *index < step.opened) {
+            if let Some(task) = self.state.tables.tasks().get(step.task(index))
+                && let TaskState::Ended(reason) = &task.state
+                && is_wanted(task.attempts, reason)
+            {
+                selected.insert(index);
+            }
+        }
+        Ok(selected)
     }
 
     /// Returns the action that discards the results of these items. It omits those that still wait for their upstream tasks.
@@ -437,6 +493,7 @@ impl<'a> ItemScan<'a> {
                 &format!("`{name}` was stopped early; retry the run without naming indexes"),
             ));
         }
+
         let mut ended = BTreeSet::new();
         for index in indexes.into_iter().filter(|index| *index < step.opened) {
             match self.state.tables.tasks().get(step.task(index)).map(|task| &task.state) {
@@ -449,6 +506,7 @@ impl<'a> ItemScan<'a> {
                 Some(_) => return Err(still_running(self.run, &format!("{name}[{index}]"))),
             }
         }
+
         Ok(if ended.is_empty() { StepAction::Keep } else { StepAction::Items(ended) })
     }
 }
@@ -468,6 +526,7 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
             |step: &Step| !step.is_ended() && state.task_spec(step).flow.allow_failure.is_some();
         state.is_tolerated(step) || may_tolerate(step) || exits_of(state, step).any(may_tolerate)
     };
+
     let mut positions = BTreeSet::new();
     for step in failed().filter(|step| !is_tolerated(step)) {
         positions.insert(step.position);
@@ -479,6 +538,7 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
             positions.extend(checked.map(|checked| checked.position));
         }
     }
+
     // An item that an upstream array has stopped can only be retried from there, and a group only through its members.
     for step in failed().rev() {
         if positions.contains(&step.position) {
@@ -494,6 +554,7 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
             );
         }
     }
+
     if positions.is_empty() { failed().map(|step| step.position).collect() } else { positions }
 }
 
@@ -518,17 +579,16 @@ fn stops_retried_items(task: &TaskSpec, tasks: &[TaskSpec], actions: &[StepActio
 fn can_repeat_items(state: &State, step: &Step, task: &TaskSpec) -> bool {
     // A retry finds items by their failed records. Those that were abandoned without one must not have continued here.
     let was_stopped = |index: u32| {
-        index >= step.opened
-            || state.tables.tasks().get(step.task(index)).is_some_and(|task| {
-                task.attempts == 0
-                    && matches!(
-                        task.state,
-                        TaskState::Ended(
-                            EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut
-                        )
-                    )
-            })
+        if index >= step.opened {
+            return true;
+        }
+
+        let Some(task) = state.tables.tasks().get(step.task(index)) else { return false };
+        let TaskState::Ended(reason) = &task.state else { return false };
+        task.attempts == 0
+            && matches!(reason, EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut)
     };
+
     let mut failed = item_upstream_steps(state, step)
         .filter(|upstream| upstream.state == StepState::Failed && !upstream.has_one_result());
     failed.all(|upstream| was_stopped(upstream.opened)) && (step.succeeded == 0 || !appends_rows(task))
@@ -545,6 +605,7 @@ fn dir_action(state: &State, run: &Run, actions: &[StepAction]) -> Result<DirAct
     let needed = steps().any(|step| is_reused(&step));
     let resumes = steps()
         .any(|(step, action)| matches!(action, StepAction::Reopen | StepAction::Items(_)) && uses(step));
+
     match run.files.as_ref().and_then(|files| unreachable_node(state, files)) {
         Some(node) if needed => {
             let needed: Vec<bool> = steps().map(|step| is_reused(&step)).collect();
@@ -579,6 +640,7 @@ pub(super) fn roots(spec: &JobSpec, needed: &[bool]) -> String {
         }
         retried.push(*needed || is_downstream);
     }
+
     names.truncate(LISTED_TASKS_MAX);
     names.join(" ")
 }

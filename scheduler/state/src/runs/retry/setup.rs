@@ -34,20 +34,14 @@ pub(super) fn plan(
     tasks: &[TaskSpec],
     actions: &mut [StepAction],
 ) -> Result<Vec<u16>, Rejection> {
-    let mut is_needed = vec![false; tasks.len()];
-    for step in run.step_handles().rev().map(|step| state.step(step)) {
-        let at = usize::from(step.position);
-        let task = &tasks[at];
-        let runs_again = actions[at] != StepAction::Keep || is_pending(run, step);
-        if is_needed[at] || (task.role == TaskRole::Main && runs_again) {
-            task.after.iter().for_each(|upstream| is_needed[usize::from(*upstream)] = true);
-        }
-    }
+    let is_needed = upstream_of_retried(state, run, tasks, actions);
     let mut setup = Vec::new();
     let mut is_affected = vec![false; tasks.len()];
+
     let mut finally = run.step_handles().zip(tasks).filter(|(_, task)| task.role == TaskRole::Finally);
     let has_cleaned_up = run.state != RunState::Active
         || finally.any(|(step, _)| state.step(step).state != StepState::Waiting);
+
     for (position, task) in (0u16..).zip(tasks) {
         let at = usize::from(position);
         let step = state.step(run.step(position));
@@ -56,6 +50,7 @@ pub(super) fn plan(
                 && step.state != StepState::Skipped
                 && (step.is_ended() || step.released));
         is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
+
         let is_reset = |at: &u16| actions[usize::from(*at)] == StepAction::Reset;
         let kept = std::iter::once(&position).chain(&task.flow.after_each).find(|at| !is_reset(at));
         if let (&Count::LengthOf { task: source, .. }, Some(kept)) = (&task.count, kept)
@@ -68,6 +63,7 @@ pub(super) fn plan(
                 name = tasks[usize::from(*kept)].name
             )));
         }
+
         if actions[at] == StepAction::Keep && ((is_needed[at] && is_torn_down) || is_pending(run, step)) {
             setup.push(position);
             is_affected[at] = true;
@@ -75,8 +71,29 @@ pub(super) fn plan(
             actions[at] = StepAction::Reset;
         }
     }
-    setup.iter().for_each(|at| actions[usize::from(*at)] = StepAction::Reset);
+
+    for position in &setup {
+        actions[usize::from(*position)] = StepAction::Reset;
+    }
     Ok(setup)
+}
+
+/// Returns for each position whether that step is upstream of a main task that runs again.
+fn upstream_of_retried(state: &State, run: &Run, tasks: &[TaskSpec], actions: &[StepAction]) -> Vec<bool> {
+    let mut is_needed = vec![false; tasks.len()];
+
+    // A step comes after its upstream steps, so one pass in reverse reaches them all.
+    for step in run.step_handles().rev().map(|step| state.step(step)) {
+        let at = usize::from(step.position);
+        let task = &tasks[at];
+        let runs_again = actions[at] != StepAction::Keep || is_pending(run, step);
+        if is_needed[at] || (task.role == TaskRole::Main && runs_again) {
+            for upstream in &task.after {
+                is_needed[usize::from(*upstream)] = true;
+            }
+        }
+    }
+    is_needed
 }
 
 pub(in crate::runs) fn is_repeated_setup(cx: &Change<'_>, handle: StepHandle) -> bool {
@@ -104,6 +121,7 @@ pub(in crate::runs) fn continue_setup(cx: &mut Change<'_>, handle: RunHandle) {
             sweep_run(cx, handle, Timer::Cancel(handle));
         }
     }
+
     if cx.state.run(handle).current_setup() != before {
         spend_on_steps(cx, handle);
         start_steps(cx, handle);

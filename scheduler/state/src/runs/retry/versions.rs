@@ -41,12 +41,14 @@ impl<'a> Versions<'a> {
         if run.state == RunState::Active {
             return Err(reject(run, "it cannot move to another version of its job before it has finished"));
         }
+
         let old = state.spec(run.spec);
         let new = state.spec(job.spec);
         let values = run.params.as_deref().cloned().unwrap_or_default();
         if let Some(what) = difference(old, new).or_else(|| job_spec::params_error(&new.params, &values)) {
             return Err(Rejection::SpecDiffers { version: job.version, what });
         }
+
         let changed = new.params.iter().filter(|param| {
             !values.contains_key(&param.name)
                 && old.param(&param.name).is_some_and(|old| old.default != param.default)
@@ -66,44 +68,48 @@ impl<'a> Versions<'a> {
 
     /// Returns the old and the new definition of a task, or `None` if the retry keeps the run's version.
     fn definitions(&self, position: u16) -> Option<(&'a TaskSpec, &'a TaskSpec)> {
+        if self.spec == self.run.spec {
+            return None;
+        }
+
         let at = usize::from(position);
-        (self.spec != self.run.spec)
-            .then(|| (&self.state.spec(self.run.spec).tasks[at], &self.spec().tasks[at]))
+        Some((&self.state.spec(self.run.spec).tasks[at], &self.spec().tasks[at]))
     }
 
     fn has_new_items(&self, position: u16) -> bool {
-        self.definitions(position).is_some_and(|(old, new)| {
-            old.count != new.count
-                || matches!(&new.count, Count::Param(name) if self.changed_params.contains(&name.as_str()))
-        })
+        let Some((old, new)) = self.definitions(position) else { return false };
+
+        old.count != new.count
+            || matches!(&new.count, Count::Param(name) if self.changed_params.contains(&name.as_str()))
     }
 
     /// Returns true if something has changed that decides whether a task starts.
     pub(super) fn has_new_gate(&self, position: u16) -> bool {
-        self.definitions(position).is_some_and(|(old, new)| {
-            let reads_changed_param = new.flow.condition.as_ref().is_some_and(|condition| {
-                self.changed_params.iter().any(|name| condition.may_read_param(name))
-            });
-            old.trigger != new.trigger
-                || old.flow.condition != new.flow.condition
-                || reads_changed_param
-                || self.has_new_items(position)
-        })
+        let Some((old, new)) = self.definitions(position) else { return false };
+        if old.trigger != new.trigger
+            || old.flow.condition != new.flow.condition
+            || self.has_new_items(position)
+        {
+            return true;
+        }
+
+        let Some(condition) = &new.flow.condition else { return false };
+        self.changed_params.iter().any(|name| condition.may_read_param(name))
     }
 
     /// Returns true if a task may now produce another result. Its resources, limits and retries do not count.
     fn has_new_work(&self, position: u16) -> bool {
-        self.definitions(position).is_some_and(|(old, new)| {
-            let mut params = new.templates().flat_map(Template::variables).filter_map(Variable::param);
-            !is_same_program(&old.program, &new.program)
-                || old.env != new.env
-                || old.files != new.files
-                || old.container.entrypoint != new.container.entrypoint
-                || old.container.work_dir != new.container.work_dir
-                || old.volumes != new.volumes
-                || params.any(|name| self.changed_params.contains(&name))
-                || self.has_new_gate(position)
-        })
+        let Some((old, new)) = self.definitions(position) else { return false };
+
+        let mut params = new.templates().flat_map(Template::variables).filter_map(Variable::param);
+        !is_same_program(&old.program, &new.program)
+            || old.env != new.env
+            || old.files != new.files
+            || old.container.entrypoint != new.container.entrypoint
+            || old.container.work_dir != new.container.work_dir
+            || old.volumes != new.volumes
+            || params.any(|name| self.changed_params.contains(&name))
+            || self.has_new_gate(position)
     }
 
     /// Rejects a retry that keeps the result of a task whose definition has changed. Running it again without being asked
@@ -115,15 +121,14 @@ impl<'a> Versions<'a> {
         let stale: Vec<bool> =
             self.run.step_handles().map(|step| self.state.step(step)).zip(actions).map(is_stale).collect();
         let Some(first) = stale.iter().position(|is_stale| *is_stale) else { return Ok(()) };
-        Err(reject(
-            self.run,
-            &format!(
-                "task `{}` is different in version {}, so its results cannot be reused; to rerun it, add `{}`",
-                self.spec().tasks[first].name,
-                self.version,
-                roots(self.spec(), &stale)
-            ),
-        ))
+
+        let cause = format!(
+            "task `{}` is different in version {}, so its results cannot be reused; to rerun it, add `{}`",
+            self.spec().tasks[first].name,
+            self.version,
+            roots(self.spec(), &stale)
+        );
+        Err(reject(self.run, &cause))
     }
 }
 
@@ -170,6 +175,7 @@ fn difference(old: &JobSpec, new: &JobSpec) -> Option<String> {
             return Some(format!("task `{}` has different dependencies", new.name));
         }
     }
+
     let old = old.tasks.len();
     let new = new.tasks.len();
     (old != new).then(|| format!("it has {new} tasks, but the run has {old}"))

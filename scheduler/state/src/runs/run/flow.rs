@@ -33,12 +33,14 @@ pub(crate) fn resolve_conditions(cx: &mut Change<'_>, results: Vec<ConditionResu
         if !cx.try_spend() {
             break;
         }
+
         let Some(step) = cx.state.tables.steps().get(handle) else { continue };
         if !cx.state.index.conditions().contains(&Pending::new(&cx.state.tables, handle, index))
             || cx.state.run(step.run).times_retried() != retries
         {
             continue;
         }
+
         let end = stop_reason(cx, step).or(match verdict {
             Verdict::True => None,
             Verdict::False => Some(EndReason::Skipped(SkipReason::Condition)),
@@ -73,7 +75,7 @@ pub(in crate::runs) fn item_dependents_of(cx: &mut Change<'_>, handle: StepHandl
     dependents
 }
 
-/// Has the tasks that wait for one finished task reconsidered at the end of the command.
+/// Queues the tasks that wait for one finished task, so that they are reconsidered at the end of the command.
 pub(super) fn release_next_items(cx: &mut Change<'_>, handle: StepHandle, index: u32) {
     for dependent in item_dependents_of(cx, handle) {
         // A task without a record is considered when it gets one.
@@ -84,21 +86,23 @@ pub(super) fn release_next_items(cx: &mut Change<'_>, handle: StepHandle, index:
     }
 }
 
-/// Has the items reconsidered that `max_parallel` admits or `fail_fast` stops, after an item has finished in an array or
+/// Queues the items that `max_parallel` now admits or `fail_fast` now stops, after an item has finished in an array or
 /// in the exit of a group.
 pub(super) fn apply_item_limits(cx: &mut Change<'_>, handle: StepHandle, reason: &EndReason) {
     let step = cx.state.step(handle);
     let spec = cx.state.task_spec(step);
-    let limit = spec.placement.max_parallel.filter(|_| spec.is_exit());
+    let limit = if spec.is_exit() { spec.placement.max_parallel } else { None };
     if (limit.is_none() && !spec.flow.fail_fast) || !cx.state.may_run(step) {
         return;
     }
+
     let failed_before = step.failed.saturating_sub(step.not_run + 1);
     let is_own_failure = reason.is_failure() && *reason != EndReason::UpstreamFailed;
-    if is_own_failure
+    let triggers_fail_fast = is_own_failure
         && has_failed_fast(cx.state, step)
-        && !exceeds_failure_limit(cx.state, step, failed_before)
-    {
+        && !exceeds_failure_limit(cx.state, step, failed_before);
+
+    if triggers_fail_fast {
         release_all_items(cx, handle);
         release_members(cx, handle, None);
     } else if let Some(limit) = limit
@@ -109,7 +113,7 @@ pub(super) fn apply_item_limits(cx: &mut Change<'_>, handle: StepHandle, reason:
     }
 }
 
-/// Has one item, or all of them, reconsidered in each task of the group that a step is the exit of.
+/// Queues one item, or all of them, for reconsideration in each task of the group that ends with `exit`.
 pub(super) fn release_members(cx: &mut Change<'_>, exit: StepHandle, index: Option<u32>) {
     let exit = cx.state.step(exit);
     let run = cx.state.run(exit.run);
@@ -117,6 +121,7 @@ pub(super) fn release_members(cx: &mut Change<'_>, exit: StepHandle, index: Opti
     let ranges = Vec::from_iter(
         open.map(|step| (run.step(step.position), index.map_or(0..step.size, |at| at..at + 1))),
     );
+
     cx.spend_on_reads(ranges.len());
     cx.to_release.extend(ranges);
 }
@@ -124,14 +129,17 @@ pub(super) fn release_members(cx: &mut Change<'_>, exit: StepHandle, index: Opti
 /// Ends a task that is ready if `fail_fast` has stopped its item. Returns true if it did.
 pub(in crate::runs) fn halt_ready_task(cx: &mut Change<'_>, handle: StepHandle, task: TaskHandle) -> bool {
     let step = cx.state.step(handle);
-    let record =
-        cx.state.task_spec(step).flow.is_per_item().then(|| cx.state.tables.tasks().get(task)).flatten();
-    let is_halted =
-        record.is_some_and(|task| task.state == TaskState::Ready && is_halted(cx.state, step, task.index));
-    if is_halted {
-        end_task(cx, task, EndReason::UpstreamFailed);
+    if !cx.state.task_spec(step).flow.is_per_item() {
+        return false;
     }
-    is_halted
+
+    let Some(record) = cx.state.tables.tasks().get(task) else { return false };
+    if record.state != TaskState::Ready || !is_halted(cx.state, step, record.index) {
+        return false;
+    }
+
+    end_task(cx, task, EndReason::UpstreamFailed);
+    true
 }
 
 /// Returns the next state of a task whose trigger rule and condition hold.
@@ -144,7 +152,7 @@ fn state_on_start(cx: &Change<'_>, step: &Step, index: u32) -> TaskState {
     }
 }
 
-/// Has all blocked tasks of a step reconsidered at the end of the command.
+/// Queues all blocked tasks of a step, so that they are reconsidered at the end of the command.
 pub(in crate::runs) fn release_all_items(cx: &mut Change<'_>, handle: StepHandle) {
     let step = cx.state.step(handle);
     if step.state == StepState::Open && cx.state.task_spec(step).flow.is_per_item() {
@@ -156,6 +164,7 @@ pub(in crate::runs) fn release_all_items(cx: &mut Change<'_>, handle: StepHandle
 /// item continues beyond the budget.
 pub(crate) fn release_items(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
     let Some(step) = cx.state.tables.steps().get(handle) else { return };
+
     let mut reads = 0;
     let may_release = step.blocked > 0 && cx.state.may_run(step) && cx.has_budget();
     if may_release
@@ -170,17 +179,20 @@ pub(crate) fn release_items(cx: &mut Change<'_>, handle: StepHandle, indexes: Ra
     } else {
         release_range(cx, handle, indexes);
     }
+
     // Charge afterwards, so that a large run cannot use up the budget without making progress.
     cx.spend_on_reads(reads);
 }
 
 fn release_range(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
     let Some(step) = cx.state.tables.steps().get(handle) else { return };
+
     // Without budget, nothing is released below.
     let is_limited = cx.state.task_spec(step).boundary().is_none() && (cx.has_budget() || cx.is_adopting);
-    let last_admitted = is_limited.then(|| cx.state.last_admitted_item(step)).flatten();
+    let last_admitted = if is_limited { cx.state.last_admitted_item(step) } else { None };
     let may_halt = has_failed_fast(cx.state, limiting_exit(cx.state, step).unwrap_or(step));
-    let scanned = cx.state.group_limit(step).filter(|_| is_limited).unwrap_or(0);
+    let scanned = if is_limited { cx.state.group_limit(step).unwrap_or(0) } else { 0 };
+
     for index in indexes.clone() {
         let Some(step) = cx.state.tables.steps().get(handle) else { return };
         // The indexes may date from before a retry. The tasks of a step that must stop are left to `sweep_run`.
@@ -192,10 +204,12 @@ fn release_range(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
         {
             break;
         }
+
         let rest = WorkItem::Release { step: handle, from: index, until: indexes.end };
         if !cx.has_budget() && !cx.is_adopting {
             return cx.enqueue_work(rest);
         }
+
         if index == step.opened {
             let tenant = cx.state.tenant_of_step(step);
             if let Err(error) = store::check_share(cx.state, tenant, SharedResource::Memory, TASK_BYTES) {
@@ -207,8 +221,11 @@ fn release_range(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
             cx.spend_saturating(1);
             create_task(cx, Task::new(handle, index, TaskState::Blocked(BlockedOn::Upstream)));
         }
-        release_item(cx, handle, index, last_admitted.is_none_or(|last| index <= last));
+
+        let is_admitted = last_admitted.is_none_or(|last| index <= last);
+        release_item(cx, handle, index, is_admitted);
     }
+
     cx.spend_on_reads(scanned as usize);
     if cx.state.tables.steps().get(handle).is_some() {
         close_if_done(cx, handle);
@@ -222,16 +239,13 @@ fn release_item(cx: &mut Change<'_>, handle: StepHandle, index: u32, is_admitted
     if halt_ready_task(cx, handle, task) {
         return cx.spend_saturating(1);
     }
+
     let step = cx.state.step(handle);
-    if cx
-        .state
-        .tables
-        .tasks()
-        .get(task)
-        .is_none_or(|task| task.state != TaskState::Blocked(BlockedOn::Upstream))
-    {
+    let Some(record) = cx.state.tables.tasks().get(task) else { return };
+    if record.state != TaskState::Blocked(BlockedOn::Upstream) {
         return;
     }
+
     let Some(decision) = decide_item(cx.state, step, index) else { return };
     let next = match decision.end_reason() {
         Some(reason) => TaskState::Ended(reason),
@@ -240,6 +254,7 @@ fn release_item(cx: &mut Change<'_>, handle: StepHandle, index: u32, is_admitted
         None if cx.state.task_spec(step).flow.condition.is_some() => TaskState::Blocked(BlockedOn::Condition),
         None => state_on_start(cx, step, index),
     };
+
     cx.spend_saturating(1);
     set_task_state(cx, task, next);
 }

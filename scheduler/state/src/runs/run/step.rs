@@ -64,11 +64,12 @@ fn open_if_ready(cx: &mut Change<'_>, handle: StepHandle) {
     if !cx.state.may_run(step) {
         // `sweep_run` ends the steps of a cancelled run, except for an exit whose members were still stopping.
         let is_left = cx.state.task_spec(step).is_exit() && step.waits_for == 0;
-        if let Some(reason) = stop_reason(cx, step).filter(|_| is_left) {
+        if is_left && let Some(reason) = stop_reason(cx, step) {
             fail_waiting_step(cx, handle, reason);
         }
         return;
     }
+
     cx.spend_on_reads(cx.state.task_spec(step).after.len());
     let step = cx.state.step(handle);
     let Some(decision) = decide(cx.state, step) else { return };
@@ -198,8 +199,8 @@ pub(super) fn close_if_done(cx: &mut Change<'_>, handle: StepHandle) {
 /// Finishes a step, updates its downstream steps, and finishes the run if this was its last step.
 pub(in crate::runs) fn close_step(cx: &mut Change<'_>, handle: StepHandle, state: StepState) {
     end_step(cx, handle, state);
-    hooks::trigger_task_dependents(cx, handle);
-    hooks::sync_services_later(cx, cx.state.step(handle).run);
+    hooks::step_ended(cx, handle);
+
     let step = cx.state.step(handle);
     let was_ready = step.was_ready;
     if cx.state.task_spec(step).service.is_some() {

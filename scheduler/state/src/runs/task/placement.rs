@@ -33,15 +33,18 @@ pub(crate) fn place_all(cx: &mut Change<'_>, placements: &[Placement]) -> Reply 
     let mut rejected = Vec::new();
     let mut grants: BTreeMap<TenantHandle, u64> = BTreeMap::new();
     let mut launch_work: BTreeMap<TenantHandle, usize> = BTreeMap::new();
+
     let mut rest = placements;
     let mut at = 0;
     while let Some(first) = rest.first() {
+        // Split off the placements that succeed or fail together: those of one gang, or a single one.
         let step = cx.state.step_of(first.task).map(|step| cx.state.step(step));
         let size = step.map_or(1, |step| cx.state.placed_together(step));
         let tasks = step.map(|step| step.task(0)..step.task(step.size));
         let is_of_step = |other: &&Placement| tasks.as_ref().is_some_and(|tasks| tasks.contains(&other.task));
         let count = (1..=size).zip(rest.iter().take_while(is_of_step)).last().map_or(1, |(count, _)| count);
         let (together, later) = rest.split_at(count as usize);
+
         let tenant = step.map(|step| cx.state.job(cx.state.run(step.run).job).tenant);
         let spent = tenant.map(|tenant| launch_work.entry(cx.state.index.quotas.top(tenant)).or_default());
         let placed = match tenant.zip(spent) {
@@ -55,8 +58,11 @@ pub(crate) fn place_all(cx: &mut Change<'_>, placements: &[Placement]) -> Reply 
         if let Err(rejection) = placed {
             rejected.extend((at..at + count).map(|at| (at, rejection.clone())));
         }
-        (rest, at) = (later, at + count);
+
+        rest = later;
+        at += count;
     }
+
     // Update each tenant once, because the record is large and there may be thousands of placements.
     for (tenant, tasks) in grants {
         cluster::count_grants(cx, tenant, tasks);
@@ -67,18 +73,26 @@ pub(crate) fn place_all(cx: &mut Change<'_>, placements: &[Placement]) -> Reply 
 /// Applies a group of placements for one step atomically. `size` is the number of tasks that must be
 /// placed together. Returns the work that their launch specs took.
 fn place_together(cx: &mut Change<'_>, placements: &[Placement], size: u32) -> Result<usize, Rejection> {
-    match placements {
-        // A placement that fails at once can finish a whole run. The next pass places the remaining tasks.
-        _ if !cx.has_budget() => Err(Rejection::NotReady),
-        [only] if size <= 1 => place(cx, only).map(|placed| check_launch(cx, placed)),
-        [_, ..] if placements.len() == size as usize => {
-            // A task that fails at once stops the others, so they must all be placed first.
-            let all: Vec<Placed> =
-                cx.atomically(|cx| placements.iter().map(|placement| place(cx, placement)).collect())?;
-            Ok(all.into_iter().map(|placed| check_launch(cx, placed)).sum())
-        }
-        _ => Err(Rejection::DoesNotFit("other tasks in its gang are not placed".to_owned())),
+    // A placement that fails at once can finish a whole run. The next pass places the remaining tasks.
+    if !cx.has_budget() {
+        return Err(Rejection::NotReady);
     }
+
+    if let [only] = placements
+        && size <= 1
+    {
+        let placed = place(cx, only)?;
+        return Ok(check_launch(cx, placed));
+    }
+
+    if placements.is_empty() || placements.len() != size as usize {
+        return Err(Rejection::DoesNotFit("other tasks in its gang are not placed".to_owned()));
+    }
+
+    // A task that fails at once stops the others, so they must all be placed first.
+    let all: Vec<Placed> =
+        cx.atomically(|cx| placements.iter().map(|placement| place(cx, placement)).collect())?;
+    Ok(all.into_iter().map(|placed| check_launch(cx, placed)).sum())
 }
 
 /// A new attempt that has yet to pass [`check_launch`].
@@ -94,6 +108,7 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection
     if halt_ready_task(cx, step_handle, handle) {
         return Err(Rejection::NotReady);
     }
+
     let step = cx.state.step(step_handle);
     let run = cx.state.run(step.run);
     check_ready(cx, handle, step)?;
@@ -102,6 +117,7 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection
         return Err(Rejection::NotReady);
     }
     cx.state.task_spec(step).executor().ok_or(Rejection::NotReady)?;
+
     let spec = cx.state.spec_record(run.spec);
     let position = usize::from(step.position);
     let class = cx.state.class(spec.classes[position]);
@@ -115,6 +131,7 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection
     if cx.state.pinned_node(step.run).is_some_and(|pinned| pinned != placement.node) {
         return Err(Rejection::DoesNotFit("the `per_node` instance belongs to another node".to_owned()));
     }
+
     let tenant = cx.state.job(run.job).tenant;
     if let Some(shortage) =
         shortages(cx.state, tenant, &spec.spec.tasks[position].placement.semaphores, 1).next()
@@ -131,13 +148,15 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection
     let volumes = claim_volumes(cx, step_handle, attempt, placement.node);
     create_attempt(cx, attempt, step_handle, handle, placement.node);
     use_reservation(cx, step_handle, placement.node);
+
     let volume_failure = volumes.err().map(|cause| EndReason::StartFailed(cause.to_string().into()));
     Ok(Placed { attempt, volume_failure })
 }
 
 pub(crate) fn allocate_attempt_handle(cx: &mut Change<'_>) -> AttemptHandle {
-    let next = &mut cx.state.tables.header.next.attempt;
-    AttemptHandle(std::mem::replace(next, *next + 1))
+    let handle = AttemptHandle(cx.state.tables.header.next.attempt);
+    cx.state.tables.header.next.attempt += 1;
+    handle
 }
 
 /// Creates an attempt for a ready task on a node.
@@ -154,10 +173,12 @@ pub(crate) fn create_attempt(
     let class = cx.state.step_class(record);
     let tenant = cx.state.job(run.job).tenant;
     let is_service = cx.state.task_spec(record).service.is_some();
+
     if run.files.is_none() && cx.state.class(class).uses_run_dir {
         let files = files_on(node, cx.state.node(node));
         tables::runs::update(cx.state, run_handle, |run| run.files = Some(files));
     }
+
     hooks::use_kept_capacity(cx, step, node);
     let (number, previous) = enter_attempt(cx, step, task, attempt);
     let record = Attempt {
@@ -171,6 +192,7 @@ pub(crate) fn create_attempt(
         started: None,
         state: AttemptState::Starting,
     };
+
     cx.state.index.reserve(&cx.state.tables, attempt, &record, tenant);
     tables::attempts::insert(cx.state, attempt, record);
     if is_service {
@@ -204,6 +226,7 @@ pub(in crate::runs) fn check_ready(
         Some(task) => task.state == TaskState::Ready,
         None => step.blocked == 0 && step.opened < step.size && step.task(step.opened) == handle,
     };
+
     // Tasks that were never placed have no record, so only the step and run show whether they have ended.
     let open = step.state == StepState::Open && cx.state.may_run(step) && stop_reason(cx, step).is_none();
     if open && waits && cx.state.placeable(step) > 0 { Ok(()) } else { Err(Rejection::NotReady) }
@@ -220,6 +243,7 @@ fn check_node(
     if node.epoch != placement.epoch {
         return Err(Rejection::StaleEpoch);
     }
+
     if let Some(reason) = node.unschedulable_reason()
         && !cx.state.may_restart_on(step, placement.node)
         && !cx.state.may_finish_on(step, placement.node)
@@ -229,6 +253,7 @@ fn check_node(
     if !cx.state.may_run_on(cx.state.tenant_of_step(step), node) {
         return Err(Rejection::DoesNotFit("the node is bound to other tenants".to_owned()));
     }
+
     if !node.facts.executors.get(&class.executor).is_some_and(|executor| executor.ready) {
         return Err(Rejection::DoesNotFit(format!(
             "the node does not have the {} executor",
@@ -243,6 +268,7 @@ fn check_node(
     {
         return Err(Rejection::DoesNotFit(format!("another node has the task's {}", affinity.describe())));
     }
+
     let used = cx.state.index.used_on(placement.node);
     match used.first_over(&class.resources, &node.capacity) {
         Some(resource) => {
@@ -268,12 +294,15 @@ pub(crate) fn reserve_all(cx: &mut Change<'_>, changes: Vec<Reserve>) -> Reply {
             tables::reservations::remove(cx.state, &step);
             continue;
         };
+
         let Some(after) = quotas_without(cx, &quotas, &victims, key.tenant) else { continue };
         quotas = after;
+
         let record = cx.state.step(step);
         let for_run = cx.state.run(record.run).id;
         reservation.nodes.truncate(cx.state.placeable(record) as usize);
         tables::reservations::insert(cx.state, step, reservation);
+
         for (victim, cause) in victims {
             preempt(cx, victim, Preemption { for_tenant: key.tenant, for_run, cause, at: cx.now });
         }
@@ -299,7 +328,10 @@ fn quotas_without(
         let step = cx.state.step_of_attempt(*victim);
         let tenant = cx.state.tenant_of_step(step);
         let request = cx.state.request_of(step);
-        request.iter().find(|(resource, _)| quotas.borrows(tenant, preemptor, *resource))?;
+        if !request.iter().any(|(resource, _)| quotas.borrows(tenant, preemptor, resource)) {
+            return None;
+        }
+
         for attempt in cx.state.stopped_together(*victim) {
             released.insert(attempt);
             quotas.release(tenant, cx.state.claim_of(step));
@@ -341,21 +373,20 @@ fn use_reservation(cx: &mut Change<'_>, step: StepHandle, node: NodeHandle) {
 
 /// Returns `size`, or an error if it exceeds the limit for a gang or for control tasks.
 pub(in crate::runs) fn check_step_size(cx: &Change<'_>, step: &Step, size: u32) -> Result<u32, EndReason> {
-    if size > GANG_MAX && cx.state.task_spec(step).placement.gang {
-        Err(EndReason::StartFailed(
-            format!("the task has {size} indexes, but a gang is limited to {GANG_MAX}").into(),
-        ))
-    } else if let Some(control) = cx
-        .state
-        .task_spec(step)
-        .control()
-        .filter(|control| size > CONTROL_ARRAY_MAX && !matches!(control, Control::Group(_)))
+    let spec = cx.state.task_spec(step);
+    if size > GANG_MAX && spec.placement.gang {
+        let message = format!("the task has {size} indexes, but a gang is limited to {GANG_MAX}");
+        return Err(EndReason::StartFailed(message.into()));
+    }
+
+    if let Some(control) = spec.control()
+        && size > CONTROL_ARRAY_MAX
+        && !matches!(control, Control::Group(_))
     {
         let kind = control.as_str();
-        Err(EndReason::StartFailed(
-            format!("the task has {size} indexes, but `{kind}` is limited to {CONTROL_ARRAY_MAX}").into(),
-        ))
-    } else {
-        Ok(size)
+        let message = format!("the task has {size} indexes, but `{kind}` is limited to {CONTROL_ARRAY_MAX}");
+        return Err(EndReason::StartFailed(message.into()));
     }
+
+    Ok(size)
 }

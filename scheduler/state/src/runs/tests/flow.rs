@@ -85,7 +85,12 @@ impl Scenario {
 
     fn start(&mut self, position: u16, index: u32) -> Option<AttemptHandle> {
         let step = self.step(position);
-        self.cluster.place(Some(step.task(index)).filter(|_| index < step.size)?, self.node)
+        if index >= step.size {
+            return None;
+        }
+
+        let task = step.task(index);
+        self.cluster.place(task, self.node)
     }
 
     #[track_caller]

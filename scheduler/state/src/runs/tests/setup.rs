@@ -61,7 +61,11 @@ impl Pipeline {
         let mut ran = Vec::new();
         for position in (0..5).flat_map(|_| (0..5).rev()) {
             let step = self.cluster.state.step(self.cluster.step(self.run, position)).clone();
-            for index in (0..step.size).filter(|_| step.state == StepState::Open) {
+            if step.state != StepState::Open {
+                continue;
+            }
+
+            for index in 0..step.size {
                 let Some(attempt) = self.cluster.place(step.task(index), self.node) else { continue };
                 let name = format!("{}{index}", self.cluster.state.task_spec(&step).name);
                 self.cluster.end(

@@ -17,7 +17,7 @@ use crate::store::Change;
 /// The interval at which a run is checked for a stall, unless its stall timeout is shorter.
 const STALL_CHECK_INTERVAL: Millis = Millis::from_secs(60);
 
-/// Has a run's services reconsidered at the end of the command, if it has any.
+/// Queues a run's services, if it has any, so that they are reconsidered at the end of the command.
 pub(crate) fn sync_services_later(cx: &mut Change<'_>, run: RunHandle) {
     if run_services(cx.state, cx.state.run(run)).is_some() {
         cx.enqueue_work(WorkItem::SyncServices(run));
@@ -39,10 +39,12 @@ pub(crate) fn watch_service(cx: &mut Change<'_>, handle: StepHandle) {
 pub(crate) fn sync_services(cx: &mut Change<'_>, handle: RunHandle) {
     let Some(run) = active_run(cx, handle) else { return };
     let Some(services) = cx.state.spec_record(run.spec).services.clone() else { return };
+
     let steps = run.step_handles().map(|step| cx.state.step(step));
     let users = steps.filter(|step| !step.is_ended() && cx.state.task_spec(step).service.is_none());
     let mut used = services.used_by(users.map(|step| step.position));
     let mut must_sweep = false;
+
     // Go in reverse, so that a service outlives the services that use it.
     for &position in services.positions().iter().rev() {
         let Some(service) = active_run(cx, handle).map(|run| run.step(position)) else { return };
@@ -51,6 +53,7 @@ pub(crate) fn sync_services(cx: &mut Change<'_>, handle: RunHandle) {
         if step.state != StepState::Open {
             continue;
         }
+
         if runs::stop_reason(cx, step).is_none() {
             if !services.contains(used, position) {
                 release_service(cx, service);
@@ -58,10 +61,12 @@ pub(crate) fn sync_services(cx: &mut Change<'_>, handle: RunHandle) {
                 runs::mark_service_ready(cx, service);
             }
         }
+
         if cx.state.tables.steps().get(service).is_some_and(|step| !step.is_ended()) {
             used = used | services.used_by([position]);
         }
     }
+
     runs::spend_on_steps(cx, handle);
     if must_sweep && active_run(cx, handle).is_some() {
         runs::sweep_run(cx, handle, Timer::Cancel(handle));
@@ -85,6 +90,7 @@ fn release_service(cx: &mut Change<'_>, handle: StepHandle) {
     if !cx.has_budget() && !cx.is_adopting {
         return sync_services_later(cx, run);
     }
+
     runs::mark_released(cx, handle);
     // Without a record, a task that was never placed would count as failed.
     for index in opened..size {
@@ -92,6 +98,7 @@ fn release_service(cx: &mut Change<'_>, handle: StepHandle) {
         runs::end_task(cx, TaskHandle(first_task.0 + u64::from(index)), EndReason::Succeeded);
         cx.spend_saturating(1);
     }
+
     if !runs::sweep_step(cx, handle, &EndReason::Succeeded) {
         cx.arm(cx.now, Timer::Cancel(run));
     }
@@ -104,10 +111,8 @@ fn stall_check_interval(cx: &Change<'_>, run: &Run) -> Millis {
 fn arm_stall_check(cx: &mut Change<'_>, run: RunHandle, progress: u32, checks: u32) {
     // Round up, so that the services of a run share a timer.
     let interval = stall_check_interval(cx, cx.state.run(run));
-    cx.arm(
-        Timestamp((cx.now.0 + 1).next_multiple_of(interval.0)),
-        Timer::ServiceStall { run, progress, checks },
-    );
+    let due = Timestamp((cx.now.0 + 1).next_multiple_of(interval.0));
+    cx.arm(due, Timer::ServiceStall { run, progress, checks });
 }
 
 /// Fails a run's services if, for the whole stall timeout, nothing else of the run was running and a step was waiting
@@ -122,24 +127,32 @@ pub(crate) fn check_stall(cx: &mut Change<'_>, handle: RunHandle, before: u32, c
     if services.is_empty() {
         return;
     }
+
     // Short tasks can come and go between two checks.
     let progress = tasks.iter().map(|step| step.attempts).fold(run.times_retried(), u32::wrapping_add);
     let is_idle = tasks.iter().all(|step| step.live == 0) && services.iter().any(|step| step.live > 0);
+    if !is_idle || cx.state.is_frozen() {
+        return arm_stall_check(cx, handle, progress, 0);
+    }
+
     let unplaced = services.iter().chain(&tasks).find(|step| step.ready() > 0 && cx.state.may_run(step));
-    let Some(unplaced) = unplaced.filter(|_| is_idle && !cx.state.is_frozen()) else {
+    let Some(unplaced) = unplaced else {
         return arm_stall_check(cx, handle, progress, 0);
     };
+
     let checks = if progress == before { checks } else { 0 };
     let timeout = cx.state.stall_timeout(run);
     if u64::from(checks) * stall_check_interval(cx, run).0 < timeout.0 {
         return arm_stall_check(cx, handle, progress, checks + 1);
     }
+
     let message = format!(
         "cannot place `{}` within {timeout} while the run's services hold their resources; lower the requests, add \
              capacity, or raise `queue_timeout`",
         cx.state.task_spec(unplaced).name
     );
     let reason = EndReason::StartFailed(message.into());
+
     let services: Vec<StepHandle> = services.iter().map(|step| run.step(step.position)).collect();
     for service in services {
         runs::record_first_failure(cx, service, &reason);

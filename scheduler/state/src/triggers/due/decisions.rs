@@ -106,17 +106,20 @@ impl Evaluator<'_> {
             Missed::All => (rule.max.unwrap_or(CATCH_UP_MAX) as usize, rule.window.or(Some(CATCH_UP_WINDOW))),
         };
         let oldest = window.map_or(Timestamp(0), |window| now - window);
+
         // A schedule with a maximum run count stops firing once it reaches that count.
         let mut remaining = cursor.remaining.map_or(usize::MAX, |left| left as usize);
+
         // The newest due times run, and all older ones are skipped.
         let mut skipped = None;
         let mut runs: VecDeque<FireDecision> = VecDeque::new();
         let when = &schedule.when;
-        let mut next = match cursor.next {
+        let first_time = match cursor.next {
             Some(next) if next > cursor.last && !when.moves_times() => Some(next),
             _ => self.next(when, owner, cursor.last),
-        }
-        .map(|time| self.run_for(when, owner, time));
+        };
+        let mut next = first_time.map(|time| self.run_for(when, owner, time));
+
         while let Some(newest) = next.filter(|run| run.due() <= now && remaining > 0) {
             if self.left() == 0 && skipped.is_some() {
                 // The evaluation budget is exhausted. Some times in `runs` may still have to be skipped, so leave
@@ -125,15 +128,18 @@ impl Evaluator<'_> {
                 runs.clear();
                 break;
             }
+
             // A schedule that needs a whole budget to find this few times cannot look far enough ahead to tell
             // which are the newest, so those that it has found run.
             if (1..runs_max).contains(&runs.len()) && self.spent - spent_before >= EVALUATIONS_MAX {
                 break;
             }
+
             // Any number of times can have moved to one day.
             if runs.len() > runs_max.max(max) {
                 break;
             }
+
             runs.push_back(newest);
             let is_superseded = |run: &FireDecision| start(run) < start(&newest) && start(&newest) <= now;
             // An earlier version of the job may have had its own run for a time that was moved back.
@@ -146,18 +152,22 @@ impl Evaluator<'_> {
                 add(&mut skipped, first.logical_date);
                 runs.pop_front();
             }
+
             remaining -= 1;
             next = self.next(when, owner, newest.logical_date).map(|time| self.run_for(when, owner, time));
         }
+
         if remaining == 0 {
             next = None;
         }
+
         let skip = skipped.map(|(logical_date, count)| FireDecision {
             skip: Some(SkipReason::CatchUp),
             count,
             ..self.run_for(when, owner, logical_date)
         });
         let mut decisions: Vec<FireDecision> = skip.into_iter().chain(runs).collect();
+
         next = decisions.get(max).copied().or(next);
         decisions.truncate(max);
         (decisions, next.map(FireDecision::due))
@@ -170,7 +180,8 @@ impl Evaluator<'_> {
         owner: ScheduleOwner<'_>,
         time: Timestamp,
     ) -> FireDecision {
-        let moved_to = Some(self.start_of(when, owner, time)).filter(|start| *start != time);
+        let start = self.start_of(when, owner, time);
+        let moved_to = (start != time).then_some(start);
         FireDecision { logical_date: time, skip: None, count: 1, moved_to }
     }
 }
@@ -179,6 +190,7 @@ fn start(run: &FireDecision) -> Timestamp {
     run.moved_to.unwrap_or(run.logical_date)
 }
 
+/// Extends a range with the next scheduled time.
 fn add(range: &mut Option<SkippedRange>, at: Timestamp) {
     *range = Some((at, range.map_or(0, |(_, count)| count).saturating_add(1)));
 }

@@ -110,7 +110,8 @@ impl<'a> Timetable<'a> {
     pub fn edit_after(&self, time: Timestamp) -> Option<Timestamp> {
         let replaced =
             self.sources.iter().filter_map(|source| self.state.job(source.job).past_schedules.last());
-        replaced.map(|past| past.until).max().filter(|edit| time <= *edit)
+        let last_edit = replaced.map(|past| past.until).max()?;
+        (time <= last_edit).then_some(last_edit)
     }
 
     /// Returns the logical date of a single run. `now` decides which day is today.
@@ -179,9 +180,10 @@ impl<'a> Timetable<'a> {
             && !runs::date_sources(self.state, self.job).is_empty()
     }
 
-    /// Maps those of `times` that the job did not have yet to the nearest time that it had on the same day, if that has
-    /// succeeded. They differ after a change of `after`, here or upstream, because only past schedules are retained.
-    /// They also differ for a day that was run before the job had a schedule.
+    /// Finds the days that have already succeeded under another logical date, and maps each of their `times` to that date.
+    ///
+    /// A day's logical date moves when `after` changes, here or upstream, because only past schedules are retained. It
+    /// also moves if the day was run before the job had a schedule. Of several dates on one day, the nearest counts.
     ///
     /// # Errors
     /// Fails if the schedules take too long to evaluate.
@@ -198,6 +200,7 @@ impl<'a> Timetable<'a> {
             return Ok(moved);
         }
 
+        // Collect the dates that have had runs, but that the timetable no longer produces.
         let margin = Millis(2 * DAY_MS);
         let mut calendar = LimitedCalendar::new(calendar, REQUEST_EVALUATIONS_MAX);
         let mut former = self.dates_of_scheduled_runs(first - margin..=last + margin);
@@ -243,7 +246,8 @@ impl<'a> Timetable<'a> {
         Ok(self.former_times(calendar, &BTreeSet::from([time]), format_date)?.remove(&time))
     }
 
-    /// Takes all scheduled `times` in a range, and replaces those that the job did not have yet with those that it had.
+    /// Corrects the scheduled `times` in a range for edits of the job. Times that only follow from a later edit are
+    /// replaced with the dates for which the job actually ran.
     pub(super) fn with_former_times(
         &self,
         range: RangeInclusive<Timestamp>,
@@ -309,6 +313,8 @@ impl<'a> Timetable<'a> {
         let day = self.day_of(old.until, format_date);
         let span = self.span(DayOrTime::Day(day), format_date);
         let mut calendar = LimitedCalendar::for_run(calendar);
+
+        // Both the old and the new schedule must have exactly one time on that day.
         for period in [old, new] {
             let (when, owner) = period.schedule.as_ref()?;
             let mut next_after =
@@ -318,6 +324,7 @@ impl<'a> Timetable<'a> {
                 return None;
             }
         }
+
         Some((day, self.times(&mut calendar, span, 2).len()))
     }
 
@@ -367,6 +374,8 @@ impl<'a> Timetable<'a> {
         let (from, until) = range.into_inner();
         let mut after = from - Millis(1);
         let mut times = Vec::new();
+
+        // A shared time cannot precede the latest of the sources' next times, so each round skips ahead to that.
         while times.len() < max {
             let next = self.sources.iter().map(|source| source.next_after(self.state, calendar, after));
             let next = next.collect::<Option<Vec<Timestamp>>>().unwrap_or_default();
@@ -430,6 +439,7 @@ impl<'a> Timetable<'a> {
     fn instant_of(&self, local: Timestamp, format_date: DateFormatter) -> Timestamp {
         let periods = self.sources.iter().take(1).flat_map(|source| &source.periods);
         let mut start = Timestamp(0);
+
         for end in periods.map(|period| period.until).chain([Timestamp::MAX]) {
             let instant = instant_in(&self.zone_at(end - Millis(1)), local, format_date);
             if instant <= end {
@@ -496,7 +506,8 @@ fn end_of_count(state: &State, handle: JobHandle) -> Option<Timestamp> {
     // A pause removes the cursor, and resuming moves it, so only the history has that time.
     let last = job.cursor.map_or(state.time(), |cursor| cursor.last);
     let mut history = state.tables().outcomes().range((handle, Timestamp(0))..=(handle, last));
-    Some(history.rfind(|(_, outcome)| !outcome.ad_hoc).map_or(last, |((_, date), _)| *date))
+    let last_scheduled = history.rfind(|(_, outcome)| !outcome.ad_hoc);
+    Some(last_scheduled.map_or(last, |((_, date), _)| *date))
 }
 
 /// Returns true for a run whose date came from a schedule. That is assumed once the run's summary has expired.
@@ -592,13 +603,17 @@ fn previous_time(
     let spans =
         std::iter::successors(Some(1_000u64), |span| (*span < until.0).then(|| span.saturating_mul(2)));
     let mut found = spans.map(|span| until - Millis(span)).find_map(&mut first_after)?;
+
     let mut empty_after = until;
     while let Some(later) = first_after(found) {
         let middle = Timestamp(later.0.midpoint(empty_after.0));
-        found = first_after(middle).unwrap_or_else(|| {
-            empty_after = middle;
-            later
-        });
+        match first_after(middle) {
+            Some(time) => found = time,
+            None => {
+                found = later;
+                empty_after = middle;
+            }
+        }
     }
     Some(found)
 }

@@ -43,26 +43,17 @@ pub(crate) fn emit_trigger_event(
     let owner = cx.state.resolve_tenant(&tenant)?;
     let data = if data.is_empty() { id.clone() } else { data };
     validate_event(&id, &data).map_err(Rejection::Invalid)?;
+
     let names_of = |job| events_of(cx.state, job).into_iter().flat_map(|events| &events.names);
     let queues: Vec<JobHandle> = event_queues_of(cx, owner).map(|(job, _)| job).collect();
     let waiting = queues.iter().copied().filter(|job| names_of(*job).any(|known| *known == name));
     let is_new = |job: &JobHandle| !cx.state.index.event_ids().contains(&(*job, name.clone(), id.clone()));
     let (new, repeated): (Vec<JobHandle>, Vec<JobHandle>) = waiting.partition(is_new);
     if new.is_empty() && repeated.is_empty() {
-        let known: BTreeSet<&str> =
-            queues.iter().flat_map(|job| names_of(*job)).map(String::as_str).collect();
-        let hint = if known.is_empty() {
-            format!("add `events: {{ names: [{name}] }}` to a job, and apply it")
-        } else {
-            format!(
-                "the tenant's jobs subscribe to {}",
-                Vec::from_iter(known.into_iter().take(20)).join(", ")
-            )
-        };
-        return Err(Rejection::Invalid(format!(
-            "no job in tenant `{tenant}` subscribes to event `{name}`; {hint}"
-        )));
+        let known = queues.iter().flat_map(|job| names_of(*job)).map(String::as_str).collect();
+        return Err(no_subscriber(&tenant, &name, known));
     }
+
     if let Some(full) = new.iter().find(|job| queue_capacity_left(cx, **job) == 0) {
         let what = format!("pending events for job `{}`", cx.state.job(*full).name);
         return Err(Rejection::Full { what, limit: cx.state.limits.trigger_events });
@@ -73,11 +64,26 @@ pub(crate) fn emit_trigger_event(
     }
     let bytes = new.len() as u64 * (name.len() + id.len() + data.len()) as u64;
     store::check_share(cx.state, owner, SharedResource::Memory, bytes)?;
+
     for &job in &new {
         add_trigger_event(cx, job, &name, &id, &data);
     }
+
     let names = |jobs: Vec<JobHandle>| jobs.into_iter().map(|job| cx.state.job(job).name.clone()).collect();
     Ok(Reply::Emitted { jobs: names(new), duplicates: names(repeated) })
+}
+
+/// Returns the rejection of an event that no job subscribes to. `known` holds the names that have subscribers.
+fn no_subscriber(tenant: &str, name: &str, known: BTreeSet<&str>) -> Rejection {
+    const LISTED_NAMES_MAX: usize = 20;
+
+    let hint = if known.is_empty() {
+        format!("add `events: {{ names: [{name}] }}` to a job, and apply it")
+    } else {
+        let listed = Vec::from_iter(known.into_iter().take(LISTED_NAMES_MAX));
+        format!("the tenant's jobs subscribe to {}", listed.join(", "))
+    };
+    Rejection::Invalid(format!("no job in tenant `{tenant}` subscribes to event `{name}`; {hint}"))
 }
 
 /// Enqueues the events that a finished run found, if it belongs to a poller. Events that do not fit in the
@@ -88,10 +94,12 @@ pub(crate) fn enqueue_polled_events(cx: &mut Change<'_>, run: RunHandle) {
     let Some(outputs) = cx.state.outputs_of(cx.state.step(run.step(0))).next().cloned() else {
         return;
     };
+
     let capacity = tenant_capacity_left(cx, cx.state.job(job).tenant).min(queue_capacity_left(cx, job));
     let poller = run.job;
     let is_current = run.spec == cx.state.job(run.job).spec;
     cx.spend_on_reads(event_queues_of(cx, cx.state.job(job).tenant).count());
+
     match events_of(cx.state, job).and_then(|events| events.queue.as_ref()) {
         None => enqueue_files(cx, job, poller, &outputs, capacity),
         // A run of an earlier version may have polled another queue.
@@ -107,18 +115,21 @@ fn enqueue_messages(cx: &mut Change<'_>, job: JobHandle, queue: &str, outputs: &
     let messages = outputs.values("message").iter().filter_map(|line| line.split_once(' '));
     let mut new: Vec<(&str, &str)> = messages.collect();
     cx.spend_on_reads(new.len());
+
     let known = cx.state.index.event_ids();
     let mut ids = BTreeSet::new();
     new.retain(|(id, _)| ids.insert(*id) && !known.contains(&(job, queue.to_owned(), (*id).to_owned())));
     if new.len() as u64 > capacity || new.iter().any(|(id, data)| validate_event(id, data).is_err()) {
         return;
     }
+
     let previous = cx.state.tables.poller_checkpoints().get(&job).map_or(0, |previous| previous.len());
     let events: usize = new.iter().map(|(id, data)| queue.len() + id.len() + data.len()).sum();
     let growth = (events + checkpoint.len()).saturating_sub(previous) as u64;
     if store::check_share(cx.state, cx.state.job(job).tenant, SharedResource::Memory, growth).is_err() {
         return;
     }
+
     for (id, data) in new {
         add_trigger_event(cx, job, queue, id, data);
     }
@@ -137,6 +148,7 @@ fn enqueue_files(
     for gone in outputs.values("gone").iter().filter_map(|text| hash(text)) {
         listed.remove(&gone);
     }
+
     for (id, uri) in outputs.values("file").iter().filter_map(|line| line.split_once(' ')) {
         let fits = capacity > 0 && listed.len() < KNOWN_FILES_MAX && validate_event(id, uri).is_ok();
         if fits && hash(id).is_some_and(|hash| listed.insert(hash)) {
@@ -144,6 +156,7 @@ fn enqueue_files(
             capacity -= 1;
         }
     }
+
     cx.spend_on_reads(listed.len());
     tables::known_files::insert(cx.state, job, Arc::new(listed.into_iter().collect()));
 }
@@ -161,6 +174,7 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
     if cx.state.event_queue_blocker(job).is_some() {
         return notifications::observe_backlog(cx, job);
     }
+
     // After a restore, wait until the attempts reported by agents show which runs already exist.
     if cx.state.is_frozen() || runs::check_room_for_run_of(cx.state, job).is_err() {
         return set_due(cx, job, Some(cx.now + Millis::from_secs(1)));
@@ -168,19 +182,25 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
     if batch.due > cx.now {
         return set_due(cx, job, Some(batch.due));
     }
+
     set_due(cx, job, None);
     let first = cx.state.trigger_events(job, batch.numbers.clone()).next().expect("a batch is not empty");
     let request = runs::dated_request(cx, job, RunCause::TriggerEvents { at: first.at }, batch.window_end);
     let id = run_id(cx.state, job, request.cause, request.logical_date);
+
     let events = || cx.state.trigger_events(job, batch.numbers.clone());
     // A restored cluster may already have recovered this run from an agent. In that case, the run did not
     // receive the events that arrived after the backup.
-    let until =
-        cx.state.restore().filter(|_| cx.state.has_run(id)).map_or(Timestamp::MAX, |restore| restore.as_of);
+    let until = match cx.state.restore() {
+        Some(restore) if cx.state.has_run(id) => restore.as_of,
+        Some(_) | None => Timestamp::MAX,
+    };
     let later = events().skip(1).filter(|event| event.received > until).count() as u64;
+
     let lines: Vec<&str> = events().map(|event| event.data.as_str()).collect();
     let params = [(EVENTS_PARAM.to_owned(), lines.join("\n"))].into();
     runs::request_run(cx, job, RunRequest { params, ..request });
+
     mark_consumed(cx, job, batch.numbers.start..batch.numbers.end - later, id);
     recheck_event_queue(cx, job);
 }
@@ -189,6 +209,7 @@ pub(crate) fn check_not_poller(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Re
     if !POLLER_SUFFIXES.iter().any(|suffix| spec.name.ends_with(suffix)) {
         return Ok(());
     }
+
     let job = cx.state.tenant_named(&spec.tenant).and_then(|tenant| cx.state.job_named(tenant, &spec.name));
     match job.and_then(|job| owner_of_poller(cx.state, job)) {
         Some(owner) => Err(Rejection::Invalid(format!(
@@ -211,7 +232,8 @@ pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<()
 
     let queue = cx.state.event_queue(job);
     let tenant = cx.state.job(job).tenant;
-    match (spec.events.as_ref().filter(|_| !spec.is_template()), queue) {
+    let events = if spec.is_template() { None } else { spec.events.as_ref() };
+    match (events, queue) {
         (None, None) => return Ok(()),
         (None, Some(_)) => remove_event_queue(cx, job),
         (Some(_), None) => {
@@ -219,6 +241,7 @@ pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<()
         }
         (Some(_), Some(_)) => recheck_event_queue(cx, job),
     }
+
     let Some(poller) = spec.poller() else {
         remove_poller(cx, job);
         return Ok(());
@@ -226,6 +249,7 @@ pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<()
     if poller_of(cx.state, job).is_some_and(|old| cx.state.job(old).name != poller.name) {
         remove_poller(cx, job);
     }
+
     match cx.state.job_named(tenant, &poller.name) {
         Some(other) if poller_of(cx.state, job).is_none() => {
             let name = &cx.state.job(other).name;
@@ -237,14 +261,17 @@ pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<()
         Some(old) if cx.state.spec_of(old) != poller => runs::disable_job(cx, old),
         Some(_) | None => {}
     }
+
     // The poller of a stopped job is registered when the job is resumed.
     if !cx.state.job(job).enabled {
         return Ok(());
     }
+
     let tenant = poller.tenant.clone();
     let job = poller.name.clone();
-    runs::register_and_start(cx, Submit { tenant, job, spec: Some(Arc::new(poller)), ..Submit::default() })
-        .map(drop)
+    let submit = Submit { tenant, job, spec: Some(Arc::new(poller)), ..Submit::default() };
+    runs::register_and_start(cx, submit)?;
+    Ok(())
 }
 
 pub(crate) fn remove_poller(cx: &mut Change<'_>, job: JobHandle) {
@@ -273,14 +300,15 @@ fn event_queues_of<'a>(
 }
 
 fn queue_capacity_left(cx: &Change<'_>, job: JobHandle) -> u64 {
-    cx.state
-        .event_queue(job)
-        .map_or(0, |queue| cx.state.limits.trigger_events.saturating_sub(queue.next - queue.first_waiting))
+    let Some(queue) = cx.state.event_queue(job) else { return 0 };
+    let pending = queue.next - queue.first_waiting;
+    cx.state.limits.trigger_events.saturating_sub(pending)
 }
 
 fn tenant_capacity_left(cx: &Change<'_>, tenant: TenantHandle) -> u64 {
-    (FULL_QUEUES_PER_TENANT * cx.state.limits.trigger_events)
-        .saturating_sub(event_queues_of(cx, tenant).map(|(_, queue)| queue.next - queue.first_waiting).sum())
+    let limit = FULL_QUEUES_PER_TENANT * cx.state.limits.trigger_events;
+    let pending: u64 = event_queues_of(cx, tenant).map(|(_, queue)| queue.next - queue.first_waiting).sum();
+    limit.saturating_sub(pending)
 }
 
 fn update_event_queue<T>(
@@ -306,6 +334,7 @@ fn add_trigger_event(cx: &mut Change<'_>, job: JobHandle, name: &str, id: &str, 
         queue.next += 1;
         queue.next - 1
     });
+
     let name = name.to_owned();
     let id = id.to_owned();
     let at = store::unique_timestamp(cx);
@@ -318,13 +347,17 @@ fn mark_consumed(cx: &mut Change<'_>, job: JobHandle, numbers: Range<u64>, run: 
     for number in numbers.clone() {
         cx.try_spend();
         tables::trigger_events::update(cx.state, &(job, number), |event| {
-            (event.run, event.data) = (Some(run), event.data.chars().take(DATA_CHARS_RETAINED).collect());
+            event.run = Some(run);
+            event.data = event.data.chars().take(DATA_CHARS_RETAINED).collect();
         });
     }
+
+    // Evict the oldest consumed events that exceed the limit of the job or of its tenant.
     let tenant = cx.state.job(job).tenant;
     cx.spend_on_reads(event_queues_of(cx, tenant).count());
     let all: u64 = event_queues_of(cx, tenant).map(|(_, queue)| queue.next - queue.first).sum();
     let surplus = all.saturating_sub(RETAINED_PER_TENANT).min(numbers.end - numbers.start);
+
     let evicted = update_event_queue(cx, job, |queue| {
         let first =
             (queue.first + surplus).max(numbers.end.saturating_sub(CONSUMED_RETAINED)).min(numbers.end);

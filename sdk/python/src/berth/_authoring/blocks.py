@@ -24,10 +24,13 @@ def add_task(name: str, **fields: Unpack[TaskFields]) -> Any:
 
 def chain(*calls: object) -> None:
     """Runs each call, or list of calls, after the previous one. Unlike `>>`, it passes type checks."""
-    if _context.recorder():
-        calls = tuple(call for call in calls if not isinstance(call, (list, tuple)) or call)
-        for upstream, downstream in zip(calls, calls[1:]):
-            link(upstream, downstream)
+    if not _context.recorder():
+        return
+
+    # An empty list would break the chain, so its neighbors are linked directly.
+    calls = tuple(call for call in calls if not isinstance(call, (list, tuple)) or call)
+    for upstream, downstream in zip(calls, calls[1:]):
+        link(upstream, downstream)
 
 
 @contextmanager
@@ -52,10 +55,12 @@ def else_() -> Iterator[None]:
     graph = _graph("else_")
     if not graph.last_if or graph.last_if[:2] != (graph.scope, len(graph.nodes)):
         raise GraphError("`berth.else_` must directly follow a `berth.if_` block")
+
     test = graph.last_if[2]
     opposite = (~test)._text
     if written := graph.written.get(test._text):
         graph.written[opposite] = f"not ({written})"
+
     with if_(opposite):
         yield
     graph.last_if = None

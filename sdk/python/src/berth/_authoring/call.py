@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 class Call(Encoder):
     def __init__(self, node: Node, function: Any, root: Path) -> None:
         super().__init__()
-        self.function, self._node, self._root = function, node, root
+        self.function = function
+        self._node = node
+        self._root = root
         self.files: dict[str, Any] = {}
         self.message: dict[str, Any] = {}
         """The content of the call file, except for how to find the function."""
@@ -41,9 +43,11 @@ class Call(Encoder):
             given = signature.bind(*args, **kwargs).arguments
         except TypeError as error:
             raise GraphError(f"cannot call `{self._node.name}`: {error}") from None
+
         defaults = {name: p.default for name, p in signature.parameters.items() if name not in given}
         if (context := signature.parameters.get("context")) and context.kind is context.VAR_KEYWORD:
             kwargs = {name: value for name, value in self._context().items() if name not in given} | kwargs
+
         cells = {name: cell.cell_contents for name, cell in closure_cells(self.function)}
         self.message["args"] = self.argument(list(args))
         self.message["kwargs"] = self.argument({**_deferred_among(defaults), **kwargs})
@@ -71,12 +75,14 @@ class Call(Encoder):
             raise CodecError(f"`{value._node.name}` has no result; order it with `>>`")
         if isinstance(value, Condition):
             raise CodecError("a comparison works only as a condition; pass its operands")
+
         if type(value) is str and is_template(value):
             if "$${params." in value:
                 raise CodecError(f"the `$` before the parameter in {value!r} escapes it; add it in the task")
             return self.text(value)
         if type(value) is str and is_template(value.lower()):
             raise CodecError(f"a string method has changed the placeholder in {value!r}; call it in the task")
+
         if isinstance(value, Path) or type(value) is str:
             self._warn_of_local_path(str(value))
         return super().encode(value)
@@ -124,7 +130,9 @@ class Call(Encoder):
             whole = {"$select": self.encode([value._values, [["item", index]], "the item"])}
         else:
             whole = self.text(f"${{{value._name}}}")
-            whole = whole if value._kind == "text" else {"$parse": [value._kind, whole]}
+            if value._kind != "text":
+                whole = {"$parse": [value._kind, whole]}
+
         path = self.path(value._path)
         return {"$select": [whole, path, value._label, is_optional]} if path else whole
 
@@ -171,13 +179,16 @@ def _is_deferred(value: Any, seen: set[int]) -> bool:
         return True
     if isinstance(value, (str, Path)):
         return is_template(str(value))
+
     if id(value) in seen:
         return False
     seen.add(id(value))
+
     if isinstance(value, dict):
         value = [*value, *value.values()]
     elif fields := getattr(type(value), "__dataclass_fields__", None):
         value = [getattr(value, name, None) for name in fields]
-    return isinstance(value, (list, tuple, set, frozenset)) and any(
-        _is_deferred(item, seen) for item in value
-    )
+
+    if not isinstance(value, (list, tuple, set, frozenset)):
+        return False
+    return any(_is_deferred(item, seen) for item in value)

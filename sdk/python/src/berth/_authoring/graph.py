@@ -86,12 +86,13 @@ class Node:
                 f"`{self.name}` cannot use {result._label} from outside its job or handler block; "
                 'to pass a value to a handler, give both tasks a path such as "${run.dir}/value"'
             )
+
+        # Inside a mapped group, a result is that of one item. Outside of it, it is the list of all of them.
         is_same_item = producer.items is self.items
         if producer.items and is_same_item == bool(result._items):
-            raise GraphError(
-                f"`{self.name}` can use {result._label} only "
-                + ("item by item" if is_same_item else "if the mapped group returns it")
-            )
+            restriction = "item by item" if is_same_item else "if the mapped group returns it"
+            raise GraphError(f"`{self.name}` can use {result._label} only {restriction}")
+
         self.depend_on(producer)
         if producer.call:
             producer.call.message["is_used"] = True
@@ -105,7 +106,8 @@ class Node:
 
     def depend_on(self, producer: Node) -> None:
         """Waits for a task, or for its group if that is mapped or tolerates the task's failure."""
-        upstream, group = producer, producer.scope.group
+        upstream = producer
+        group = producer.scope.group
         while group and not (group.contains(self) or self.contains(group)):
             if group.items or group.fields.get("allow_failure"):
                 upstream = group
@@ -118,6 +120,7 @@ class Node:
         self.call.message["is_used"] = True
         derived = self.call.message.setdefault("derived", {})
         entry = [use, self.call.path(path), label, self.call.argument(operand)]
+
         words = [*(key for action, key in path if action != "unpack"), use, operand]
         text = "_".join(str(word) for word in words if isinstance(word, (str, int, float)))
         base = f"berth_{re.sub('[^A-Za-z0-9]+', '_', text)[:40]}"
@@ -131,11 +134,16 @@ class Node:
         pending = [self]
         while pending:
             node = pending.pop()
-            direct = {*node.after, *(node.members if node is not self else ())}
+            direct = set(node.after)
+            if node is not self:
+                direct.update(node.members)
+
+            # A task also waits for whatever the groups around it wait for.
             group = node.scope.group
             while group:
                 direct.update(group.after)
                 group = group.scope.group
+
             pending += direct - found
             found |= direct
         return found
@@ -162,7 +170,8 @@ class Graph:
 
     @contextmanager
     def within(self, **changes: Any) -> Iterator[None]:
-        outer, self.scope = self.scope, replace(self.scope, **changes)
+        outer = self.scope
+        self.scope = replace(outer, **changes)
         try:
             yield
         finally:
@@ -180,21 +189,26 @@ class Graph:
         pattern = "{}" if len(conditions) == 1 else "({})"
         text = " && ".join(map(pattern.format, conditions))
         written = " and ".join(pattern.format(self.written.get(part, part)) for part in conditions)
+
         commented = f"{text} // python: {written}"
         is_valid = len(commented.encode()) <= _CEL_BYTES_MAX and written.isprintable() and "${" not in written
         return commented if is_valid and self.written.keys() & conditions else text
 
     def find(self, name: str, scope: Scope) -> Node | None:
         """Resolves a name as the servers do: in the scope, or else in the nearest one around it."""
-        return next(filter(None, (self.nodes.get(prefix + name) for prefix in scope.prefixes())), None)
+        for prefix in scope.prefixes():
+            if node := self.nodes.get(prefix + name):
+                return node
+        return None
 
     def named_in(self, pattern: re.Pattern[str], text: str, scope: Scope) -> Iterator[Node]:
         """Yields the tasks whose names start the dotted paths that `pattern` finds."""
         for path in pattern.findall(text):
-            while path and not (node := self.find(path, scope)):
+            while path:
+                if node := self.find(path, scope):
+                    yield node
+                    break
                 path = path.rpartition(".")[0]
-            if path and node:
-                yield node
 
     def add_step(self, name: str, fields: Mapping[str, Any]) -> Step:
         return Step(self._add(name, fields, None))
@@ -209,13 +223,16 @@ class Graph:
         function = target.__wrapped__
         node = self._add(target._name or default_name(function), target._fields, items)
         node.sites = {**target._sites, "": node.sites[""]}
+
         if isinstance(target, GroupFunction):
             with self.within(group=node, items=node.items, conditions=()):
                 returned = function(*args, **kwargs)
             if not node.members:
                 raise GraphError(f"the group `{node.name}` calls no task")
             return Handle(node) if returned is None else _leave_group(node, returned, items)
-        node.call, node.is_branch = Call(node, function, self.root), isinstance(target, BranchFunction)
+
+        node.call = Call(node, function, self.root)
+        node.is_branch = isinstance(target, BranchFunction)
         if node.name == self._stop_at:
             raise Reached
         node.call.bind(args, kwargs)
@@ -226,6 +243,7 @@ class Graph:
             raise GraphError(
                 "a mapped group cannot contain another `map`; map over a list of all combinations"
             )
+
         items, item = _items_of(values)
         # A spec cannot have `count: 0`.
         with self.within(conditions=self.scope.conditions if items.over else ("false",)):
@@ -235,8 +253,10 @@ class Graph:
         name = self.scope.prefix + _unused(name, "-", self._is_taken)
         if not _context.call and (place := find_try(self._recording_frame)):
             self._calls_in_try.append(f"`{name}` in the `try` around {place}")
+
         node = Node(self, name, self.scope, items or self.scope.items, conditions=list(self.scope.conditions))
         node.sites = _context.call_sites(given)
+
         fields = dict(given)
         after = fields.pop("after", [])
         for entry in after if isinstance(after, (list, tuple)) else [after]:
@@ -246,17 +266,20 @@ class Graph:
                 node.after.append(upstream)
             else:
                 raise GraphError(f"`{name}` cannot run after `{entry}`, which the job has not called yet")
+
         if "if_" in fields:
             node.conditions.append(self.condition(fields.pop("if_"))._text)
         if isinstance(fields.get("files"), Mapping):
             fields["files"] = {path: _file(node, content) for path, content in fields["files"].items()}
         node.fields = to_templates(fields, node)
+
         if items:
             node.fields["count" if isinstance(items.over, int) else "for_each"] = items.over or 1
             node.read_template(str(items.over))
         if node.items:
             sources = self.named_in(_TASK_IN_TEMPLATE, str(node.items.over), node.scope)
             node.uses_run_dir |= any(source.uses_run_dir for source in sources)
+
         self.nodes[name] = node
         if self.scope.group:
             self.scope.group.members.append(node)
@@ -275,21 +298,24 @@ class Graph:
                 f"cannot call {self._calls_in_try[0]}: the job function returns before any task runs; use "
                 "`with berth.finally_():`, `with berth.on_failure():` or `allow_failure`"
             )
+
         for node in self.nodes.values():
             # A redundant dependency would count towards a trigger rule such as `one_success`.
             for source in self.named_in(_TASK_IN_CONDITION, " ".join(node.conditions), node.scope):
                 if source.items or source not in node.upstream():
                     node.depend_on(source)
+
         for node in self.nodes.values():
             if node.is_branch:
                 self._add_branch_conditions(node)
 
     def _add_branch_conditions(self, branch: Node) -> None:
-        choices = {n: n.upstream() for n in self.nodes.values() if branch in n.after}
+        choices = {node: node.upstream() for node in self.nodes.values() if branch in node.after}
         if not choices:
             raise GraphError(
                 f"`{branch.name}` has nothing to choose from; write `{branch.name}() >> [a(), b()]`"
             )
+
         # As in Airflow, a join is not skipped for also being directly downstream of the branch.
         enabled = {
             choice.name.removeprefix(branch.scope.prefix): [
@@ -297,6 +323,7 @@ class Graph:
             ]
             for choice in choices
         }
+
         key = Result(branch)._derive("branch", enabled)
         for choice in choices:
             choice.conditions.append(f"'{choice.name}' in tasks['{branch.name}'].values.{key}")
@@ -309,7 +336,11 @@ def with_item(
     """Returns the arguments for one item of a `map`."""
     names = list(signature_of(function).parameters)
     free = [name for name in names if name not in kwargs]
-    return ([], {**kwargs, free[0]: item}) if free and free[0] != names[0] else ([item], kwargs)
+
+    # The item goes to the first parameter that has no keyword argument.
+    if free and free[0] != names[0]:
+        return [], {**kwargs, free[0]: item}
+    return [item], kwargs
 
 
 def to_templates(value: Any, reader: Node | None = None) -> Any:
@@ -318,6 +349,7 @@ def to_templates(value: Any, reader: Node | None = None) -> Any:
         if reader and isinstance(value, Result):
             reader.read(value)
         value = value._template() if isinstance(value, Value) else value._reject()
+
     if isinstance(value, Mapping):
         return {key: to_templates(item, reader) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
@@ -335,19 +367,24 @@ def _file(reader: Node, content: object) -> object:
 
 
 def _items_of(values: Any) -> tuple[Items, Value]:
+    """Returns what a `map` iterates over, and the placeholder for one item."""
     if isinstance(values, Result) and values._items and len(values._path) == 1:
         # Each task of the array writes a list of one item, and the servers join those lists.
         path, values = values._path[0][1], Result(values._producer)
         values._path = (*path, ("wrap", None))
+
     if isinstance(values, Result):
         return Items(f"${{{values._reference('items')}}}"), Item(source=values)
     if isinstance(values, Variable) and values._item_kind:
         return Items(values._template()), Variable("task.value", values._item_kind)
+
     if isinstance(values, (Placeholder, str, bytes, Mapping, set, frozenset)):
         what = values._label if isinstance(values, Placeholder) else f"a {type(values).__name__}"
         raise GraphError(f"`map` requires a list, not {what}")
+
     if isinstance(values, range) and values == range(len(values)):
         return Items(len(values)), Variable("task.index", "integer")
+
     values = list(values)
     if not values:
         return Items(0), Variable("task.index", "text")
@@ -364,6 +401,7 @@ def _leave_group(group: Node, value: Any, items: Items | None) -> Any:
         value = value._collected(items) if items and isinstance(value, Result) else copy.copy(value)
         value._node = group
         return value
+
     if items:
         raise GraphError(f"the mapped group `{group.name}` can return only one result of its own tasks")
     if type(value) in (list, tuple):
@@ -372,7 +410,8 @@ def _leave_group(group: Node, value: Any, items: Items | None) -> Any:
 
 
 def _unused(base: str, separator: str, is_taken: Callable[[str], bool]) -> str:
-    name, number = base, 1
+    name = base
+    number = 1
     while is_taken(name):
         number += 1
         name = f"{base}{separator}{number}"

@@ -82,19 +82,25 @@ def captured(function: Any) -> dict[str, Any]:
 
 
 def _swap(function: object, originals: dict[FunctionType, CodeType]) -> None:
+    """Gives a function and its helpers their checked code, and records their own in `originals`."""
     if isinstance(function, functools.partial):
         function = function.func
     if isinstance(function, (MethodType, staticmethod, classmethod)):
         function = function.__func__
     if isinstance(function, GroupFunction):
         function = function.__wrapped__
+
     if type(function) is not FunctionType or function in originals:
         return
-    originals[function] = code = function.__code__
+    code = function.__code__
+    originals[function] = code
+
     file = Path(code.co_filename)
     if is_installed(file) or not file.is_file():
         return
     function.__code__ = _rewritten(code.co_filename, file.read_bytes()).get(code, code)
+
+    # It may call the globals that it names, what it captures, and the members of their modules and classes.
     names = {name for inner in _walk(code) for name in inner.co_names}
     values = [*map(function.__globals__.get, names), *(c.cell_contents for c in captured(function).values())]
     values += [vars(value).get(name) for value in values if type(value) is ModuleType for name in names]
@@ -118,6 +124,7 @@ def _rewritten(file: str, source: bytes) -> dict[CodeType, CodeType]:
         tree = ast.parse(source, file)
     except (SyntaxError, ValueError):
         return {}
+
     before = list(_walk(compile(tree, file, "exec", dont_inherit=True)))
     _Rewriter().visit(tree)
     after = list(_walk(compile(tree, file, "exec", dont_inherit=True)))
@@ -125,8 +132,10 @@ def _rewritten(file: str, source: bytes) -> dict[CodeType, CodeType]:
 
 
 def _through(function: str, operand: ast.expr, *constants: int) -> ast.expr:
+    """Wraps an expression in a call of one of this module's checks."""
     if isinstance(operand, (ast.Constant, ast.Starred)):
         return operand
+
     text = f"__import__('sys').modules[{__name__!r}].{function}({', '.join(map(str, constants))})"
     call = ast.parse(text, mode="eval").body
     assert isinstance(call, ast.Call)
@@ -146,18 +155,21 @@ class _Rewriter(ast.NodeVisitor):
         """Variables that hold a task or `None`, as in `if previous is not None: previous >> step`."""
 
     def visit_FunctionDef(self, node: ast.FunctionDef) -> None:
-        outer, self._optional = self._optional, set()
+        outer = self._optional
+        self._optional = set()
         for inner in ast.walk(node):
             if isinstance(inner, (ast.Assign, ast.AnnAssign)) and _is_none(inner.value):
                 targets = inner.targets if isinstance(inner, ast.Assign) else [inner.target]
                 self._optional.update(map(ast.unparse, targets))
         self._optional -= {inner.arg for inner in ast.walk(node.args) if isinstance(inner, ast.arg)}
+
         self.generic_visit(node)
         self._optional = outer
 
     def visit_Compare(self, node: ast.Compare) -> None:
         may_be_task = ast.unparse(node.left) in self._optional
         self.generic_visit(node)
+
         is_identity = any(isinstance(operator, (ast.Is, ast.IsNot)) for operator in node.ops)
         if is_identity and all(map(_is_none, node.comparators)):
             node.left = _through("nullable", node.left, may_be_task)

@@ -52,10 +52,12 @@ class FunctionJob(Job):
     ) -> None:
         if _context.recorder():
             raise GraphError("a job cannot be defined inside a job function; use `berth.group`")
+
         fields = to_templates(given)
         source_map = SourceMap(sites)
         _check_tables(fields, source_map, "")
         _check_tables(fields.get("defaults", {}), source_map, "", "defaults")
+
         self._default_exceptions = _replace_exceptions(fields.get("defaults", {}))
         self._python = _python_settings(fields, {})
         arguments = _declare_params(function, fields)
@@ -64,12 +66,15 @@ class FunctionJob(Job):
         super().__init__(name, **fields)
         self._source_map = source_map
 
-        own, running = _project.file_of(function.__globals__), _project.file_of(self._module)
+        own = _project.file_of(function.__globals__)
+        running = _project.file_of(self._module)
         # A test runner or a thread may define the job, and then no import would define it again.
         self._is_replayable = running is not None and (running == own or _is_user_module(running))
         self._file = running if self._is_replayable else own
         self._root = self._find_root().resolve()
         self._sources = Sources(self._root)
+
+        # A node replays the job function only to find its own task, and stops at that call.
         is_replay = _context.call is not None and _context.call.get("job") == name
         stop_at = os.environ["BERTH_TASK"] if is_replay else None
         self._graph = Graph(self._root, arguments, fields.get("defaults", {}), stop_at)
@@ -80,11 +85,16 @@ class FunctionJob(Job):
                 self._graph.finish()
         finally:
             del _context.recorders[get_ident()]
+
         if not _context.call:
             self.warnings += frozen_values(inspect.unwrap(function), self._root) + _never_none(function)
+
         nodes = self._graph.nodes.values()
         source_map.sites.update((node.name, node.sites) for node in nodes)
-        if any(node.call or "python" in node.fields or "${spec.dir}" in str(node.fields) for node in nodes):
+        needs_upload = any(
+            node.call or "python" in node.fields or "${spec.dir}" in str(node.fields) for node in nodes
+        )
+        if needs_upload:
             if not self._file and not self.upload:
                 raise GraphError(
                     f"`{name}` is not defined in a file; set `upload=` to the project's directory"
@@ -117,6 +127,7 @@ class FunctionJob(Job):
             entry["if"] = self._graph.expression(node.conditions)
         if node.members:
             entry["tasks"] = [self._entry(member) for member in node.members]
+
         if node.call:
             _check_tables(entry, self._source_map, node.name)
             if entry.get("serializer") not in (None, "pickle"):
@@ -134,11 +145,13 @@ class FunctionJob(Job):
     def _add_call(self, entry: dict[str, Any], node: Node, call: Call) -> None:
         if node.uses_run_dir:
             call.text("${run.dir}")
+
         _add_secrets(entry)
         secrets = _secrets_of(entry, self._document.get("defaults", {}))
         settings = {"secrets": secrets, "serializer": entry.pop("serializer", None)}
         # Nodes ignore the digest. It makes an edited function a different task for a retry.
         settings["code"] = self._sources.digest(call.function)
+
         self._add_program(entry, call.function, self._runtime_flags(entry))
         entry["files"] = {
             **entry.get("files", {}),
@@ -164,10 +177,14 @@ class FunctionJob(Job):
         return f"{module}.{kind.__qualname__}"
 
     def _call_file(self, call: Call, settings: Mapping[str, Any]) -> str:
-        function, message = call.function, {**call.message, **settings}
+        function = call.function
+        message = {**call.message, **settings}
+
+        # Nodes import a function that its module exports. To find any other, they replay the job function.
         module = getattr(sys.modules.get(function.__module__), "__dict__", {})
         exported: Any = module.get(function.__name__)
-        exported = exported.__wrapped__ if isinstance(exported, TaskFunction) else exported
+        if isinstance(exported, TaskFunction):
+            exported = exported.__wrapped__
         if exported is function and not message["captured"]:
             del message["captured"]
             message["function"] = function.__name__
@@ -178,10 +195,13 @@ class FunctionJob(Job):
             raise GraphError(
                 f"nodes cannot import `{function.__qualname__}`; define it or its job at the top of a module"
             )
+
         name, directories = _project.locate(module, self._root)
         if self._file and self._file.is_relative_to(self._root):
             directories = _project.search_path(self._file, self._root) + directories
-        path = [d.relative_to(self._root).as_posix() for d in dict.fromkeys(directories + call.directories)]
+        unique = dict.fromkeys(directories + call.directories)
+        path = [directory.relative_to(self._root).as_posix() for directory in unique]
+
         text = to_line({"module": name, "path": path, **message})
         if len(text) > _CALL_BYTES_MAX:
             raise GraphError(f"the arguments of `{function.__name__}` are too large; return them from a task")
@@ -192,8 +212,11 @@ class FunctionJob(Job):
         """Returns the fingerprints that differ between the tasks that one `def` made."""
         calls = (node.call for node in self._graph.nodes.values() if node.call)
         others = [other for other in calls if other.function.__qualname__ == call.function.__qualname__]
-        own = call.fingerprints
-        return {name: own[name] for name in own if any(o.fingerprints.get(name) != own[name] for o in others)}
+        return {
+            name: fingerprint
+            for name, fingerprint in call.fingerprints.items()
+            if any(other.fingerprints.get(name) != fingerprint for other in others)
+        }
 
     def _add_program(self, entry: dict[str, Any], function: Any, flags: list[str]) -> None:
         arguments = [function.__name__, *flags]
@@ -201,6 +224,7 @@ class FunctionJob(Job):
             file = Path(code.co_filename).resolve()
             shown = file.relative_to(self._root).as_posix() if file.is_relative_to(self._root) else file.name
             arguments.insert(0, f"{shown}:{code.co_firstlineno}")
+
         if executor := next((key for key in ("container", "exec") if key in entry), None):
             if _python_settings(entry, {}):
                 raise GraphError(
@@ -211,16 +235,19 @@ class FunctionJob(Job):
             command = [*interpreter, f"${{spec.dir}}/{_project.ENTRY_POINT}", *arguments]
             entry[executor] = {**entry[executor], "command": command}
             return
+
         python = _python_settings(entry, self._python)
         if "preload" not in python:
             python["preload"] = [*preload.leading_libraries(function.__module__), *preload.RUNTIME]
         elif modules := python.pop("preload"):
             python["preload"] = [*_as_list(modules), *preload.RUNTIME]
+
         if self._file and self._file.is_relative_to(self._root):
             manifest = _project.manifest(self._file, _project.find_project(self._file), self._root)
-            # These are the default.
+            # A task finds these two files by default.
             if manifest not in (None, "pyproject.toml", "requirements.txt"):
                 python.setdefault("dependencies", manifest)
+
         entry["python"] = {"script": _project.ENTRY_POINT, "args": arguments, **python}
 
 
@@ -232,18 +259,21 @@ def replayed_function(jobs: Sequence[Job], call: Mapping[str, Any], captured: Ma
             f"importing `{call['module']}` defined {len(graphs)} jobs named `{call['job']}`; "
             "define the job exactly once, outside `if __name__ == '__main__':`"
         )
+
     node = graphs[0].nodes.get(os.environ["BERTH_TASK"])
     if not node or not node.call or node.call.function.__qualname__ != call["function"]:
         raise GraphError(
             f"the job function did not call `{call['function']}` on this node as it did when it was applied; "
             "make it independent of the time and the host, or define the task at the top of the module"
         )
+
     for name, fingerprint in call["loop"].items():
         if node.call.fingerprints.get(name) != fingerprint:
             raise GraphError(
                 f"`{name}` has another value on this node than when the job was applied; "
                 "sort what the loop iterates over, or pass the value as an argument"
             )
+
     cells = dict(closure_cells(node.call.function))
     for name, value in captured.items():
         cells[name].cell_contents = value
@@ -265,9 +295,14 @@ def _python_settings(fields: dict[str, Any], inherited: Mapping[str, Any]) -> di
         own = {**own, "preload": _as_list(fields.pop("preload"))}
     if reserved := sorted(own.keys() & {"script", "module", "code", "args"}):
         raise GraphError(f"a function cannot set `python.{reserved[0]}`; use `berth.add_task`")
+
     lists = [inherited.get("requirements", []), own.get("requirements", []), fields.pop("requirements", [])]
     requirements = sorted({requirement for listed in lists for requirement in _as_list(listed)})
-    return {**inherited, **own, **({"requirements": requirements} if requirements else {})}
+
+    settings = {**inherited, **own}
+    if requirements:
+        settings["requirements"] = requirements
+    return settings
 
 
 def _check_tables(fields: Mapping[str, Any], source_map: SourceMap, task: str, *path: str) -> None:
@@ -305,6 +340,7 @@ def _secrets_of(entry: Mapping[str, Any], defaults: Mapping[str, Any]) -> list[s
         re.sub(r"^(connections.*)\.url$", r"\1.password", name)
         for name in _SECRET.findall(json.dumps(texts, default=str))
     }
+
     connections = entry.get("connections", defaults.get("connections", []))
     names = [connections] if isinstance(connections, str) else connections
     return sorted(found | {f"connections.{name}.password" for name in names})
@@ -312,7 +348,8 @@ def _secrets_of(entry: Mapping[str, Any], defaults: Mapping[str, Any]) -> list[s
 
 def _declare_params(function: Any, fields: dict[str, Any]) -> dict[str, Variable]:
     """Adds a function's arguments to the field `params`, and returns their placeholders."""
-    hints, placeholders = _parameter_types(function), {}
+    hints = _parameter_types(function)
+    placeholders: dict[str, Variable] = {}
     for name, param in signature_of(function).parameters.items():
         declared, placeholders[name] = _declare_param(param, hints.get(name) or _type_of(param.default))
         extra = fields.setdefault("params", {}).get(name, {})
@@ -355,22 +392,30 @@ def _type_of(default: object) -> Any:
 
 
 def _declare_param(param: inspect.Parameter, annotation: Any) -> tuple[dict[str, object], Variable]:
+    """Returns a parameter's entry in the field `params`, and its placeholder."""
+    # Reduce `T | None` to `T`. It is the default of None that makes a parameter optional.
     if type(None) in get_args(annotation) and len(get_args(annotation)) == 2:
         annotation = next(kind for kind in get_args(annotation) if kind is not type(None))
+
     if param.default is None:
         required = param.replace(default=param.empty)
         declared, variable = _declare_param(required, str if annotation is type(None) else annotation)
         return {**declared, "default": ""}, Variable(variable._name, f"{variable._kind}?")
+
     default = {} if param.default is param.empty else {"default": as_text(to_templates(param.default))}
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     name = f"params.{param.name}"
+
     if origin is list and arguments and (item := _ITEM_TYPES.get(get_origin(arguments[0]) or arguments[0])):
         return {"type": "list", **default}, Variable(name, "json", item)
     if origin is Literal and all(isinstance(option, str) for option in arguments):
         return {"type": "choice", "options": arguments, **default}, Variable(name, "text")
+
     # A TypedDict is a subclass of dict.
     if isinstance(kind := origin or annotation, type) and (kind is list or issubclass(kind, Mapping)):
         return {"type": "list" if kind is list else "json", **default}, Variable(name, "json")
+
     if annotation not in _PARAM_TYPES:
         raise GraphError(
             f"the parameter `{param.name}` must be annotated as str, int, float, bool, date, datetime, "

@@ -62,7 +62,8 @@ class SourceMap:
         """Returns where a task's field is set or inherited from, or else where the task is added."""
         while task not in self.sites:
             task = task.rpartition(".")[0]
-        own, job = self.sites[task], self.sites[""]
+        own = self.sites[task]
+        job = self.sites[""]
         first, *rest = keys or [""]
 
         candidates = [(own, [first, *rest]), (own, [f"{first}_", *rest])]

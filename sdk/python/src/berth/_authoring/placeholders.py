@@ -85,7 +85,8 @@ class Condition(Placeholder):
     """A CEL expression."""
 
     def __init__(self, text: str, label: str) -> None:
-        self._text, self._label = text, label
+        self._text = text
+        self._label = label
 
     @staticmethod
     def of(value: object) -> Condition:
@@ -108,7 +109,9 @@ class Handle(Placeholder):
     """A task or a group, for `>>`, `<<` and `after`. Once a group has returned it, `_node` is that group."""
 
     def __init__(self, node: Node) -> None:
-        self._node, self._producer, self._label = node, node, f"the result of `{node.name}`"
+        self._node = node
+        self._producer = node
+        self._label = f"the result of `{node.name}`"
 
     def __rshift__(self, other: Any) -> Any:
         link(self, other)
@@ -151,7 +154,8 @@ class Value(Placeholder):
 
     def _select(self, action: str, argument: object, label: str) -> Self:
         part = copy.copy(self)
-        part._path, part._label = (*self._path, (action, argument)), self._label + label
+        part._path = (*self._path, (action, argument))
+        part._label = self._label + label
         return part
 
     def __getitem__(self, key: object) -> Self:
@@ -171,7 +175,10 @@ class Variable(Value):
     """A spec variable. `kind` names its parser in `derived`, and `item_kind` that of a list's items."""
 
     def __init__(self, name: str, kind: str, item_kind: str | None = None) -> None:
-        self._name, self._kind, self._item_kind, self._label = name, kind, item_kind, f"`{name}`"
+        self._name = name
+        self._kind = kind
+        self._item_kind = item_kind
+        self._label = f"`{name}`"
 
     def _template(self) -> str:
         return self._reject() if self._path else f"${{{self._name}}}"
@@ -196,14 +203,16 @@ class Variable(Value):
     def _compare(self, operator: str, other: object) -> Condition:
         if isinstance(other, Result):
             return other._compare(_REFLECTED.get(operator, operator), self)
-        if self._kind.endswith("?") and (
-            other is None or operator not in ("eq", "ne") or self._kind == "bool?"
-        ):
-            if operator not in ("eq", "ne") or self._path or not (other is None or type(other) is bool):
+
+        is_optional = self._kind.endswith("?")
+        is_ordering = operator not in ("eq", "ne")
+        if is_optional and (other is None or is_ordering or self._kind == "bool?"):
+            if is_ordering or self._path or not (other is None or type(other) is bool):
                 raise GraphError(f"{self._label} may be None; compare it in a task, and use that result")
             # In a condition, an optional parameter is its text, which is empty for None.
             text = "" if other is None else json.dumps(other)
             return Condition(f"{self._name} {_OPERATORS[operator]} '{text}'", self._label)
+
         if isinstance(other, Variable):
             operand = other._expression()
         elif type(other) in (str, int, float, bool, date):
@@ -235,12 +244,16 @@ class Item(Value):
     """The current item of a `map` over the result `source`, or over `values`, a literal list."""
 
     def __init__(self, values: list[Any] | None = None, source: Result | None = None) -> None:
-        self._values, self._source, self._label = values, source, "the item"
+        self._values = values
+        self._source = source
+        self._label = "the item"
 
     def _template(self) -> str:
         if self._source is None:
             raise GraphError("a field cannot use an item of this list; return the list from a task")
-        return f"${{{self._source._select('each', self._path, '[...]')._reference('text')}[index]}}"
+
+        texts = self._source._select("each", self._path, "[...]")._reference("text")
+        return f"${{{texts}[index]}}"
 
     def __format__(self, format_spec: str) -> str:
         return self._reject() if format_spec else self._template()
@@ -248,6 +261,7 @@ class Item(Value):
     def _compare(self, operator: str, other: object) -> Condition:
         if self._source is None or self._path or operator not in ("eq", "ne") or type(other) is not str:
             return self._truth()
+
         self._source._derive("comparable")
         operand = json.dumps(to_line(other), ensure_ascii=False)
         return Condition(f"task.value {_OPERATORS[operator]} {operand}", self._label)
@@ -264,7 +278,8 @@ class Result(Value, Handle):
 
     def _collected(self, items: Items) -> Result:
         whole = copy.copy(self)
-        whole._items, whole._path = items, (("each", self._path),)
+        whole._items = items
+        whole._path = (("each", self._path),)
         return whole
 
     def _derive(self, use: str, operand: object = None) -> str:
@@ -299,7 +314,8 @@ class Step(Handle):
 class Output(Variable):
     def __init__(self, producer: Node, key: str) -> None:
         super().__init__(f"tasks.{producer.name}.outputs.{key}", "text", "text")
-        self._producer, self._key = producer, key
+        self._producer = producer
+        self._key = key
 
     def _expression(self) -> str:
         super()._expression()

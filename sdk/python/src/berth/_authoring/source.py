@@ -34,28 +34,42 @@ _SOURCES = {
 """Patterns for a name, or for a call with its arguments, after imports have been resolved."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _MUTATORS = ("add", "append", "extend", "insert", "setdefault", "update")
+_DEPTH_MAX = 8
+"""How many imports and constructors a name is followed through."""
 
 
 class _Scope:
     """A module, class or function, with the statements that bind each of its names."""
 
     def __init__(self, node: ast.AST, module: dict[str, Any], outer: _Scope | None = None) -> None:
-        self.node, self.module, self._outer = node, module, outer
+        self.node = node
+        self.module = module
+        self._outer = outer
         self.bindings: dict[str, list[ast.AST]] = {}
         self.imports: dict[str, str] = {}
         self._added: list[tuple[str, ast.Call]] = []
+
+        # Nested functions and classes have scopes of their own.
         pending = list(ast.iter_child_nodes(node))
         while pending:
-            self._bind(child := pending.pop())
-            pending += [] if isinstance(child, (*_DEFINITIONS, ast.Lambda)) else ast.iter_child_nodes(child)
+            child = pending.pop()
+            self._bind(child)
+            if not isinstance(child, (*_DEFINITIONS, ast.Lambda)):
+                pending += ast.iter_child_nodes(child)
+
+        # A call such as `dates.append(x)` makes `x` part of the value of `dates`.
         for name, call in self._added:
             self.bindings.get(name, []).extend([*call.args, *call.keywords])
 
     def _bind(self, node: ast.AST) -> None:
         if isinstance(node, ast.Import):
-            self.imports.update(
-                (a.asname, a.name) if a.asname else (a.name.split(".")[0],) * 2 for a in node.names
-            )
+            for alias in node.names:
+                if alias.asname:
+                    self.imports[alias.asname] = alias.name
+                else:
+                    # `import a.b` binds only `a`.
+                    package = alias.name.split(".")[0]
+                    self.imports[package] = package
         elif isinstance(node, ast.ImportFrom) and (self.module.get("__package__") or not node.level):
             base = resolve_name("." * node.level + (node.module or ""), self.module.get("__package__"))
             self.imports.update((alias.asname or alias.name, f"{base}.{alias.name}") for alias in node.names)
@@ -77,9 +91,12 @@ class _Scope:
 
 def frozen_values(function: Any, root: Path) -> list[str]:
     """Warns of the clocks, random values and environment variables that a job function reads or refers to."""
-    search, module = _Search(), function.__globals__
+    search = _Search()
+    module = function.__globals__
     if tree := _tree(module.get("__file__")):
-        scope, line = _Scope(tree, module), function.__code__.co_firstlineno
+        scope = _Scope(tree, module)
+        line = function.__code__.co_firstlineno
+
         # A breadth-first walk visits the functions around the job function first.
         for node in ast.walk(tree):
             if isinstance(node, _DEFINITIONS) and _first_line(node) <= line <= (node.end_lineno or 0):
@@ -87,6 +104,7 @@ def frozen_values(function: Any, root: Path) -> list[str]:
                     search.enter(node, scope)
                     break
                 scope = _Scope(node, module, scope)
+
     return [
         f"{file.relative_to(root) if file.is_relative_to(root) else file}:{line}: `{code}` is evaluated "
         f"once, when the job is applied, so every run gets the same value from {source}"
@@ -101,6 +119,7 @@ def _passed_values(parameter: ast.arg, scope: _Scope) -> Iterator[tuple[ast.AST,
         is_running = frame.f_globals is scope.module and frame.f_code.co_firstlineno == _first_line(function)
         if not is_running or not (caller := frame.f_back) or not (tree := _tree(caller.f_code.co_filename)):
             continue
+
         home = _Scope(tree, caller.f_globals)
         for node in ast.walk(tree):
             if not getattr(node, "lineno", 0) <= caller.f_lineno <= getattr(node, "end_lineno", 0):
@@ -115,6 +134,7 @@ def _arguments_for(parameter: ast.arg, signature: ast.arguments, call: ast.Call)
     positional = [one for one in signature.posonlyargs + signature.args if one.arg not in ("self", "cls")]
     if parameter is signature.vararg:
         return call.args[len(positional) :]
+
     values = call.args[positional.index(parameter) :][:1] if parameter in positional else []
     takes_all = parameter is signature.kwarg
     return values or [one.value for one in call.keywords if takes_all or one.arg in (parameter.arg, None)]
@@ -138,6 +158,7 @@ class _Search:
         if (node, is_called) in self._seen or isinstance(node, ast.Lambda):
             return
         self._seen.add((node, is_called))
+
         if isinstance(node, _DEFINITIONS):
             decorators = [self._visit_decorator(decorator, scope) for decorator in node.decorator_list]
             # The body of a task runs on a node. Any decorator but the known ones may make a task.
@@ -147,25 +168,29 @@ class _Search:
             if is_plain and (is_called or "berth.group" in decorators):
                 self.enter(node, scope)
             return
+
         if isinstance(node, ast.arg) and node in scope.bindings.get(node.arg, []):
             for value, home in _passed_values(node, scope):
                 self._visit(value, home)
+
         if isinstance(node, ast.keyword) and node.arg in ("default_factory", "factory"):
             factory = node.value
             self._visit(factory.body if isinstance(factory, ast.Lambda) else ast.Call(factory, [], []), scope)
+
         target = node.func if isinstance(node, ast.Call) else node
         if isinstance(target, (ast.Name, ast.Attribute)):
             name = _qualified(target, scope)
             arguments = f"({', '.join(map(ast.unparse, node.args))})" if isinstance(node, ast.Call) else ""
             for pattern, source in _SOURCES.items():
                 if re.fullmatch(pattern, name + arguments):
-                    self.found[Path(scope.module["__file__"]).resolve(), target.lineno, source] = ast.unparse(
-                        node
-                    )
+                    file = Path(scope.module["__file__"]).resolve()
+                    self.found[file, target.lineno, source] = ast.unparse(node)
+
             for definition, home in _definitions(ast.unparse(target).split("."), scope):
                 self._visit(definition, home, isinstance(node, ast.Call))
                 # Only this member of a module or an object is used.
                 self._seen.update((part, False) for part in ast.walk(target))
+
         for child in ast.iter_child_nodes(node):
             self._visit(child, scope)
 
@@ -178,30 +203,38 @@ def _qualified(node: ast.expr, scope: _Scope) -> str:
     """Returns a dotted name with its first part replaced by what that was imported as."""
     first, dot, rest = ast.unparse(node).partition(".")
     home = scope.find(first)
-    return (home.imports.get(first, f"<local>.{first}") if home else first) + dot + rest
+    if home:
+        first = home.imports.get(first, f"<local>.{first}")
+    return first + dot + rest
 
 
 def _definitions(path: list[str], scope: _Scope, depth: int = 0) -> Iterator[tuple[ast.AST, _Scope]]:
     """Yields the statements that bind a dotted name, through imports and classes of the project."""
-    if not (home := scope.find(path[0])) or depth > 8:
+    home = scope.find(path[0])
+    if not home or depth > _DEPTH_MAX:
         return
+
     if path[0] in home.imports:
         path = home.imports[path[0]].split(".") + path[1:]
+        # Continue in the module that has the longest prefix of the path as its name.
         for length in range(len(path) - 1, 0, -1):
             module = getattr(sys.modules.get(".".join(path[:length])), "__dict__", {})
             if tree := _tree(module.get("__file__")):
                 yield from _definitions(path[length:], _Scope(tree, module), depth + 1)
                 return
         return
+
     for node in home.bindings[path[0]]:
         if isinstance(node, ast.ClassDef) and path[1:]:
             members = _Scope(node, home.module, home)
             for member in members.bindings.get(path[1], []):
-                yield from [(member, members), *((base, home) for base in node.bases)]
+                yield member, members
+                yield from ((base, home) for base in node.bases)
         elif isinstance(node, ast.Call) and path[1:]:
             # This may be a member of an instance, whose constructor's arguments may set it.
             for found in _definitions([*ast.unparse(node.func).split("."), *path[1:]], home, depth + 1):
-                yield from [found, *((argument, home) for argument in [*node.args, *node.keywords])]
+                yield found
+                yield from ((argument, home) for argument in [*node.args, *node.keywords])
         elif not path[1:]:
             yield node, home
 
@@ -250,10 +283,12 @@ def _lines_in_try(code: CodeType) -> set[int]:
             statements = [*vars(node)["body"], *vars(node)["finalbody"]]
         elif isinstance(node, ast.With) and any("suppress(" in ast.unparse(item) for item in node.items):
             statements = node.body
+
         # A function that is merely defined there can be called from elsewhere.
         if isinstance(node, _DEFINITIONS):
             lines -= set(range(node.lineno, (node.end_lineno or 0) + 1))
-        lines.update(line for s in statements for line in range(s.lineno, (s.end_lineno or 0) + 1))
+        for statement in statements:
+            lines.update(range(statement.lineno, (statement.end_lineno or 0) + 1))
     return lines
 
 
@@ -264,11 +299,9 @@ def _first_line(node: Any) -> int:
 def _tree(file: str | None) -> ast.Module | None:
     """Parses a file of the user's."""
     path = Path(file or "")
-    return (
-        None
-        if path.suffix != ".py" or is_installed(path) or not path.is_file()
-        else _parse(path.read_bytes())
-    )
+    if path.suffix != ".py" or is_installed(path) or not path.is_file():
+        return None
+    return _parse(path.read_bytes())
 
 
 @functools.lru_cache(maxsize=64)

@@ -24,7 +24,8 @@ _TEST_KEYS = ("tests", "data_tests")
 
 class Checksums:
     def __init__(self, config: Any, manifest: Any) -> None:
-        self._config, self._manifest = config, manifest
+        self._config = config
+        self._manifest = manifest
         self._projects = {project.project_name: project for project in [config, *packages(config)]}
         operations = (node for node in manifest.nodes.values() if node.resource_type == "operation")
         self._run_hooks = {node.unique_id: node.raw_code for node in operations}

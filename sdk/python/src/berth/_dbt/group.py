@@ -85,9 +85,11 @@ def dbt(
     if not path.is_relative_to(graph.root) or not (path / "dbt_project.yml").is_file():
         raise GraphError(f"cannot find {Path(project, 'dbt_project.yml')} in the upload of {graph.root}")
     directory = path.relative_to(graph.root).as_posix()
+
     selection = {"select": select, "exclude": exclude, "selector": selector, "target": target}
     given = {**selection, "vars": vars, "full_refresh": full_refresh}
     options = {key: value for key, value in given.items() if value is not None and value is not False}
+
     shared: dict[str, Any] = dict(fields)
     if "memory" not in graph.defaults.get("resources", {}):
         shared["resources"] = {"memory": _MEMORY, **shared.get("resources", {})}
@@ -101,6 +103,7 @@ def dbt(
             raise GraphError(
                 f"`{key}` decides which tasks the job has; pass a constant string, or set `single_task=True`"
             )
+
     tasks = _read_project(path, options, shared, graph)
     if not tasks:
         raise GraphError(f"dbt selects nothing to build in {path}; check the selection with `dbt list`")
@@ -116,9 +119,8 @@ def dbt(
         calls: dict[str, object] = {}
         for key, planned in tasks.items():
             after = [calls[upstream] for upstream in planned.after]
-            function = task(_task_name(planned.name, graph.scope.prefix), after=after, **shared)(
-                runner.dbt_build
-            )
+            task_name = _task_name(planned.name, graph.scope.prefix)
+            function = task(task_name, after=after, **shared)(runner.dbt_build)
             calls[key] = function(directory, options, key, graph_digest, planned.checksum, parsed)
 
     return group(name, **group_fields)(add_tasks)()
@@ -144,6 +146,7 @@ def _task_name(name: str, prefix: str) -> str:
     limit = min(_NAME_MAX, _FULL_NAME_MAX - len(prefix)) - len("-99")
     if 0 < len(valid) <= limit:
         return valid
+
     suffix = f"-{digest(name)[:6]}"
     return (valid[: max(0, limit - len(suffix))] + suffix).lstrip("-")
 
@@ -175,6 +178,7 @@ def _read_project(
         encoded = json.dumps(_stand_in(options, graph), default=str)
         sdk = str(Path(__file__).parents[2])
         command = [sys.executable, "-c", _WRITE_PLAN, sdk, str(path), encoded, str(reply)]
+
         environment = _environment(fields, graph)
         process = subprocess.run(command, env=environment, capture_output=True, text=True)
         if process.returncode:
@@ -210,6 +214,7 @@ def _environment(fields: Mapping[str, Any], graph: Graph) -> dict[str, str]:
         connections = {name: f"{_env_name(name)}_" for name in _names(connections)}
     credentials = [prefix + field for prefix in connections.values() for field in _CONNECTION_FIELDS]
     credentials += map(secret_variable, _names(fields.get("secrets", [])))
+
     declared = _stand_in({**graph.defaults.get("env", {}), **fields.get("env", {})}, graph)
     return {
         # The nodes do not have this machine's dbt settings.

@@ -72,6 +72,8 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
 
     built = {key for key in selected if nodes[key].resource_type in _BUILT}
     tasks = {key: Task(_name(key), [key]) for key in built}
+
+    # A test joins the task of the input that follows all its other inputs, or else gets a separate task.
     tested: dict[str, set[str]] = {}
     for test in sorted(key for key in selected if nodes[key].resource_type in _TESTS):
         inputs = parents[test]
@@ -83,6 +85,8 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
             name = "-".join(["test", *sorted(map(_name, inputs))])
             tasks.setdefault(key, Task(name, [])).nodes.append(test)
             tested[key] = inputs
+
+    # An ephemeral model builds nothing, so it needs a task only for its tests.
     for key in built:
         if is_ephemeral(nodes[key]) and tasks[key].nodes == [key]:
             del tasks[key]
@@ -90,9 +94,11 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
     # For each node, these are the tasks that its readers wait for.
     awaited: dict[str, set[str]] = {}
     for key in ancestors:
-        awaited[key] = (
-            {key} if key in tasks else {task for parent in parents[key] for task in awaited[parent]}
-        )
+        if key in tasks:
+            awaited[key] = {key}
+        else:
+            awaited[key] = {task for parent in parents[key] for task in awaited[parent]}
+
     barriers = {test: mask(inputs) for test, inputs in tested.items() if inputs}
     for key, task in tasks.items():
         after = {task for parent in tested.get(key, parents.get(key, ())) for task in awaited[parent]}
@@ -104,6 +110,7 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
             if not any(follows(upstream, barrier) for upstream in after)
         ]
         task.after = sorted([*after, *blocking])
+
     order = TopologicalSorter({key: tasks[key].after for key in sorted(tasks)}).static_order()
     return {key: tasks[key] for key in order}
 
@@ -133,10 +140,12 @@ class _Project:
         self._flags += ["--no-write-json", "--no-use-colors", *_flags(options, ["target"])]
         self._flags += ["--vars", json.dumps(options.get("vars", {}), default=str, ensure_ascii=False)]
         self._build_flags = ["--full-refresh"] if options.get("full_refresh") else []
+
         self._events: set[str] = set()
         # Settings such as `partitions` are often computed from the date, and must agree with the model's SQL.
         self._dates = [time.gmtime()[:3], time.localtime()[:3]]
         self.selection = _flags(options, ["select", "exclude", "selector"])
+
         self._manifest: Any = None
         self._tasks: dict[str, Task] | None = None
         if not parsed or not self._restore(parsed):
@@ -176,6 +185,7 @@ class _Project:
         """Says which secret the manifest may reveal. No later check can see through its compression."""
         read = "\0".join(strings(variables(self._config, self._manifest)))
         visible = "\0".join(strings(settings(self._config)))
+
         for text, name in secrets.items():
             if text in read:
                 return f"the project reads `{name}` through `vars` or `env_var`"
@@ -213,7 +223,8 @@ class _Project:
 
     def describe(self) -> dict[str, Any]:
         """Returns the tasks with their checksums, and the files of the installed packages."""
-        config, tasks = self._config, self.plan()
+        config = self._config
+        tasks = self.plan()
         checksums = Checksums(config, self._manifest)
         for task in tasks.values():
             task.checksum = digest([checksums.of(self.nodes[node]) for node in task.nodes])
@@ -239,6 +250,7 @@ class _Project:
         lines = self._invoke("list", *self.selection, *output).result
         if self._events & {"NoNodesForSelectionCriteria", "SelectorReportInvalidSelector"}:
             print(f"warning: a part of `{' '.join(self.selection)}` matches no dbt node", file=sys.stderr)
+
         listed = {json.loads(line)["unique_id"] for line in lines} & self.nodes.keys()
         # Unlike `dbt list`, `dbt build` ignores empty files.
         return plan(self.nodes, {key for key in listed if not getattr(self.nodes[key], "empty", False)})
@@ -254,6 +266,7 @@ class _Project:
             # In PostgreSQL, one of two concurrent `CREATE SCHEMA IF NOT EXISTS` statements fails.
             print("Starting dbt again, because another task may have created the schema at the same time.")
             outcome = self._invoke(*arguments)
+
         results = outcome.result.results
         if not outcome.success:
             failed = (one for one in results if one.status not in ("success", "pass", "warn", "skipped"))
@@ -352,6 +365,7 @@ def dbt_build(
             nodes = [project.nodes[node] for node in tasks[key].nodes]
             selection = ["--indirect-selection", "empty", "--select", *map(_selector, nodes)]
             expected = {node.unique_id for node in nodes if not is_ephemeral(node)}
+
         if database := project.duckdb_file():
             if key and database.is_relative_to(upload):
                 raise DbtError(
@@ -359,6 +373,7 @@ def dbt_build(
                     "project; set the profile's `path` to a file on a volume or in `${run.dir}`"
                 )
             _lock(database)
+
         finished = project.build(selection)
         if not finished or expected - finished:
             raise DbtError(f"dbt has not run {', '.join(sorted(expected - finished)) or 'any node'}")

@@ -29,7 +29,8 @@ def _warm_up() -> None:
         contract.json_schema()
 
     # mashumaro compiles a class's converters on their first call, even if that call fails.
-    nodes, resources = import_module("dbt.contracts.graph.nodes"), import_module("dbt.artifacts.resources")
+    nodes = import_module("dbt.contracts.graph.nodes")
+    resources = import_module("dbt.artifacts.resources")
     converted = [nodes.ModelNode, nodes.SeedNode, nodes.GenericTestNode]
     converted += [resources.ModelConfig, resources.SeedConfig, resources.TestConfig]
     for contract in [*validated, *converted]:

@@ -31,6 +31,10 @@ _FINISHED = "finished"
 """The file's name after that. It shows the agent that an image's entrypoint has run this module."""
 _SLOW_IMPORT_SECONDS = 0.3
 """The CPU time from which an import is worth preloading."""
+_INLINE_BYTES_MIN = 256
+_INLINE_BYTES_MAX = 16 << 10
+_ARRAY_INLINE_BYTES_MAX = 16 << 20
+"""Inline results are part of the servers' state, so the tasks of an array share this much."""
 _STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 _LOG_FORMAT = "%(levelname)s %(filename)s:%(lineno)d %(message)s"
 
@@ -42,13 +46,16 @@ def retry_flag(key: str, class_name: str) -> str:
 
 def main(root: str) -> None:
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
+
     # The arguments would confuse the function's own argument parser.
     flags = sys.argv[1:]
     del sys.argv[1:]
+
     # A container may start in a directory of its image.
     os.chdir(root)
     task_dir = os.path.dirname(os.environ["BERTH_OUTPUT"])
     open(f"{task_dir}/{_UNFINISHED}", "wb").close()
+
     _raise_on_stop()
     try:
         _run(root, task_dir, flags)
@@ -85,13 +92,18 @@ def _run(root: str, task_dir: str, flags: list[str]) -> None:
     files = Files(call["directory"], call)
     output_path = os.environ["BERTH_OUTPUT"]
     process = os.getpid()
+
     _extend_search_path(root, call["path"])
     _context.defined_jobs = []
-    known, started = set(sys.modules), time.process_time()
+    known = set(sys.modules)
+    started = time.process_time()
     __import__(call["module"])
-    import_seconds, imported_at = time.process_time() - started, time.monotonic()
+    import_seconds = time.process_time() - started
+    imported_at = time.monotonic()
     imported = sys.modules.keys() - known
-    jobs, _context.defined_jobs = _context.defined_jobs, None
+    jobs = _context.defined_jobs
+    _context.defined_jobs = None
+
     if "job" in call:
         from .._authoring.job import replayed_function
 
@@ -101,6 +113,7 @@ def _run(root: str, task_dir: str, flags: list[str]) -> None:
 
         function = getattr(sys.modules[call["module"]], call["function"])
         function = function.__wrapped__ if isinstance(function, TaskFunction) else function
+
     _LoggingSetup().start()
     try:
         result = function(*files.decode(call["args"]), **files.decode(call["kwargs"]))
@@ -115,27 +128,39 @@ def _run(root: str, task_dir: str, flags: list[str]) -> None:
             raise CodecError("the function called `sys.exit` instead of returning a result") from None
         # Command-line libraries exit like this when they have succeeded.
         result = None
+
     if os.getpid() != process:
         # A child that the function has forked has no result of its own.
         return
+
     is_import_slow = import_seconds > max(_SLOW_IMPORT_SECONDS, time.monotonic() - imported_at)
     if is_import_slow and PRELOAD_FLAG not in flags:
         _suggest_preload(imported, import_seconds)
-    # Inline results are part of the servers' state, so the tasks of an array share 16 MiB.
-    inline_max = max(256, min(16 << 10, (16 << 20) // int(os.environ["BERTH_TASK_COUNT"])))
+
+    lines = _result_lines(result, call, files)
+    with open(output_path, "ab") as output:
+        output.write("".join(f"\n{line}" for line in [*lines, ""]).encode())
+    os.rename(f"{task_dir}/{_UNFINISHED}", f"{task_dir}/{_FINISHED}")
+
+
+def _result_lines(result: Any, call: dict[str, Any], files: Files) -> list[str]:
+    """Returns the output lines for a result, for its preview, and for the values that derive from it."""
+    task_count = int(os.environ["BERTH_TASK_COUNT"])
+    inline_max = max(_INLINE_BYTES_MIN, min(_INLINE_BYTES_MAX, _ARRAY_INLINE_BYTES_MAX // task_count))
     lines = [RESULT + files.store(result, inline_max)]
+
     # A small frame or array is inline, but as Base64.
     if lines[0].startswith(f"{RESULT}<") or '{"$bytes":' in lines[0]:
         from .preview import preview_lines
 
-        lines += preview_lines(result, int(os.environ["BERTH_TASK_COUNT"]))
+        lines += preview_lines(result, task_count)
+
     if "derived" in call:
         from .derived import output_lines
 
         lines += output_lines(result, files.decode(call["derived"]), files)
-    with open(output_path, "ab") as output:
-        output.write("".join(f"\n{line}" for line in [*lines, ""]).encode())
-    os.rename(f"{task_dir}/{_UNFINISHED}", f"{task_dir}/{_FINISHED}")
+
+    return lines
 
 
 def _extend_search_path(root: str, paths: list[str]) -> None:
@@ -199,7 +224,9 @@ class Files(Decoder):
     def __init__(self, directory: str, call: dict[str, Any]) -> None:
         # Only the job's own tasks can have written these files.
         super().__init__(allow_pickle=True)
-        self._directory, self._call, self._written = directory, call, 0
+        self._directory = directory
+        self._call = call
+        self._written = 0
 
     def join(self, tag: str, payload: Any) -> Any:
         if tag == "results":
@@ -225,7 +252,8 @@ class Files(Decoder):
             if line.startswith(FILE_PREFIX):
                 from .._values import archive
 
-                values.append(archive.read(f"{self._directory}/{name}/{line[len(FILE_PREFIX) :]}", True))
+                path = f"{self._directory}/{name}/{line.removeprefix(FILE_PREFIX)}"
+                values.append(archive.read(path, allow_pickle=True))
             else:
                 values.append(Decoder(allow_pickle=True).decode(from_line(line)))
         return values
@@ -241,8 +269,10 @@ class Files(Decoder):
         else:
             encoder = Encoder(allow_pickle)
             line = to_line(encoder.encode(value))
+
         if len(line.encode()) <= inline_max and not encoder.attachments:
             return f"={line}"
+
         from .._values import archive
 
         name, path = self.new_file()

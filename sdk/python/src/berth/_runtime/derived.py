@@ -31,13 +31,16 @@ _PARSERS: dict[str, Any] = {
 
 def parse(kind: str, text: str) -> Any:
     """A kind that ends with `?` is optional, and then empty text is `None`."""
-    return None if kind.endswith("?") and not text else _PARSERS[kind.rstrip("?")](text)
+    if kind.endswith("?") and not text:
+        return None
+    return _PARSERS[kind.rstrip("?")](text)
 
 
 def select(value: Any, path: list[Any], label: str, is_optional: bool = False) -> Any:
     """Applies the indexing, attribute access and unpacking that the job function applied to a placeholder."""
     if value is None and is_optional:
         return None
+
     try:
         for action, argument in path:
             if action == "each":
@@ -45,7 +48,8 @@ def select(value: Any, path: list[Any], label: str, is_optional: bool = False) -
             elif action == "wrap":
                 value = [value]
             elif action == "unpack":
-                if len(value := list(value)) != argument:
+                value = list(value)
+                if len(value) != argument:
                     raise TypeError(f"expected {argument} values, got {len(value)}")
             else:
                 value = getattr(value, argument) if action == "attribute" else value[argument]
@@ -59,26 +63,34 @@ def output_lines(result: Any, uses: dict[str, Any], files: Files) -> list[str]:
     for key, (use, path, label, operand) in uses.items():
         value = select(result, path, label)
         try:
-            lines += [key + suffix for suffix in _suffixes(use, value, operand, files) or ["="]]
+            # `key=` on its own is an empty list.
+            suffixes = _suffixes(use, value, operand, files) or ["="]
+            lines += [key + suffix for suffix in suffixes]
         except (TypeError, ValueError) as error:
             raise CodecError(f"cannot use {label}: {error}") from None
     return lines
 
 
 def _suffixes(use: str, value: Any, operand: Any, files: Files) -> list[str]:
+    """Returns what follows the key on each line of an output: `=VALUE`, or `<NAME` for a file."""
     if use == "items":
         if not isinstance(value, (list, tuple, range)) and getattr(value, "ndim", None) != 1:
             raise TypeError(f"`map` requires a list, not {type(value).__name__}")
         stored = [files.store(item, _ITEM_BYTES_MAX) for item in value]
         # The servers reject a lone JSON list, which usually means that all items are on one line.
-        return [f'={{"$list":{stored[0][1:]}}}'] if len(stored) == 1 and stored[0][1] == "[" else stored
+        if len(stored) == 1 and stored[0][1] == "[":
+            return [f'={{"$list":{stored[0][1:]}}}']
+        return stored
+
     if use == "comparable":
         # The servers compare encoded items, and a subclass such as `numpy.str_` has another encoding.
         if any(isinstance(item, str) and type(item) is not str for item in value):
             raise TypeError("a condition cannot compare a subclass of `str`; return plain strings")
         return ["=true"]
+
     if use == "text":
         return [f"={_text(item)}" for item in (value if isinstance(value, (list, tuple)) else [value])]
+
     if use == "file":
         from .._values.frames import to_file
 
@@ -86,12 +98,18 @@ def _suffixes(use: str, value: Any, operand: Any, files: Files) -> list[str]:
         with open(path, "wb") as file:
             file.write(to_file(value))
         return [f"<{name}"]
+
     if use == "branch":
-        names = [] if value is None else [value] if isinstance(value, str) else list(value)
+        if value is None:
+            return []
+        names = [value] if isinstance(value, str) else list(value)
         if unknown := [name for name in names if name not in operand]:
             raise ValueError(f"{unknown[0]!r} is not directly downstream; return some of {list(operand)}")
         return sorted({f"={task}" for name in names for task in operand[name]})
-    return ["=true" if (value if use == "truth" else getattr(operator, use)(value, operand)) else "=false"]
+
+    # The remaining uses are tests: of the value's truth, or with a function of `operator` such as `gt`.
+    holds = value if use == "truth" else getattr(operator, use)(value, operand)
+    return ["=true" if holds else "=false"]
 
 
 def _text(value: Any) -> str:

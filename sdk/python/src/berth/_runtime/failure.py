@@ -36,12 +36,14 @@ def report(error: BaseException, root: str) -> int:
         print(f"skipped: {error}" if error.args else "skipped", file=sys.stderr)
         _set_note(str(error))
         return SKIP_EXIT_CODE
+
     if isinstance(error, (CodecError, SystemExit)):
         context = "cannot pass a value between tasks: " if isinstance(error, CodecError) else ""
         message = f"{context}{error}"
         print(f"ERROR {message}", file=sys.stderr)
         _set_note(message)
         return 1
+
     print_traceback(error, root)
     if isinstance(error, Stopped):
         # End as the signal would have, without waiting for the function's threads.
@@ -49,6 +51,7 @@ def report(error: BaseException, root: str) -> int:
         sys.stdout.flush()
         signal.signal(error.signal_number, signal.SIG_DFL)
         signal.raise_signal(error.signal_number)
+
     # Unlike `str`, this survives a `__str__` that raises.
     _set_note(str(TracebackException(type(error), error, None)), type(error).__name__)
     if hint := _explain_variable(error, root) or _explain_missing(error, root):
@@ -75,6 +78,7 @@ def _explain_variable(error: BaseException, root: str) -> str | None:
 
     if not (variable := _VARIABLE.search("\n".join(texts))):
         return None
+
     function = (_context.call or {}).get("function", "task").rpartition(".")[2]
     return (
         f"`{variable[0]}` is replaced in a task's arguments, but not in its code. Add a parameter to "
@@ -87,6 +91,7 @@ def _set_note(text: str, kind: str = "") -> None:
     if len(text) > _NOTE_CHARS_MAX:
         # The node masks each line of a secret, and would not recognize a part of one.
         text = text[:_NOTE_CHARS_MAX].rpartition("\n")[0] + " ... (see the log)"
+
     note = ": ".join(filter(None, (kind, text.strip())))
     datagram = json.dumps({"note": note}, ensure_ascii=False).encode(errors="replace")
     # The log has the same text, so a failure here must not replace the task's own.
@@ -113,13 +118,16 @@ def _explain_missing_file(error: FileNotFoundError, root: str) -> str | None:
     # Libraries such as pyarrow and Polars name the file only in their message.
     if not error.filename:
         return f"The file probably {_NOT_UPLOADED}"
+
     name = os.fsdecode(error.filename)
     for frame, _ in walk_tb(error.__traceback__):
         is_spawn = frame.f_globals.get("__name__") == "subprocess" and "cwd" in frame.f_locals
         if is_spawn and os.sep not in name and frame.f_locals["cwd"] != error.filename:
             return f"The program `{name}` is not in PATH. Install it on the node, or as a dependency."
+
     if not os.path.abspath(name).startswith(root + os.sep):
         return None
+
     path = os.path.relpath(name, root)
     for directory in (_context.call or {}).get("path", []):
         if directory != "." and os.path.exists(os.path.join(root, directory, path)):

@@ -21,7 +21,11 @@ def is_in_local_package(name: str, root: Path) -> bool:
 def explain_local(error: ModuleNotFoundError, root: Path, outside: Sequence[Path] = ()) -> str | None:
     """Gives the remedy if the module is elsewhere in the project, or in one of the directories `outside`."""
     frames = [frame for frame in extract_tb(error.__traceback__) if "importlib" not in frame.filename]
-    if not error.name or not frames or not _is_local(importer := Path(frames[-1].filename), root):
+    if not error.name or not frames:
+        return None
+
+    importer = Path(frames[-1].filename)
+    if not _is_local(importer, root):
         return None
 
     # The error names only the first part of a dotted name that is missing.

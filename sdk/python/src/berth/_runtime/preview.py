@@ -31,6 +31,7 @@ def preview_lines(value: Any, task_count: int) -> list[str]:
     bytes_max = min(_BYTES_MAX, _ARRAY_BYTES_MAX // task_count)
     if bytes_max < _BYTES_MIN:
         return []
+
     try:
         head = {"type": type(value).__name__, "shape": _shape(value)}
         lines = (to_line({**head, **_content(value, *size)}) for size in _SIZES)
@@ -57,22 +58,30 @@ def _content(value: Any, height: int, width: int) -> dict[str, Any]:
         names, types, cells = zip(*columns)
         rows = [list(map(_cell, row)) for row in zip(*cells)]
         return {"columns": list(map(_cell, names)), "types": [_cell(str(t)) for t in types], "rows": rows}
+
     if _package(value) == "numpy" and _shape(value):
-        value = value[(slice(height + 1),) * min(value.ndim, 3) + (slice(1),) * (value.ndim - 3)].tolist()
-    return {"text": _Repr(height, 100 * height if isinstance(value, str) else _CELL_CHARS_MAX).repr(value)}
+        # Convert only the corner that is shown. The extra item makes `reprlib` add an ellipsis.
+        corner = (slice(height + 1),) * min(value.ndim, 3) + (slice(1),) * (value.ndim - 3)
+        value = value[corner].tolist()
+
+    chars_max = 100 * height if isinstance(value, str) else _CELL_CHARS_MAX
+    return {"text": _Repr(height, chars_max).repr(value)}
 
 
 def _columns(value: Any, height: int, width: int) -> list[tuple[Any, Any, list[Any]]]:
     """Returns the name, type and first cells of a table's first columns."""
-    package, kind = _package(value), type(value).__name__
+    package = _package(value)
+    kind = type(value).__name__
     if package == "pyarrow" and kind in ("Table", "RecordBatch"):
         pairs = islice(zip(value.schema.names, value.slice(0, height).columns), width)
         return [(name, column.type, column.to_pylist()) for name, column in pairs]
+
     if package not in ("pandas", "polars") or kind not in ("DataFrame", "Series"):
         return []
     head = value.head(height).to_frame() if kind == "Series" else value.head(height)
     if package == "polars":
         return [(column.name, column.dtype, column.to_list()) for column in head.get_columns()[:width]]
+
     columns = [(name, column.dtype, column.tolist()) for name, column in islice(head.items(), width)]
     if type(head.index).__name__ != "RangeIndex" or head.index.name:
         columns.insert(0, (head.index.name or "index", "index", head.index.tolist()))
@@ -94,19 +103,17 @@ class _Repr(reprlib.Repr):
         self.maxstring = chars
 
     def repr_bytes(self, value: bytes, level: int) -> str:
-        return repr(value[: self.maxstring]) + "..." * (len(value) > self.maxstring)
+        ellipsis = "..." if len(value) > self.maxstring else ""
+        return repr(value[: self.maxstring]) + ellipsis
 
     def repr_instance(self, value: Any, level: int) -> str:
         kind = type(value)
         if shape := _shape(value):
             return f"<{kind.__name__} of {' x '.join(map(str, shape))}>"
-        is_scalar = (
-            kind.__name__ in ("Timestamp", "Timedelta", "NAType", "NaTType") and _package(value) == "pandas"
-        )
-        if (
-            is_scalar
-            or kind in (bool, float, complex, type(None))
-            or _package(value) in (*_SCALAR_PACKAGES, "numpy")
-        ):
+
+        package = _package(value)
+        if package == "pandas" and kind.__name__ in ("Timestamp", "Timedelta", "NAType", "NaTType"):
+            return str(value)
+        if kind in (bool, float, complex, type(None)) or package in (*_SCALAR_PACKAGES, "numpy"):
             return str(value)
         return f"<{kind.__name__}>"

@@ -48,6 +48,7 @@ def _secret_fields(value: Any, name: str) -> list[str]:
 
 
 def _escaped_forms(line: str) -> list[str]:
+    """Returns a line as JSON, URLs, shells, CSV and Python's `repr` would write it."""
     in_json = json.dumps(line, ensure_ascii=False)[1:-1]
     forms = [line, in_json, json.dumps(line)[1:-1], quote(line, safe=""), quote(line), quote_plus(line)]
     forms += [_add_backslashes(line, '"$\\`'), _add_backslashes(line, " !\"$&'()*,;<>?[\\]^`{|}")]
@@ -103,8 +104,10 @@ class CheckingEncoder(Encoder):
 @functools.cache
 def _issued_tokens() -> list[str]:
     """Returns the tokens that the task's SDKs have obtained (ADR 142). It must obtain no more."""
-    if not (url := urlsplit(os.environ.get("BERTH_ISSUED_TOKENS_URL", ""))).netloc:
+    url = urlsplit(os.environ.get("BERTH_ISSUED_TOKENS_URL", ""))
+    if not url.netloc:
         return []
+
     from http.client import HTTPConnection
 
     server = HTTPConnection(url.netloc, timeout=60)

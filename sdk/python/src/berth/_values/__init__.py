@@ -55,7 +55,8 @@ class Encoder:
 
 class Decoder:
     def __init__(self, allow_pickle: bool = False, archive: Any = None) -> None:
-        self.allow_pickle, self.archive = allow_pickle, archive
+        self.allow_pickle = allow_pickle
+        self.archive = archive
 
     def decode(self, tree: Any) -> Any:
         if type(tree) is list:
@@ -74,8 +75,12 @@ class Decoder:
 
 # `json` imports `re`, which takes as long as starting the interpreter, so call its C functions directly.
 class _ScannerSettings:
-    strict, object_hook, object_pairs_hook = True, None, None
-    parse_int, parse_float, parse_constant = int, float, float
+    strict = True
+    object_hook = None
+    object_pairs_hook = None
+    parse_int = int
+    parse_float = float
+    parse_constant = float
 
 
 _c: Any = _json

@@ -28,6 +28,7 @@ def to_file(value: Any) -> bytes:
     if hasattr(value, "to_parquet") and value.index.names == [None] and value.index.dtype.kind in "iu":
         # After filtering or sorting, pandas would store the row numbers as a column.
         value = value.reset_index(drop=True)
+
     if hasattr(value, "to_parquet"):
         return _written(lambda file: value.to_parquet(file, **_compression(None)))
     if hasattr(value, "write_parquet"):
@@ -48,7 +49,8 @@ def _library(name: str) -> Any:
 
 
 def _written(write: Callable[[BytesIO], object]) -> bytes:
-    write(buffer := BytesIO())
+    buffer = BytesIO()
+    write(buffer)
     return buffer.getvalue()
 
 
@@ -57,6 +59,7 @@ def _split_numpy(np: Any, value: Any) -> tuple[str, list[Any]] | None:
         return "numpy.number", [value.dtype.str, value.item()]
     if type(value) is not np.ndarray and not isinstance(value, np.generic):
         return None
+
     if value.dtype == object:
         return "numpy.objects", [list(value.flat), list(value.shape)]
     content = _written(lambda file: np.save(file, value, allow_pickle=False))
@@ -78,6 +81,7 @@ def _split_pandas(pd: Any, value: Any) -> tuple[str, list[Any]] | None:
         return "pandas.frame", [columns, value.index, value.columns, value.attrs]
     if kind is pd.Series:
         return "pandas.series", [_split_columns(pd, [value]), value.index, value.name, value.attrs]
+
     if kind is pd.RangeIndex:
         return "pandas.range", [value.start, value.stop, value.step, value.name]
     if kind is pd.MultiIndex:
@@ -87,10 +91,12 @@ def _split_pandas(pd: Any, value: Any) -> tuple[str, list[Any]] | None:
         if freq and value.freq != freq:
             raise CodecError(f"the index has the custom frequency {value.freq}; set its `freq` to None")
         return "pandas.index", [pd.Series(value, dtype=value.dtype), freq]
+
     if kind is pd.Categorical:
         return "pandas.categorical", [value.codes, value.categories, value.ordered]
     if isinstance(value, pd.api.extensions.ExtensionArray):
         return "pandas.array", [pd.Series(value)]
+
     if value is pd.NA or value is pd.NaT:
         return "pandas.missing", [value is pd.NaT]
     if kind is pd.Timestamp:
@@ -108,7 +114,8 @@ def _split_pandas(pd: Any, value: Any) -> tuple[str, list[Any]] | None:
 def _split_columns(pd: Any, columns: list[Any]) -> list[Any]:
     """Returns a Parquet file and, for each column, either its values or how to restore it from that file."""
     arrow = _library("pyarrow")
-    stored, entries = {}, []
+    stored: dict[str, Any] = {}
+    entries: list[Any] = []
     for number, column in enumerate(columns):
         if isinstance(column.dtype, pd.CategoricalDtype):
             entries.append(column.array)
@@ -117,9 +124,11 @@ def _split_columns(pd: Any, columns: list[Any]) -> list[Any]:
         else:
             stored[str(number)] = column.reset_index(drop=True)
             entries.append(_restoration(pd, column.dtype))
+
     frame = pd.DataFrame(stored, copy=False)
     frame.attrs = {}
     try:
+        # Read one row back, to detect a type that would not survive.
         sample = _join_columns(frame.head(1).to_parquet(index=False), entries)
         for column, restored in zip(columns, sample):
             if restored.dtype != column.dtype:
@@ -141,7 +150,10 @@ def _restoration(pd: Any, dtype: Any) -> str | None:
 
 
 def _join_columns(parquet: bytes, entries: list[Any]) -> list[Any]:
-    pd, _ = _library("pandas"), _library("pyarrow")
+    pd = _library("pandas")
+    # This raises an error with a remedy if pyarrow is missing.
+    _library("pyarrow")
+
     table = import_module("pyarrow.parquet").ParquetFile(BytesIO(parquet)).read(use_threads=False)
     native = [name for name in table.column_names if entries[int(name)] != "arrow"]
     frame = table.select(native).to_pandas(use_threads=False)
@@ -160,13 +172,17 @@ def _join_columns(parquet: bytes, entries: list[Any]) -> list[Any]:
 
 def _frame(columns: list[Any], index: Any, labels: Any, attrs: Any) -> Any:
     frame = _library("pandas").DataFrame(dict(enumerate(_join_columns(*columns))), index=range(len(index)))
-    frame.index, frame.columns, frame.attrs = index, labels, attrs
+    frame.index = index
+    frame.columns = labels
+    frame.attrs = attrs
     return frame
 
 
 def _series(columns: list[Any], index: Any, name: Any, attrs: Any) -> Any:
     series = _join_columns(*columns)[0].copy()
-    series.index, series.name, series.attrs = index, name, attrs
+    series.index = index
+    series.name = name
+    series.attrs = attrs
     return series
 
 

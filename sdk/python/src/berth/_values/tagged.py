@@ -92,13 +92,17 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
     if kind is bytes and len(value) > _INLINE_BYTES_MAX:
         return "attachment", encoder.attach(value)
     if kind in _TYPES:
-        return kind.__name__, _TYPES[kind][0](value)
+        make_payload = _TYPES[kind][0]
+        return kind.__name__, make_payload(value)
+
     if _registered and (name := _name(kind)) in _registered:
         encode, _, module = _registered[name]
         # Only on a node does the module have the name under which other tasks can import it.
         return "registered", [module if _context.call else None, name, encode(value)]
+
     if parts := frames.split(value):
         return parts
+
     if not (family := _family(kind)):
         if encoder.allow_pickle:
             return "pickle", _pickled(value)
@@ -120,6 +124,7 @@ def join(tag: str, payload: Any, decoder: Decoder) -> Any:
         return frames.JOINS[tag](*payload)
     if tag == "pickle":
         return _unpickled(payload, decoder)
+
     module, name, state = payload
     if tag == "registered":
         if name not in _registered and module and _context.call:
@@ -128,7 +133,9 @@ def join(tag: str, payload: Any, decoder: Decoder) -> Any:
             raise CodecError(
                 f"the value contains a {name}; call `berth.register_type` for it before reading it"
             )
-        return _registered[name][1](state)
+        decode = _registered[name][1]
+        return decode(state)
+
     kind = _find_class(module, name)
     if not isinstance(kind, type) or _family(kind) != tag:
         raise CodecError(f"there is no {tag} {module}.{name}")
@@ -159,10 +166,10 @@ def _family(kind: type) -> str | None:
         return "enum"
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
         return "namedtuple"
+
     # The contents of a built-in base class would be lost.
-    if hasattr(kind, "__dataclass_fields__") and not issubclass(
-        kind, (*_TYPES, str, int, float, BaseException)
-    ):
+    has_builtin_base = issubclass(kind, (*_TYPES, str, int, float, BaseException))
+    if hasattr(kind, "__dataclass_fields__") and not has_builtin_base:
         return "dataclass"
     return "model" if hasattr(kind, "__pydantic_fields_set__") else None
 
@@ -187,6 +194,7 @@ def _restore(family: str, kind: Any, state: Any) -> Any:
         return kind(state)
     if family == "namedtuple":
         return kind._make(state)
+
     # Bypass `__post_init__` and validators, which have run already and may change the values again.
     value = object.__new__(kind)
     if family == "model":
@@ -205,6 +213,7 @@ def _find_class(module: str, name: str) -> Any:
         found = main
     if not found:
         raise CodecError(f"the value contains a {module}.{name}; import `{module}` before reading it")
+
     for part in name.split("."):
         found = getattr(found, part, None)
     return found

@@ -68,31 +68,49 @@ pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
         links: Vec::new(),
         found: Selection::default(),
     };
+
     if let Some(top) = root.ancestors().find(|dir| dir.join(".git").exists()) {
-        search.git_rules.push(GitignoreBuilder::new(top).build_global().0);
-        let excludes = git(&root, &["rev-parse", "--git-path", "info/exclude"]);
-        let excludes = excludes.map_or(top.join(".git/info/exclude"), |path| {
-            root.join(OsStr::from_bytes(path.trim_ascii_end()))
-        });
-        search.git_rules.push(read_rules(top, &excludes)?);
-        let parents = Vec::from_iter(root.ancestors().skip(1).take_while(|dir| dir.starts_with(top)));
-        parents.into_iter().rev().try_for_each(|parent| search.push_rules(parent))?;
-        let tracked = git(&root, &["ls-files", "-z", "--cached", "--ignored", "--exclude-standard"])
-            .unwrap_or_default();
-        let tracked = tracked.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path)));
-        search.tracked = tracked.flat_map(Path::ancestors).map(Path::to_owned).collect();
+        search.load_repository(top)?;
     }
+
     search.visit(Path::new(""), false)?;
     Ok(search.add_links())
 }
 
 impl Search<'_> {
+    /// Loads the rules and the index of the enclosing Git repository, whose top directory is `top`.
+    fn load_repository(&mut self, top: &Path) -> Result<(), Error> {
+        let root = self.root;
+        let (user_excludes, _) = GitignoreBuilder::new(top).build_global();
+        self.git_rules.push(user_excludes);
+
+        // In a linked worktree, `.git` is a file, so ask Git where the excludes are.
+        let excludes = match git(root, &["rev-parse", "--git-path", "info/exclude"]) {
+            Some(path) => root.join(OsStr::from_bytes(path.trim_ascii_end())),
+            None => top.join(".git/info/exclude"),
+        };
+        self.git_rules.push(read_rules(top, &excludes)?);
+
+        let parents: Vec<&Path> = root.ancestors().skip(1).take_while(|dir| dir.starts_with(top)).collect();
+        for parent in parents.into_iter().rev() {
+            self.push_rules(parent)?;
+        }
+
+        let listing =
+            git(root, &["ls-files", "-z", "--cached", "--ignored", "--exclude-standard"]).unwrap_or_default();
+        let tracked = listing.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path)));
+        self.tracked = tracked.flat_map(Path::ancestors).map(Path::to_owned).collect();
+        Ok(())
+    }
+
+    /// Completes the selection with the symlinks whose targets may be uploaded.
     fn add_links(mut self) -> Selection {
         let selected = BTreeSet::from_iter(self.found.files.iter().map(|path| self.root.join(path)));
         let is_tracked_outside = |target: &Path| {
             let arguments = ["--literal-pathspecs", "ls-files", "--error-unmatch", &target.to_string_lossy()];
             !target.starts_with(self.root) && !is_env_file(target) && git(self.root, &arguments).is_some()
         };
+
         for link in self.links {
             let target = self.root.join(&link).canonicalize();
             if target.is_ok_and(|target| selected.contains(&target) || is_tracked_outside(&target)) {
@@ -109,10 +127,12 @@ impl Search<'_> {
         let absolute_dir = self.root.join(dir);
         let failed = |error| cannot_upload(&absolute_dir, error);
         self.push_rules(&absolute_dir)?;
+
         for entry in fs::read_dir(&absolute_dir).map_err(failed)? {
             if self.found.files.len() > ENTRIES_MAX {
                 break;
             }
+
             let entry = entry.map_err(failed)?;
             let absolute = entry.path();
             let path = dir.join(entry.file_name());
@@ -120,18 +140,22 @@ impl Search<'_> {
             let is_dir = entry.file_type().map_err(failed)?.is_dir();
             let is_ignored = is_ignored
                 || matching(&self.git_rules, &absolute, is_dir).is_some_and(|glob| !glob.is_whitelist());
-            let pattern = matching(&self.berth_rules, &absolute, is_dir);
-            let is_named = pattern.is_some_and(|glob| names(glob, &path));
-            let explicit = pattern.map(|glob| !glob.is_whitelist());
-            if explicit != Some(false) && is_generated(&absolute) {
+
+            let berth_pattern = matching(&self.berth_rules, &absolute, is_dir);
+            let is_named = berth_pattern.is_some_and(|glob| names(glob, &path));
+            let is_included = berth_pattern.is_some_and(Glob::is_whitelist);
+            if !is_included && is_generated(&absolute) {
                 continue;
             }
-            if (is_env_file(&path) && !is_named)
-                || explicit.unwrap_or_else(|| is_ignored && !self.tracked.contains(&path))
-            {
+
+            let is_excluded = match berth_pattern {
+                Some(glob) => !glob.is_whitelist(),
+                None => is_ignored && !self.tracked.contains(&path),
+            };
+            if is_excluded || (is_env_file(&path) && !is_named) {
                 self.found.left_out.insert(path);
             } else if is_dir {
-                self.visit(&path, is_ignored && explicit.is_none())?;
+                self.visit(&path, is_ignored && !is_included)?;
             } else if absolute.is_symlink() && absolute.is_file() && !is_named {
                 self.links.push(path);
             } else if absolute.is_file() {
@@ -146,6 +170,7 @@ impl Search<'_> {
                 self.found.left_out.insert(path);
             }
         }
+
         self.berth_rules.pop();
         self.git_rules.pop();
         Ok(())
@@ -163,6 +188,7 @@ fn read_rules(dir: &Path, file: &Path) -> Result<Gitignore, Error> {
     if !file.is_file() {
         return Ok(Gitignore::empty());
     }
+
     let text = fs::read(file).map_err(|error| cannot_upload(file, error))?;
     let mut builder = GitignoreBuilder::new(dir);
     for line in String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').lines() {
@@ -203,7 +229,12 @@ fn git(dir: &Path, arguments: &[&str]) -> Option<Vec<u8>> {
     let mut command = Command::new("git");
     // Git sets GIT_DIR for its hooks, and it would override the directory.
     command.current_dir(dir).env_remove("GIT_DIR").args(arguments).stdin(Stdio::null());
-    command.output().ok().filter(|output| output.status.success()).map(|output| output.stdout)
+
+    let output = command.output().ok()?;
+    if !output.status.success() {
+        return None;
+    }
+    Some(output.stdout)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Fixture, RUNTIMES, kinds, with_fixture};
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::waiting::eventually;
 
 /// Moves the tag `latest` to an image that has this `$RELEASE`, and returns its digest.
@@ -39,7 +40,7 @@ fn each_run_resolves_its_tag_and_uses_the_cache_only_without_a_registry() {
                 assert_eq!(fixture.output(&run, "etl")?.trim(), release);
                 check_output(
                     &fixture.cluster.berth(&["-o", "json", "run", "show", &run, "--tasks"])?,
-                    0,
+                    exit::OK,
                     &[&digest],
                 )?;
             }
@@ -94,12 +95,16 @@ fn only_a_retry_with_current_picks_up_a_new_image() {
         fixture.use_runtime(ContainerRuntime::Sandbox).await?;
         let broken = push(fixture, "broken")?;
         let run = fixture.start(&[task(fixture, "test $RELEASE = fixed")])?;
-        check_output(&fixture.cluster.berth(&["run", "wait", &run])?, 20, &[&broken])?;
+        check_output(&fixture.cluster.berth(&["run", "wait", &run])?, exit::RUN_FAILED, &[&broken])?;
 
         let fixed = push(fixture, "fixed")?;
-        check_output(&fixture.cluster.berth(&["run", "retry", &run, "--wait"])?, 20, &[&broken])?;
+        check_output(
+            &fixture.cluster.berth(&["run", "retry", &run, "--wait"])?,
+            exit::RUN_FAILED,
+            &[&broken],
+        )?;
         let retried = fixture.cluster.berth(&["run", "retry", &run, "--current", "--wait"])?;
-        check_output(&retried, 0, &[&fixed, "changed from", &broken])
+        check_output(&retried, exit::OK, &[&fixed, "changed from", &broken])
     });
 }
 
@@ -123,10 +128,10 @@ fn service_keeps_its_digest_until_it_is_restarted() {
         let release_of = |instance| fixture.berth(&["exec", instance, "--", "sh", "-c", "echo $RELEASE"]);
         fixture.berth(&["service", "scale", "web", "2"])?;
         assert_eq!(release_of("web-1")?, "old\n");
-        check_output(&fixture.cluster.berth(&["service", "show", "web"])?, 0, &[&old, "sandbox"])?;
+        check_output(&fixture.cluster.berth(&["service", "show", "web"])?, exit::OK, &[&old, "sandbox"])?;
 
         let restarted = fixture.cluster.berth(&["service", "restart", "web"])?;
-        check_output(&restarted, 0, &[&format!("changed from {old} to {new}")])?;
+        check_output(&restarted, exit::OK, &[&format!("changed from {old} to {new}")])?;
         assert_eq!([release_of("web-0")?, release_of("web-1")?], ["new\n", "new\n"]);
         fixture.berth(&["service", "stop", "web"]).map(drop)
     });

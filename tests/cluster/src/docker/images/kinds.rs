@@ -1,9 +1,13 @@
 //! Images in the shapes of popular ones. Each prints what it observes, so that runtimes can be compared.
+//!
+//! A layer is written as a shell script that creates its files in the current directory. A configuration has the
+//! fields of `config` in the OCI image specification.
 
 use serde_json::{Value, json};
 
 use super::registry::Image;
 
+/// The small distribution on which most images are based.
 const BASE: &str = include_str!("layers/base.sh");
 
 /// Returns an image that adds `layers` to a small distribution, and whose command is a shell script.
@@ -17,6 +21,7 @@ pub(super) fn tool() -> Image {
     Image { layers: vec![BASE], config: json!({ "Entrypoint": ["echo", "entrypoint"], "Cmd": ["default"] }) }
 }
 
+/// Returns an image like the official one of PostgreSQL, which keeps its data in a volume.
 pub(super) fn postgres() -> Image {
     let config = json!({
         "Entrypoint": ["entrypoint"],
@@ -27,6 +32,7 @@ pub(super) fn postgres() -> Image {
     Image { layers: vec![BASE, include_str!("layers/postgres.sh")], config }
 }
 
+/// Returns an image like the official one of nginx, which has its own stop signal.
 pub(super) fn nginx() -> Image {
     let config = json!({ "Entrypoint": ["/entrypoint"], "Cmd": ["nginx", "-g", "daemon off;"], "StopSignal": "SIGQUIT" });
     Image { layers: vec![BASE, include_str!("layers/nginx.sh")], config }
@@ -43,6 +49,7 @@ pub(super) fn users() -> Vec<(&'static str, Image)> {
                 "id -un; touch ~/.local/new; ls ~/.local/*; touch /etc/new || echo denied",
             ),
         ),
+        // This user has no entry in `/etc/passwd`.
         (
             "numeric-user",
             shell(
@@ -60,6 +67,7 @@ pub(super) fn users() -> Vec<(&'static str, Image)> {
                 "id -G; cat /file",
             ),
         ),
+        // Only the program with the capability can read root's file.
         (
             "file-capabilities",
             shell(
@@ -86,6 +94,7 @@ pub(super) fn users() -> Vec<(&'static str, Image)> {
                 "echo new:x:2000:2000::/tmp:/bin/sh >> /etc/passwd; su new -c 'id; touch ~/file'; chroot / true",
             ),
         ),
+        // The entrypoint starts as root, and switches to another user.
         (
             "dropped-user",
             shell(
@@ -129,6 +138,7 @@ pub(super) fn file_systems() -> Vec<(&'static str, Image)> {
                 "cat /tmp/file /run/app/file; cp /bin/busybox /tmp/true; /tmp/true",
             ),
         ),
+        // `.wh.NAME` deletes a file of a lower layer, and `.wh..wh..opq` hides all those in its directory.
         (
             "whiteouts",
             shell(
@@ -151,6 +161,7 @@ pub(super) fn file_systems() -> Vec<(&'static str, Image)> {
                 "stat -c '%n %h %u:%g %A %Y' /d/*; stat -c %a /d; cat /d/c",
             ),
         ),
+        // The first and the last layer have the same content.
         (
             "repeated-layer",
             shell(&["echo one > file", "echo two > file", "echo one > file"], json!({}), "cat /file"),
@@ -172,6 +183,7 @@ pub(super) fn environments() -> Vec<(&'static str, Image)> {
                 "echo $PATH $HOME $OPTIONS ${EMPTY-unset} ${LANG-unset}",
             ),
         ),
+        // Many images turn their log files into links to the standard output.
         (
             "linked-logs",
             shell(

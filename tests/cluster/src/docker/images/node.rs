@@ -10,8 +10,8 @@ use serde_json::json;
 use super::{RUNTIMES, docker, kinds, with_fixture};
 use crate::cli::command_line::check_output;
 use crate::docker::containers::wait_for_engine;
-use crate::harness::programs;
 use crate::harness::waiting::eventually;
+use crate::harness::{exit, programs};
 
 const NOBODY: u32 = 65_534;
 
@@ -38,7 +38,9 @@ fn credential_helper_gives_access_and_a_denial_never_uses_the_cache() {
         ];
         for runtime in RUNTIMES {
             fixture.restart_agent(runtime, &env).await?;
-            for (password, exit, result) in [("secret", 0, "succeeded"), ("revoked", 20, "start_failed")] {
+            for (password, exit, result) in
+                [("secret", exit::OK, "succeeded"), ("revoked", exit::RUN_FAILED, "start_failed")]
+            {
                 fs::write(
                     helper.with_extension("json"),
                     json!({ "Username": "ann", "Secret": password }).to_string(),
@@ -61,7 +63,11 @@ fn writable_layer_counts_toward_disk_max() {
         for runtime in RUNTIMES {
             fixture.use_runtime(runtime).await?;
             let run = fixture.start(&tasks)?;
-            check_output(&fixture.cluster.berth(&["run", "wait", &run])?, 20, &["disk_exceeded"])?;
+            check_output(
+                &fixture.cluster.berth(&["run", "wait", &run])?,
+                exit::RUN_FAILED,
+                &["disk_exceeded"],
+            )?;
         }
         Ok(())
     });
@@ -78,8 +84,8 @@ fn failure_on_the_restricted_engine_is_explained() {
 
         let run = fixture.start(&[json!({ "name": "root", "container": { "image": image }, "security": { "capabilities": "SYS_NICE" } })])?;
         let explanation = ["unprivileged user", "`docker_engine`"];
-        check_output(&fixture.cluster.berth(&["run", "wait", &run])?, 20, &explanation)?;
-        check_output(&fixture.cluster.berth(&["why", &run])?, 0, &explanation)
+        check_output(&fixture.cluster.berth(&["run", "wait", &run])?, exit::RUN_FAILED, &explanation)?;
+        check_output(&fixture.cluster.berth(&["why", &run])?, exit::OK, &explanation)
     });
 }
 
@@ -124,7 +130,7 @@ tasks:
         let output = dev.output()?;
         docker(&["rmi", "locally-built"])?;
 
-        check_output(&output, 0, &[])?;
+        check_output(&output, exit::OK, &[])?;
         let left = Vec::from_iter(fs::read_dir(&tmp)?);
         ensure!(left.is_empty(), "{left:?}");
         Ok(())

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::registry::Image;
 use super::{Fixture, RUNTIMES, docker, kinds, stdout, with_fixture};
 use crate::cli::command_line::check_output;
+use crate::harness::exit;
 use crate::harness::waiting::{TIMEOUT, eventually, until};
 
 /// A task, and the arguments with which `docker run` does the same.
@@ -186,7 +187,7 @@ async fn fetch(fixture: &Fixture<'_>, run: &str, port: &str) -> Result<String> {
 
 fn cancel(fixture: &Fixture<'_>, run: &str) -> Result<()> {
     fixture.berth(&["run", "cancel", run])?;
-    check_output(&fixture.cluster.berth(&["run", "wait", run])?, 20, &["cancelled"])
+    check_output(&fixture.cluster.berth(&["run", "wait", run])?, exit::RUN_FAILED, &["cancelled"])
 }
 
 #[test]
@@ -230,7 +231,7 @@ fn function_task_fails_if_the_entrypoint_ignores_its_arguments() {
             fixture.use_runtime(runtime).await?;
             let run = fixture.start(std::slice::from_ref(&ignored))?;
             let expected = ["the entrypoint `echo entrypoint` exited", r#""entrypoint": []"#];
-            check_output(&fixture.cluster.berth(&["run", "wait", &run])?, 20, &expected)?;
+            check_output(&fixture.cluster.berth(&["run", "wait", &run])?, exit::RUN_FAILED, &expected)?;
             fixture.wait(&fixture.start(std::slice::from_ref(&wrapped))?)?;
         }
         Ok(())

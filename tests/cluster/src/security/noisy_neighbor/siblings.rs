@@ -16,8 +16,8 @@ use super::{PARENT, RUN_TIMEOUT, add_tenant};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_only_cluster;
 use crate::harness::secure_cluster::SecureServer;
-use crate::harness::specs;
 use crate::harness::waiting::{eventually, until};
+use crate::harness::{exit, specs};
 
 #[test]
 fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling() {
@@ -27,7 +27,7 @@ fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling()
     with_only_cluster(0, async |cluster| {
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.node("n1").await?;
-        check_output(&secure.local(&["tenant", "apply", PARENT])?, 0, &[])?;
+        check_output(&secure.local(&["tenant", "apply", PARENT])?, exit::OK, &[])?;
         let connect = async |name| {
             let token = add_tenant(&secure, name, &["--parent", PARENT]).await?;
             anyhow::Ok(Client::connect(Config::new([&secure.port]).token(token))?)

@@ -10,6 +10,7 @@ use super::patroni::{Database, Fault, INSTANCES, LEADER, SPEC, now, with_example
 use super::{edit, start_blob_store};
 use crate::cli::command_line::check_output;
 use crate::harness::delay_proxy::{DelayProxy, Route};
+use crate::harness::exit;
 use crate::harness::network::CLIENT;
 use crate::harness::waiting::{eventually, observe};
 use crate::services::site::NODES;
@@ -158,7 +159,7 @@ fn remote_replica_and_backup_outlive_the_service() {
         tenant.berth(&format!("service apply {SPEC}"))?;
         let restore = "job run postgres/restore.yaml -p database=app --wait";
         tenant.berth(restore)?;
-        check_output(&tenant.command(restore).output()?, 20, &["already exists"])?;
+        check_output(&tenant.command(restore).output()?, exit::RUN_FAILED, &["already exists"])?;
         database.check_rows(&backed_up, "host=db-leader dbname=app")
     });
 }

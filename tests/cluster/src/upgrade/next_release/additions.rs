@@ -48,6 +48,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     ),
     ("scheduler/src/raft_log/disk_space.rs", "^Command::RaiseLevel", "Command::Relax | "),
     ("scheduler/src/raft_log/audit.rs", "^Command::RaiseLevel", "Command::Relax => return None,"),
+    // Add an RPC that proposes the command, with its permission and its handler.
     ("proto/api/proto/berth/v1/upgrades.proto", "^service Upgrades {", "message Relaxed {}"),
     (
         "proto/api/proto/berth/v1/upgrades.proto",
@@ -67,6 +68,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
              admitted.write(None, Command::Relax).await.map(|_| Response::new(relaxed))
          }",
     ),
+    // Call the RPC from the SDK and the CLI.
     (
         "sdk/rust/src/operator.rs",
         "impl Client {^",

@@ -34,6 +34,7 @@ impl ApplyServices {
         let client = session.client()?;
         let dirs = self.specs.paths.iter().map(Path::new).filter(|path| path.is_dir());
         let checkouts = dirs.map(|dir| Checkout::identify(dir, None)).collect::<Result<Vec<_>, _>>()?;
+
         let mut batch = self.load(session)?;
         let skipped = std::mem::take(&mut batch.skipped);
         let (mut specs, mut validations): (Vec<_>, Vec<_>) =
@@ -53,27 +54,31 @@ impl ApplyServices {
                 documents.push(document);
                 continue;
             }
+
             let tenant = spec.parsed.job.tenant.clone();
             let name = spec.parsed.job.name.clone();
             match Box::pin(submit(session, &client, spec, validation, &checkouts, None)).await {
                 Ok((submitted, warnings)) => {
                     let outcome = if submitted.changed { "applied" } else { "unchanged" };
-                    session
-                        .output
-                        .info(&format!("{tenant}/{name}: {outcome}, version {}", submitted.version));
+                    let version = submitted.version;
+                    session.output.info(&format!("{tenant}/{name}: {outcome}, version {version}"));
                     updates.push((tenant, name, submitted, warnings));
                 }
                 Err(failure) => failures.push(failure),
             }
         }
+
         for (tenant, name, submitted, warnings) in updates {
             match Box::pin(self.wait.wait(session, &client, &tenant, &name, Some(submitted.version))).await {
                 Ok(service) => {
-                    // These explain why a new secret or image has changed nothing.
-                    let is_new = |text: &&String| warnings.iter().all(|shown| shown["message"] != **text);
-                    for warning in service.warnings.iter().filter(is_new).filter(|_| !submitted.changed) {
-                        session.output.warn(&berth_spec::escape(warning));
+                    // The service's warnings explain why a new secret or image has changed nothing.
+                    if !submitted.changed {
+                        let is_new = |text: &&String| warnings.iter().all(|shown| shown["message"] != **text);
+                        for warning in service.warnings.iter().filter(is_new) {
+                            session.output.warn(&berth_spec::escape(warning));
+                        }
                     }
+
                     print_text(session, &view::service::summary(&service))?;
                     let mut document: Value = json::render(&service);
                     document["changed"] = submitted.changed.into();
@@ -84,21 +89,21 @@ impl ApplyServices {
                 Err(failure) => failures.push(failure),
             }
         }
+
         if !failures.is_empty() {
             let message = format!("cannot update {} of {} services", failures.len(), validations.len());
             return Err(Failure::several(failures, validations.len(), message));
         }
+
         let document = if self.specs.is_one_job() {
             documents.remove(0)
         } else {
             json!({ "services": documents, "takeovers": takeovers, "skipped": skipped })
         };
         session.output.data(String::new, || document)?;
-        Ok(if self.plan && validations.iter().any(|validation| validation.changes) {
-            Exit::PlanHasChanges
-        } else {
-            Exit::Ok
-        })
+
+        let has_changes = validations.iter().any(|validation| validation.changes);
+        Ok(if self.plan && has_changes { Exit::PlanHasChanges } else { Exit::Ok })
     }
 
     /// Loads the services. Jobs in a directory are skipped, and naming the file of one is an error.
@@ -110,6 +115,7 @@ impl ApplyServices {
                 return Err(Failure::usage(format!("`{file}` defines a job, not a service"))
                     .help("set `kind: Service`, or use `berth job apply`"));
             }
+
             session.output.info(&format!("note: skipped the job in {}", berth_spec::escape(&file)));
             batch.skipped.push(file);
         }
@@ -121,8 +127,9 @@ impl ApplyServices {
 pub(crate) async fn deploy(session: &Session, client: &Client, spec: Spec) -> Result<ServiceView, Failure> {
     let tenant = spec.parsed.job.tenant.clone();
     let name = spec.parsed.job.name.clone();
-    let (spec, validation) =
-        Batch { specs: vec![spec], ..Batch::default() }.validate(session, client).await?.remove(0);
+    let batch = Batch { specs: vec![spec], ..Batch::default() };
+    let (spec, validation) = batch.validate(session, client).await?.remove(0);
+
     let (submitted, _) = Box::pin(submit(session, client, spec, &validation, &[], None)).await?;
     Box::pin(WaitArgs::default().wait(session, client, &tenant, &name, Some(submitted.version))).await
 }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use crate::objects::{Case, FALLBACK, Fixture, LARGE, cases, ensure_headers, ensure_no_fallback};
-use crate::support::{Run, random_bytes, wait_for};
+use crate::support::{Run, exit, random_bytes, wait_for};
 
 pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
     killed_copy_keeps_old_content_and_resumes,
@@ -85,7 +85,7 @@ pub(super) fn replaces_append_blob_through_the_node(fixture: &Fixture<'_>) -> Re
 
 pub(super) fn copy_does_not_record_the_sas_of_its_source(fixture: &Fixture<'_>) -> Result<()> {
     put_append_blob(fixture, "raw/audit", b"line")?;
-    fixture.copy("az://rl/raw/audit", "$RAW/audit-2", "")?.expect(0, FALLBACK)?;
+    fixture.copy("az://rl/raw/audit", "$RAW/audit-2", "")?.expect(exit::OK, FALLBACK)?;
 
     let copy = fixture.store.get("raw/audit-2")?;
     ensure!(copy.text() == "line" && copy.header("x-ms-copy-source").is_empty(), "{copy:?}");
@@ -118,7 +118,7 @@ fn killed_copy_keeps_old_content_and_resumes(fixture: &Fixture<'_>) -> Result<()
 
     // So many errors would leave a new copy to the node.
     let spec = fixture.spec("$RAW/moved", "$RAW/resumed", "");
-    run_with(fixture, &spec, time_out(SECOND_BLOCK, 3))?.expect(0, "complete")?;
+    run_with(fixture, &spec, time_out(SECOND_BLOCK, 3))?.expect(exit::OK, "complete")?;
     ensure!(fixture.proxy.count("blockid=") == 4 && fixture.proxy.large_requests() == 0);
     ensure!(fixture.store.get("raw/resumed")?.body == content);
 
@@ -146,11 +146,11 @@ fn unfinished_source_fails(fixture: &Fixture<'_>) -> Result<()> {
         })
     };
     for status in ["pending", "aborted", "failed"] {
-        run(status)?.expect(79, "cannot read x: a copy to it")?;
+        run(status)?.expect(exit::REJECTED, "cannot read x: a copy to it")?;
         ensure!(fixture.store.get("raw/intact/x")?.text() == "good", "{status}");
     }
 
-    run("success")?.expect(0, "complete")?;
+    run("success")?.expect(exit::OK, "complete")?;
     ensure!(fixture.store.get("raw/intact/x")?.body.is_empty());
     Ok(())
 }
@@ -159,8 +159,8 @@ fn interrupted_append_blob_is_no_source(fixture: &Fixture<'_>) -> Result<()> {
     put_append_blob(fixture, "raw/hop-1", b"line")?;
     let spec = fixture.spec("$RAW/hop-1", "$RAW/hop-2", "server_side never");
     let refuse = |head: &str| head.contains("comp=appendblock").then(|| failure(412, "LeaseIdMissing"));
-    run_with(fixture, &spec, refuse)?.expect(79, "LeaseIdMissing")?;
-    fixture.run("$RAW/hop-2", "$RAW/hop-3", "")?.expect(79, "never finished")?;
+    run_with(fixture, &spec, refuse)?.expect(exit::REJECTED, "LeaseIdMissing")?;
+    fixture.run("$RAW/hop-2", "$RAW/hop-3", "")?.expect(exit::REJECTED, "never finished")?;
 
     fixture.copy("$RAW/hop-1", "$RAW/hop-2", "")?;
     fixture.copy("$RAW/hop-2", "$RAW/hop-3", "")?;
@@ -178,7 +178,7 @@ fn refusal_is_explained_once(fixture: &Fixture<'_>) -> Result<()> {
         let spec = fixture.spec("$RAW/walled/", &format!("$RAW/walled-{status}/"), "exact true\nat_once 1");
         let refuse =
             move |head: &str| head.contains(COPY_SOURCE).then(|| failure(status, "CannotVerifyCopySource"));
-        let run = run_with(fixture, &spec, refuse)?.expect(0, "CannotVerifyCopySource")?;
+        let run = run_with(fixture, &spec, refuse)?.expect(exit::OK, "CannotVerifyCopySource")?;
 
         ensure!(run.stderr.matches(FALLBACK).count() == 1 && !run.stderr.contains("sig="), "{run:#?}");
         ensure!(run.stderr.contains("network rules") == (status == 403), "{run:#?}");
@@ -198,7 +198,7 @@ fn any_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/retried", &[], &random_bytes(LARGE))?;
     for (to, block) in [("$RAW/retried-1", COPY_SOURCE), ("$RAW/retried-2", SECOND_BLOCK)] {
         run_with(fixture, &fixture.spec("$RAW/retried", to, ""), time_out(block, 1))?
-            .expect(0, "complete")?;
+            .expect(exit::OK, "complete")?;
         ensure!(fixture.proxy.count("blockid=") == 3 && fixture.proxy.large_requests() == 0);
     }
     Ok(())
@@ -215,14 +215,15 @@ fn only_forbidden_tags_are_tried_again(fixture: &Fixture<'_>) -> Result<()> {
         let refuse = move |head: &str| head.contains("x-ms-tags: ").then(|| failure(status, code));
         for copied in copies {
             let run = run_with(fixture, &spec, refuse)?;
-            run.expect(0, "tags (the destination refuses them)")?.expect_output("copied", copied)?;
+            run.expect(exit::OK, "tags (the destination refuses them)")?.expect_output("copied", copied)?;
         }
     }
 
     // Once the service has tags, only the old copy lacks them.
     fixture.store.put("raw/labeled/y", &["x-ms-tags: team=etl"], b"2")?;
     for copied in [1, 0] {
-        let run = fixture.run("$RAW/labeled/", "$RAW/labeled-400/", "at_once 1")?.expect(0, "altered x")?;
+        let run =
+            fixture.run("$RAW/labeled/", "$RAW/labeled-400/", "at_once 1")?.expect(exit::OK, "altered x")?;
         run.expect_output("copied", copied)?.expect_output("altered", 1)?;
         ensure!(fixture.store.get("raw/labeled-400/y?comp=tags")?.text().contains("etl"));
     }
@@ -245,7 +246,7 @@ fn passes_token_of_source(fixture: &Fixture<'_>) -> Result<()> {
         (is_authorized || head.contains("comp=blocklist")).then(|| success(""))
     };
     let spec = fixture.spec("az://entra/raw/private/", "$RAW/shared/", "verify none");
-    ensure_no_fallback(&run_with(fixture, &spec, answer)?.expect(0, "1 copied")?)
+    ensure_no_fallback(&run_with(fixture, &spec, answer)?.expect(exit::OK, "1 copied")?)
 }
 
 fn uses_api_version_with_cold_tier(fixture: &Fixture<'_>) -> Result<()> {
@@ -256,7 +257,7 @@ fn uses_api_version_with_cold_tier(fixture: &Fixture<'_>) -> Result<()> {
         (head.contains(COLD) && version < Some("2021-12-02")).then(|| failure(400, "InvalidHeaderValue"))
     };
     run_with(fixture, &fixture.spec("$RAW/chilled", "$RAW/chilled-2", "exact true"), refuse)?
-        .expect(0, "complete")?;
+        .expect(exit::OK, "complete")?;
     ensure_headers(&fixture.store.request("HEAD", "raw/chilled-2", &[], &[])?, &[COLD])
 }
 
@@ -269,7 +270,7 @@ fn backup_keeps_object_that_it_cannot_read(fixture: &Fixture<'_>) -> Result<()> 
         let is_read = head.starts_with("GET ") && head.contains("/raw/vault/objects/");
         is_read.then(|| failure(409, "BlobArchived"))
     };
-    run_with(fixture, &spec, refuse)?.expect(79, "BlobArchived")?;
+    run_with(fixture, &spec, refuse)?.expect(exit::REJECTED, "BlobArchived")?;
 
     let requests = fixture.proxy.requests();
     let deletes_object = |line: &String| line.starts_with("DELETE ") && line.contains("/objects/");
@@ -282,7 +283,7 @@ fn listing_skips_unfinished_copy(fixture: &Fixture<'_>) -> Result<()> {
     for (status, is_listed) in [("pending", false), ("aborted", false), ("success", true)] {
         let answer =
             move |head: &str| head.contains("prefix=arriving").then(|| listing("arriving/x", 0, status));
-        let run = run_with(fixture, &spec, answer)?.expect(0, "")?;
+        let run = run_with(fixture, &spec, answer)?.expect(exit::OK, "")?;
         ensure!(run.stdout.contains(r#""path":"x""#) == is_listed, "{run:#?}");
         ensure!(run.stderr.contains("skipped x") != is_listed, "{run:#?}");
     }
@@ -302,7 +303,7 @@ fn archived_copy_is_replaced(fixture: &Fixture<'_>) -> Result<()> {
             (!is_deleted && head.contains("blockid=")).then(|| failure(409, "BlobArchived"))
         };
         let spec = fixture.spec("$RAW/thawed", "$RAW/frozen", &format!("server_side {mode}"));
-        ensure_no_fallback(&run_with(fixture, &spec, refuse)?.expect(0, "1 copied")?)?;
+        ensure_no_fallback(&run_with(fixture, &spec, refuse)?.expect(exit::OK, "1 copied")?)?;
         ensure!(fixture.store.get("raw/frozen")?.body == content);
     }
     Ok(())
@@ -317,7 +318,9 @@ fn unreadable_source_deletes_nothing(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.request("PUT", "raw/old-taken?comp=block&blockid=QUFB", &[], b"x")?.ensure_success()?;
 
     for (name, options) in [("old-archived", ""), ("old-append", ""), ("old-taken", "take_over true")] {
-        fixture.run("$RAW/offline", &format!("$RAW/{name}"), options)?.expect(79, "BlobArchived")?;
+        fixture
+            .run("$RAW/offline", &format!("$RAW/{name}"), options)?
+            .expect(exit::REJECTED, "BlobArchived")?;
         let copy = fixture.store.request("HEAD", &format!("raw/{name}"), &[], &[])?;
         ensure_headers(&copy, &["Content-Length: 4"])?;
     }

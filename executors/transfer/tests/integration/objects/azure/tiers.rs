@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use crate::objects::{Fixture, ensure_headers};
+use crate::support::exit;
 
 fn set_tier(fixture: &Fixture<'_>, path: &str, tier: &str) -> Result<()> {
     let header = format!("x-ms-access-tier: {tier}");
@@ -41,11 +42,11 @@ pub(super) fn aging_is_no_change(fixture: &Fixture<'_>) -> Result<()> {
         .store
         .request("PUT", "raw/aging/x?comp=tags", &["content-type: application/xml"], tags)?
         .ensure_success()?;
-    fixture.run("$RAW/aging/", "$RAW/aged/", "mirror 100")?.expect(0, "latest tags")?;
+    fixture.run("$RAW/aging/", "$RAW/aged/", "mirror 100")?.expect(exit::OK, "latest tags")?;
 
     // An archived blob without a current copy fails, and leaves what is there.
     fixture.store.put("raw/outdated/x", &[], b"0")?;
-    fixture.run("$RAW/aging/", "$RAW/outdated/", "")?.expect(79, "BlobArchived")?;
+    fixture.run("$RAW/aging/", "$RAW/outdated/", "")?.expect(exit::REJECTED, "BlobArchived")?;
     ensure!(fixture.store.get("raw/outdated/x")?.text() == "0");
     Ok(())
 }
@@ -56,23 +57,23 @@ pub(super) fn tier_is_set_with_the_content(fixture: &Fixture<'_>) -> Result<()> 
         fixture.copy("$RAW/cold", "$RAW/cold-2", "")?.expect_output("copied", 1)?;
         ensure_headers(&fixture.store.request("HEAD", "raw/cold-2", &[], &[])?, &[header])?;
     }
-    fixture.run("$RAW/cold", "cold", "")?.expect(0, "does not keep its tier").map(drop)
+    fixture.run("$RAW/cold", "cold", "")?.expect(exit::OK, "does not keep its tier").map(drop)
 }
 
 pub(super) fn backup_survives_archiving_or_names_what_to_exclude(fixture: &Fixture<'_>) -> Result<()> {
     let back_up = |options: &str| fixture.run("$RAW/kept/", "$RAW/bk/", &format!("generations 2\n{options}"));
     fixture.store.put("raw/kept/x", &[], b"1")?;
-    back_up("")?.expect(0, "complete")?;
+    back_up("")?.expect(exit::OK, "complete")?;
 
     // The restore fails only if reading back has not replaced the object as a damaged one.
     archive_all(fixture, "raw/bk/objects")?;
     let advice = "/bk/objects/ from the lifecycle rule";
-    back_up("verify read_back")?.expect(79, advice)?;
-    fixture.run("$RAW/bk/", "restored/", "restore latest")?.expect(79, advice)?;
+    back_up("verify read_back")?.expect(exit::REJECTED, advice)?;
+    fixture.run("$RAW/bk/", "restored/", "restore latest")?.expect(exit::REJECTED, advice)?;
 
     archive_all(fixture, "raw/kept")?;
-    back_up("")?.expect(0, "complete")?.expect_output("copied", 0)?;
+    back_up("")?.expect(exit::OK, "complete")?.expect_output("copied", 0)?;
 
     archive_all(fixture, "raw/bk/generations")?;
-    back_up("")?.expect(79, "/bk/generations/ from the lifecycle rule").map(drop)
+    back_up("")?.expect(exit::REJECTED, "/bk/generations/ from the lifecycle rule").map(drop)
 }

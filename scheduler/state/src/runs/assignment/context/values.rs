@@ -69,17 +69,23 @@ impl LaunchContext<'_> {
     /// Names the tasks of the earlier lists that have failed by themselves, beyond their `allow_failure`.
     fn failed_tasks(&self) -> Result<String, Error> {
         self.budget.add_work(usize::from(self.run.steps))?;
-        let failed = self.run.step_handles().map(|step| self.state.step(step)).filter(|step| {
-            step.is_ended()
-                && !self.state.is_tolerated(step)
-                && !self.state.task_spec(step).is_exit()
-                && !matches!(
-                    step.first_failure,
-                    None | Some(EndReason::UpstreamFailed | EndReason::Cancelled(_))
-                )
-        });
-        let tasks = failed.map(|step| self.state.task_spec(step)).filter(|task| task.role < self.spec.role);
-        Ok(tasks.map(|task| task.name.as_str()).collect::<Vec<_>>().join(" "))
+
+        let mut names = Vec::new();
+        for step in self.run.step_handles().map(|step| self.state.step(step)) {
+            let has_own_failure = !matches!(
+                step.first_failure,
+                None | Some(EndReason::UpstreamFailed | EndReason::Cancelled(_))
+            );
+            if !step.is_ended() || !has_own_failure || self.state.is_tolerated(step) {
+                continue;
+            }
+
+            let task = self.state.task_spec(step);
+            if !task.is_exit() && task.role < self.spec.role {
+                names.push(task.name.as_str());
+            }
+        }
+        Ok(names.join(" "))
     }
 
     fn param_items(&self, name: &str) -> Result<Vec<String>, Error> {
@@ -120,9 +126,11 @@ impl LaunchContext<'_> {
         if let Some(value) = self.run.params.as_ref().and_then(|params| params.get(name)) {
             return Ok(value.clone());
         }
+
         let params = &self.state.spec(self.run.spec).params;
         let default = params.iter().find(|param| param.name == name).and_then(|param| param.default.as_ref());
         let missing = || Error::NoParam { name: name.to_owned() };
+
         let mut len = 0;
         default.ok_or_else(missing)?.render(|variable| {
             let value = match variable {
@@ -138,6 +146,7 @@ impl LaunchContext<'_> {
                 }
                 plain => self.value(plain),
             }?;
+
             len += value.len();
             self.budget.add_work(PIECE_WORK)?;
             if len > TEXT_BYTES_MAX { Err(Error::TextTooLong) } else { Ok(value) }
@@ -161,6 +170,7 @@ pub(in crate::runs) fn run_value(
         let window = run.target.as_ref().ok_or(Error::NoWindow)?.window;
         Ok(text(state.grid(window.dataset), window.number))
     };
+
     match variable {
         Variable::Tenant => Ok(state.tenant(job.tenant).name.clone()),
         Variable::JobName => Ok(job.name.clone()),

@@ -169,10 +169,13 @@ fn spec(name: &str, overlap: Overlap) -> JobSpec {
             JobSpec { data: Some(data), ..scheduled(name, 1, overlap) }
         }
     };
+
     if GROUPED.contains(&name) {
         spec.tasks = parse_job(name, GROUPED_TASKS).tasks;
     }
-    spec.semaphores.extend(LOCKED.contains(&name).then(|| ("lock".to_owned(), 1)));
+    if LOCKED.contains(&name) {
+        spec.semaphores.insert("lock".to_owned(), 1);
+    }
     spec
 }
 
@@ -248,12 +251,14 @@ impl Checker {
         let runs: Vec<RunHandle> =
             self.jobs.cluster.state.tables().runs().iter().map(|(run, _)| run).collect();
         let pick = |runs: &[RunHandle], pick: usize| runs.get(pick % runs.len().max(1)).copied();
+
         match *action {
             Action::Wait(minutes) => {
                 self.jobs.cluster.sleep(Millis(minutes * MINUTE));
                 self.last_fires =
                     due::fires(&self.jobs.cluster.state, &mut SimpleCalendar, self.jobs.cluster.now, 99);
                 self.jobs.cluster.fire_all();
+
                 if self.model.is_holiday {
                     self.model.closed.extend(minute + 1..=minute + minutes);
                 } else if !self.model.paused.contains("ledger") {
@@ -284,17 +289,20 @@ impl Checker {
             Action::Holiday(is_holiday) => {
                 self.model.is_holiday = is_holiday;
                 // Removing the holiday makes its times subject to the catch-up policy.
-                self.model.closed.retain(|_| is_holiday);
+                if !is_holiday {
+                    self.model.closed.clear();
+                }
                 set_holiday(&mut self.jobs, is_holiday);
             }
             Action::Edit { job, limit, overlap, catch_up } => {
                 let mut spec = JobSpec { concurrency_limit: limit, ..spec(JOBS[job], OVERLAPS[overlap]) };
-                if let Some(schedule) = spec.schedule.as_mut().filter(|_| catch_up) {
+                if catch_up && let Some(schedule) = &mut spec.schedule {
                     schedule.catch_up.missed = Missed::All;
                 }
                 if JOBS[job] == "other" {
                     spec = self.model.definition_at(Timestamp::MAX).apply_to(spec);
                 }
+
                 self.model.limits.insert(JOBS[job], limit.unwrap_or(u32::MAX));
                 self.jobs.apply(spec);
             }
@@ -312,7 +320,9 @@ impl Checker {
                 let region = ("region", self.model.definition_at(Timestamp::MAX).region);
                 let params = Vec::from_iter((JOBS[job] == "other").then_some(region));
                 let run = self.jobs.start_with(JOBS[job], age.map(|age| minute - age), force, &params);
-                self.model.forced.extend(force.then_some(run));
+                if force {
+                    self.model.forced.insert(run);
+                }
                 self.model.requested_while_paused.insert(run);
             }
             Action::Retry(run) => {
@@ -332,7 +342,9 @@ impl Checker {
             }
             Action::Backfill { job, age, max_parallel, rerun } => {
                 let id = self.jobs.backfill(JOBS[job], minute - age - 3..=minute - age, max_parallel, rerun);
-                self.model.rerun_batches.extend(rerun.then_some(id));
+                if rerun {
+                    self.model.rerun_batches.insert(id);
+                }
             }
             Action::Repair { age } => {
                 let text =
@@ -362,8 +374,12 @@ impl Checker {
                 let Some(run) = pick(&Vec::from_iter(self.model.running.keys().copied()), run) else {
                     return;
                 };
-                let failures = failures.filter(|_| succeeds && GROUPED.contains(&self.model.running[&run]));
+
+                let enters_group = succeeds && GROUPED.contains(&self.model.running[&run]);
+                let failures = if enters_group { failures } else { None };
                 self.run_tasks(run, succeeds, failures);
+
+                // The group has two items, and allows one of them to fail.
                 let lost = (0..2).filter(|item| failures.iter().flatten().any(|member| member[*item]));
                 let succeeds = succeeds && lost.count() <= 1;
                 assert_eq!(self.jobs.cluster.result_of(run).map(|result| result == OK), Some(succeeds));
@@ -377,6 +393,7 @@ impl Checker {
                 self.jobs.execute(Command::Fire(self.last_fires.clone()));
             }
         }
+
         self.jobs.cluster.start_control_tasks();
         self.jobs.cluster.fire_all();
         self.judge_starts();
@@ -412,6 +429,7 @@ impl Checker {
             &format!("enters={}", failures.is_some()),
         );
         cluster.resolve_conditions();
+
         // The group's entry comes before its members.
         for (position, member) in (2..).zip(failures.into_iter().flatten()) {
             for (index, fails) in (0..).zip(member) {
@@ -427,6 +445,7 @@ impl Checker {
         let model = &mut self.model;
         model.running.retain(|run, _| state.run(*run).state == RunState::Active);
         let succeeded = model.succeeded.clone();
+
         for name in JOBS {
             let active =
                 state.index().runs_of(self.jobs.handle(name)).map(|handle| (handle, state.run(handle)));
@@ -434,22 +453,28 @@ impl Checker {
                 if model.running.insert(handle, name).is_some() {
                     continue;
                 }
+
                 let is_forced = model.forced.contains(&handle);
                 let is_retry = model.retried.contains(&handle);
                 let running = model.running.values().filter(|job| **job == name).count();
                 let limit = model.limits.get(name).map_or(usize::MAX, |limit| *limit as usize);
                 assert!(running <= limit || (is_forced && !is_retry), "too many runs of {name}: {run:?}");
+
                 let holders = model.running.values().filter(|job| LOCKED.contains(job)).count();
                 assert!(!LOCKED.contains(&name) || holders <= model.permits as usize, "no permit: {run:?}");
+
                 let may_ignore_pause = model.requested_while_paused.contains(&handle);
                 assert!(!model.paused.contains(name) || may_ignore_pause, "{name} is paused: {run:?}");
+
                 let is_ready = dependencies(name, run.logical_date)
                     .iter()
                     .chain(&previous_date(&self.jobs, name, run))
                     .all(|key| succeeded.contains_key(key));
                 assert!(is_ready || is_forced, "{name} started before its dependencies: {run:?}");
+
                 let is_closed = name == "ledger" && model.closed.contains(&(run.logical_date.0 / MINUTE));
                 assert!(!is_closed || !matches!(run.cause, RunCause::Schedule { .. }), "a holiday: {run:?}");
+
                 let was_asked = match run.cause {
                     RunCause::Schedule { .. } | RunCause::After(_) => is_retry,
                     RunCause::Backfill { id, .. } => is_retry || model.rerun_batches.contains(&id),
@@ -465,13 +490,21 @@ impl Checker {
     /// Resumes everything and lets all runs succeed. Only runs with unmet dependencies may be left.
     fn finish(&mut self) {
         self.perform(&Action::Resize(1));
-        (0..JOBS.len()).for_each(|job| self.perform(&Action::Pause { job, paused: false }));
+        for job in 0..JOBS.len() {
+            self.perform(&Action::Pause { job, paused: false });
+        }
         let batches: Vec<u64> =
             self.jobs.cluster.state.tables().batches().iter().map(|(id, _)| *id).collect();
-        batches.into_iter().for_each(|batch| self.perform(&Action::Control { batch, action: 1 }));
+        let resume =
+            BatchAction::ALL.iter().position(|action| matches!(action, BatchAction::Resume)).unwrap();
+        for batch in batches {
+            self.perform(&Action::Control { batch, action: resume });
+        }
+
         while !self.model.running.is_empty() {
             self.perform(&Action::Finish { run: 0, succeeds: true, failures: None });
         }
+
         let state = &self.jobs.cluster.state;
         for name in JOBS {
             for run in state.index().active_runs_of(self.jobs.handle(name)).map(|run| state.run(run)) {
@@ -487,12 +520,14 @@ impl Checker {
                 }) {
                     continue;
                 }
+
                 assert!(
                     needs.iter().any(|key| !self.model.succeeded.contains_key(key)),
                     "{name} is stuck: {run:?}"
                 );
             }
         }
+
         let params = self.jobs.runs("orders").into_iter().filter_map(|run| state.run(run).params.as_ref());
         let mut delivered: Vec<&str> = params.flat_map(|params| params[EVENTS_PARAM].lines()).collect();
         delivered.sort_unstable();
@@ -508,9 +543,11 @@ proptest! {
         let mut jobs = Jobs::new([]);
         set_holiday(&mut jobs, false);
         JOBS.into_iter().for_each(|name| jobs.apply(spec(name, Overlap::BufferAll)));
+
         let mut checker = Checker { jobs, model: Model::default(), last_fires: Vec::new() };
         checker.perform(&Action::Resize(2));
         actions.iter().for_each(|action| checker.perform(action));
+
         checker.finish();
         checker.judge_dates();
     }

@@ -111,10 +111,11 @@ impl Model {
                     Failure | NotRun => "failed",
                 });
                 // The second test never holds, but keeps the spec valid under every rule.
-                field
-                    .iter()
-                    .for_each(|field| write!(text, ", if: tasks.{first}.{field} || run.day == 31").unwrap());
+                if let Some(field) = field {
+                    write!(text, ", if: tasks.{first}.{field} || run.day == 31").unwrap();
+                }
             }
+
             if self.is_group(task) {
                 write!(text, ", {} }},", self.list(Some(task))).unwrap();
             } else if node.is_approval {
@@ -135,16 +136,22 @@ impl Model {
         }
     }
 
+    /// Returns the obstacle of a node that has not started.
+    fn gate(&self, node: usize) -> Option<Outcome> {
+        if self.started[node] { None } else { self.obstacle(node) }
+    }
+
     fn group_result(&self, group: usize) -> Outcome {
         let members = self.members(Some(group));
         // A member can be marked although its group has not started.
-        let gate = self.obstacle(group).filter(|_| !self.started[group]);
+        let gate = self.gate(group);
         let any =
             |outcome| gate == Some(outcome) || members.iter().any(|member| self.result(*member) == outcome);
         let blocking = Vec::from_iter(
             members.iter().filter(|member| self.blocks(**member)).map(|member| self.result(*member)),
         );
         let is_broken = blocking.contains(&Failure) || blocking.contains(&NotRun) || gate == Some(NotRun);
+
         if any(Rejection) || (is_broken && any(Failure) && self.lacks_approval(group)) {
             Rejection
         } else if is_broken {
@@ -163,12 +170,14 @@ impl Model {
     }
 
     fn result(&self, task: usize) -> Outcome {
-        let predicted = || {
-            self.obstacle(task)
-                .filter(|_| !self.started[task] && !self.is_group(task))
-                .unwrap_or_else(|| self.behavior(task))
-        };
-        self.facts[task].map_or_else(predicted, |fact| fact.outcome)
+        if let Some(fact) = self.facts[task] {
+            return fact.outcome;
+        }
+        if self.is_group(task) {
+            return self.group_result(task);
+        }
+
+        self.gate(task).unwrap_or_else(|| self.behavior(task))
     }
 
     fn is_tolerated(&self, task: usize) -> bool {
@@ -181,6 +190,7 @@ impl Model {
         if let Some(obstacle) = closed_group.and_then(|group| self.obstacle(group)) {
             return Some(obstacle);
         }
+
         let upstream = self.upstream(task);
         let first = *upstream.first()?;
         let rule = self.nodes[task].rule;
@@ -190,6 +200,7 @@ impl Model {
         let results = Vec::from_iter(
             upstream.iter().filter(|other| !is_ignored(other)).map(|other| self.result(*other)),
         );
+
         let all = |kinds: &[Outcome]| results.iter().all(|result| kinds.contains(result));
         let any = |kinds: &[Outcome]| results.iter().any(|result| kinds.contains(result));
         let broken = any(&[Failure, NotRun]);
@@ -206,6 +217,7 @@ impl Model {
             "none_skipped" => (!any(&[Skip, Rejection]), false),
             other => panic!("unknown rule {other}"),
         };
+
         if holds {
             self.nodes[task].condition.filter(|wanted| self.result(first) != *wanted).map(|_| Skip)
         } else if is_broken {
@@ -221,7 +233,7 @@ impl Model {
             Success | Skip => false,
             NotRun | Failure => true,
             Rejection if self.is_group(node) => {
-                let gate = self.obstacle(node).filter(|_| !self.started[node]);
+                let gate = self.gate(node);
                 gate == Some(NotRun) || self.members(Some(node)).into_iter().any(|member| self.blocks(member))
             }
             Rejection => self.facts[node].is_some(),
@@ -263,6 +275,7 @@ fn work(run: &mut Scenario, model: &mut Model, pick: usize) {
         run.cluster.execute(Command::ResolveConditions(run.cluster.evaluate_conditions()));
         return run.cluster.advance();
     };
+
     let (_, task) = model.tasks()[usize::from(position)];
     let outcome = model.behavior(task);
     match outcome {
@@ -271,6 +284,7 @@ fn work(run: &mut Scenario, model: &mut Model, pick: usize) {
         Skip => run.finish(position, 0, SKIP, ""),
         Failure | NotRun | Rejection => run.finish(position, 0, BAD, ""),
     }
+
     model.facts[task] = Some(Fact { outcome, is_marked: false, version: model.versions[task] });
     model.started[task] = false;
 }
@@ -286,16 +300,20 @@ fn retry(run: &mut Scenario, model: &mut Model, from: Option<usize>, current: bo
         .map(|(_, task)| *task)
         .filter(|task| model.facts[*task].is_some() && model.fails_run(*task));
     let expected = Vec::from_iter(own_failures.filter(is_certain).chain(from));
+
     let attempted = |run: &Scenario, at: u16| {
-        Some(run.step(at).first_task).filter(|_| run.step(at).is_ended() && run.step(at).size > 0)
+        let step = run.step(at);
+        (step.is_ended() && step.size > 0).then_some(step.first_task)
     };
     let before = Vec::from_iter(tasks.iter().map(|(position, _)| attempted(run, *position)));
+
     if run.retry_with(from.map(|task| model.name(task)).as_deref(), current) != Reply::Done {
         return;
     }
     if current {
         model.versions = model.nodes.iter().map(|node| node.version).collect();
     }
+
     // Whether each node has to be decided again, and whether it has lost a result.
     let mut must_restart: Vec<bool> = Vec::new();
     let mut is_discarded = vec![false; model.nodes.len()];
@@ -304,10 +322,12 @@ fn retry(run: &mut Scenario, model: &mut Model, from: Option<usize>, current: bo
             || model.upstream(node).iter().any(|earlier| is_discarded[*earlier])
             || model.groups(node).iter().any(|group| must_restart[*group]);
         must_restart.push(must);
+
         let Some(&(position, _)) = tasks.iter().find(|(_, task)| *task == node) else {
             model.started[node] &= !must;
             continue;
         };
+
         let before = before[usize::from(position)];
         let has_lost_mark =
             model.facts[node].is_some_and(|fact| fact.is_marked) && run.step(position).mark.is_none();
@@ -316,10 +336,15 @@ fn retry(run: &mut Scenario, model: &mut Model, from: Option<usize>, current: bo
             !must || has_lost_result || model.facts[node].is_none(),
             "t{node} has kept an outdated result"
         );
+
         if must || has_lost_result {
-            model.groups(node).into_iter().chain([node]).for_each(|changed| is_discarded[changed] = true);
+            for changed in model.groups(node).into_iter().chain([node]) {
+                is_discarded[changed] = true;
+            }
         }
-        model.facts[node] = model.facts[node].filter(|_| !has_lost_result);
+        if has_lost_result {
+            model.facts[node] = None;
+        }
     }
 }
 
@@ -335,6 +360,7 @@ fn assert_matches_model(run: &Scenario, model: &Model) {
             Skip => "Skipped",
         };
         assert_eq!(found, expected, "t{task} of\n{}", model.spec());
+
         assert!(model.facts[task].is_some() || model.obstacle(task).is_some(), "t{task} has not run");
         let fact = model.facts[task].filter(|fact| !fact.is_marked);
         assert!(
@@ -342,12 +368,9 @@ fn assert_matches_model(run: &Scenario, model: &Model) {
             "t{task} is from another version"
         );
     }
-    assert_eq!(
-        run.result() != Some(OK),
-        (0..model.nodes.len()).any(|task| model.fails_run(task)),
-        "{}",
-        model.spec()
-    );
+
+    let should_fail = (0..model.nodes.len()).any(|task| model.fails_run(task));
+    assert_eq!(run.result() != Some(OK), should_fail, "{}", model.spec());
 }
 
 fn nodes() -> impl Strategy<Value = Vec<Node>> {
@@ -363,6 +386,7 @@ fn nodes() -> impl Strategy<Value = Vec<Node>> {
         prop::bool::weighted(0.2),
         behavior,
     );
+
     let node = fields.prop_map(|(inner, after, rule, condition, is_approval, may_fail, behavior)| Node {
         inner,
         after,
@@ -373,6 +397,7 @@ fn nodes() -> impl Strategy<Value = Vec<Node>> {
         behavior,
         version: 0,
     });
+
     prop::collection::vec(node, 2..9).prop_map(|mut nodes| {
         // A group ends no later than the groups around it, and there are at most three of those.
         for at in 0..nodes.len() {
@@ -405,6 +430,7 @@ proptest! {
         let mut model = Model { nodes, versions: vec![0; count], facts: vec![None; count], started: vec![false; count] };
         let mut run = Scenario::parse(&model.spec());
         run.cluster.state.limits.transitions = transitions;
+
         let random = actions.len();
         for (number, action) in actions.into_iter().chain((0..200).map(Action::Work)).enumerate() {
             observe(&run, &mut model);
@@ -414,6 +440,7 @@ proptest! {
                     break;
                 }
             }
+
             match action {
                 Action::Work(pick) => work(&mut run, &mut model, pick),
                 Action::Retry { repaired, from, current } => {

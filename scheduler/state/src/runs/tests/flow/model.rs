@@ -195,7 +195,9 @@ proptest! {
         // Once the causes are fixed, one retry clears the run's failures and another the tolerated ones.
         let exits = members.iter_mut().flat_map(|member| &mut member.exits);
         exits.filter(|exit| **exit == BAD).for_each(|exit| *exit = OK);
-        if let Some(actions) = interruption.filter(|_| run.states().contains(&Failed)) {
+        if let Some(actions) = interruption
+            && run.states().contains(&Failed)
+        {
             run.retry(None);
             drive(&mut run, &members, 0..actions);
             run.cancel();

@@ -1,0 +1,217 @@
+//! Resumable uploads of block blobs (Put Block or Put Block From URL, and Put Block List).
+//!
+//! Each block ID encodes the source fingerprint, the block number and the block's chaining value. The
+//! service's block list (Get Block List) therefore shows which parts of an unfinished file exist, and the
+//! next attempt needs no other state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::sync::OnceLock;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use blake3::hazmat::ChainingValue;
+
+use super::list::{self, Block};
+use super::{Azure, RULES, error_code};
+use crate::error::{Error, Kind};
+use crate::store::CHAINING_VALUE_LEN;
+use crate::store::files::objects::properties::BLAKE3;
+use crate::store::files::objects::{HeaderList, Request};
+use crate::store::{Entry, Parts, WriteOutcome};
+
+/// Prefix of a block ID. It is followed by the source fingerprint (16 bytes), the block number (4 bytes) and
+/// the BLAKE3 chaining value (32 bytes).
+const BLOCK_ID_PREFIX: &[u8; 4] = b"brth";
+const BLOCK_ID_LEN: usize = 4 + 16 + 4 + CHAINING_VALUE_LEN;
+/// Takes the place of the chaining value of a block that the service has copied, and no node has seen.
+pub(super) const UNHASHED: ChainingValue = [0; CHAINING_VALUE_LEN];
+
+#[derive(Debug, PartialEq, Eq)]
+struct BlockId {
+    fingerprint: String,
+    number: u32,
+    value: ChainingValue,
+}
+
+impl BlockId {
+    fn encode(&self) -> String {
+        let BlockId { fingerprint, number, value } = self;
+        BASE64.encode([BLOCK_ID_PREFIX, fingerprint.as_bytes(), &number.to_be_bytes(), value].concat())
+    }
+
+    /// Returns `None` for the ID of another program's block.
+    fn parse(id: &str) -> Option<BlockId> {
+        let id = BASE64.decode(id).ok().filter(|id| id.len() == BLOCK_ID_LEN)?;
+        let (fingerprint, rest) = id.strip_prefix(BLOCK_ID_PREFIX)?.split_at(16);
+        let (number, value) = rest.split_at(4);
+        Some(BlockId {
+            fingerprint: String::from_utf8(fingerprint.to_vec()).ok()?,
+            number: u32::from_be_bytes(number.try_into().ok()?),
+            value: value.try_into().ok()?,
+        })
+    }
+}
+
+impl Azure {
+    /// Lists the blocks of a blob. Credentials that cannot read see none, and so cannot resume.
+    pub(super) fn blocks(&self, path: &str) -> Result<Vec<Block>, Error> {
+        let request = Request::get(path).query("comp", "blocklist").query("blocklisttype", "all");
+        let response = self.api.send(&request)?;
+        match response.status {
+            200..300 => Ok(list::blocks(&response.body)),
+            403 | 404 => Ok(Vec::new()),
+            _ => Err(self.api.object_error("list the blocks of", path, &response)),
+        }
+    }
+
+    /// Returns `true` if another program has an unfinished upload among `blocks` and the spec allows
+    /// discarding it.
+    pub(super) fn must_take_over(&self, path: &str, blocks: &[Block]) -> Result<bool, Error> {
+        let is_foreign =
+            blocks.iter().any(|block| !block.is_committed && BlockId::parse(&block.id).is_none());
+        if is_foreign && !self.take_over {
+            let message = format!(
+                "cannot write {}: another program has an unfinished upload to it; wait until it completes, \
+                 or set `take_over` (`--take-over`) to discard it",
+                self.api.object_name(path)
+            );
+            return Err(Error::new(Kind::Rejected, message));
+        }
+        Ok(is_foreign)
+    }
+
+    /// Deletes a blob with its uncommitted blocks, which only a commit discards. If the blob is no longer
+    /// `existing`, nothing happens, and the conditional write that follows fails.
+    pub(super) fn discard_blocks(&self, path: &str, existing: Option<&Entry>) -> Result<(), Error> {
+        let commit = Request::put(path).query("comp", "blocklist").body(b"<BlockList></BlockList>");
+        let response = self.api.send(&commit.headers(self.destination.precondition(existing)))?;
+        match self.write_outcome(path, &response)? {
+            WriteOutcome::Done { version: Some(version) } => self.delete(path, &version),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// An upload of a block blob.
+#[derive(Debug)]
+pub(super) struct BlockUpload<'a> {
+    store: &'a Azure,
+    path: String,
+    source: Entry,
+    existing: Option<Entry>,
+    /// The blocks of this version of the source that the service already has.
+    present: Vec<BlockId>,
+    md5: OnceLock<[u8; 16]>,
+}
+
+impl<'a> BlockUpload<'a> {
+    /// Starts or resumes an upload with parts of `part` bytes.
+    pub(super) fn begin(
+        store: &'a Azure,
+        source: &Entry,
+        part: u64,
+        existing: Option<&Entry>,
+    ) -> Result<BlockUpload<'a>, Error> {
+        let path = store.writable_blob(source)?;
+        let mut existing = store.make_room(source, existing)?;
+        // A single block is not worth a request to find out whether it exists.
+        let mut blocks = if source.size > part { store.blocks(&path)? } else { Vec::new() };
+        if store.must_take_over(&path, &blocks)? {
+            store.discard_blocks(&path, existing.take())?;
+            blocks.clear();
+        }
+        let fingerprint = source.fingerprint();
+        // Committed blocks count too: another process may have just completed the blob, or only its
+        // properties may have changed.
+        let present = blocks.iter().filter_map(|block| {
+            let id = BlockId::parse(&block.id)?;
+            let size = part.min(source.size.saturating_sub(u64::from(id.number).saturating_mul(part)));
+            (id.fingerprint == fingerprint && block.size == size).then_some(id)
+        });
+        Ok(BlockUpload {
+            store,
+            path,
+            source: source.clone(),
+            existing: existing.cloned(),
+            present: present.collect(),
+            md5: source.properties.md5.map_or_else(OnceLock::new, OnceLock::from),
+        })
+    }
+
+    fn block_id(&self, number: u32, value: ChainingValue) -> String {
+        BlockId { fingerprint: self.source.fingerprint(), number, value }.encode()
+    }
+
+    /// Returns the numbers of the blocks that the service has copied in earlier attempts.
+    pub(super) fn copied(&self) -> BTreeSet<u32> {
+        self.present.iter().filter(|id| id.value == UNHASHED).map(|id| id.number).collect()
+    }
+
+    /// Returns a request that writes a block.
+    pub(super) fn block_request(&self, number: u32, value: ChainingValue) -> Request<'_> {
+        Request::put(&self.path).query("comp", "block").query("blockid", self.block_id(number, value))
+    }
+
+    /// Replaces the blob's content and properties in one step. `headers` are sent besides the properties.
+    pub(super) fn commit(
+        &self,
+        values: &[ChainingValue],
+        headers: HeaderList,
+    ) -> Result<WriteOutcome, Error> {
+        let mut list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>".to_owned();
+        for (number, value) in (0..).zip(values) {
+            let _ = write!(list, "<Latest>{}</Latest>", self.block_id(number, *value));
+        }
+        list.push_str("</BlockList>");
+        let request = Request::put(&self.path)
+            .query("comp", "blocklist")
+            .headers(headers)
+            .headers(self.md5.get().map(super::md5_header))
+            .body(list.as_bytes());
+        let response = self.store.create_blob(&request, &self.source, self.existing.as_ref())?;
+        match error_code(&response) {
+            // An earlier request committed the blob, but its response was lost.
+            "InvalidBlockList" => Ok(WriteOutcome::Changed),
+            _ => self.store.write_outcome(&self.path, &response),
+        }
+    }
+}
+
+impl Parts for BlockUpload<'_> {
+    fn completed(&self) -> BTreeMap<u32, ChainingValue> {
+        self.present.iter().filter(|id| id.value != UNHASHED).map(|id| (id.number, id.value)).collect()
+    }
+
+    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
+        let request = self.block_request(number, value).checked_body(bytes);
+        let response = self.store.upload(&request)?;
+        self.store.api.ensure_success("write a block of", &self.path, response).map(drop)
+    }
+
+    fn needs_md5(&self) -> bool {
+        self.md5.get().is_none()
+    }
+
+    fn set_md5(&self, md5: [u8; 16]) {
+        self.md5.get_or_init(|| md5);
+    }
+
+    fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<WriteOutcome, Error> {
+        self.commit(values, vec![RULES.own_header(BLAKE3, digest)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_id_round_trips() {
+        let fingerprint = Entry::default().fingerprint();
+        let id = BlockId { fingerprint, number: 70_000, value: [7; CHAINING_VALUE_LEN] };
+        assert!(id.encode().len() <= 88, "block IDs are limited to 64 bytes");
+        assert_eq!(BlockId::parse(&id.encode()), Some(id));
+        assert_eq!(BlockId::parse("QmxvY2sx"), None);
+    }
+}

@@ -1,0 +1,133 @@
+//! Uploads of append blobs (Append Block) and page blobs (Put Page).
+//!
+//! These blobs have no commit: they are visible while they are written. The content is therefore collected and
+//! verified first, and the blob gets its origin last, so that an interrupted upload is never taken for a copy.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+
+use blake3::hazmat::ChainingValue;
+
+use super::account::Account;
+use super::{Azure, RULES, UNFINISHED};
+use crate::error::Error;
+use crate::store::files::objects::Request;
+use crate::store::files::objects::properties::{ORIGIN, Stored};
+use crate::store::{BlobType, Entry, Parts, WriteOutcome};
+
+/// Maximum length in bytes of one write.
+const MAX_WRITE: usize = 4 << 20;
+
+impl Azure {
+    /// Writes an append or page blob. `read` fills a buffer with the content at an offset.
+    pub(super) fn write_in_place(
+        &self,
+        source: &Entry,
+        existing: Option<&Entry>,
+        read: impl Fn(u64, &mut [u8]) -> Result<(), Error>,
+    ) -> Result<WriteOutcome, Error> {
+        let path = self.writable_blob(source)?;
+        let existing = self.make_room(source, existing)?;
+        let is_page = source.properties.blob_type == BlobType::Page;
+        let mut create = Request::put(&path).headers(source.properties.md5.as_ref().map(super::md5_header));
+        create = if is_page {
+            create.header("x-ms-blob-type", "PageBlob").header("x-ms-blob-content-length", source.size)
+        } else {
+            create.header("x-ms-blob-type", "AppendBlob")
+        };
+        let create = create.headers(self.destination.precondition(existing));
+        let created = self.destination.write::<Account>(source, |stored| {
+            let unfinished = Stored { origin: UNFINISHED.to_owned(), ..stored.clone() };
+            self.upload(&create.clone().headers(RULES.headers(&unfinished)))
+        })?;
+
+        let mut outcome = self.write_outcome(&path, &created)?;
+        let mut buffer = Vec::new();
+        for offset in (0..source.size).step_by(MAX_WRITE) {
+            let WriteOutcome::Done { version: Some(version) } = &outcome else { break };
+            buffer.resize(usize::try_from(source.size - offset).unwrap_or(MAX_WRITE).min(MAX_WRITE), 0);
+            read(offset, &mut buffer)?;
+            let write = Request::put(&path).header("if-match", version);
+            let write = if !is_page {
+                write.query("comp", "appendblock").header("x-ms-blob-condition-appendpos", offset)
+            } else if is_zero(&buffer) {
+                // Pages that were never written read as zeros, and are not billed.
+                continue;
+            } else {
+                let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
+                write.query("comp", "page").header("x-ms-page-write", "update").header("x-ms-range", range)
+            };
+            outcome = self.write_outcome(&path, &self.upload(&write.checked_body(&buffer))?)?;
+        }
+        let WriteOutcome::Done { version: Some(version) } = outcome else { return Ok(WriteOutcome::Changed) };
+        let stored = self.destination.stored(source);
+        let finish = Request::put(&path)
+            .query("comp", "metadata")
+            .header("if-match", version)
+            .headers(RULES.metadata_headers(&stored.properties))
+            .headers([RULES.own_header(ORIGIN, &stored.origin)]);
+        self.write_outcome(&path, &self.api.send(&finish)?)
+    }
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
+}
+
+/// Collects the parts of a large blob in a sparse temporary file, because they arrive in any order.
+#[derive(Debug)]
+pub(super) struct SpooledUpload<'a> {
+    store: &'a Azure,
+    source: Entry,
+    existing: Option<Entry>,
+    part: u64,
+    spool: File,
+}
+
+impl<'a> SpooledUpload<'a> {
+    pub(super) fn begin(
+        store: &'a Azure,
+        source: &Entry,
+        part: u64,
+        existing: Option<&Entry>,
+    ) -> Result<SpooledUpload<'a>, Error> {
+        let spool = tempfile::tempfile().and_then(|file| file.set_len(source.size).map(|()| file));
+        let spool = spool.map_err(|error| spool_error(source, &error))?;
+        Ok(SpooledUpload { store, source: source.clone(), existing: existing.cloned(), part, spool })
+    }
+}
+
+fn spool_error(source: &Entry, error: &io::Error) -> Error {
+    Error::from_disk(format!("keep a temporary copy of {}", source.path), error)
+}
+
+impl Parts for SpooledUpload<'_> {
+    fn completed(&self) -> BTreeMap<u32, ChainingValue> {
+        BTreeMap::new()
+    }
+
+    fn put(&self, number: u32, bytes: &[u8], _: ChainingValue) -> Result<(), Error> {
+        // Leave a hole for zeros, unless they replace a corrupt part.
+        let mut present = Vec::new();
+        if is_zero(bytes) {
+            present.resize(bytes.len(), 0);
+            if self.read(number, &mut present) && is_zero(&present) {
+                return Ok(());
+            }
+        }
+        let written = self.spool.write_all_at(bytes, u64::from(number) * self.part);
+        written.map_err(|error| spool_error(&self.source, &error))
+    }
+
+    fn read(&self, number: u32, buffer: &mut [u8]) -> bool {
+        self.spool.read_exact_at(buffer, u64::from(number) * self.part).is_ok()
+    }
+
+    fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {
+        self.store.write_in_place(&self.source, self.existing.as_ref(), |offset, buffer| {
+            self.spool.read_exact_at(buffer, offset).map_err(|error| spool_error(&self.source, &error))
+        })
+    }
+}

@@ -1,0 +1,243 @@
+//! HDFS, through the [WebHDFS REST API](https://hadoop.apache.org/docs/stable/hadoop-project-dist/hadoop-hdfs/WebHDFS.html).
+//!
+//! A file is written under a hidden name, and renamed once it is complete. An extended attribute records which
+//! version of the source it holds, because the checksum of HDFS depends on the block size (ADR 94).
+
+mod client;
+mod list;
+mod parts;
+
+use serde::Deserialize;
+
+use super::walk::{self, PARTIAL_SUFFIX};
+use crate::error::{Error, Kind};
+use crate::spec::Connection;
+use crate::spec::options::Options;
+use crate::store::{
+    Capabilities, Comparison, Entries, Entry, Loss, Parts, Prune, Sink, Source, WriteOutcome,
+};
+use client::{Client, Operation, unless};
+use list::Status;
+
+/// The extended attribute that holds the source's fingerprint.
+const ORIGIN: &str = "user.berth.origin";
+/// The setuid and setgid bits of a mode.
+const SET_ID_BITS: u32 = 0o6000;
+
+/// A directory or a single file in HDFS.
+#[derive(Debug)]
+pub(crate) struct Hdfs {
+    client: Client,
+    /// The absolute path of the directory, with a trailing slash.
+    dir: String,
+    /// Restricts the store to this one file in the directory.
+    only: Option<String>,
+}
+
+impl Hdfs {
+    /// Creates a store for a path below the root. A trailing slash marks the path as a directory.
+    pub(crate) fn new(
+        name: &str,
+        connection: &Connection,
+        path: &str,
+        options: &Options,
+    ) -> Result<Hdfs, Error> {
+        if path.split_terminator('/').any(|name| matches!(name, "" | "." | "..") || name.contains(':')) {
+            let remedy = "use hdfs://CONNECTION/PATH without `//`, `.`, `..` and `:` in PATH";
+            return Err(Error::invalid(format!("cannot use hdfs://{name}/{path}: {remedy}")));
+        }
+        let (dir, file) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        Ok(Hdfs {
+            client: Client::new(name, connection, options)?,
+            dir: format!("/{dir}"),
+            only: Some(file.to_owned()).filter(|file| !file.is_empty()),
+        })
+    }
+
+    /// Checks that a NameNode is active and accepts the credentials.
+    pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
+        Hdfs::new(name, connection, "", options)?.status("/").map(drop)
+    }
+
+    /// Returns the absolute path of an entry, without a trailing slash. Paths from other stores are untrusted.
+    fn path(&self, entry: &Entry) -> Result<String, Error> {
+        walk::check_path(entry)?;
+        if entry.path.contains(':') {
+            let cause = "HDFS does not allow `:` in names; rename or exclude it";
+            return Err(Error::new(Kind::Rejected, format!("cannot write `{}`: {cause}", entry.path)));
+        }
+        Ok(format!("{}{}", self.dir, entry.path.trim_end_matches('/')))
+    }
+
+    fn status(&self, path: &str) -> Result<Status, Error> {
+        self.client.retry(|| Status::fetch(&self.client, path))
+    }
+
+    fn create_dir(&self, path: &str, mode: Option<u32>) -> Result<(), Error> {
+        self.client.run(&Operation::put("MKDIRS", path).with_mode(mode)).map_err(|error| match error.kind {
+            // A file has that name.
+            Kind::Conflict => Error { kind: Kind::Rejected, ..error },
+            _ => error,
+        })
+    }
+
+    fn delete_partial(&self, path: &str) -> Result<(), Error> {
+        self.client.run(&Operation::delete(path).with("recursive", true))
+    }
+
+    /// Gives a complete partial file the time and fingerprint of `source`, and renames it to `path`.
+    fn publish(
+        &self,
+        partial: &str,
+        path: &str,
+        source: &Entry,
+        replaces: bool,
+    ) -> Result<WriteOutcome, Error> {
+        let origin = Operation::put("SETXATTR", partial).with("xattr.name", ORIGIN);
+        self.client.run(&origin.with("xattr.value", quoted_origin(source)).with("flag", "CREATE,REPLACE"))?;
+        if let Some(time) = time_ms(source) {
+            self.client.run(&Operation::put("SETTIMES", partial).with("modificationtime", time))?;
+        }
+        let written = self.status(partial)?;
+        if written.length != source.size {
+            return Ok(WriteOutcome::Changed);
+        }
+        self.client.rename(partial, path, replaces)?;
+        Ok(WriteOutcome::Done { version: Some(written.version(path)) })
+    }
+}
+
+/// Treats a partial file that is gone, or a destination that has appeared, as a change. Either another transfer
+/// was faster, or a request was repeated after its response had been lost.
+fn changed_if_overtaken(published: Result<WriteOutcome, Error>) -> Result<WriteOutcome, Error> {
+    match published {
+        Err(Error { kind: Kind::NotFound | Kind::Conflict, .. }) => Ok(WriteOutcome::Changed),
+        published => published,
+    }
+}
+
+/// Returns the modification time of a copy. HDFS has no times before 1970.
+fn time_ms(source: &Entry) -> Option<i64> {
+    source.file_time().map(jiff::Timestamp::as_millisecond).filter(|time| *time >= 0)
+}
+
+/// Returns the value of [`ORIGIN`] in the text encoding of extended attributes.
+fn quoted_origin(source: &Entry) -> String {
+    format!("\"{}\"", source.fingerprint())
+}
+
+impl Source for Hdfs {
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        self.entries(prune)
+    }
+
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
+        let path = format!("{}{}", self.dir, entry.path);
+        self.client.retry(|| {
+            let read = self.client.read_once(&path, offset, buffer);
+            // A read has no preconditions, so neither its data nor its error counts if the file has changed.
+            let current = unless(Kind::NotFound, Status::fetch(&self.client, &path))?;
+            let is_same = |now: Status| now.length == entry.size && now.version(&path) == entry.version;
+            let Some(has_more) = current.is_some_and(is_same).then_some(read).transpose()? else {
+                return Ok(None);
+            };
+            // The NameNode learns the length of a file's last block only when the writer closes it.
+            if has_more && offset + buffer.len() as u64 == entry.size {
+                let remedy = "exclude it, or close it with `hdfs debug recoverLease` if its writer has died";
+                return Err(Error::new(
+                    Kind::Rejected,
+                    format!("cannot read {path}: it is still being written; {remedy}"),
+                ));
+            }
+            Ok(Some(()))
+        })
+    }
+}
+
+impl Sink for Hdfs {
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        walk::without_partial_files(crate::store::empty_if_missing(self.entries(prune)))
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { directories: true, ..Capabilities::default() }
+    }
+
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
+        // An append keeps the extended attributes, but changes the time.
+        let modified = existing.modified.map(jiff::Timestamp::as_millisecond);
+        if time_ms(source).is_none_or(|time| Some(time) == modified) {
+            Comparison::Unknown
+        } else {
+            Comparison::Different
+        }
+    }
+
+    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
+        #[derive(Deserialize)]
+        struct Attributes {
+            #[serde(rename = "XAttrs")]
+            all: Vec<Attribute>,
+        }
+        #[derive(Deserialize)]
+        struct Attribute {
+            name: String,
+            value: Option<String>,
+        }
+        // Asking for one attribute by name is an error if the file lacks it.
+        let path = self.path(existing)?;
+        let operation = Operation::get("GETXATTRS", &path).with("encoding", "TEXT");
+        let found = self.client.retry(|| self.client.fetch_once::<Attributes>(&operation));
+        let is_origin = |one: &Attribute| one.name == ORIGIN && one.value == Some(quoted_origin(source));
+        Ok(unless(Kind::NotFound, found)?.is_some_and(|found| found.all.iter().any(is_origin)))
+    }
+
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
+        let mut losses = Loss::all_properties(source);
+        if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
+            losses.push(Loss::Other("setuid or setgid bit".to_owned()));
+        }
+        if source.file_time().is_some() && time_ms(source).is_none() {
+            losses.push(Loss::Other("modification time".to_owned()));
+        }
+        losses
+    }
+
+    fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
+        let path = self.path(source)?;
+        let (dir, name) = path.rsplit_once('/').unwrap_or_default();
+        // Transfers from different sources write different files, so their data cannot mix.
+        let identity = format!("{name}/{}", source.fingerprint());
+        let partial = format!("{dir}/{}", walk::partial_name(identity.as_bytes(), PARTIAL_SUFFIX));
+        let published = (self.client.write(&partial, bytes, source.remote_mode()))
+            .and_then(|()| self.publish(&partial, &path, source, existing.is_some()));
+        if published.as_ref().is_err_and(|error| error.kind != Kind::Unavailable)
+            && let Err(error) = self.delete_partial(&partial)
+        {
+            tracing::debug!(kind = ?error.kind, "cannot delete the partial file");
+        }
+        changed_if_overtaken(published)
+    }
+
+    fn begin(
+        &self,
+        source: &Entry,
+        part: u64,
+        existing: Option<&Entry>,
+    ) -> Result<Box<dyn Parts + '_>, Error> {
+        Ok(Box::new(parts::Upload::begin(self, source, part, existing.is_some())?))
+    }
+
+    fn create(&self, source: &Entry) -> Result<(), Error> {
+        self.create_dir(&self.path(source)?, source.remote_mode())
+    }
+
+    fn remove(&self, existing: &Entry) -> Result<(), Error> {
+        let path = self.path(existing)?;
+        if walk::is_partial_file(existing) {
+            return self.delete_partial(&path);
+        }
+        // A directory that is not empty is a conflict.
+        unless(Kind::Conflict, self.client.run(&Operation::delete(&path))).map(drop)
+    }
+}

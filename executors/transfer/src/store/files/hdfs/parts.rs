@@ -1,0 +1,103 @@
+//! Uploads a large file as one file per part, which the NameNode then concatenates without copying any data.
+//!
+//! ```text
+//! .TAG.berth-part/ORIGIN-SIZE NUMBER HASH    a part; ORIGIN identifies the source, and SIZE is the part size
+//! .TAG.berth-part/ORIGIN-SIZE whole          the parts that have been concatenated
+//! ```
+//! A part is complete if it has its full length, so the listing of the directory is the manifest.
+
+use std::collections::BTreeMap;
+
+use blake3::hazmat::ChainingValue;
+
+use super::client::Operation;
+use super::{Hdfs, changed_if_overtaken};
+use crate::error::Error;
+use crate::store::files::walk::{self, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
+use crate::store::{Entry, Parts, WriteOutcome};
+
+/// Maximum length in bytes of the paths in one request. Percent-encoding can triple it, and Hadoop accepts 64 KiB.
+const MAX_SOURCES_LEN: usize = 16 << 10;
+
+#[derive(Debug)]
+pub(super) struct Upload<'a> {
+    store: &'a Hdfs,
+    path: String,
+    /// The directory of the parts.
+    dir: String,
+    /// The start of the names of this upload's parts.
+    prefix: String,
+    source: Entry,
+    replaces: bool,
+    completed: BTreeMap<u32, ChainingValue>,
+}
+
+impl<'a> Upload<'a> {
+    pub(super) fn begin(
+        store: &'a Hdfs,
+        source: &Entry,
+        part: u64,
+        replaces: bool,
+    ) -> Result<Upload<'a>, Error> {
+        let path = store.path(source)?;
+        let dir = parts_dir(&path);
+        let prefix = format!("{}-{part} ", source.fingerprint());
+        store.create_dir(&dir, None)?;
+        let mut completed = BTreeMap::new();
+        for found in store.children(dir.clone())? {
+            let found = found?;
+            if let Some((number, value)) =
+                found.path_suffix.strip_prefix(&prefix).and_then(parse_manifest_line)
+                && found.length == source.size.saturating_sub(part.saturating_mul(number.into())).min(part)
+            {
+                completed.insert(number, value);
+            }
+        }
+        Ok(Upload { store, path, dir, prefix, source: source.clone(), replaces, completed })
+    }
+
+    fn part_path(&self, number: u32, value: &ChainingValue) -> String {
+        format!("{}/{}{}", self.dir, self.prefix, manifest_line(number, value).trim_end())
+    }
+
+    fn assemble(&self, values: &[ChainingValue]) -> Result<WriteOutcome, Error> {
+        let client = &self.store.client;
+        let whole = format!("{}/{}whole", self.dir, self.prefix);
+        let parts: Vec<String> =
+            (0..).zip(values).map(|(number, value)| self.part_path(number, value)).collect();
+        let Some((first, others)) = parts.split_first() else { return Ok(WriteOutcome::Changed) };
+        client.rename(first, &whole, true)?;
+        for sources in others.chunks((MAX_SOURCES_LEN / first.len()).max(1)) {
+            client.run(&Operation::post("CONCAT", &whole).with("sources", sources.join(",")))?;
+        }
+        if let Some((parent, _)) = self.path.rsplit_once('/').filter(|(parent, _)| parent.contains(',')) {
+            self.store.create_dir(parent, None)?;
+        }
+        let published = self.store.publish(&whole, &self.path, &self.source, self.replaces);
+        // Whatever the outcome, no parts are left for another attempt.
+        let deleted = self.store.delete_partial(&self.dir);
+        published.and_then(|outcome| deleted.map(|()| outcome))
+    }
+}
+
+/// Returns the directory for the parts of a file. It is next to the file, or else next to the first directory with
+/// a comma in its name, because `CONCAT` takes a comma-separated list of paths.
+fn parts_dir(path: &str) -> String {
+    let before_comma = path.split(',').next().unwrap_or_default();
+    let (parent, rest) = path.split_at(before_comma.rfind('/').map_or(0, |slash| slash + 1));
+    format!("{parent}{}", walk::partial_name(rest.as_bytes(), PARTIAL_SUFFIX))
+}
+
+impl Parts for Upload<'_> {
+    fn completed(&self) -> BTreeMap<u32, ChainingValue> {
+        self.completed.clone()
+    }
+
+    fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
+        self.store.client.write(&self.part_path(number, &value), bytes, self.source.remote_mode())
+    }
+
+    fn finish(&self, values: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {
+        changed_if_overtaken(self.assemble(values))
+    }
+}

@@ -1,0 +1,503 @@
+//! A store backed by the local file system.
+//!
+//! A file is written to a hidden partial file next to its final path, and renamed into place once it is
+//! complete. A large file also has a manifest of the parts that are on disk.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+
+use super::walk::{self, walk};
+use crate::error::{Error, Kind};
+use crate::store::{
+    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, PrivateRoot,
+    Properties, Prune, Sink, Source, WriteOutcome,
+};
+use partial::PartialFile;
+use target::{Parents, Target};
+
+mod current;
+mod partial;
+mod root;
+mod target;
+mod version;
+
+/// The setuid and setgid bits of a mode.
+const SET_ID_BITS: u32 = 0o6000;
+
+/// A store for a local directory or a single local file.
+#[derive(Debug)]
+pub struct Files {
+    dir: PathBuf,
+    /// Restricts the store to this one file in the directory.
+    only: Option<String>,
+    is_staged: bool,
+    /// The mode and owner that the directory gets if a write creates it.
+    new_root: Option<PrivateRoot>,
+    /// A file has been written whose mode the file system did not accept.
+    ignores_modes: AtomicBool,
+}
+
+/// The side of a transfer that a listing is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Source,
+    Destination,
+}
+
+impl Files {
+    pub fn dir(path: impl Into<PathBuf>) -> Files {
+        Files {
+            dir: path.into(),
+            only: None,
+            is_staged: false,
+            new_root: None,
+            ignores_modes: AtomicBool::new(false),
+        }
+    }
+
+    /// Creates a store for a single file, which need not exist yet.
+    pub fn single(path: &Path) -> Result<Files, Error> {
+        let name = path.file_name().and_then(|name| name.to_str());
+        let name = name.ok_or_else(|| Error::invalid(format!("{} is not a file path", path.display())))?;
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        Ok(Files { only: Some(name.to_owned()), ..Files::dir(dir) })
+    }
+
+    /// Marks a source as temporary files that each attempt creates anew. Their version is a digest of their
+    /// content and mode, so that the next attempt recognizes what has been copied.
+    pub fn staged(self) -> Files {
+        Files { is_staged: true, ..self }
+    }
+
+    /// Makes a destination directory that does not exist yet as private as the source's.
+    pub(crate) fn with_root_of(self, source: &dyn Source) -> Files {
+        Files { new_root: source.private_root(), ..self }
+    }
+
+    /// Returns `true` if the files only pass through the directory.
+    fn is_temporary(&self) -> bool {
+        self.is_staged || root::belongs_to_run(&self.dir)
+    }
+
+    /// Opens the entry's parent directory, creating it if needed.
+    fn create_target(&self, source: &Entry) -> Result<Target, Error> {
+        if let Some(private) = self.new_root {
+            root::create_private(&self.dir, private)
+                .map_err(|error| Error::from_disk(format!("write to {}", self.dir.display()), &error))?;
+        }
+        Target::open(&self.dir, source, Parents::Create)
+    }
+
+    fn path(&self, relative: &[u8]) -> PathBuf {
+        self.dir.join(OsStr::from_bytes(relative))
+    }
+
+    fn entries(&self, prune: Prune, side: Side) -> Entries<'_> {
+        match &self.only {
+            Some(name) => Box::new(std::iter::once(self.single_entry(name, side))),
+            None => walk(prune, move |dir| self.children(dir.to_vec(), side)),
+        }
+    }
+
+    /// Examines the single file. A source that the user named may be a symlink.
+    fn single_entry(&self, name: &str, side: Side) -> Result<Entry, Error> {
+        let path = self.dir.join(name);
+        let found = if side == Side::Source { fs::metadata(&path) } else { fs::symlink_metadata(&path) };
+        let entry = found.and_then(|found| self.entry(b"", name.as_bytes(), &found, side));
+        let entry = entry.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error))?;
+        match &entry.kind {
+            EntryKind::Directory => {
+                Err(Error::invalid(format!("{name} is a directory; use `{name}/` to copy its contents")))
+            }
+            EntryKind::Special { description } => Err(Error::invalid(format!(
+                "cannot use {}: it is a {description}; use a `pipe:` location for streams",
+                path.display()
+            ))),
+            EntryKind::File | EntryKind::Symlink { .. } | EntryKind::Unreadable { .. } => Ok(entry),
+        }
+    }
+
+    fn children(&self, dir: Vec<u8>, side: Side) -> Result<Entries<'_>, Error> {
+        let path = self.path(&dir);
+        let names = fs::read_dir(&path);
+        let failed = move |error| Error::from_disk(format!("read directory {}", path.display()), &error);
+        Ok(Box::new(names.map_err(&failed)?.filter_map(move |child| match child {
+            Ok(child) => self.child(&dir, &child, side).map(Ok),
+            Err(error) => Some(Err(failed(error))),
+        })))
+    }
+
+    /// Examines an entry of a directory. Returns `None` if it has been deleted in the meantime.
+    fn child(&self, dir: &[u8], child: &fs::DirEntry, side: Side) -> Option<Entry> {
+        let name = child.file_name().into_vec();
+        match child.metadata().and_then(|found| self.entry(dir, &name, &found, side)) {
+            Ok(entry) => Some(entry),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            // The walk finds out whether a directory can be listed.
+            Err(_) if child.file_type().is_ok_and(|kind| kind.is_dir()) => {
+                Some(walk::child(dir, &name, EntryKind::Directory))
+            }
+            Err(error) => {
+                let reason = format!("cannot read {}: {error}", child.path().display());
+                Some(walk::child(dir, &name, EntryKind::Unreadable { reason }))
+            }
+        }
+    }
+
+    fn entry(&self, dir: &[u8], name: &[u8], found: &Metadata, side: Side) -> io::Result<Entry> {
+        let path = || self.path(&[dir, name].concat());
+        let mut entry = Entry {
+            version: version::of(found),
+            modified: version::modified(found),
+            changed: version::changed(found),
+            mode: Some(found.mode() & 0o7777),
+            owner: Some(Owner { uid: found.uid(), gid: found.gid() }),
+            ..walk::child(dir, name, kind_of(found, path)?)
+        };
+        if entry.is_file() {
+            entry.size = found.len();
+            if side == Side::Destination {
+                entry.copied_from = version::recorded(&path(), found);
+            } else if self.is_staged {
+                let digest = blake3::Hasher::new().update_reader(File::open(path())?)?.finalize();
+                entry.version = format!("{digest} {:o}", found.mode());
+            }
+        }
+
+        if entry.is_dir() && side == Side::Source && !self.is_staged {
+            // The walk reports a directory that cannot be opened.
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            if let Ok(opened) = rustix::fs::open(path(), flags, Mode::empty()) {
+                entry.properties = properties_of(&File::from(opened));
+            }
+        }
+        Ok(entry)
+    }
+
+    /// Puts a completed partial file in place, and notes whether it has the mode of its source.
+    fn commit(&self, target: &Target, file: &File, source: &Entry) -> io::Result<WriteOutcome> {
+        let found = target.commit(file, source)?;
+        if source.file_mode().is_some_and(|mode| mode & 0o777 != found.mode() & 0o777) {
+            self.ignores_modes.store(true, Relaxed);
+        }
+        Ok(WriteOutcome::Done { version: Some(version::of(&found)) })
+    }
+
+    /// Opens a listed file and calls `read`. Returns `None` if the file has changed or been deleted.
+    fn with_file<T>(
+        &self,
+        entry: &Entry,
+        read: impl FnOnce(&File) -> io::Result<T>,
+    ) -> Result<Option<T>, Error> {
+        let path = self.path(entry.path_bytes());
+        version::settle(entry);
+        // Opening must not block if the file has been replaced by a FIFO.
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let result =
+            rustix::fs::open(&path, flags, Mode::empty()).map_err(io::Error::from).and_then(|file| {
+                let file = File::from(file);
+                let value = read(&file);
+                // What was read is valid only if the file has not changed since it was listed.
+                let found = file.metadata()?;
+                let is_same =
+                    found.len() == entry.size && (self.is_staged || version::of(&found) == entry.version);
+                is_same.then_some(value).transpose()
+            });
+        match result {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error) if self.only.is_none() || error.raw_os_error().is_none() => {
+                Err(Error::new(Kind::Rejected, format!("cannot read {}: {error}", path.display())))
+            }
+            result => result.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error)),
+        }
+    }
+}
+
+fn kind_of(found: &Metadata, path: impl Fn() -> PathBuf) -> io::Result<EntryKind> {
+    let special = |description: &str| EntryKind::Special { description: description.to_owned() };
+    Ok(match found.file_type() {
+        kind if kind.is_file() => EntryKind::File,
+        kind if kind.is_dir() => EntryKind::Directory,
+        kind if kind.is_symlink() => {
+            EntryKind::Symlink { target: fs::read_link(path())?.into_os_string().into_vec() }
+        }
+        kind if kind.is_fifo() => special("FIFO"),
+        kind if kind.is_socket() => special("socket"),
+        _ => special("device"),
+    })
+}
+
+/// Returns the properties of a file or directory, which only name the attributes that no destination keeps.
+fn properties_of(file: &File) -> Properties {
+    let mut names = [0; 1024];
+    let names = match rustix::fs::flistxattr(file, &mut names[..]) {
+        Ok(length) => &names[..length],
+        Err(Errno::RANGE) => b"user.",
+        Err(_) => &[][..],
+    };
+    let names = || names.split(|byte| *byte == 0).filter(|name| *name != version::ATTRIBUTE.as_bytes());
+    let kinds = [
+        ("user.", "extended attributes"),
+        ("system.posix_acl", "ACL"),
+        ("security.capability", "capabilities"),
+    ];
+    let present =
+        kinds.into_iter().filter(|(prefix, _)| names().any(|name| name.starts_with(prefix.as_bytes())));
+    let links =
+        file.metadata().is_ok_and(|found| found.is_file() && found.nlink() > 1).then_some("hard links");
+    let unsupported = present.map(|(_, kind)| kind).chain(links).map(str::to_owned).collect();
+    Properties { unsupported, ..Properties::default() }
+}
+
+impl Source for Files {
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        self.entries(prune, Side::Source)
+    }
+
+    fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
+        self.with_file(entry, |file| file.read_exact_at(buffer, offset))
+    }
+
+    fn read_current(
+        &self,
+        entry: &Entry,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<Option<CurrentRead>, Error> {
+        self.read_current_file(entry, offset, buffer)
+    }
+
+    fn properties(&self, entry: &Entry) -> Result<Option<Properties>, Error> {
+        self.with_file(entry, |file| Ok(properties_of(file)))
+    }
+
+    fn is_local(&self) -> bool {
+        true
+    }
+
+    fn private_root(&self) -> Option<PrivateRoot> {
+        if self.only.is_some() || self.is_temporary() {
+            return None;
+        }
+        root::find_private(&self.dir)
+    }
+
+    fn host(&self) -> Option<String> {
+        // A relative path follows the working directory, as that of the servers' own backups follows the leader.
+        if self.is_temporary() || self.dir.is_relative() {
+            return None;
+        }
+        root::find_host(&self.dir)
+    }
+
+    fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {
+        self.with_file(entry, |file| {
+            file.read_exact_at(buffer, 0)?;
+            // The kernel generates files such as those in /proc when they are read.
+            if buffer.is_empty() && file.read_at(&mut [0], 0)? > 0 {
+                return Err(io::Error::other("it has content but no size; copy it with `pipe:cat FILE`"));
+            }
+            Ok(properties_of(file))
+        })
+    }
+}
+
+impl Sink for Files {
+    fn list(&self, prune: Prune) -> Entries<'_> {
+        walk::without_partial_files(crate::store::empty_if_missing(self.entries(prune, Side::Destination)))
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { raw_paths: true, symlinks: true, directories: true, ..Capabilities::default() }
+    }
+
+    fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
+        // Without a record, times are compared, and an object's metadata may hold the time that counts.
+        if existing.copied_from.is_empty() && source.properties.is_partial {
+            return Comparison::Unknown;
+        }
+        Comparison::from(version::is_copy(existing, source))
+    }
+
+    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
+        Ok(version::is_copy(existing, source))
+    }
+
+    fn losses(&self, source: &Entry) -> Vec<Loss> {
+        let mut losses = Loss::all_properties(source);
+        if source.file_mode().is_some() && self.ignores_modes.load(Relaxed) {
+            losses.push(Loss::Other("mode".to_owned()));
+        }
+        if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
+            let uid = rustix::process::geteuid().as_raw();
+            let gid = rustix::process::getegid().as_raw();
+            if !source.owner.is_some_and(|owner| uid == 0 || owner == Owner { uid, gid }) {
+                losses.push(Loss::Other("setuid or setgid bit".to_owned()));
+            }
+        }
+        losses
+    }
+
+    fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
+        let mut target = self.create_target(source)?;
+        let mut file = target.create_partial(source).map_err(|error| target.error(&error))?;
+        let written = file.write_all(bytes).and_then(|()| self.commit(&target, &file, source));
+        written.map_err(|error| target.abandon(&error))
+    }
+
+    fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
+        let target = self.create_target(source)?;
+        let path = self.path(source.path_bytes());
+        match PartialFile::open(self, target, source, part)
+            .map_err(|error| target::write_error(&path, &error))?
+        {
+            Some(partial) => Ok(Box::new(partial)),
+            None => {
+                Err(Error::new(Kind::Conflict, format!("another transfer is writing {}", path.display())))
+            }
+        }
+    }
+
+    fn create(&self, source: &Entry) -> Result<(), Error> {
+        let target = self.create_target(source)?;
+        match &source.kind {
+            EntryKind::Symlink { target: to } => {
+                target.create_symlink(to, source).map_err(|error| target.abandon(&error))
+            }
+            _ => target.create_dir(source).map_err(|error| target.error(&error)),
+        }
+    }
+
+    fn finish_directory(&self, source: &Entry) -> Result<(), Error> {
+        let target = match Target::open(&self.dir, source, Parents::MustExist) {
+            Err(Error { kind: Kind::NotFound | Kind::Rejected, .. }) => return Ok(()),
+            target => target?,
+        };
+        match target.finish_dir(source) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
+            finished => finished.map_err(|error| target.error(&error)),
+        }
+    }
+
+    fn remove(&self, existing: &Entry) -> Result<(), Error> {
+        let target = match Target::open(&self.dir, existing, Parents::MustExist) {
+            Err(Error { kind: Kind::NotFound, .. }) => return Ok(()),
+            target => target?,
+        };
+        let path = || self.path(existing.path_bytes());
+        target
+            .remove(existing)
+            .map_err(|error| Error::from_disk(format!("delete {}", path().display()), &error))
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        match File::open(&self.dir) {
+            Ok(dir) => rustix::fs::syncfs(&dir)
+                .map_err(|error| Error::from_disk("sync the file system", &error.into())),
+            // If the directory cannot be opened, nothing was written to it.
+            Err(_) => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use crate::store::CHAINING_VALUE_LEN;
+    use crate::store::files::walk::PARTIAL_SUFFIX;
+    use crate::store::sort::sorted;
+
+    fn file(path: &str) -> Entry {
+        Entry::at(path.into())
+    }
+
+    #[test]
+    fn source_lists_everything_and_destination_omits_partial_files() {
+        let home = tempfile::tempdir().unwrap();
+        let partial = walk::partial_name(b"b", PARTIAL_SUFFIX);
+        fs::create_dir(home.path().join("a")).unwrap();
+        for name in ["a/z", "a.b", "x.berth-part", &partial] {
+            fs::write(home.path().join(name), "x").unwrap();
+        }
+        symlink("/etc", home.path().join("c")).unwrap();
+        let paths = |entries| sorted(entries).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
+        let files = Files::dir(home.path());
+        let missing = Files::dir(home.path().join("none"));
+        let listed = paths(Source::list(&files, Prune::default()));
+        assert_eq!(listed, [&partial, "a.b", "a/", "a/z", "c", "x.berth-part"]);
+        assert_eq!(paths(Sink::list(&files, Prune::default())), listed[1..]);
+        assert_eq!(Sink::list(&missing, Prune::default()).count(), 0);
+        assert_eq!(
+            Source::list(&missing, Prune::default()).next().unwrap().unwrap_err().kind,
+            Kind::NotFound
+        );
+    }
+
+    #[test]
+    fn rejects_paths_that_escape_directory() {
+        let home = tempfile::tempdir().unwrap();
+        let files = Files::dir(home.path().join("in"));
+        files.put(&file("a/b"), b"", None).unwrap();
+        symlink(home.path(), home.path().join("in/link")).unwrap();
+        for path in ["../x", "/etc/x", "a/../../x", "a//b", "", "a/", ".", "a\0", "a", "a/b/c", "link/x"] {
+            assert_eq!(files.put(&file(path), b"", None).unwrap_err().kind, Kind::Rejected, "{path}");
+        }
+        symlink(home.path().join("x"), home.path().join("in").join(walk::partial_name(b"c", PARTIAL_SUFFIX)))
+            .unwrap();
+        files.put(&file("c"), b"", None).unwrap();
+        assert!(!home.path().join("x").exists());
+    }
+
+    #[test]
+    fn concurrent_writers_publish_only_their_own_content() {
+        let home = tempfile::tempdir().unwrap();
+        let files = Files::dir(home.path());
+        let entry = file("a");
+        let mut slow = Target::open(home.path(), &entry, Parents::Create).unwrap();
+        let mut partial = slow.create_partial(&entry).unwrap();
+        let mut killed = Target::open(home.path(), &entry, Parents::Create).unwrap();
+        drop(killed.create_partial(&entry).unwrap());
+        files.put(&entry, b"fast", None).unwrap();
+        assert_eq!(fs::read(home.path().join("a")).unwrap(), b"fast");
+        partial.write_all(b"slow").unwrap();
+        slow.commit(&partial, &entry).unwrap();
+        assert_eq!(fs::read(home.path().join("a")).unwrap(), b"slow");
+    }
+
+    #[test]
+    fn resumes_large_file_only_for_same_source() {
+        let home = tempfile::tempdir().unwrap();
+        let files = Files::dir(home.path());
+        let modified = Some(jiff::Timestamp::UNIX_EPOCH);
+        let source = Entry { size: 10, version: "1".into(), modified, ..file("big") };
+        let value = |byte: u8| [byte; CHAINING_VALUE_LEN];
+        let partial = files.begin(&source, 4, None).unwrap();
+        assert!(files.begin(&source, 4, None).is_err(), "concurrent writers are rejected");
+        partial.put(1, b"4567", value(1)).unwrap();
+        drop(partial);
+        let other = Entry { version: "2".into(), ..source.clone() };
+        let partial = files.begin(&source, 4, None).unwrap();
+        assert_eq!(partial.completed(), BTreeMap::from([(1, value(1))]));
+        partial.put(0, b"0123", value(0)).unwrap();
+        partial.put(2, b"89", value(2)).unwrap();
+        assert!(!home.path().join("big").exists());
+        partial.finish(&[], &blake3::hash(b"")).unwrap();
+        drop(partial);
+        assert_eq!(fs::read(home.path().join("big")).unwrap(), b"0123456789");
+        let existing = Sink::list(&files, Prune::default()).next().unwrap().unwrap();
+        assert_eq!(files.compare(&existing, &source), Comparison::Same);
+        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "no partial file is left");
+        assert!(files.begin(&other, 4, None).unwrap().completed().is_empty());
+    }
+}

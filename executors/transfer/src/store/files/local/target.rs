@@ -1,0 +1,302 @@
+//! Writes below a directory without ever following a symlink.
+//!
+//! Each directory on the way is opened relative to its parent with `O_NOFOLLOW` (see `openat(2)`), and all
+//! operations are relative to the last one. A symlink therefore cannot redirect a write, even if the source
+//! creates it during the transfer.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions, TryLockError};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::process;
+
+use jiff::Timestamp;
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::io::Errno;
+
+use super::{SET_ID_BITS, version};
+use crate::error::{Error, Kind};
+use crate::store::Entry;
+use crate::store::files::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, check_path, partial_name};
+
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+
+/// What to do about directories that do not exist on the way to a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Parents {
+    Create,
+    MustExist,
+}
+
+/// A name in an open directory.
+#[derive(Debug)]
+pub(super) struct Target {
+    parent: OwnedFd,
+    name: Vec<u8>,
+    /// What the name of the partial file is derived from.
+    partial_key: Vec<u8>,
+    /// The full path, for messages.
+    path: PathBuf,
+    /// True if the parent is the directory that the user named.
+    is_top_level: bool,
+}
+
+impl Target {
+    /// Opens the directory that contains `entry`. Symlinks in `root` itself are followed.
+    ///
+    /// # Errors
+    /// Returns [`Kind::NotFound`] if a directory is missing and `parents` does not allow creating it.
+    pub(super) fn open(root: &Path, entry: &Entry, parents: Parents) -> Result<Target, Error> {
+        check_path(entry)?;
+        let path = root.join(OsStr::from_bytes(entry.path_bytes()));
+        let mut names = entry.path_bytes().split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        let name = names.next_back().unwrap_or_default().to_vec();
+        let mut parent = open_root(root, parents)
+            .map_err(|error| Error::from_disk(format!("write to {}", root.display()), &error))?;
+        let mut is_top_level = true;
+        for name in names {
+            let opened = open_child(&parent, name, parents, is_top_level);
+            parent = opened.map_err(|error| write_error(&path, &error.into()))?;
+            is_top_level = false;
+        }
+        Ok(Target { parent, partial_key: name.clone(), name, path, is_top_level })
+    }
+
+    /// Opens what has this name, unless it is a symlink.
+    pub(super) fn open_existing(&self, flags: OFlags) -> Result<OwnedFd, Errno> {
+        rustix::fs::openat(&self.parent, &self.name[..], flags | OFlags::NOFOLLOW, Mode::empty())
+    }
+
+    /// Opens or creates the partial file or its manifest.
+    pub(super) fn open_partial(&self, suffix: &str, source: &Entry) -> io::Result<File> {
+        self.open_hidden(suffix, source, OFlags::empty())
+    }
+
+    /// Creates an empty partial file, replacing one that an earlier attempt left.
+    ///
+    /// A writer locks its partial file, and only the holder of that lock renames or deletes it. If another
+    /// process is writing the same target, this one takes a name of its own.
+    pub(super) fn create_partial(&mut self, source: &Entry) -> io::Result<File> {
+        let mut created = self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL);
+        if created.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
+            self.remove_abandoned();
+            created = self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL);
+        }
+        match created {
+            Ok(file) if self.lock_partial(&file) => return Ok(file),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            Ok(_) | Err(_) => {
+                self.partial_key.extend(RandomState::new().hash_one(process::id()).to_le_bytes())
+            }
+        }
+        self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL)
+    }
+
+    /// Deletes the partial file unless another process is writing it.
+    fn remove_abandoned(&self) {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let opened =
+            rustix::fs::openat(&self.parent, self.partial_name(PARTIAL_SUFFIX), flags, Mode::empty());
+        let opened = opened.map(File::from);
+        if opened.as_ref().map_or_else(|error| *error != Errno::NOENT, |file| self.lock_partial(file)) {
+            self.remove_partial(PARTIAL_SUFFIX);
+            self.remove_partial(MANIFEST_SUFFIX);
+        }
+    }
+
+    /// Returns `true` if `file` is now locked and still has the partial file's name. On a file system without
+    /// locks, it is assumed that there is no other writer.
+    fn lock_partial(&self, file: &File) -> bool {
+        let named =
+            || rustix::fs::statat(&self.parent, self.partial_name(PARTIAL_SUFFIX), AtFlags::SYMLINK_NOFOLLOW);
+        !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+            && named().is_ok_and(|named| file.metadata().is_ok_and(|own| own.ino() == named.st_ino))
+    }
+
+    fn partial_name(&self, suffix: &str) -> String {
+        partial_name(&self.partial_key, suffix)
+    }
+
+    /// The mode of a new file grants other users no more access than the source file's mode does.
+    fn open_hidden(&self, suffix: &str, source: &Entry, flags: OFlags) -> io::Result<File> {
+        let name = self.partial_name(suffix);
+        let flags = flags | OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mode = Mode::from_raw_mode((source.file_mode().unwrap_or(0o666) & 0o777) | 0o600);
+        Ok(self.modify(|| rustix::fs::openat(&self.parent, &name, flags, mode))?.into())
+    }
+
+    pub(super) fn remove_partial(&self, suffix: &str) {
+        // A file that cannot be deleted is hidden, and the next attempt reuses it.
+        let _ = rustix::fs::unlinkat(&self.parent, self.partial_name(suffix), AtFlags::empty());
+    }
+
+    /// Gives a completed partial file the attributes of its source, and renames it into place. Returns the
+    /// attributes that the file has then.
+    pub(super) fn commit(&self, file: &File, source: &Entry) -> io::Result<fs::Metadata> {
+        if let Some(modified) = source.file_time() {
+            rustix::fs::futimens(file, &timestamps(modified))?;
+        }
+        let found = file.metadata()?;
+        version::record(file, &found, source);
+        let mode = set_owner(file, &found, source);
+        let set_mode = |mode: Option<u32>| {
+            // Some file systems have no modes. The caller reports that.
+            let _ = mode.map(|mode| file.set_permissions(Permissions::from_mode(mode)));
+        };
+        // The next attempt could not resume a read-only partial file, so it stays writable until it is in
+        // place.
+        set_mode(mode.map(|mode| mode | 0o600).filter(|mode| *mode != found.mode() & 0o7777));
+        self.rename_partial()?;
+        set_mode(mode.filter(|mode| mode & 0o600 != 0o600));
+        file.metadata()
+    }
+
+    fn rename_partial(&self) -> io::Result<()> {
+        let partial = self.partial_name(PARTIAL_SUFFIX);
+        Ok(self.modify(|| rustix::fs::renameat(&self.parent, &partial, &self.parent, &self.name[..]))?)
+    }
+
+    /// Creates a symlink, or replaces a file or symlink atomically.
+    pub(super) fn create_symlink(&self, target: &[u8], source: &Entry) -> io::Result<()> {
+        let partial = self.partial_name(PARTIAL_SUFFIX);
+        self.remove_partial(PARTIAL_SUFFIX);
+        self.modify(|| rustix::fs::symlinkat(target, &self.parent, &partial))?;
+        // Owners are kept where that is permitted, and not every file system has times for symlinks.
+        if let Some(owner) = source.owner {
+            let uid = Uid::from_raw_unchecked(owner.uid);
+            let gid = Gid::from_raw_unchecked(owner.gid);
+            let _ =
+                rustix::fs::chownat(&self.parent, &partial, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW);
+        }
+        if let Some(times) = source.modified.map(timestamps) {
+            let _ = rustix::fs::utimensat(&self.parent, &partial, &times, AtFlags::SYMLINK_NOFOLLOW);
+        }
+        self.rename_partial()
+    }
+
+    /// Creates a directory that is as private as its source, but writable until it is finished.
+    pub(super) fn create_dir(&self, source: &Entry) -> io::Result<()> {
+        let mode = Mode::from_raw_mode((source.mode.unwrap_or(0o777) & 0o777) | 0o700);
+        match self.modify(|| rustix::fs::mkdirat(&self.parent, &self.name[..], mode)) {
+            Err(Errno::EXIST) => {
+                Ok(open_child(&self.parent, &self.name, Parents::MustExist, true).map(drop)?)
+            }
+            created => Ok(created?),
+        }
+    }
+
+    /// Gives a directory the attributes of its source, as far as that is permitted.
+    pub(super) fn finish_dir(&self, source: &Entry) -> io::Result<()> {
+        let flags = DIRECTORY | OFlags::RDONLY | OFlags::NOFOLLOW;
+        let dir = File::from(rustix::fs::openat(&self.parent, &self.name[..], flags, Mode::empty())?);
+        let found = dir.metadata()?;
+        if let Some(modified) = source.modified.filter(|time| Some(*time) != version::modified(&found)) {
+            rustix::fs::futimens(&dir, &timestamps(modified))?;
+        }
+        match set_owner(&dir, &found, source).filter(|mode| *mode != found.mode() & 0o7777) {
+            Some(mode) => dir.set_permissions(Permissions::from_mode(mode)),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn remove(&self, existing: &Entry) -> io::Result<()> {
+        let flags = if existing.is_dir() { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        match self.modify(|| rustix::fs::unlinkat(&self.parent, &self.name[..], flags)) {
+            Err(Errno::NOENT | Errno::NOTEMPTY) => Ok(()),
+            removed => Ok(removed?),
+        }
+    }
+
+    fn modify<T>(&self, operation: impl Fn() -> Result<T, Errno>) -> Result<T, Errno> {
+        modify(&self.parent, self.is_top_level, operation)
+    }
+
+    pub(super) fn error(&self, error: &io::Error) -> Error {
+        write_error(&self.path, error)
+    }
+
+    /// Deletes the partial file after a failed write, and converts the error.
+    pub(super) fn abandon(&self, error: &io::Error) -> Error {
+        self.remove_partial(PARTIAL_SUFFIX);
+        self.error(error)
+    }
+}
+
+fn open_root(root: &Path, parents: Parents) -> io::Result<OwnedFd> {
+    let open = || rustix::fs::open(root, DIRECTORY | OFlags::PATH, Mode::empty());
+    match open() {
+        Err(Errno::NOENT) if parents == Parents::Create => {
+            fs::create_dir_all(root).and_then(|()| Ok(open()?))
+        }
+        opened => Ok(opened?),
+    }
+}
+
+fn open_child(parent: &OwnedFd, name: &[u8], parents: Parents, is_top_level: bool) -> Result<OwnedFd, Errno> {
+    let open =
+        || rustix::fs::openat(parent, name, DIRECTORY | OFlags::PATH | OFlags::NOFOLLOW, Mode::empty());
+    match open() {
+        Err(Errno::NOENT) if parents == Parents::Create => {
+            match modify(parent, is_top_level, || {
+                rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777))
+            }) {
+                Ok(()) | Err(Errno::EXIST) => open(),
+                Err(error) => Err(error),
+            }
+        }
+        opened => opened,
+    }
+}
+
+/// Runs an operation that changes the contents of `dir`. An earlier transfer may have made the directory
+/// read-only, like its source. It then becomes writable until it is finished again.
+fn modify<T>(dir: &OwnedFd, is_root: bool, operation: impl Fn() -> Result<T, Errno>) -> Result<T, Errno> {
+    match operation() {
+        Err(Errno::ACCESS) if !is_root => {
+            let mode = Mode::from_raw_mode(rustix::fs::fstat(dir)?.st_mode) | Mode::RWXU;
+            rustix::fs::chmodat(dir, ".", mode, AtFlags::empty()).map_err(|_| Errno::ACCESS)?;
+            operation()
+        }
+        result => result,
+    }
+}
+
+/// Gives a file the owner of its source if that is permitted, and returns the mode that it should get. A
+/// program must not become setuid or setgid for a different owner.
+fn set_owner(file: &File, found: &fs::Metadata, source: &Entry) -> Option<u32> {
+    let has_owner = source.owner.is_some_and(|owner| {
+        (owner.uid, owner.gid) == (found.uid(), found.gid())
+            || fchown(file, Some(owner.uid), Some(owner.gid)).is_ok()
+    });
+    let dropped = if has_owner || source.is_dir() { 0 } else { SET_ID_BITS };
+    source.file_mode().map(|mode| mode & 0o7777 & !dropped)
+}
+
+fn timestamps(modified: Timestamp) -> Timestamps {
+    // Before 1970 the fraction of a `Timestamp` is negative, which that of a `timespec` cannot be.
+    let nanos = i64::from(modified.subsec_nanosecond());
+    let last_modification = Timespec {
+        tv_sec: modified.as_second() + nanos.div_euclid(1_000_000_000),
+        tv_nsec: nanos.rem_euclid(1_000_000_000),
+    };
+    Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification }
+}
+
+/// Converts an error, distinguishing those that concern one entry from those of the whole file system.
+pub(super) fn write_error(path: &Path, error: &io::Error) -> Error {
+    let cause = match error.kind() {
+        ErrorKind::NotADirectory => {
+            "a file or symlink is in the place of a directory; delete it, or set `mirror`".to_owned()
+        }
+        ErrorKind::IsADirectory => "a directory has the same name; delete it, or set `mirror`".to_owned(),
+        ErrorKind::InvalidFilename => "the name is too long; rename or exclude it".to_owned(),
+        ErrorKind::InvalidInput | ErrorKind::FileTooLarge | ErrorKind::Unsupported => error.to_string(),
+        _ if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => error.to_string(),
+        _ => return Error::from_disk(format!("write {}", path.display()), error),
+    };
+    Error::new(Kind::Rejected, format!("cannot write {}: {cause}", path.display()))
+}

@@ -1,0 +1,127 @@
+//! Merges rows into a PostgreSQL table through a temporary table, which has the same types and collations.
+
+use super::{Postgres, SCHEME, name_list, quoted};
+use crate::error::Error;
+use crate::table::column::{Column, Generated};
+use crate::table::{self, Import, STAGING_TABLE, Table};
+
+/// The temporary table of the keys in earlier batches.
+const KEYS_TABLE: &str = "berth_keys";
+
+/// The statements of a merge.
+pub(super) struct Merge {
+    /// Finds two staged rows whose keys the table takes for equal.
+    find_duplicate: String,
+    /// Finds a staged row that would overwrite a row with another identity.
+    find_collision: Option<String>,
+    upsert: String,
+    /// Counts the staged rows that the table contains.
+    count_present: String,
+    /// Remembers the staged keys and empties the staging table, if there can be another batch.
+    finish_batch: Option<String>,
+}
+
+impl Merge {
+    /// Creates the temporary tables. They are dropped when the transaction ends.
+    pub(super) fn prepare(table: &mut Postgres, options: &Import) -> Result<Merge, Error> {
+        let columns =
+            options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
+        let (key, others): (Vec<&Column>, Vec<&Column>) =
+            columns.iter().partition(|column| column.key_position.is_some());
+        let name = table.name.clone();
+        let own_rows = table.own_rows.clone();
+        let list = name_list(&columns);
+        let key_list = name_list(key.iter().copied());
+
+        let create = |temporary: &str, list: &str| {
+            format!(
+                "CREATE TEMPORARY TABLE {temporary} ON COMMIT DROP AS SELECT {list} FROM {name} WITH NO DATA"
+            )
+        };
+        table.execute(&create(STAGING_TABLE, &list))?;
+
+        // With `bad_rows`, the rows arrive in several batches, and a key must be unique across all of them.
+        let has_batches = options.rejected.limit > 0;
+        if has_batches {
+            table.execute(&format!(
+                "{}; ALTER TABLE {KEYS_TABLE} ADD UNIQUE ({key_list})",
+                create(KEYS_TABLE, &key_list)
+            ))?;
+        }
+
+        let join = format!("FROM {STAGING_TABLE} AS a JOIN {own_rows} AS t USING ({key_list})");
+        // If the source ignores case too, another spelling of a key is the same row.
+        let ignores_case = |column: &Column| {
+            options
+                .columns
+                .iter()
+                .any(|from| from.name == column.name && from.native_type_in(SCHEME) == Some("citext"))
+        };
+        let is_identity = |column: &Column| column.generated == Some(Generated::Identity);
+        let is_ambiguous = key.iter().any(|column| column.kind.is_text() && !ignores_case(column));
+        let mut identity = key.clone();
+        identity.extend(others.iter().filter(|column| is_identity(column)));
+        let may_collide = is_ambiguous || identity.len() > key.len();
+
+        let new = spelling("a", &identity);
+        let old = spelling("t", &identity);
+        let staged = spelling("a", &key);
+
+        let updated = columns.iter().filter(|column| !is_identity(column)).map(|column| quoted(&column.name));
+        let set = updated.map(|name| format!("{name} = EXCLUDED.{name}")).collect::<Vec<_>>().join(", ");
+        let action = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") };
+
+        Ok(Merge {
+            find_duplicate: format!(
+                "SELECT min({staged}), max({staged}) FROM {STAGING_TABLE} AS a GROUP BY {key_list} HAVING count(*) > 1 LIMIT 1"
+            ),
+            find_collision: may_collide
+                .then(|| format!("SELECT {new}, {old} {join} WHERE {new} <> {old} LIMIT 1")),
+            upsert: format!(
+                "INSERT INTO {name} ({list}) OVERRIDING SYSTEM VALUE SELECT {list} FROM {STAGING_TABLE} \
+                 ON CONFLICT ({key_list}) DO {action}"
+            ),
+            count_present: format!(
+                "SELECT count(*) {join} WHERE ROW({})::text = ROW({})::text",
+                qualified("a", &columns),
+                qualified("t", &columns)
+            ),
+            finish_batch: has_batches.then(|| {
+                format!("INSERT INTO {KEYS_TABLE} SELECT {key_list} FROM {STAGING_TABLE}; TRUNCATE {STAGING_TABLE}")
+            }),
+        })
+    }
+
+    /// Merges the `staged` rows, and returns how many of them the table has stored.
+    pub(super) fn apply(&self, table: &mut Postgres, staged: u64) -> Result<u64, Error> {
+        for query in [Some(&self.find_duplicate), self.find_collision.as_ref()].into_iter().flatten() {
+            if let Some(row) = table.client.query_opt(query, &[]).map_err(|error| table.failed(&error))? {
+                return Err(table::key_collision(&table.display_name, row.get(0), row.get(1)));
+            }
+        }
+
+        let mut count = table.client.execute(&self.upsert, &[]).map_err(|error| table.failed(&error))?;
+        if count < staged {
+            // A trigger may skip an update that would change nothing.
+            count = table.query_count(&self.count_present)?;
+        }
+
+        if let Some(statements) = &self.finish_batch {
+            table.execute(statements)?;
+        }
+        Ok(count)
+    }
+}
+
+fn qualified<'c>(alias: &str, columns: impl IntoIterator<Item = &'c Column>) -> String {
+    columns
+        .into_iter()
+        .map(|column| format!("{alias}.{}", quoted(&column.name)))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// Returns an expression for the text of the columns, which compares byte by byte.
+fn spelling(alias: &str, columns: &[&Column]) -> String {
+    format!("concat_ws(', ', {}) COLLATE \"C\"", qualified(alias, columns.iter().copied()))
+}

@@ -1,0 +1,358 @@
+//! Loads documents into Elasticsearch or OpenSearch (ADR 70).
+//!
+//! A replacement fills a new index, which the commit gives the destination's name. A merge or an append writes in
+//! place, under IDs that make it repeatable, and the commit only stores the checkpoints.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use berth_connector::{CheckpointUpdate, Checkpoints};
+use serde_json::{Map, json};
+
+use super::builder::Builder;
+use super::documents::{Checked, Documents, Loss, Losses};
+use super::fit::{self, Fields};
+use super::mapping::Wanted;
+use crate::error::{Error, Kind};
+use crate::spec::options::{Options, RowsMode, Verify};
+use crate::spec::{Connection, TransferSpec};
+use crate::store::rows::search::elastic::{
+    Bulk, Document, Hit, Index, Operation, Outcome, Replacement, Search, State, Target,
+};
+use crate::table::checkpoint::{Entry as _, Position};
+use crate::table::column::Column;
+use crate::table::rows::Rows;
+use crate::table::value::json::is_equivalent;
+use crate::table::{Count, Destination, Difference, Import, Layout, Lookup, ReadBack};
+
+/// The field that every document of a data stream must have.
+const TIMESTAMP: &str = "@timestamp";
+
+pub(super) struct Elastic<'a> {
+    spec: &'a TransferSpec,
+    search: Rc<Search>,
+    /// The name of the index, alias or data stream.
+    name: &'a str,
+    builder: Builder<'a>,
+    replacement: Option<Replacement<'a>>,
+    /// The UUID of the index that a merge or an append has written to.
+    written_uuid: Option<String>,
+    /// The checkpoints that the load has started from, if it has read them.
+    checkpoints: Option<Checkpoints>,
+}
+
+impl Count for Elastic<'_> {
+    fn count(&mut self) -> Result<u64, Error> {
+        let name = self.written_name();
+        self.search.refresh(&name)?;
+        self.search.count(&name)
+    }
+}
+
+impl Destination for Elastic<'_> {
+    fn layout(&mut self) -> Result<Layout, Error> {
+        self.find().map(|_| Layout::Dynamic)
+    }
+
+    fn require_checkpoints(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn checkpoints(&mut self, _: Option<&str>) -> Result<Checkpoints, Error> {
+        let stored = self.find()?.map(|target| target.state.checkpoints).unwrap_or_default();
+        Ok(self.checkpoints.insert(stored).clone())
+    }
+
+    fn prepare(&mut self, wanted: &[Column], options: &Options) -> Result<Vec<Column>, Error> {
+        let mut mappings = if options.casts.is_empty() { json!({}) } else { self.model()?.0.mappings };
+        for (name, type_name) in &options.types {
+            mappings["properties"][name] = json!({ "type": type_name });
+        }
+        self.builder.prepare(wanted, None, |name| fit::kind(&mappings["properties"][name]))
+    }
+
+    fn import(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<u64, Error> {
+        let options = &self.spec.options;
+        let (shape, mut documents) = self.builder.spool(rows, import)?;
+        import.ensure_exact()?;
+        let wanted = Wanted::new(&shape, &options.types)?;
+        if options.data_stream && !documents.is_empty() && wanted.definition(TIMESTAMP).is_none() {
+            let cause = format!("the rows have no `{TIMESTAMP}`; give a column this name with `rename`");
+            return Err(self.search.error(Kind::Invalid, "write to", cause));
+        }
+        if import.rows == RowsMode::Replace {
+            let (mut model, state) = self.model()?;
+            wanted.adapt(&mut model.mappings, &state);
+            self.replacement = Some(Replacement::create(Rc::clone(&self.search), self.name, model)?);
+        } else if self.find()?.is_none() {
+            self.create(&wanted)?;
+        }
+        let target = self.extend_mapping(&self.written_name(), &wanted, &self.builder.key)?;
+        self.ensure_position(&target)?;
+        self.written_uuid = target.index.setting("index.uuid").map(str::to_owned);
+        let written = self.write(&target, &mut documents, import)?;
+        if self.replacement.is_some() && options.verify != Verify::None {
+            let count = self.count()?;
+            if count != written {
+                let cause = format!("{written} documents were written, but the new index has {count}");
+                return Err(self.search.error(Kind::Rejected, "replace", cause));
+            }
+        }
+        Ok(written)
+    }
+
+    fn read_back(&mut self) -> ReadBack<'_> {
+        ReadBack::Lookup(self)
+    }
+
+    fn commit(&mut self, checkpoints: Option<CheckpointUpdate>) -> Result<(), Error> {
+        if let Some(replacement) = &self.replacement {
+            return replacement.publish();
+        }
+        let mut current = self.search.existing_target(self.name)?;
+        if !self.spec.options.data_stream
+            && self.written_uuid.is_some()
+            && current.index.setting("index.uuid") != self.written_uuid.as_deref()
+        {
+            return Err(self.search.error(Kind::Conflict, "write to", "it was replaced during the transfer"));
+        }
+        let Some(CheckpointUpdate { previous, next }) = checkpoints else { return Ok(()) };
+        self.ensure_position(&current)?;
+        // Loads from other sources may have committed in the meantime, and their entries stay.
+        let stored = &mut current.state.checkpoints;
+        stored.retain(|name, _| next.contains_key(name) || !previous.contains_key(name));
+        stored.extend(next.into_iter().filter(|(name, value)| previous.get(name) != Some(value)));
+        self.search.update_mapping(&current, &Map::new())
+    }
+
+    fn rollback(&mut self) -> Result<(), Error> {
+        self.replacement.take().map_or(Ok(()), |replacement| replacement.discard())
+    }
+}
+
+impl Lookup for Elastic<'_> {
+    fn compare(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<Difference, Error> {
+        let count = self.count()?;
+        let name = self.written_name();
+        let index = self.search.existing_target(&name)?.index;
+        let (_, mut documents) = self.builder.spool(rows, import)?;
+        documents.compare(&Fields::new(&index, &self.builder.columns), count, import, |batch| {
+            let hits = find(&self.search, &name, &Vec::from_iter(batch))?;
+            Ok(batch.iter().map(|document| Some(matches(hits.get(&document.id)?, document))).collect())
+        })
+    }
+}
+
+impl<'a> Elastic<'a> {
+    pub(super) fn open(spec: &'a TransferSpec) -> Result<Elastic<'a>, Error> {
+        let (connection, name) = Connection::of_location(&spec.dir, &spec.to)?;
+        let search = Rc::new(Search::new(&spec.to, &connection, &spec.options)?);
+        search.check_name(name)?;
+        Ok(Elastic {
+            spec,
+            search,
+            name,
+            builder: Builder::new(spec),
+            replacement: None,
+            written_uuid: None,
+            checkpoints: None,
+        })
+    }
+
+    /// Returns the name under which the documents of this load are written and read.
+    fn written_name(&self) -> String {
+        self.replacement.as_ref().map_or_else(|| self.name.to_owned(), Replacement::write_alias)
+    }
+
+    /// Returns the destination if it exists, and checks that it is of the kind that the spec expects.
+    fn find(&self) -> Result<Option<Target>, Error> {
+        let Some(target) = self.search.target(self.name)? else { return Ok(None) };
+        let cause = match (&target.index.data_stream, self.spec.options.data_stream) {
+            (Some(_), false) => "it is a data stream; set `data_stream`",
+            (None, true) => "it is not a data stream; remove `data_stream`",
+            _ => return Ok(Some(target)),
+        };
+        Err(self.search.error(Kind::Invalid, "write to", cause))
+    }
+
+    /// Returns the definition that the destination has, or would get from templates.
+    fn model(&self) -> Result<(Index, State), Error> {
+        Ok(match self.find()? {
+            // Its other aliases move only if it is deleted.
+            Some(Target { index, state, .. }) => (Index { aliases: Map::new(), ..index }, state),
+            None => (self.search.template_for(self.name)?.unwrap_or_default(), State::default()),
+        })
+    }
+
+    /// Fails if another transfer has moved the stream's position since this one read it.
+    fn ensure_position(&self, target: &Target) -> Result<(), Error> {
+        let Some((stream, read)) = self.builder.stream.as_ref().zip(self.checkpoints.as_ref()) else {
+            return Ok(());
+        };
+        let name = format!("{}{stream}", Position::PREFIX);
+        if read.get(&name) == target.state.checkpoints.get(&name) {
+            return Ok(());
+        }
+        let cause = "another transfer has loaded the same stream; run them one after the other";
+        Err(self.search.error(Kind::Conflict, "write to", cause))
+    }
+
+    fn create(&self, wanted: &Wanted<'_>) -> Result<(), Error> {
+        if !self.spec.options.data_stream {
+            return self.search.create_index(self.name, &json!({}));
+        }
+        let has_nanos = wanted.definition(TIMESTAMP).is_some_and(|field| field["type"] == "date_nanos");
+        self.search.create_data_stream(
+            self.name,
+            &json!({ "type": if has_nanos { "date_nanos" } else { "date" } }),
+        )?;
+        self.find().map(drop)
+    }
+
+    /// Defines the fields that `name` lacks, records the key, and returns the result.
+    fn extend_mapping(&self, name: &str, wanted: &Wanted<'_>, key: &[String]) -> Result<Target, Error> {
+        let before = self.search.existing_target(name)?;
+        self.check_key(&before, key)?;
+        let additions = wanted.additions(&before.index.mappings);
+        if !additions.is_empty() {
+            self.search.update_mapping(&before, &additions)?;
+        }
+        let mut after = self.search.existing_target(name)?;
+        after.state = wanted.record(&before, &after);
+        if after.state.key.is_none() || self.spec.options.rows == RowsMode::Merge {
+            after.state.key = Some(key.to_vec());
+        }
+        if after.state != before.state {
+            self.search.update_mapping(&after, &Map::new())?;
+        }
+        Ok(after)
+    }
+
+    /// Fails if a merge would not find the documents that it must replace, because their IDs have another origin.
+    fn check_key(&self, target: &Target, key: &[String]) -> Result<(), Error> {
+        let is_merge = self.spec.options.rows == RowsMode::Merge;
+        let Some(stored) = target.state.key.as_ref().filter(|stored| is_merge && *stored != key) else {
+            return Ok(());
+        };
+        self.search.refresh(self.name)?;
+        if self.search.count(self.name)? == 0 {
+            return Ok(());
+        }
+        let origin =
+            if stored.is_empty() { "no key".to_owned() } else { format!("the key `{}`", stored.join(",")) };
+        let cause = format!(
+            "it was loaded with {origin}, not `{}`; load it once with `rows.mode: replace`",
+            key.join(",")
+        );
+        Err(self.search.error(Kind::Invalid, "merge into", cause))
+    }
+
+    /// Checks and writes the documents, makes them searchable, and returns their number.
+    fn write(&self, target: &Target, documents: &mut Documents, import: &mut Import) -> Result<u64, Error> {
+        let Elastic { search, builder, .. } = self;
+        let options = &self.spec.options;
+        let fields = Fields::new(&target.index, &builder.columns);
+        let losses = documents.check(&fields, import)?;
+        losses.report(&import.report);
+        self.warn_about(&target.index);
+        import.ensure_exact()?;
+
+        let name = self.written_name();
+        search.delete(&name, &builder.deleted_ids(&import.deletions)?)?;
+        // A stream's record may have been written by a batch that was killed, and that had fewer columns.
+        let overwrites = import.rows != RowsMode::Append || builder.stream.is_some() && options.id.is_none();
+        let operation = if overwrites && !options.data_stream { Operation::Index } else { Operation::Create };
+        let bulk = Bulk { target: &name, operation, requires_alias: self.replacement.is_some() };
+        let writer = Writer { search, bulk, has_rolled_over: target.has_rolled_over };
+        if writer.has_rolled_over {
+            search.refresh(&name)?;
+        }
+        import.rejected.is_non_atomic = self.replacement.is_none();
+        let written = documents.write(&fields, options, import, |batch| writer.write(batch))?;
+        search.refresh(&name)?;
+
+        if ignores_malformed_values(&target.index) {
+            let mut ignored = Losses::default();
+            documents.for_each_accepted(&fields, |batch| {
+                let paths =
+                    find(search, &name, &Vec::from_iter(batch))?.into_values().flat_map(|hit| hit.ignored);
+                for path in paths.filter(|path| !losses.has_field(path)) {
+                    ignored.add(Loss { path, reason: "stored, but ignored as malformed" });
+                }
+                Ok(())
+            })?;
+            ignored.report(&import.report);
+        }
+        Ok(written)
+    }
+
+    /// Reports the features of an index that change documents in ways that cannot be counted.
+    fn warn_about(&self, index: &Index) {
+        let TransferSpec { to, report, .. } = self.spec;
+        let pipelines = ["index.default_pipeline", "index.final_pipeline"].map(|name| index.setting(name));
+        for pipeline in pipelines.into_iter().flatten().filter(|pipeline| *pipeline != "_none") {
+            report.warn(format!("the ingest pipeline `{pipeline}` of {to} may change the documents"));
+        }
+        let source = &index.mappings["_source"];
+        let is_filtered = ["includes", "excludes"]
+            .iter()
+            .any(|key| source[key].as_array().is_some_and(|list| !list.is_empty()));
+        if source["enabled"] == false || is_filtered {
+            report.warn(format!("the `_source` mapping of {to} does not store whole documents"));
+        }
+    }
+}
+
+/// Returns `true` if the server accepts some documents with values that it cannot index.
+fn ignores_malformed_values(index: &Index) -> bool {
+    index.setting("index.mapping.ignore_malformed") == Some("true")
+        || index.mappings.to_string().contains("\"ignore_malformed\":true")
+}
+
+struct Writer<'a> {
+    search: &'a Search,
+    bulk: Bulk<'a>,
+    has_rolled_over: bool,
+}
+
+impl Writer<'_> {
+    /// Writes a batch. A document that exists with the same content, as after a lost response or a killed attempt,
+    /// counts as written.
+    fn write(&self, batch: &[Checked]) -> Result<Vec<Outcome>, Error> {
+        let Writer { search, bulk, .. } = *self;
+        // The server detects an existing ID only in the newest backing index of a data stream.
+        let mut existing = if self.has_rolled_over {
+            find(search, bulk.target, &Vec::from_iter(batch))?
+        } else {
+            HashMap::new()
+        };
+        let new: Vec<&Checked> =
+            batch.iter().filter(|document| !existing.contains_key(&document.id)).collect();
+        let documents: Vec<Document<'_>> =
+            new.iter().map(|Checked { id, source, .. }| Document { id, source }).collect();
+        let outcomes = search.write(bulk, &documents)?;
+        let conflicts = new.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Outcome::Exists);
+        let conflicts: Vec<&Checked> = conflicts.map(|(document, _)| *document).collect();
+        let mut outcomes: HashMap<&str, Outcome> =
+            documents.iter().map(|document| document.id).zip(outcomes).collect();
+        if !conflicts.is_empty() {
+            search.refresh(bulk.target)?;
+            existing.extend(find(search, bulk.target, &conflicts)?);
+        }
+        let outcome = |document: &Checked| match existing.get(&document.id) {
+            Some(hit) if !document.has_key || matches(hit, document) => Outcome::Written,
+            _ => outcomes.remove(document.id.as_str()).unwrap_or(Outcome::Exists),
+        };
+        Ok(batch.iter().map(outcome).collect())
+    }
+}
+
+/// Fetches the stored versions of documents, by ID.
+fn find(search: &Search, name: &str, documents: &[&Checked]) -> Result<HashMap<String, Hit>, Error> {
+    let ids: Vec<&str> = documents.iter().map(|document| document.id.as_str()).collect();
+    Ok(search.find(name, &ids)?.into_iter().map(|hit| (hit.id.clone(), hit)).collect())
+}
+
+fn matches(hit: &Hit, document: &Checked) -> bool {
+    hit.source.as_ref().is_some_and(|stored| is_equivalent(stored.get(), &document.source))
+}

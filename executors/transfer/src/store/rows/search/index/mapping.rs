@@ -1,0 +1,134 @@
+//! Reconciles the mapping that the source needs with the one that the index has. A field that someone else
+//! has defined is never changed, except by `types`.
+
+use serde_json::{Map, Value, json};
+
+use super::shape::Shape;
+use crate::error::Error;
+use crate::store::rows::search::elastic::{State, Target};
+
+/// What an object's mapping does with a field that it does not define.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dynamic {
+    Add,
+    /// The field is stored, but not indexed.
+    Ignore,
+    Reject,
+}
+
+impl Dynamic {
+    /// Returns the setting of an object whose parent has this setting.
+    pub(super) fn within(self, object: &Value) -> Dynamic {
+        match (&object["dynamic"], object["dynamic"].as_str()) {
+            (Value::Null, _) => self,
+            (Value::Bool(false), _) | (_, Some("false")) => Dynamic::Ignore,
+            (_, Some("strict")) => Dynamic::Reject,
+            _ => Dynamic::Add,
+        }
+    }
+}
+
+/// Returns the type of a field. The server omits it for objects.
+pub(super) fn type_of(field: &Value) -> &str {
+    field["type"].as_str().unwrap_or("object")
+}
+
+/// Returns `true` if a field has subfields that are indexed.
+pub(super) fn has_properties(field: &Value) -> bool {
+    matches!(type_of(field), "object" | "nested") && field["enabled"] != false
+}
+
+/// The mapping that a transfer needs.
+pub(super) struct Wanted<'a> {
+    shape: &'a Shape,
+    types: &'a [(String, String)],
+}
+
+impl<'a> Wanted<'a> {
+    /// `types` has the field types of some top-level fields.
+    pub(super) fn new(shape: &'a Shape, types: &'a [(String, String)]) -> Result<Wanted<'a>, Error> {
+        let fields = shape.fields();
+        if let Some((name, _)) =
+            types.iter().find(|(name, _)| !fields.is_empty() && !fields.contains_key(name))
+        {
+            let cause = "the documents have no top-level field with this name";
+            return Err(Error::invalid(format!("cannot apply `types` to `{name}`: {cause}")));
+        }
+        Ok(Wanted { shape, types })
+    }
+
+    fn explicit_type(&self, name: &str) -> Option<&str> {
+        self.types.iter().find(|(known, _)| known == name).map(|(_, wanted)| wanted.as_str())
+    }
+
+    /// Returns the definitions from `types` that a mapping lacks or contradicts.
+    fn overrides(&self, mappings: &Value) -> Map<String, Value> {
+        let differs = |(name, wanted): &&(String, String)| {
+            mappings["properties"].get(name).map(type_of) != Some(wanted)
+        };
+        self.types
+            .iter()
+            .filter(differs)
+            .map(|(name, wanted)| (name.clone(), json!({ "type": wanted })))
+            .collect()
+    }
+
+    /// Returns the definition of a top-level field.
+    pub(super) fn definition(&self, name: &str) -> Option<Value> {
+        let explicit = self.explicit_type(name).map(|wanted| json!({ "type": wanted }));
+        explicit.or_else(|| self.shape.fields().get(name)?.definition())
+    }
+
+    /// Prepares the mapping of an index for its replacement. Fields that are still as a transfer derived them
+    /// are removed, so that they follow the source.
+    pub(super) fn adapt(&self, mappings: &mut Value, state: &State) {
+        if !mappings.is_object() {
+            *mappings = json!({});
+        }
+        let is_dynamic = Dynamic::Add.within(mappings) == Dynamic::Add;
+        let mut properties = mappings["properties"].as_object().cloned().unwrap_or_default();
+        properties.extend(self.overrides(mappings));
+        let is_derived = |name: &String, field: &Value| state.derived.get(name) == Some(&fingerprint(field));
+        properties.retain(|name, field| !(is_dynamic && is_derived(name, field)));
+        mappings["properties"] = Value::Object(properties);
+    }
+
+    /// Returns the fields that must be added to a mapping.
+    pub(super) fn additions(&self, mappings: &Value) -> Map<String, Value> {
+        let mut additions = missing_fields(self.shape, mappings, Dynamic::Add);
+        // If a field exists with another type, the server rejects this and names both.
+        additions.extend(self.overrides(mappings));
+        additions
+    }
+
+    /// Returns the state of `before`, updated with the fields that were derived to arrive at `after`.
+    pub(super) fn record(&self, before: &Target, after: &Target) -> State {
+        let mut state = after.state.clone();
+        for (name, field) in after.index.mappings["properties"].as_object().into_iter().flatten() {
+            let previous = before.index.mappings["properties"].get(name);
+            let is_ours = previous.is_none_or(|old| state.derived.get(name) == Some(&fingerprint(old)));
+            if is_ours && self.explicit_type(name).is_none() {
+                state.derived.insert(name.clone(), fingerprint(field));
+            }
+        }
+        state
+    }
+}
+
+/// Returns a short digest of a definition, which shows whether someone has changed it since.
+fn fingerprint(field: &Value) -> String {
+    blake3::hash(field.to_string().as_bytes()).to_hex()[..12].to_owned()
+}
+
+fn missing_fields(shape: &Shape, object: &Value, inherited: Dynamic) -> Map<String, Value> {
+    let dynamic = inherited.within(object);
+    let missing = |name: &str, shape: &Shape| match object["properties"].get(name) {
+        Some(field) if has_properties(field) => {
+            let properties = missing_fields(shape, field, dynamic);
+            (!properties.is_empty()).then(|| json!({ "type": type_of(field), "properties": properties }))
+        }
+        None if dynamic == Dynamic::Add => shape.definition(),
+        Some(_) | None => None,
+    };
+    shape.fields().iter().filter_map(|(name, shape)| Some((name.clone(), missing(name, shape)?))).collect()
+}
