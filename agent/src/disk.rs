@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-pub use files::{FsDisk, TRASH};
+pub use files::{FsDisk, TRASH, VOLUMES};
 pub use simulated::SimulatedDisk;
 
 pub mod quota;

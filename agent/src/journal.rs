@@ -30,7 +30,7 @@ use prost::Message;
 
 pub use records::{RestartState, State, StopCause};
 
-use crate::disk::{Disk, Durability, NewDir};
+use crate::disk::{Disk, Durability, NewDir, VOLUMES};
 use crate::protocol::{Assignment, HighestFence};
 use log::{Change, Contents, LoggedAttempt, Payload};
 use records::Header;
@@ -43,8 +43,6 @@ pub mod traces;
 
 /// Parent of the attempt directories.
 pub const ATTEMPTS: &str = "attempts";
-/// Parent of the volume directories.
-pub const VOLUMES: &str = "volumes";
 /// The directory of cached Python environments.
 pub const VENVS: &str = "venvs";
 /// The cache of the images that the sandbox runs.

@@ -19,8 +19,8 @@ use super::run_dirs::RunDirs;
 use crate::disk::quota::{self, Actions, Leftover, Owner, Pressure, Settings, TenantUsage};
 use crate::disk::reserve::{InodeReserve, Reserve};
 use crate::disk::space::Space;
-use crate::disk::{TRASH, log_failure, measure, trash};
-use crate::journal::{LAYERS, UPLOADS, VENVS, VOLUMES};
+use crate::disk::{TRASH, VOLUMES, log_failure, measure, trash};
+use crate::journal::{LAYERS, UPLOADS, VENVS};
 use crate::supervisor::{DiskUsers, Input};
 
 /// Upper bound on the default amount of emergency disk space, in bytes.

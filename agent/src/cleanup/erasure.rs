@@ -26,8 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::disk_quota::DiskQuotas;
 use super::run_dirs::{self, with_trash};
-use crate::disk::{TRASH, trash};
-use crate::journal::{LAYERS, UPLOADS, VENVS, VOLUMES};
+use crate::disk::{TRASH, VOLUMES, trash};
+use crate::journal::{LAYERS, UPLOADS, VENVS};
 use crate::network::{HOSTS_DIR, PROXY_DIR};
 
 /// How long the other steps wait for the deletion of run directories, which then continues in the background.

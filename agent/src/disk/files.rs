@@ -19,6 +19,8 @@ const SYNC_THREADS: usize = 16;
 const MAX_OPEN_FILES: usize = 256;
 /// Directory that holds removed directories until they are deleted.
 pub const TRASH: &str = "trash";
+/// Parent of the volume directories.
+pub const VOLUMES: &str = "volumes";
 
 #[derive(Debug, Clone)]
 pub struct FsDisk {
@@ -215,7 +217,7 @@ impl Disk for FsDisk {
 
     fn remove(&mut self, dir: &str) -> io::Result<()> {
         let path = self.root.join(dir);
-        if path.starts_with(self.root.join(crate::journal::VOLUMES)) {
+        if path.starts_with(self.root.join(VOLUMES)) {
             berth_executors::volumes::check_deletable(&path)?;
         }
 

@@ -304,9 +304,9 @@ mod tests {
         holder.args(["-c", HOLD_LEASE]).arg(&path).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = holder.spawn().unwrap();
         holder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
-        assert_eq!(files.write(&path, &scope), Ok(None));
+        assert_eq!(files.write(&path, &scope).unwrap(), None);
         holder.wait().unwrap();
-        assert_eq!(files.write(&path, &scope), Ok(Some(0)));
+        assert_eq!(files.write(&path, &scope).unwrap(), Some(0));
     }
 
     #[test]

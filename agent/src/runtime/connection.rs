@@ -150,7 +150,7 @@ async fn run_session(
     let tasks = context.tasks.clone();
     let closed = open.clone();
     let (renewed, mut reconnect) = oneshot::channel();
-    let serving = run_other_rpcs(context, server, welcome, renewed, closed);
+    let serving = Box::pin(run_other_rpcs(context, server, welcome, renewed, closed));
     tasks.spawn("agent.logs", OnFailure::Log, async move {
         open.run_until_cancelled(serving).await;
     });

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 
-use berth_agent::journal;
+use berth_agent::{disk, journal};
 use berth_daemon::open_files;
 use berth_executors::devices::Devices;
 use berth_executors::discovery::Registry;
@@ -126,7 +126,7 @@ fn docker_config(node: &Node<'_>, journal: JournalId) -> Result<docker::Config, 
         devices: devices(config),
         volumes: VolumeConfig {
             shim_program: std::env::current_exe()?,
-            dir: std::path::absolute(config.data_dir.join(journal::VOLUMES))?,
+            dir: std::path::absolute(config.data_dir.join(disk::VOLUMES))?,
             staging_dir: std::path::absolute(config.data_dir.join(VOLUME_MOUNTS))?,
         },
         uploads: std::path::absolute(config.data_dir.join(journal::UPLOADS))?,
@@ -153,7 +153,7 @@ fn exec_config(node: &Node<'_>, end_with: Option<Process>) -> Result<exec::Confi
         root_dir,
         policy: policy.clone(),
         devices: devices(config),
-        volumes: std::path::absolute(config.data_dir.join(journal::VOLUMES))?,
+        volumes: std::path::absolute(config.data_dir.join(disk::VOLUMES))?,
         uploads: std::path::absolute(config.data_dir.join(journal::UPLOADS))?,
         python: python_config(config)?,
         end_with,

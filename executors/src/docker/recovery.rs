@@ -97,7 +97,11 @@ fn recorded(launch: &Launch, boot_id: Option<&str>) -> RecordedState {
             };
             RecordedState::Finished(end)
         }
-        Some(record) => RecordedState::Started { started: record.and_then(|record| record.started) },
+        Some(Some(record)) => RecordedState::Started { started: record.started },
+        Some(None) => {
+            tracing::warn!(dir = %launch.dir.display(), "the container record is incomplete or unreadable");
+            RecordedState::Started { started: None }
+        }
         None => RecordedState::Absent,
     }
 }

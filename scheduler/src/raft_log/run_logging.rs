@@ -65,7 +65,11 @@ fn log_command(state: &State, command: &Command, reply: &Reply) {
             let is_rejected = matches!(reply, Reply::Rejected(_));
             let message = if is_rejected { "report rejected" } else { "report received" };
             for report in &batch.reports {
-                log_attempt(state, report.attempt, message);
+                // The state machine ignores what a node reports about the attempts of other nodes.
+                let attempt = state.tables().attempts().get(report.attempt);
+                if attempt.is_some_and(|attempt| attempt.node == batch.node) {
+                    log_attempt(state, report.attempt, message);
+                }
             }
         }
         (Command::Place(placements), Reply::Placed { rejected }) => {

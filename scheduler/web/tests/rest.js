@@ -13,6 +13,7 @@ import { fake, httpRequest, shell, until } from "./support/cluster.js";
 /** Paths that need a query, an action, or a job with data or events. */
 const CONCRETE_PATHS = {
   "/v1/batches/{id}/{action}": "/v1/batches/1/pause",
+  "/v1/erasures/{name}": "/v1/erasures/leaver",
   "/v1/lineage": "/v1/lineage?tenant=acme&subject=hello-data",
   "/v1/jobs/{tenant}/{job}/repair": "/v1/jobs/acme/hello-data/repair?window=2026-03-01",
   "/v1/jobs/{tenant}/{job}/events": "/v1/jobs/acme/hello-events/events",
@@ -80,6 +81,8 @@ describe("REST", () => {
 
   it("conforms to its OpenAPI document", async () => {
     await cluster.berth("pool apply acme");
+    await cluster.addTenant("leaver");
+    await cluster.rest("POST", "tenants/leaver/erase", {});
     await cluster.rest("PUT", "calendars/acme/acme");
     await cluster.submit("acme/acme", { kind: "Service", fake: {}, replicas: 0 }, {});
     for (const { path, content } of operations.filter(

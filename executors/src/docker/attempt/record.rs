@@ -55,7 +55,8 @@ impl ContainerRecord {
         }
 
         let record = ContainerRecord::read(&path).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "cannot read a container record");
+            // Every poll of the usage gets here, so only recovery warns.
+            tracing::debug!(path = %path.display(), %error, "cannot read a container record");
             None
         });
         Some(record)

@@ -4,6 +4,7 @@
 //! runs, a few steps at a time, and logs the reasons that have changed since its previous sweep.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 
 use berth_planner::explain;
 use berth_state::State;
@@ -17,6 +18,8 @@ use super::StepInRun;
 const SWEEP_INTERVAL: Millis = Millis::from_secs(1);
 /// Explaining one step can examine every node, and the leader does nothing else meanwhile.
 const STEPS_PER_TICK: usize = 50;
+/// A task can wait for thousands of others, of which a log line names this many.
+const DEPENDENCIES_LOGGED: usize = 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct WaitLogger {
@@ -26,10 +29,11 @@ pub(crate) struct WaitLogger {
     runs: Vec<RunHandle>,
     /// The remaining steps of the run that this sweep has reached, in reverse order.
     steps: Vec<StepHandle>,
-    /// The reasons that the previous sweep found.
-    previous: BTreeMap<StepHandle, WaitReason>,
-    /// The reasons that this sweep has found so far.
-    current: BTreeMap<StepHandle, WaitReason>,
+    /// The hashes of the reasons that the previous sweep found. Whole reasons would take memory that no quota covers.
+    previous: BTreeMap<StepHandle, u64>,
+    /// The hashes of the reasons that this sweep has found so far.
+    current: BTreeMap<StepHandle, u64>,
+    hasher: RandomState,
 }
 
 impl WaitLogger {
@@ -61,13 +65,21 @@ impl WaitLogger {
 
     fn log_if_changed(&mut self, state: &State, handle: StepHandle) {
         let Some(StepInRun { run, name, .. }) = StepInRun::find(state, handle) else { return };
-        let Some(reason) = explain::step_wait_reason(state, handle) else { return };
+        let Some(mut reason) = explain::step_wait_reason(state, handle) else { return };
 
-        if self.previous.get(&handle) != Some(&reason) {
+        if let WaitReason::Dependency { steps } = &mut reason
+            && steps.len() > DEPENDENCIES_LOGGED
+        {
+            steps.truncate(DEPENDENCIES_LOGGED);
+            steps.push("and others".to_owned());
+        }
+
+        let hash = self.hasher.hash_one(reason.to_string());
+        if self.previous.get(&handle) != Some(&hash) {
             let detail = loggable_text(&reason);
             tracing::debug!(%run, task = name, reason = reason.as_str(), detail, "task waiting");
         }
-        self.current.insert(handle, reason);
+        self.current.insert(handle, hash);
     }
 }
 

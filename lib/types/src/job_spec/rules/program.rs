@@ -119,7 +119,10 @@ fn check_condition(Condition { kind, subject, settings }: &Condition) -> Checked
         let bounds = match bounds_of(name, &CONDITION_SETTINGS) {
             Some(bounds) if applies => bounds,
             _ => {
-                return Err(Violation::new("wait", format!("`{name}` does not apply to `{}`", kind.as_str())));
+                return Err(Violation::new(
+                    "wait",
+                    format!("`{name}` does not apply to `{}`", kind.as_str()),
+                ));
             }
         };
         number(format_args!("wait.{name}"), value, bounds)?;
