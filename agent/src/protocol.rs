@@ -135,7 +135,7 @@ pub enum LeaderMessage {
     /// Deletes all data of these tenants. The leader repeats the message until the agent has confirmed it.
     EraseTenants {
         tenants: BTreeSet<TenantKey>,
-        /// The number of the last of these erasures.
+        /// `tenants` has all unconfirmed erasures up to this number, and may have later ones.
         through: u64,
     },
 }

@@ -79,10 +79,14 @@ impl Monitors {
 
     pub(crate) fn start(&self, attempt: AttemptHandle, supervisor: &Supervisor) {
         self.stop(attempt);
+
         let Some(instance) = self.describe(attempt, supervisor) else { return };
         let monitor =
             Arc::new(Monitor { instance, sample: watch::Sender::default(), stop: self.tasks.child_token() });
-        self.running.send_modify(|running| drop(running.insert(attempt, Arc::clone(&monitor))));
+        self.running.send_modify(|running| {
+            running.insert(attempt, Arc::clone(&monitor));
+        });
+
         let handle = self.handle.clone();
         self.tasks.spawn("agent.checks", OnFailure::Log, async move {
             let (verdicts, receiver) = watch::channel(None);
@@ -134,10 +138,12 @@ impl Monitors {
 type Readiness = Option<Result<(), String>>;
 
 impl Monitor {
+    /// Runs the health checks, and publishes each change of the attempt's readiness.
     async fn check(&self, verdicts: watch::Sender<Readiness>) {
         let instance = &self.instance;
         let since = Now::read().boot;
         let mut verdict = Verdict::new(&instance.service.health, instance.started);
+
         loop {
             let outcome = checks::run(instance, since).await;
             let now = Now::read().boot;
@@ -149,34 +155,44 @@ impl Monitor {
                 }
                 verdicts.send_replace(Some(changed));
             }
+
             sleep(verdict.pause(now).into()).await;
         }
     }
 
+    /// Keeps the sample of the attempt's CPU usage, memory and metrics up to date.
     async fn measure(&self) {
         let limit = self.instance.service.recycle_memory;
         let mut previous: Option<(BootTime, u64)> = None;
         let mut has_warned = false;
+
         loop {
             let metrics = self.instance.reported_metrics().await;
             let usage = self.instance.usage().await;
+
+            // Microseconds of CPU time per millisecond are thousandths of a core.
             let current = usage.map(|usage| (Now::read().boot, usage.usage.cpu_us));
             let cpu_milli = previous.zip(current).and_then(|((then, before_us), (now, after_us))| {
                 after_us.checked_sub(before_us)?.checked_div(now.since(then).0)
             });
             previous = current;
+
             let memory = usage.and_then(|usage| usage.unreclaimable_memory);
-            if limit.is_some() && memory.is_none() && !std::mem::replace(&mut has_warned, true) {
+            if limit.is_some() && memory.is_none() && !has_warned {
+                has_warned = true;
                 tracing::warn!(
                     attempt = self.instance.location.name,
                     "cannot measure memory for `recycle.memory`"
                 );
             }
+
             let exceeds_limit = memory.zip(limit).is_some_and(|(memory, limit)| memory > limit);
             self.sample.send_modify(|sample| {
                 *sample = Sample { cpu_milli, metrics, over_memory: sample.over_memory || exceeds_limit };
             });
-            sleep(if limit.is_some() { MEMORY_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
+
+            let interval = if limit.is_some() { MEMORY_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL };
+            sleep(interval).await;
         }
     }
 
@@ -184,6 +200,7 @@ impl Monitor {
     async fn report(&self, mut verdicts: watch::Receiver<Readiness>, handle: AgentHandle) {
         let mut samples = self.sample.subscribe();
         let mut reported = None;
+
         loop {
             let over_memory = samples.borrow().over_memory;
             let status = verdicts.borrow().clone().map(|verdict| HealthStatus {
@@ -193,11 +210,15 @@ impl Monitor {
                 // The supervisor adds these.
                 crashes: None,
             });
-            if let Some(status) = status.filter(|status| reported.as_ref() != Some(status)) {
+
+            if let Some(status) = status
+                && reported.as_ref() != Some(&status)
+            {
                 tracing::debug!(attempt = self.instance.location.name, ?status, "health changed");
                 reported = Some(status.clone());
                 handle.input(Input::Health(self.instance.attempt, status)).await;
             }
+
             tokio::select! {
                 _ = verdicts.changed() => {}
                 _ = samples.changed() => {}

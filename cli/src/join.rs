@@ -32,6 +32,7 @@ impl JoinToken {
         if authority.is_none_or(|ca| ca.parse().is_ok_and(|ca| keys.keyring().includes(ca))) {
             return true;
         }
+
         // The CA may have been rotated while this host was off. The servers' chain then leads to the old one.
         let Ok(dialer) = berth_tls::dialer(keys.fingerprint(), None) else { return false };
         for server in &self.servers {
@@ -75,6 +76,7 @@ impl JoinToken {
                 response => return Ok(response?),
             }
         }
+
         Err(last.expect("a join token lists at least one server").into())
     }
 }
@@ -93,14 +95,14 @@ fn invalid_token(text: &str) -> Failure {
 
 /// Rejects a join token from another cluster instead of silently ignoring it.
 async fn check_cluster(dir: &Path, join: Option<&str>, keys: &Credentials) -> Result<(), Failure> {
-    match join.and_then(JoinToken::parse) {
-        Some(join_token) if !join_token.matches_cluster(keys).await => {
-            let data_dir = dir.parent().unwrap_or(dir).display();
-            Err(Failure::new(Exit::QuotaOrConflict, None, format!("{data_dir} belongs to another cluster"))
-                .help("to join this cluster, clear that directory or pass an empty one with --data-dir"))
-        }
-        Some(_) | None => Ok(()),
+    let Some(join_token) = join.and_then(JoinToken::parse) else { return Ok(()) };
+    if join_token.matches_cluster(keys).await {
+        return Ok(());
     }
+
+    let data_dir = dir.parent().unwrap_or(dir).display();
+    Err(Failure::new(Exit::QuotaOrConflict, None, format!("{data_dir} belongs to another cluster"))
+        .help("to join this cluster, clear that directory or pass an empty one with --data-dir"))
 }
 
 /// Loads an agent's credentials. Joins the cluster if the agent has none, if its certificate has expired or is
@@ -116,23 +118,29 @@ pub(crate) async fn agent(
     if let Some(keys) = &existing {
         check_cluster(dir, Some(join), keys).await?;
     }
+
     let Some(keys) = existing.filter(|keys| keys.certificate().identity == Identity::Node(node.to_owned()))
     else {
         return join_as_node(dir, node, &join_token, None).await;
     };
+
     // A token that stays in a configuration file must not bring back a node that an operator has revoked.
     let is_used = fs::read_to_string(dir.join(JOINED_WITH)).is_ok_and(|hash| hash == join_token.hash());
     if is_used && !keys.certificate().is_expired(SystemTime::now()) {
         return Ok(Some(keys));
     }
+
     // The certificate may well be valid, and the node's tasks need their agent, so start in any case.
-    Ok(join_as_node(dir, node, &join_token, Some(Arc::clone(&keys))).await.unwrap_or_else(|failure| {
-        tracing::warn!(
-            reason = failure.summary(),
-            "cannot use the join token; keeping the current certificate"
-        );
-        Some(keys)
-    }))
+    match join_as_node(dir, node, &join_token, Some(Arc::clone(&keys))).await {
+        Ok(joined) => Ok(joined),
+        Err(failure) => {
+            tracing::warn!(
+                reason = failure.summary(),
+                "cannot use the join token; keeping the current certificate"
+            );
+            Ok(Some(keys))
+        }
+    }
 }
 
 /// Joins with a token, also presenting the node's `current` credentials. Returns those if they are still valid.
@@ -151,7 +159,9 @@ async fn join_as_node(
 
     // List the join token's servers first, since they are known to be reachable from here.
     let others = joined.servers.into_iter().filter(|server| !join_token.servers.contains(server));
-    save_servers(dir, &join_token.servers.iter().cloned().chain(others).collect::<Vec<_>>())?;
+    let servers: Vec<_> = join_token.servers.iter().cloned().chain(others).collect();
+    save_servers(dir, &servers)?;
+
     let installed = issued.map(|bundle| Credentials::install(dir, &key, &bundle)).transpose();
     let installed = installed.map_err(credentials_error)?.map(Arc::new);
     write_private_file(&dir.join(JOINED_WITH), join_token.hash().as_bytes())?;
@@ -173,28 +183,22 @@ pub(crate) async fn server(
     if let Some(keys) = &existing_keys {
         check_cluster(dir, join, keys).await?;
     }
+
     let has_keys = existing_keys.is_some();
-    let saved = match fs::read_to_string(dir.join(MEMBER)) {
-        Ok(text) => Some(
-            parse_member(&text)
-                .ok_or_else(|| Failure::other(format!("{} is corrupt", dir.join(MEMBER).display())))?,
-        ),
-        Err(_) => None,
-    };
+    let saved = read_member(dir)?;
     if has_keys && (saved.is_some() || existing_id.is_some()) {
         return Ok(saved);
     }
+
     let Some(join_token) = join.and_then(JoinToken::parse) else {
-        return match saved {
-            // Continuing without a token would bootstrap a separate cluster.
-            Some(_) => Err(Failure::new(
-                Exit::InvalidSpec,
-                None,
-                "this server was interrupted while joining its cluster",
-            )
-            .help("restart it with a token from `berth operator join-token server`")),
-            None => Ok(None),
-        };
+        if saved.is_none() {
+            return Ok(None);
+        }
+
+        // Continuing without a token would bootstrap a separate cluster.
+        let message = "this server was interrupted while joining its cluster";
+        return Err(Failure::new(Exit::InvalidSpec, None, message)
+            .help("restart it with a token from `berth operator join-token server`"));
     };
 
     // Create the data directory first, so that it gets mode 0700. The keys' own directory is created
@@ -211,7 +215,9 @@ pub(crate) async fn server(
             Ok((CredentialBundle { signed_epoch, ..bundle(issued)? }, member))
         })
         .await?;
-    if existing_id.is_some() && saved.is_none() && credentials.signed_epoch.is_some() {
+
+    let was_member = existing_id.is_some() && saved.is_none();
+    if was_member && credentials.signed_epoch.is_some() {
         return Err(Failure::new(
             Exit::QuotaOrConflict,
             None,
@@ -219,6 +225,7 @@ pub(crate) async fn server(
         )
         .help("move its data directory aside and join again"));
     }
+
     // The new certificate authenticates this server as a member, which lets it fetch the servers' shared
     // keys.
     create_private_dir(dir).map_err(|error| Failure::cannot_write(dir, &error))?;
@@ -229,13 +236,13 @@ pub(crate) async fn server(
     let keyring = join_token.call_any(as_member, async |client| client.server_keys().await).await?;
     credentials.keyring = decode_keyring(&keyring)?;
 
-    let was_member = existing_id.is_some() && saved.is_none();
     if !was_member {
         // Write the credentials last: once they exist, the server starts without a join token.
         write_private_file(&dir.join(MEMBER), format_member(&member).as_bytes())?;
     }
     let keys = Credentials::install(dir, &key_pair, &credentials).map_err(credentials_error)?;
     fs::remove_dir_all(&staging)?;
+
     if was_member {
         keys.set_mixed(true).map_err(credentials_error)?;
         return Ok(None);
@@ -253,6 +260,15 @@ fn decode_keyring(bytes: &[u8]) -> Result<Keyring, Error> {
     Keyring::decode(bytes).map_err(|_| Error::Malformed { what: "the keyring" })
 }
 
+/// Reads the membership that an earlier join has saved in `dir`, if any.
+fn read_member(dir: &Path) -> Result<Option<JoinedServer>, Failure> {
+    let path = dir.join(MEMBER);
+    let Ok(text) = fs::read_to_string(&path) else { return Ok(None) };
+
+    let member = parse_member(&text).ok_or_else(|| Failure::other(format!("{} is corrupt", path.display())))?;
+    Ok(Some(member))
+}
+
 fn format_member(member: &JoinedServer) -> String {
     let mut text = format!("{} {}\n", member.id, member.cluster_id);
     for (id, address) in &member.members {
@@ -266,6 +282,7 @@ fn parse_member(text: &str) -> Option<JoinedServer> {
         let (id, rest) = line.split_once(' ')?;
         Some((id.parse().ok()?, rest.to_owned()))
     });
+
     let (id, cluster_id) = lines.next()??;
     Some(JoinedServer { id, cluster_id, members: lines.collect::<Option<_>>()? })
 }

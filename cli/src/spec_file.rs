@@ -122,6 +122,7 @@ impl Loader {
         if specs.is_empty() {
             return Err(no_jobs(file));
         }
+
         if let Some(name) = name {
             select(&mut specs, &[name.to_owned()])?;
         }
@@ -129,6 +130,7 @@ impl Loader {
             let message = format!("`{file}` defines several jobs: {}", list_names(&specs));
             return Err(Failure::usage(message).help("choose one with --job NAME or --job TENANT/NAME"));
         }
+
         Ok(specs.remove(0))
     }
 
@@ -139,20 +141,25 @@ impl Loader {
         } else {
             (file, canonicalize(Path::new(file))?.parent().map(Path::to_owned).unwrap_or_default())
         };
+
         if text.len() > TEXT_BYTES_MAX {
             let length = fs::metadata(file).ok().filter(fs::Metadata::is_file).map(|metadata| metadata.len());
             return Err(Failure::spec(berth_spec::too_long(name, length)));
         }
+
         if !self.upload.is_enabled() {
             let parsed = parse(&with_spec_dir(text.clone(), &dir)?, name)?;
             if !parsed.job.needs_upload() {
                 return self.finish(file, parsed);
             }
         }
+
         let root = self.upload.explicit_dir()?.unwrap_or_else(|| dir.clone());
-        let mounted = Path::new(Upload::MOUNT_PATH).join(dir.strip_prefix(&root).unwrap_or(Path::new("")));
+        let dir_in_upload = dir.strip_prefix(&root).unwrap_or(Path::new(""));
+        let mounted = Path::new(Upload::MOUNT_PATH).join(dir_in_upload);
         let text = with_spec_dir(text, &mounted)?;
         let spec = self.finish(file, parse(&text, name)?)?;
+
         let mut upload = self.read_directory(&root)?;
         if spec.parsed.job.service.is_some() {
             self.leave_out_specs(&spec.parsed.job, &root, Arc::make_mut(&mut upload))?;
@@ -166,22 +173,31 @@ impl Loader {
         let definition = berth_spec::to_yaml(service);
         let words =
             BTreeSet::from_iter(definition.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)));
+
         let mut specs = BTreeSet::new();
         for path in upload.paths() {
             let name = path.rsplit('/').next().unwrap_or(path);
-            if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end))
-                && !words.contains(name)
-                && berth_spec::is_spec(&read_text(&root.join(path).to_string_lossy())?)
-            {
+            let has_spec_extension = [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end));
+            if !has_spec_extension || words.contains(name) {
+                continue;
+            }
+
+            let text = read_text(&root.join(path).to_string_lossy())?;
+            if berth_spec::is_spec(&text) {
                 specs.insert(path.to_owned());
             }
         }
+
         if !specs.is_empty() {
             let names = Vec::from_iter(specs.iter().take(FILES_SHOWN).map(String::as_str)).join(", ");
-            self.output.info(&berth_spec::escape(&format!(
-            "note: service `{}` does not get the specs ({names}), so that editing them restarts nothing; to keep one, \
-             name it in `env`", service.name)));
+            let note = format!(
+                "note: service `{}` does not get the specs ({names}), so that editing them restarts nothing; \
+                 to keep one, name it in `env`",
+                service.name
+            );
+            self.output.info(&berth_spec::escape(&note));
         }
+
         upload.leave_out(&specs);
         Ok(())
     }
@@ -191,23 +207,27 @@ impl Loader {
         if !export.printed.is_empty() {
             self.output.info(&export.printed);
         }
+
         if self.upload.explicit_dir()?.is_some_and(|dir| dir != export.root) {
             let message = format!("`{file}` is uploaded with its project, {}", export.root.display());
             return Err(Failure::usage(message)
                 .help("remove --upload; to upload another directory, use `@berth.job(upload=DIR)`"));
         }
+
         let mut upload = self.read_directory(&export.root)?;
         for (path, text) in export.extra_files {
             Arc::make_mut(&mut upload).add_file(&path, text.into_bytes())?;
         }
-        let specs = export.jobs.into_iter().map(|job| {
+
+        let mut specs = Vec::new();
+        for job in export.jobs {
             let text = with_spec_dir(format!("{:#}", job.spec).into_bytes(), Path::new(Upload::MOUNT_PATH))?;
             let parsed =
                 berth_spec::parse_generated(&text, file, job.origins_by_line()).map_err(Failure::spec)?;
             let spec = Spec { warnings: job.warnings, ..self.finish(file, check_size(parsed)?)? };
-            Ok(spec.with_upload(&export.root, Arc::clone(&upload), &text))
-        });
-        specs.collect()
+            specs.push(spec.with_upload(&export.root, Arc::clone(&upload), &text));
+        }
+        Ok(specs)
     }
 
     fn read_directory(&mut self, dir: &Path) -> Result<Arc<Upload>, Failure> {
@@ -229,8 +249,9 @@ impl Loader {
         let count = pluralize(upload.paths().len(), "file");
         let size = units::bytes(upload.size_bytes());
         let left_out = left_out(upload).map(|names| format!("; left out: {names}")).unwrap_or_default();
-        self.output
-            .info(&berth_spec::escape(&format!("upload of {}: {count}, {size}{left_out}", dir.display())));
+        let summary = format!("upload of {}: {count}, {size}{left_out}", dir.display());
+        self.output.info(&berth_spec::escape(&summary));
+
         if let Some(file) = upload.left_out_env_files().next() {
             self.output.info(&berth_spec::escape(&format!(
                 "note: {} stays on this machine, so tasks do not have its variables; pass them with `env` or as secrets",
@@ -243,13 +264,16 @@ impl Loader {
     fn finish(&self, file: &str, mut parsed: Parsed) -> Result<Spec, Failure> {
         if !parsed.has_field("tenant") {
             self.tenant.as_deref().unwrap_or(default_tenant()).clone_into(&mut parsed.job.tenant);
-        } else if let Some(tenant) = self.tenant.as_ref().filter(|tenant| **tenant != parsed.job.tenant) {
+        } else if let Some(tenant) = &self.tenant
+            && *tenant != parsed.job.tenant
+        {
             let name = parsed.source.name();
             let specified = &parsed.job.tenant;
             let message = format!("{name} specifies tenant {specified}, but tenant {tenant} was requested");
             return Err(Failure::usage(message)
                 .help("remove --tenant and BERTH_TENANT, or remove `tenant` from the spec"));
         }
+
         Ok(Spec { file: file.to_owned(), parsed, upload: None, root: None, warnings: Vec::new() })
     }
 }
@@ -264,23 +288,29 @@ impl Spec {
         let is_left_out = |path: &&Path| {
             path.ancestors().any(|dir| upload.left_out().contains(dir)) && root.join(path).is_file()
         };
-        self.warnings.extend(BTreeSet::from_iter(paths.filter(is_left_out)).into_iter().map(|path| {
+        let missing_paths = BTreeSet::from_iter(paths.filter(is_left_out));
+
+        for path in missing_paths {
             // As in Git, a file cannot be included while its directory is excluded.
             let excluded = path.ancestors().find(|dir| upload.left_out().contains(*dir)).unwrap_or(path);
-            format!(
+            self.warnings.push(format!(
                 "job `{}` names {}, which the upload leaves out; if a task reads it, add `!/{}` to .berthignore",
                 self.parsed.job.name,
                 path.display(),
                 excluded.display()
-            )
-        }));
+            ));
+        }
+
         self.parsed.job.upload = Some(upload.name(&self.parsed.job.tenant));
         Spec { upload: Some(upload), root: Some(root.to_owned()), ..self }
     }
 
     /// Prints the warnings about the project, and returns them as JSON.
     pub(crate) fn print_project_warnings(&self, output: Output) -> Vec<serde_json::Value> {
-        self.warnings.iter().for_each(|message| output.warn(&berth_spec::escape(message)));
+        for message in &self.warnings {
+            output.warn(&berth_spec::escape(message));
+        }
+
         self.warnings
             .iter()
             .map(|message| serde_json::json!({ "severity": "warning", "message": message }))
@@ -292,8 +322,12 @@ impl Spec {
 pub(crate) fn left_out(upload: &Upload) -> Option<String> {
     let names =
         Vec::from_iter(upload.left_out().iter().take(FILES_SHOWN).map(|path| path.display().to_string()));
+    if names.is_empty() {
+        return None;
+    }
+
     match upload.left_out().len() - names.len() {
-        0 => (!names.is_empty()).then(|| names.join(", ")),
+        0 => Some(names.join(", ")),
         more => Some(format!("{} and {more} more", names.join(", "))),
     }
 }
@@ -308,6 +342,7 @@ pub(crate) fn select(specs: &mut Vec<Spec>, names: &[String]) -> Result<(), Fail
         let message = format!("no job is named `{name}`; the jobs are: {}", list_names(specs));
         return Err(Failure::new(Exit::NotFound, None, message));
     }
+
     specs.retain(|spec| names.iter().any(|name| matches(spec, name)));
     Ok(())
 }
@@ -384,6 +419,7 @@ pub(crate) fn report(parsed: Parsed, violations: &[Violation]) -> Report {
         let severity = if violation.warning { Severity::Warning } else { Severity::Error };
         Diagnostic { severity, ..found.maybe_help(violation.help.clone()) }
     };
+
     let added: Vec<Diagnostic> = violations.iter().map(locate).collect();
     parsed.report(added)
 }

@@ -121,6 +121,7 @@ impl<'h> Fixture<'h> {
     fn launch(&self, work: Work) -> Option<Launch> {
         let program = self.harness.program(work)?;
         let (attempt, dir) = self.harness.new_attempt();
+
         Some(Launch {
             attempt,
             name: format!("contract.task.0.{attempt}"),
@@ -162,6 +163,7 @@ impl<'h> Fixture<'h> {
         let launch = self.start(work)?;
         let started = self.wait_started(&launch);
         let end = self.wait_ended(&launch);
+
         assert_eq!(end.started, Some(started));
         assert!(end.finished >= started);
         Some(end)
@@ -181,6 +183,7 @@ impl<'h> Fixture<'h> {
     fn start_script(&mut self, script: &'static str, stop: StopOptions) -> Option<Launch> {
         let mut launch = self.launch(Work::Script(script))?;
         launch.params.runtime.stop = stop;
+
         self.executor.start(launch.clone());
         self.wait_started(&launch);
         self.wait_printed(&launch, "ready");
@@ -238,6 +241,7 @@ pub fn missing_command_is_start_failure(harness: &dyn Harness) {
     let mut run = Fixture::new(harness);
     let Some(launch) = run.start(Work::Missing) else { return };
     let end = run.wait_ended(&launch);
+
     assert_eq!(end.started, None);
     match end.reason {
         EndReason::StartFailed(cause) => assert!(cause.contains("no-such-program"), "{cause}"),
@@ -250,7 +254,8 @@ pub fn stops_task_within_grace_period(harness: &dyn Harness) {
     let mut run = Fixture::new(harness);
     let launch = run.start(Work::Sleep).expect("every executor supports long-running tasks");
     run.wait_started(&launch);
-    run.executor.stop(launch.attempt, Millis::from_secs(600));
+
+    run.executor.stop(launch.attempt, LONG_GRACE);
     assert!(!run.wait_ended(&launch).reason.is_success());
 }
 
@@ -260,9 +265,11 @@ pub fn kills_task_after_grace_period(harness: &dyn Harness) {
     let Some(launch) = run.start(Work::IgnoreTerm) else { return };
     run.wait_started(&launch);
     run.wait_printed(&launch, "ready");
+
     let stopped = Instant::now();
     run.executor.stop(launch.attempt, Millis(300));
     let end = run.wait_ended(&launch);
+
     assert!(stopped.elapsed() >= Duration::from_millis(300));
     assert_eq!(end.reason, EndReason::FailedSignal(9));
 }
@@ -278,17 +285,17 @@ pub fn stop_signals_and_awaits_every_process(harness: &dyn Harness) {
         (setsid sh -c "$worker" orphan "TERM USR1" &)
         sh -c "$worker" child "TERM USR1"
         echo unreachable"#;
+
     let mut run = Fixture::new(harness);
     for (signal, number) in [(StopSignal::Term, 15), (StopSignal::Usr1, 10)] {
-        let Some(launch) =
-            run.start_script(SCRIPT, StopOptions { signal: Some(signal), scope: StopScope::All })
-        else {
-            return;
-        };
+        let stop = StopOptions { signal: Some(signal), scope: StopScope::All };
+        let Some(launch) = run.start_script(SCRIPT, stop) else { return };
         run.wait_printed(&launch, "child-ready");
         run.wait_printed(&launch, "orphan-ready");
+
         run.executor.stop(launch.attempt, LONG_GRACE);
         let end = run.wait_ended(&launch);
+
         assert_eq!((end.reason, end.stopped), (EndReason::FailedSignal(number), true));
         assert_eq!(run.printed(&launch), ["child-ready", "child-saved", "orphan-ready", "orphan-saved"]);
     }
@@ -301,11 +308,14 @@ pub fn stop_can_signal_only_main_process(harness: &dyn Harness) {
         sh -c 'trap "echo signaled" HUP; trap "sleep 0.3; echo saved; exit" USR2; echo ready
                while :; do sleep 0.1; done' &
         wait"#;
+
     let mut run = Fixture::new(harness);
     let stop = StopOptions { signal: Some(StopSignal::Hup), scope: StopScope::Main };
     let Some(launch) = run.start_script(SCRIPT, stop) else { return };
+
     run.executor.stop(launch.attempt, LONG_GRACE);
     let end = run.wait_ended(&launch);
+
     assert_eq!((end.reason, end.stopped), (EndReason::Succeeded, true));
     assert_eq!(run.printed(&launch), ["ready", "saved"]);
 }
@@ -315,9 +325,11 @@ pub fn kills_remaining_processes_after_grace_period(harness: &dyn Harness) {
     const SCRIPT: &str = "(trap '' TERM; echo ready; exec sleep 300) & wait";
     let mut run = Fixture::new(harness);
     let Some(launch) = run.start_script(SCRIPT, StopOptions::default()) else { return };
+
     let stopped = Instant::now();
     run.executor.stop(launch.attempt, Millis(300));
     let end = run.wait_ended(&launch);
+
     assert!(stopped.elapsed() >= Duration::from_millis(300));
     assert_eq!(end.reason, EndReason::FailedSignal(9));
 }
@@ -329,10 +341,12 @@ pub fn sends_stop_signal_once(harness: &dyn Harness) {
         echo ready; while :; do sleep 0.1; done"#;
     let mut run = Fixture::new(harness);
     let Some(launch) = run.start_script(SCRIPT, StopOptions::default()) else { return };
+
     run.executor.stop(launch.attempt, LONG_GRACE);
     run.wait_printed(&launch, "saving");
     run.executor.stop(launch.attempt, Millis::from_secs(300));
     run.wait_ended(&launch);
+
     assert_eq!(run.printed(&launch), ["ready", "saved", "saving"]);
 }
 
@@ -347,6 +361,7 @@ pub fn task_that_is_not_stopped_ends_with_main_process(harness: &dyn Harness) {
 pub fn ignores_stop_of_unknown_attempt(harness: &dyn Harness) {
     let mut run = Fixture::new(harness);
     let (attempt, _) = harness.new_attempt();
+
     run.executor.stop(attempt, Millis(0));
     run.executor.remove(attempt);
     assert!(run.events.recv_timeout(Duration::from_millis(100)).is_err());
@@ -357,10 +372,12 @@ pub fn rejects_duplicate_start(harness: &dyn Harness) {
     let mut run = Fixture::new(harness);
     let launch = run.start(Work::Sleep).expect("every executor supports long-running tasks");
     run.wait_started(&launch);
+
     run.executor.start(launch.clone());
     let rejection = run.wait_ended(&launch);
     assert!(matches!(rejection.reason, EndReason::StartFailed(_)), "{}", rejection.reason);
     assert_eq!(rejection.started, None);
+
     run.stop_and_wait(&launch);
 }
 
@@ -370,10 +387,12 @@ pub fn rejects_duplicate_start_after_restart(harness: &dyn Harness) {
     if !harness.outlives_executor() {
         return;
     }
+
     let mut run = Fixture::new(harness);
     let launch = run.start(Work::Exit(0)).expect("every executor supports Work::Exit");
     run.wait_started(&launch);
     run.wait_ended(&launch);
+
     let mut restarted = Fixture::new(harness);
     restarted.executor.start(launch.clone());
     let rejection = restarted.wait_ended(&launch);
@@ -386,9 +405,11 @@ pub fn recovers_running_and_finished_attempts(harness: &dyn Harness) {
     if !harness.outlives_executor() {
         return;
     }
+
     let mut run = Fixture::new(harness);
     let running = run.start(Work::Sleep).expect("every executor supports long-running tasks");
     let started = run.wait_started(&running);
+
     let ended = run.start(Work::Exit(3)).expect("every executor supports Work::Exit");
     run.wait_started(&ended);
     run.wait_ended(&ended);
@@ -397,8 +418,8 @@ pub fn recovers_running_and_finished_attempts(harness: &dyn Harness) {
     let mut restarted = Fixture::new(harness);
     let found = restarted.executor.recover(vec![running.clone(), ended.clone()]);
     assert_eq!(found.len(), 2, "{found:?}");
-    for one in found {
-        match one {
+    for recovered in found {
+        match recovered {
             Recovered::Running { attempt, started: at, .. } => {
                 assert_eq!((attempt, at), (running.attempt, started));
             }
@@ -408,6 +429,7 @@ pub fn recovers_running_and_finished_attempts(harness: &dyn Harness) {
             }
         }
     }
+
     restarted.stop_and_wait(&running);
 }
 
@@ -416,6 +438,7 @@ pub fn recovers_running_and_finished_attempts(harness: &dyn Harness) {
 pub fn attempt_without_record_never_started(harness: &dyn Harness) {
     let mut run = Fixture::new(harness);
     let launch = run.launch(Work::Exit(0)).expect("every executor supports Work::Exit");
+
     match run.executor.recover(vec![launch.clone()]).pop() {
         None => {}
         Some(Recovered::Ended { end, .. }) => {
@@ -423,6 +446,7 @@ pub fn attempt_without_record_never_started(harness: &dyn Harness) {
         }
         Some(running @ Recovered::Running { .. }) => panic!("{running:?}"),
     }
+
     let launch = Launch { boot_id: "another".to_owned(), ..launch };
     assert_eq!(
         run.executor.recover(vec![launch]),
@@ -458,6 +482,7 @@ pub fn reports_results_of_concurrent_tasks(harness: &dyn Harness) {
         let reason = if code == 0 { EndReason::Succeeded } else { EndReason::FailedExit(code) };
         expected.insert(launch.attempt, reason);
     }
+
     let mut started = std::collections::HashSet::new();
     while !expected.is_empty() {
         match run.next() {

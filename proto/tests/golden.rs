@@ -5,8 +5,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use prost::Message;
+use prost_types::descriptor_proto::ReservedRange;
+use prost_types::enum_descriptor_proto::EnumReservedRange;
 use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto,
+    FileDescriptorProto, FileDescriptorSet,
+};
 
 const GOLDEN: &str = "tests/golden/wire.txt";
 const PYTHON_DESCRIPTORS: &str = "../sdk/python/api.binpb";
@@ -56,13 +61,70 @@ fn every_enum_begins_with_unspecified() {
     }
 }
 
+/// Without unexplained gaps, the next free number is always the one after the highest.
+#[test]
+fn numbers_have_no_gaps_unless_reserved() {
+    for file in own_files() {
+        let gaps = find_gaps(&file.message_type, &file.enum_type);
+        assert!(gaps.is_empty(), "{} skips numbers that are not `reserved`: {gaps:?}", file.name());
+    }
+}
+
+#[test]
+fn finds_gaps_next_to_reserved_numbers() {
+    let inner = EnumDescriptorProto {
+        name: Some("Inner".to_owned()),
+        value: vec![EnumValueDescriptorProto { number: Some(4), ..Default::default() }],
+        reserved_range: vec![EnumReservedRange { start: Some(1), end: Some(2) }],
+        ..Default::default()
+    };
+    let outer = DescriptorProto {
+        name: Some("Outer".to_owned()),
+        field: vec![FieldDescriptorProto { number: Some(3), ..Default::default() }],
+        reserved_range: vec![ReservedRange { start: Some(1), end: Some(2) }],
+        enum_type: vec![inner],
+        ..Default::default()
+    };
+
+    assert_eq!(find_gaps(&[outer], &[]), [("Outer", 2), ("Inner", 3)]);
+}
+
+/// Returns the name and the first skipped number of each type that has a gap, including nested types.
+fn find_gaps<'a>(messages: &'a [DescriptorProto], enums: &'a [EnumDescriptorProto]) -> Vec<(&'a str, i32)> {
+    let mut gaps = Vec::new();
+    for message in messages {
+        let used = message.field.iter().map(|field| field.number());
+        let reserved = message.reserved_range.iter().flat_map(|range| range.start()..range.end());
+        gaps.extend(first_gap(used.chain(reserved)).map(|number| (message.name(), number)));
+        gaps.extend(find_gaps(&message.nested_type, &message.enum_type));
+    }
+
+    for descriptor in enums {
+        let used = descriptor.value.iter().map(|value| value.number());
+        // Unlike those of a message, an enum's ranges include their end.
+        let reserved = descriptor.reserved_range.iter().flat_map(|range| range.start()..=range.end());
+        gaps.extend(first_gap(used.chain(reserved)).map(|number| (descriptor.name(), number)));
+    }
+    gaps
+}
+
+fn first_gap(numbers: impl Iterator<Item = i32>) -> Option<i32> {
+    let numbers: BTreeSet<i32> = numbers.collect();
+    let highest = *numbers.last()?;
+    (1..highest).find(|number| !numbers.contains(number))
+}
+
+/// Returns the descriptors of all of Berth's `.proto` files.
+fn own_files() -> impl Iterator<Item = FileDescriptorProto> {
+    let sets = [berth_proto::DESCRIPTORS, berth_raft::DESCRIPTORS]
+        .map(|bytes| FileDescriptorSet::decode(bytes).expect("the build script wrote valid descriptors"));
+    sets.into_iter().flat_map(|set| set.file).filter(|file| file.package() != "google.protobuf")
+}
+
 /// Returns one line per field, enum value and method.
 fn listing() -> BTreeSet<String> {
-    let files = [berth_proto::DESCRIPTORS, berth_raft::DESCRIPTORS]
-        .map(|bytes| FileDescriptorSet::decode(bytes).expect("the build script wrote valid descriptors"));
     let mut lines = BTreeSet::new();
-    for file in files.into_iter().flat_map(|set| set.file).filter(|file| file.package() != "google.protobuf")
-    {
+    for file in own_files() {
         let package = file.package().to_owned();
         for message in &file.message_type {
             list_message(&package, message, &mut lines);

@@ -61,6 +61,7 @@ impl Autoscaler {
         run_while_leader(&self.log, work).await;
     }
 
+    /// Periodically decides which instances to add and release, and proposes those changes.
     async fn decide(&self, term: u64) {
         let mut idleness = IdleTracker::default();
         let mut took = Duration::ZERO;
@@ -70,6 +71,7 @@ impl Autoscaler {
             if view.state.tables().pools().iter().all(|(_, pool)| pool.spec.scaling.is_none()) {
                 continue;
             }
+
             let now = self.log.clocks().cluster_time(&view.state);
             let started = Instant::now();
             let file = self.providers.clone();
@@ -79,7 +81,9 @@ impl Autoscaler {
                 (scaling::decide(&view.state, &known, &idleness, now), idleness)
             });
             let Ok((mut changes, observed)) = decided.await else { return };
-            (idleness, took) = (observed, started.elapsed());
+            idleness = observed;
+            took = started.elapsed();
+
             changes.truncate(CHANGES_MAX);
             if !changes.is_empty() {
                 // If the proposal is rejected, the next scaling decision proposes the changes again.
@@ -88,16 +92,20 @@ impl Autoscaler {
         }
     }
 
+    /// Makes the provider calls that the committed changes require, several at a time.
     async fn call_providers(&self, term: u64) {
         let mut calls = Calls::default();
         let mut in_flight = FuturesUnordered::new();
         let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
         loop {
             tokio::select! {
                 _ = tick.tick() => {
                     let due = Call::all_due(&self.log.latest().state);
-                    in_flight.extend(calls.start(due, Instant::now()).into_iter().map(|call| self.call(term, call)));
+                    for call in calls.start(due, Instant::now()) {
+                        in_flight.push(self.call(term, call));
+                    }
                 }
                 Some(call) = in_flight.next() => calls.finish(&call, Instant::now()),
             }
@@ -115,10 +123,13 @@ impl Autoscaler {
                 Err(format!("server {}: {}", self.log.node().identity().member, with_causes(&error)))
             }
         };
+
         let response = response.map_err(|mut error| {
             error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
             format!("`{}` failed: {error}", call.kind.as_str())
         });
+
+        // Calls are repeated, so a response that says nothing new is neither logged nor committed.
         let last_error =
             self.log.latest().state.instance(&call.instance).and_then(|instance| instance.error.clone());
         let node = &call.instance;
@@ -131,6 +142,7 @@ impl Autoscaler {
             Err(error) => tracing::warn!(node, error = error, "provider call failed"),
             Ok(response) => tracing::info!(node, action, response = ?response, "provider call succeeded"),
         }
+
         let response = response.unwrap_or_else(ProviderResponse::Failed);
         let command = Scale::Responded { instance: node.clone(), call: call.kind, response };
         propose_once(&self.log, term, Command::Scale(vec![command])).await;

@@ -392,7 +392,7 @@ impl Leader {
             Action::Send(message) => self.send(connection, message),
             Action::Acknowledge { boot_ms, hold_ms } => {
                 self.acknowledge(connection, boot_ms, Millis(hold_ms));
-                self.send_erasures(connection);
+                self.send_erasures(connection, boot_ms);
             }
             Action::ConfirmErasures { node, through } => self.confirm_erasures(node, through),
             Action::Register(registration) => self.propose_registration(connection, *registration),
@@ -519,9 +519,9 @@ impl Leader {
     }
 
     /// Tells an agent which tenants to erase. This is repeated with every heartbeat until the node has confirmed them.
-    fn send_erasures(&mut self, connection: ConnectionId) {
+    fn send_erasures(&mut self, connection: ConnectionId, boot_ms: u64) {
         let Some(session) = self.sessions.get(&connection) else { return };
-        if let Some(erasures) = session.pending_erasures(&self.view) {
+        if let Some(erasures) = session.pending_erasures(&self.view, boot_ms) {
             self.send(connection, agent::to_agent::Message::EraseTenants(erasures));
         }
     }

@@ -59,6 +59,7 @@ impl LagMonitor {
         let lag_seconds = metrics.gauge("standby_lag_seconds", help);
         let help = "Entries that this server has applied and the slowest standby has not";
         let lag_entries = metrics.gauge("standby_lag_entries", help);
+
         let synced = watch::Sender::default();
         let samples = watch::Sender::default();
         LagMonitor { log, blobs, synced, samples, lag_seconds, lag_entries }
@@ -70,12 +71,16 @@ impl LagMonitor {
 
     /// Returns this member's own progress.
     pub(crate) fn report(&self) -> Replication {
-        let (synced, now) = (*self.synced.borrow(), clock::now());
+        let synced = *self.synced.borrow();
+        let now = clock::now();
         let view = self.log.latest();
         let age = |time: Option<BootTime>| time.map(|time| now.boot.since(time).0);
+
         // The timestamp of the last entry gives a bound after a restart, and when reads time out behind a backlog.
-        let last_entry = Some(view.state.time()).filter(|time| time.0 > 0 && *time <= now.wall);
-        let last_entry_age = last_entry.map(|time| (now.wall.since(time) + SKEW_MAX).0);
+        let last_entry = view.state.time();
+        let is_usable = last_entry.0 > 0 && last_entry <= now.wall;
+        let last_entry_age = is_usable.then(|| (now.wall.since(last_entry) + SKEW_MAX).0);
+
         Replication {
             applied_index: view.applied.index,
             blob_index: self.blobs.complete_index(),
@@ -89,6 +94,7 @@ impl LagMonitor {
         if member == self.log.node().identity().member {
             return Some(self.report());
         }
+
         let response = self.log.query(member, PeerRequest::GetReplication(GetReplication {})).await?;
         let Response::Replication(report) = response else { return None };
         Some(report)
@@ -98,6 +104,7 @@ impl LagMonitor {
     pub(crate) async fn standbys(&self) -> Vec<StandbyView> {
         let membership = self.log.membership();
         self.samples.send_modify(|samples| samples.retain(|id, _| membership.is_standby(*id)));
+
         let polls: Vec<_> =
             membership.members().filter(|member| member.standby).map(|member| self.poll(member)).collect();
         join_all(polls).await
@@ -112,6 +119,7 @@ impl LagMonitor {
                 samples.insert(member.id, Sample { requested, report });
             });
         }
+
         let mut view = StandbyView {
             id: member.id,
             address: member.address.clone(),
@@ -127,11 +135,13 @@ impl LagMonitor {
         view
     }
 
+    /// Keeps `synced` up to date while this member is a standby. A failed read only lets the lag grow.
     async fn measure(&self) {
         // The start and the index of a completed read whose blobs have not all arrived.
         let mut awaiting_blobs: Option<(BootTime, u64)> = None;
         loop {
             sleep(READ_INTERVAL).await;
+
             let started = clock::now().boot;
             if self.log.membership().is_standby(self.log.node().identity().member)
                 && let Ok(view) = self.log.read(false).await
@@ -139,9 +149,9 @@ impl LagMonitor {
                 self.synced.send_modify(|synced| synced.log = Some(started));
                 awaiting_blobs.get_or_insert((started, view.applied.index));
             }
-            if let Some((time, _)) =
-                awaiting_blobs.take_if(|(_, index)| *index <= self.blobs.complete_index())
-            {
+
+            let arrived = awaiting_blobs.take_if(|(_, index)| *index <= self.blobs.complete_index());
+            if let Some((time, _)) = arrived {
                 self.synced.send_modify(|synced| synced.blobs = Some(time));
             }
         }
@@ -156,18 +166,18 @@ impl LagMonitor {
                 .flat_map(|view| [view.lag, view.blob_lag])
                 .map(|lag| lag.map(time::duration_ms))
                 .collect();
+
             // An unknown lag grows too, so that a standby that never responds raises the alert.
             if !lags.contains(&None) {
                 all_known = Instant::now();
             }
-            let seconds = lags
-                .into_iter()
-                .flatten()
-                .map(|lag| lag / 1000)
-                .fold(all_known.elapsed().as_secs(), u64::max);
+
+            let known_lag_ms = lags.into_iter().flatten().max().unwrap_or(0);
+            let seconds = all_known.elapsed().as_secs().max(known_lag_ms / 1000);
             let entries = standbys.iter().filter_map(|view| view.lag_entries).max().unwrap_or(0);
             self.lag_seconds.set(i64::try_from(seconds).unwrap_or(i64::MAX));
             self.lag_entries.set(i64::try_from(entries).unwrap_or(i64::MAX));
+
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -25,35 +25,44 @@ const ROUTE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Starts serving a connection to a virtual IP address. Its source address selects the names that it can see.
 pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: SocketAddr) {
-    let (IpAddr::V4(address), Some(SocketAddr::V4(to))) = (from.ip(), socket::original_destination(&stream))
-    else {
-        return socket::reset(stream);
-    };
+    let original_destination = socket::original_destination(&stream);
+    let IpAddr::V4(address) = from.ip() else { return socket::reset(stream) };
+    let Some(SocketAddr::V4(to)) = original_destination else { return socket::reset(stream) };
+
     let Some(task) = proxy.tasks.owner(address) else {
         tracing::debug!(%from, %to, "rejecting a connection from an unknown address");
         return socket::reset(stream);
     };
     proxy.memory.charge(SocketId::of(&stream), &task.tenant);
-    if let Some(builtin) = proxy.builtin.as_ref().filter(|builtin| builtin.address() == to) {
+
+    if let Some(builtin) = &proxy.builtin
+        && builtin.address() == to
+    {
         let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Builtin) else {
             return socket::reset(stream);
         };
+
         let serving = Arc::clone(builtin).serve(stream, task, proxy.retired.child_token());
         return proxy.spawn_connection(async move {
             let _permit = permit;
             serving.await;
         });
     }
+
     let Err(mut stream) = dispatch(proxy, stream, &task, from, to) else { return };
+
+    // There is no route yet. Try again whenever the routes change, until the deadline.
     let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Task) else { return socket::reset(stream) };
     let shared = Arc::clone(proxy);
     let deadline = Instant::now() + ROUTE_WAIT_MAX;
     proxy.spawn_connection(async move {
         let _permit = permit;
         loop {
+            // Subscribe before the lookup, so that no change is missed.
             let changed = shared.routes_changed.notified();
             let Err(unrouted) = dispatch(&shared, stream, &task, from, to) else { return };
             stream = unrouted;
+
             if timeout_at(deadline, changed).await.is_err() {
                 tracing::debug!(tenant = task.tenant, %to, "rejecting a connection without a route");
                 return socket::reset(stream);
@@ -76,6 +85,7 @@ fn dispatch(
         Some(address) => Source::Instance(Addresses { client: (address, from.port()).into(), server }),
         None => Source::Client(Addresses { client: from, server }),
     };
+
     for run in [Some(task.run), None] {
         let scope = Scope { tenant: task.tenant.clone(), run };
         let destination = Destination::Virtual(scope.clone(), to);
@@ -83,11 +93,13 @@ fn dispatch(
             accept_balanced(proxy, stream, destination, source);
             return Ok(());
         }
+
         if let Some((target, location)) = routes.instance(scope, to) {
             accept_direct(proxy, stream, source, target, location);
             return Ok(());
         }
     }
+
     Err(stream)
 }
 
@@ -108,12 +120,14 @@ fn accept_balanced(proxy: &Arc<Proxy>, stream: TcpStream, destination: Destinati
             Origin::Published
         }
     };
+
     let port = PortId::Service(destination.clone());
     let Some(permit) = proxy.limits.admit_to(&traffic.service.scope.tenant, origin, port, source) else {
         traffic.rejected.fetch_add(1, Ordering::Relaxed);
         return socket::reset(stream);
     };
     traffic.connections.fetch_add(1, Ordering::Relaxed);
+
     let caller = Caller { proxy: Arc::clone(proxy), traffic, destination, source, _permit: permit };
     match route.protocol {
         Protocol::Tcp => proxy.spawn_connection(serve_tcp(caller, stream)),
@@ -126,6 +140,7 @@ fn accept_direct(proxy: &Arc<Proxy>, stream: TcpStream, source: Source, target: 
     let Some(permit) = proxy.limits.admit_to(&target.tenant, Origin::Task, port, source) else {
         return socket::reset(stream);
     };
+
     let shared = Arc::clone(proxy);
     proxy.spawn_connection(async move {
         let _permit = permit;
@@ -143,6 +158,7 @@ async fn serve_tcp(caller: Caller, stream: TcpStream) {
     let source = caller.source;
     let proxy = &caller.proxy;
     let _active = caller.traffic.active.hold();
+
     let open = |backend: Arc<Backend>| async move { balancer::connect(proxy, &backend, source).await };
     match balancer::acquire(&caller, Instant::now() + WAIT_MAX, open).await {
         Some(upstream) => relay(stream, upstream).await,

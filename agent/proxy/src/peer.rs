@@ -97,16 +97,19 @@ impl Remote {
 async fn dial(proxy: &Proxy, node: &str, purpose: Purpose) -> io::Result<(Stream, Remote)> {
     let address = proxy.routes.load().table.peers.get(node).and_then(|peer| peer.address);
     let address = address.ok_or_else(|| io::Error::other("the node has no proxy address"))?;
+
     let plain = TcpStream::connect(address).await?;
     socket::configure(&SockRef::from(&plain))?;
     if let Purpose::Tunnel { target, .. } = &purpose {
         proxy.memory.charge(SocketId::of(&plain), &target.tenant);
     }
+
     let (mut stream, certificate) = match proxy.tls.load_full() {
         Some(tls) => tls.connect(plain).await.map(|(stream, peer)| (Either::Right(stream), Some(peer)))?,
         None => (Either::Left(plain), None),
     };
     let remote = Remote::authenticate(proxy, node.to_owned(), certificate)?;
+
     frame::write(&mut stream, &Hello { node: proxy.config.node.clone(), purpose }).await?;
     Ok((stream, remote))
 }
@@ -119,6 +122,7 @@ pub(crate) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, connection: Conn
         Some(Err(error)) => return connection.reject(&error),
         None => return,
     };
+
     let served = match purpose {
         Purpose::Tunnel { target, source } => {
             // From here on, the tenant's limit applies.
@@ -139,13 +143,16 @@ pub(crate) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, connection: Conn
     }
 }
 
+/// Completes the TLS handshake, reads the caller's [`Hello`] and authenticates it.
 async fn greet(proxy: &Proxy, plain: TcpStream) -> io::Result<(Stream, Remote, Purpose)> {
     let (mut stream, certificate) = match proxy.tls.load_full() {
         Some(tls) => tls.accept(plain).await.map(|(stream, peer)| (Either::Right(stream), Some(peer)))?,
         None => (Either::Left(plain), None),
     };
+
     let Hello { node, purpose } = frame::read(&mut stream, HELLO_BYTES_MAX).await?;
-    Ok((stream, Remote::authenticate(proxy, node, certificate)?, purpose))
+    let remote = Remote::authenticate(proxy, node, certificate)?;
+    Ok((stream, remote, purpose))
 }
 
 async fn serve_tunnel(
@@ -163,19 +170,21 @@ async fn serve_tunnel(
         if proxy.routes.load().is_deposed(target) {
             return Err(Refusal::Deposed);
         }
+
         let port = PortId::Task(target.attempt, target.port.clone());
         let permit =
             proxy.limits.admit_to(&target.tenant, Origin::Peer, port, source).ok_or(Refusal::Limit)?;
         Ok((permit, proxy.tasks.connect(target, source).await?))
     }
     .await;
+
+    // Tell the caller whether the tunnel is open, or why it is refused.
     frame::write(&mut stream, &opened.as_ref().map(|_| ())).await?;
-    if let Ok((_permit, (task, _hold))) = opened {
-        proxy.memory.charge(SocketId::of(&task), &target.tenant);
-        let revoked =
-            proxy.wait_for_routes(|routes| remote.check(proxy).is_err() || routes.is_deposed(target));
-        socket::relay(stream, Either::Left(task), revoked).await;
-    }
+    let Ok((_permit, (task, _hold))) = opened else { return Ok(()) };
+
+    proxy.memory.charge(SocketId::of(&task), &target.tenant);
+    let revoked = proxy.wait_for_routes(|routes| remote.check(proxy).is_err() || routes.is_deposed(target));
+    socket::relay(stream, Either::Left(task), revoked).await;
     Ok(())
 }
 
@@ -183,10 +192,13 @@ async fn serve_link(proxy: &Proxy, mut stream: Stream, remote: &Remote) -> io::R
     let mut draining = proxy.tasks.watch_draining();
     loop {
         remote.check(proxy)?;
+
         let current = draining.borrow_and_update().clone();
         let heartbeat =
             Heartbeat { serving: proxy.tasks.serving(), draining: current, unready: proxy.tasks.unready() };
         frame::write(&mut stream, &heartbeat).await?;
+
+        // A change cuts the wait for the next heartbeat short.
         let _ = timeout(HEARTBEAT_INTERVAL, draining.changed()).await;
     }
 }

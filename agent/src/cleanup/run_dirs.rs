@@ -68,6 +68,7 @@ impl RunDirs {
                     return None;
                 }
             };
+
             all.owners.extend(reply.owners);
             all.ownerless_volumes.extend(reply.ownerless_volumes);
         }
@@ -77,9 +78,11 @@ impl RunDirs {
     /// Periodically removes unused run directories until the session ends.
     pub(crate) async fn sweep_periodically(&self, channel: ServerChannel, session: CancellationToken) {
         self.channel.send_replace(Some(channel.clone()));
+
         loop {
             let mut due = Arc::clone(&self.due).lock_owned().await;
             sleep_until(*due).await;
+
             let path = self.path.clone();
             let channel = channel.clone();
             let session = session.clone();
@@ -94,6 +97,7 @@ impl RunDirs {
     }
 }
 
+/// Removes the directories in `dir` that are idle and that the servers report as unused.
 fn sweep(
     dir: &Path,
     mut servers: AgentsClient<ServerChannel>,
@@ -102,22 +106,33 @@ fn sweep(
     let stop = || session.is_cancelled();
     let entries = fs::read_dir(dir)?.flatten();
     let mut all = entries.filter_map(|entry| entry.file_name().into_string().ok()).peekable();
+
     while all.peek().is_some() {
         let names: Vec<String> = all.by_ref().take(NAMES_MAX).collect();
         let request = servers.unused_run_dirs(proto::RunDirs { names: names.clone() });
-        let Some(Ok(unused)) = Handle::current().block_on(session.run_until_cancelled(request)) else {
-            break;
+        let unused = match Handle::current().block_on(session.run_until_cancelled(request)) {
+            Some(Ok(unused)) => unused,
+            Some(Err(error)) => {
+                tracing::debug!(%error, "cannot ask the servers which run directories are unused");
+                break;
+            }
+            None => break,
         };
+
         // Build paths only from names found on the local disk, never from names in the server's response.
         for name in names.iter().filter(|name| unused.get_ref().names.contains(name)) {
             let path = dir.join(name);
-            if measure::is_idle(&path, IDLE_MIN, &stop)
-                && let Err(error) = with_trash(dir, |trash| trash::discard(&path, trash))?
-            {
+            if !measure::is_idle(&path, IDLE_MIN, &stop) {
+                continue;
+            }
+
+            let discarded = with_trash(dir, |trash| trash::discard(&path, trash))?;
+            if let Err(error) = discarded {
                 tracing::warn!(path = %path.display(), %error, "cannot remove the directory of an old run");
             }
         }
     }
+
     if dir.join(TRASH).exists() {
         with_trash(dir, |trash| trash::empty(trash, stop))?;
     }
@@ -132,13 +147,16 @@ pub(super) fn with_trash<T>(dir: &Path, work: impl FnOnce(&Path) -> T) -> io::Re
     let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     let trash = File::from(open(&path, flags, Mode::empty())?);
+
     let metadata = trash.metadata()?;
     if metadata.uid() != geteuid().as_raw() || metadata.mode() & 0o077 != 0 {
         return Err(io::Error::other(format!(
             "{TRASH} must be owned by the agent and inaccessible to other users"
         )));
     }
-    Ok(work(Path::new(&format!("/proc/self/fd/{}", trash.as_raw_fd()))))
+
+    let pinned_path = format!("/proc/self/fd/{}", trash.as_raw_fd());
+    Ok(work(Path::new(&pinned_path))))
 }
 
 #[cfg(test)]

@@ -102,14 +102,16 @@ impl Settings {
         if let Some(bytes) = self.tenant {
             return Some(Quota { bytes, shortage: None });
         }
+
         let desired = pressure.deficit(RECOVERED_DIVISOR);
         // Hysteresis: unblocking tenants requires more free space than the level at which they were blocked,
         // so that tasks are not repeatedly started and killed.
         let needed = if pressure.has_blocked_tenants { desired } else { pressure.deficit(LOW_SPACE_DIVISOR) };
-        (needed > 0).then_some(Quota {
-            bytes: pressure.space.bytes / 2,
-            shortage: Some(Shortage { needed, desired }),
-        })
+        if needed == 0 {
+            return None;
+        }
+
+        Some(Quota { bytes: pressure.space.bytes / 2, shortage: Some(Shortage { needed, desired }) })
     }
 }
 
@@ -128,6 +130,7 @@ impl Quota {
     fn limit(self, group: &Group<'_>) -> u64 {
         let Some(Shortage { needed, desired }) = self.shortage else { return self.bytes };
         let finished = group.total(|usage| sum(&usage.finished));
+
         // Avoid stopping tasks if deleting leftovers is enough to end the shortage.
         let cut = if finished >= needed { desired.min(finished) } else { desired };
         group.bytes().saturating_sub(cut).max(self.bytes)
@@ -185,6 +188,7 @@ pub(crate) fn relieve_full_disk(
     let threshold = if reserve_is_used_up { missing } else { missing.max(largest / 2) };
     large.retain(|group| group.bytes() >= threshold);
     large.sort_by_cached_key(|group| (group.name.is_none(), Reverse(group.bytes())));
+
     let mut actions = Actions::default();
     for group in large {
         let cut = group.reduce_to(group.bytes() - missing, "is among the largest users of a full disk");
@@ -239,11 +243,13 @@ impl Group<'_> {
             1 => problem.to_owned(),
             _ => format!("{problem}, together with the other tenants of {name}"),
         };
+
         let mut actions = Actions::default();
         let mut excess = self.bytes().saturating_sub(limit);
         for (tenant, part) in over {
             let (owner, usage) = self.members[tenant];
-            let cut = usage.reduce_to(part.max(usage.bytes().saturating_sub(excess)), owner, &problem);
+            let member_limit = part.max(usage.bytes().saturating_sub(excess));
+            let cut = usage.reduce_to(member_limit, owner, &problem);
             excess = excess.saturating_sub(usage.freed_by(&cut));
             actions.add(cut);
         }
@@ -288,25 +294,33 @@ impl TenantUsage {
     }
 
     fn reduce_to(&self, limit: u64, owner: &Owner, problem: &str) -> Actions {
+        // If the files in use fit, deleting leftovers is enough.
         if let Some(capacity) = limit.checked_sub(self.in_use()) {
             let delete = evict_largest(&self.finished, capacity).map(|(_, leftover)| leftover).collect();
             return Actions { delete, ..Actions::default() };
         }
+
         let Owner::Tenant(tenant) = owner else { return Actions::default() };
         let stop = evict_largest(&self.attempts, limit.saturating_sub(self.persistent()));
         let stop: Vec<_> = stop.filter(|(bytes, _)| *bytes >= LARGE).collect();
+
         // Tasks that still run keep leaving files behind. Retries may need run directories, and a few small logs
         // are worth more than the space.
-        let capacity = limit.saturating_sub(self.in_use().saturating_sub(sum(&stop))).max(LARGE);
+        let still_in_use = self.in_use().saturating_sub(sum(&stop));
+        let capacity = limit.saturating_sub(still_in_use).max(LARGE);
         let mut leftovers = self.finished.clone();
         leftovers.retain(|(_, leftover)| !matches!(leftover, Leftover::RunDir(_)));
-        // Omit the current usage from the message, because the node re-registers whenever the message
-        // changes.
-        let why = || (tenant.to_owned(), format!("tenant {tenant} {problem}; {}", self.remedy(tenant)));
+
+        let mut blocked = BTreeMap::new();
+        if self.persistent() > limit {
+            // Omit the current usage from the message, because the node re-registers whenever the message changes.
+            blocked.insert(tenant.to_owned(), format!("tenant {tenant} {problem}; {}", self.remedy(tenant)));
+        }
+
         Actions {
             delete: evict_largest(&leftovers, capacity).map(|(_, leftover)| leftover).collect(),
             stop: stop.into_iter().map(|(_, attempt)| attempt).collect(),
-            blocked: (self.persistent() > limit).then(why).into_iter().collect(),
+            blocked,
         }
     }
 
@@ -320,6 +334,7 @@ impl TenantUsage {
             .fold(0, u64::saturating_add)
     }
 
+    /// Tells a blocked tenant how to remove its largest persistent item.
     fn remedy(&self, tenant: &str) -> String {
         let volumes = self
             .volumes
@@ -332,6 +347,7 @@ impl TenantUsage {
             .unknown_volumes
             .iter()
             .map(|(bytes, dir)| (bytes, format!("removing `volumes/{dir}` on the node")));
+
         let step = volumes.chain(runs).chain(unknown).max().map(|(_, step)| step).unwrap_or_default();
         format!("{step} would free the most space; alternatively, ask an operator to raise the quota")
     }
@@ -346,6 +362,7 @@ fn evict_largest<T: Ord + Clone>(items: &[(u64, T)], capacity: u64) -> impl Iter
     let mut items = items.to_vec();
     let mut kept = 0u64;
     items.sort();
+
     items.into_iter().skip_while(move |(bytes, _)| {
         kept = kept.saturating_add(*bytes);
         kept <= capacity

@@ -75,17 +75,29 @@ impl SimulatedDisk {
 
     /// Simulates a power failure. Each unsynced write is kept, torn or rolled back.
     pub fn power_loss(&mut self, seed: u64) {
+        // The possible outcomes of an unsynced write. The third is a rollback.
+        const KEPT: u64 = 0;
+        const TORN: u64 = 1;
+
         self.fails_at = None;
         let mut rng = Jitter::new(seed);
-        self.dirs.retain(|_, is_durable| std::mem::replace(is_durable, true) || rng.below(2) == 0);
+
+        // Half of the unsynced directories are lost. Whatever survives is on the disk.
+        self.dirs.retain(|_, is_durable| {
+            let survives = *is_durable || rng.below(2) == 0;
+            *is_durable = true;
+            survives
+        });
+
         for (path, old) in std::mem::take(&mut self.durable) {
             let outcome = rng.below(3);
-            if outcome == 0 {
+            if outcome == KEPT {
                 continue;
             }
+
             self.torn += 1;
             match (outcome, self.files.get_mut(&path)) {
-                (1, Some(bytes)) => {
+                (TORN, Some(bytes)) => {
                     // Appending does not damage what was already durable.
                     let intact = match &old {
                         Some(old) if bytes.starts_with(old) => old.len(),
@@ -118,6 +130,7 @@ impl SimulatedDisk {
         if self.no_descriptors {
             return Err(io::Error::from_raw_os_error(EMFILE));
         }
+
         self.writes += 1;
         self.check_alive()
     }
@@ -128,6 +141,7 @@ impl SimulatedDisk {
         let Some((name, _)) = path.strip_prefix("attempts/").and_then(|rest| rest.split_once('/')) else {
             return true;
         };
+
         let dir = format!("attempts/{name}/");
         self.dirs.contains_key(dir.trim_end_matches('/'))
             || self.files.keys().any(|file| file.starts_with(&dir))
@@ -154,6 +168,7 @@ impl Disk for SimulatedDisk {
         if !self.attempt_dir_exists(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         self.count_write()?;
         self.put(path.to_owned(), bytes.to_vec(), durability);
         Ok(())
@@ -172,6 +187,8 @@ impl Disk for SimulatedDisk {
             }
             self.put(path, new.bytes.clone(), Durability::Buffered);
         }
+
+        // The sync of the whole batch counts as one more write.
         self.count_write()?;
         for new in dirs {
             let path = format!("{}/{}", new.dir, new.file);
@@ -210,15 +227,19 @@ impl Disk for SimulatedDisk {
 
     fn sync_dir(&mut self, dir: &str) -> io::Result<()> {
         self.check_alive()?;
+
         let prefix = format!("{dir}/");
         for (path, is_durable) in &mut self.dirs {
-            *is_durable |= path.starts_with(&prefix) && !self.skips_fsync;
+            if path.starts_with(&prefix) && !self.skips_fsync {
+                *is_durable = true;
+            }
         }
         Ok(())
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         self.check_alive()?;
+
         let prefix = format!("{dir}/");
         let names: BTreeSet<String> = self
             .files
@@ -236,9 +257,11 @@ impl Disk for SimulatedDisk {
         if self.denies_removals {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+
         if !self.full && !self.no_descriptors {
             self.count_write()?;
         }
+
         let prefix = format!("{dir}/");
         self.dirs.remove(dir);
         self.files.retain(|path, _| !path.starts_with(&prefix));

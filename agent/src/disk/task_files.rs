@@ -69,19 +69,23 @@ pub fn serve(roots: &Roots, request: &Wanted, mut emit: impl FnMut(Part) -> bool
         .map(|part| if let Component::Normal(name) = part { name.to_str() } else { None })
         .collect();
     let parts = parts.ok_or_else(|| Error::Path(request.path.clone()))?;
+
     let Some((root, relative)) = parts.split_first() else { return list_roots(roots, request, &mut emit) };
     let Some((name, parent, dir)) = roots.all().into_iter().find(|(name, ..)| name == root) else {
         return Err(Error::Path(request.path.clone()));
     };
     let root = Root::open(name, parent, dir)?;
+
     let display_path = parts.join("/");
     let opened = root.find(&relative.join("/"), &display_path)?;
     match kind(&opened.metadata) {
         FileKind::Directory if request.data && !request.recursive => Err(Error::Directory(display_path)),
         FileKind::Directory => root.walk(relative.join("/"), request, &mut emit),
         FileKind::File => {
-            let _ = emit(Part::Entry(entry(display_path.clone(), &opened.metadata)))
-                && (!request.data || opened.read(&display_path, &mut emit)?);
+            let is_receiving = emit(Part::Entry(entry(display_path.clone(), &opened.metadata)));
+            if is_receiving && request.data {
+                opened.read(&display_path, &mut emit)?;
+            }
             Ok(())
         }
         FileKind::Link | FileKind::Other | FileKind::Unspecified => Err(Error::NotRegular(display_path)),
@@ -90,6 +94,7 @@ pub fn serve(roots: &Roots, request: &Wanted, mut emit: impl FnMut(Part) -> bool
 
 /// Opens a regular file in the working directory or `/tmp` of the attempt in `dir`, by the path that the task uses.
 pub(crate) fn open(dir: &Path, path: &str) -> Result<File, Error> {
+    // Depending on its isolation, the task knows its directories by their paths on the host or in the sandbox.
     let beneath = |root: &Path| Path::new(path).strip_prefix(root).ok().and_then(Path::to_str);
     let in_own = |name| beneath(&dir.join(name)).or_else(|| beneath(&Path::new(SANDBOX_DIR).join(name)));
     let in_tmp = in_own(TMP_DIR).or_else(|| beneath(Path::new("/tmp")));
@@ -98,6 +103,7 @@ pub(crate) fn open(dir: &Path, path: &str) -> Result<File, Error> {
         (None, Some(relative)) => ("tmp", TMP_DIR, relative),
         (relative, _) => ("work", WORK_DIR, relative.unwrap_or(path)),
     };
+
     let found = Root::open(name, dir, Path::new(root))?.find(relative, path)?;
     match kind(&found.metadata) {
         FileKind::File => File::open(found.path()).map_err(|error| Error::Read(path.to_owned(), error)),
@@ -126,6 +132,7 @@ fn list_roots(roots: &Roots, request: &Wanted, emit: &mut impl FnMut(Part) -> bo
         if !emit(Part::Entry(entry(name.to_owned(), &found))) {
             return Ok(());
         }
+
         if request.recursive {
             root.walk(String::new(), request, emit)?;
         }
@@ -153,11 +160,13 @@ impl Root {
             .flags(OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
         let name = name.to_owned();
+
         let parent = match File::open(parent) {
             Ok(parent) => parent,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Error::NotFound(name)),
             Err(error) => return Err(Error::Read(name, error)),
         };
+
         match openat2(&parent, dir, how) {
             Ok(dir) => Ok(Root { name, dir: dir.into() }),
             Err(nix::Error::ENOENT) => Err(Error::NotFound(name)),
@@ -173,6 +182,7 @@ impl Root {
             .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
         let path = if path.is_empty() { "." } else { path };
         let read = |error| Error::Read(display_path.to_owned(), error);
+
         let handle = match openat2(&self.dir, path, how) {
             Ok(handle) => handle,
             Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => {
@@ -181,6 +191,7 @@ impl Root {
             Err(nix::Error::EXDEV) => return Err(Error::Outside(display_path.to_owned())),
             Err(error) => return Err(read(error.into())),
         };
+
         let metadata = File::from(handle.try_clone().map_err(read)?).metadata().map_err(read)?;
         Ok(OpenEntry { handle, metadata })
     }
@@ -195,21 +206,13 @@ impl Root {
                 Err(Error::NotFound(_)) if !pending.is_empty() => continue,
                 found => found?,
             };
-            let read = |error| Error::Read(display_path.clone(), error);
-            let mut names: Vec<(String, fs::DirEntry)> = Vec::new();
-            for dir_entry in fs::read_dir(found.path()).map_err(read)? {
-                let dir_entry = dir_entry.map_err(read)?;
-                if names.len() >= NAMES_MAX {
-                    return Err(Error::TooManyEntries(display_path));
-                }
-                names.push((dir_entry.file_name().to_string_lossy().into_owned(), dir_entry));
-            }
-            names.sort_by(|(one, _), (other, _)| one.cmp(other));
-            for (name, dir_entry) in names {
+
+            for (name, dir_entry) in found.sorted_entries(&display_path)? {
                 // Does not follow symlinks.
                 let Ok(metadata) = dir_entry.metadata() else { continue };
                 let relative = join(&relative, &name);
                 let display_path = join(&display_path, &name);
+
                 let mut entry = entry(display_path.clone(), &metadata);
                 if metadata.is_symlink() {
                     entry.target =
@@ -218,6 +221,7 @@ impl Root {
                 if !emit(Part::Entry(entry)) {
                     return Ok(());
                 }
+
                 let is_too_long = relative.len() >= PATH_BYTES_MAX && !request.data;
                 if metadata.is_dir() && request.recursive && !is_too_long {
                     if pending.len() >= PENDING_MAX {
@@ -231,6 +235,7 @@ impl Root {
                                 return Ok(());
                             }
                         }
+                        // The task has replaced or deleted the file since it was listed.
                         Ok(_) | Err(Error::NotFound(_) | Error::Outside(_)) => {}
                         Err(error) => return Err(error),
                     }
@@ -247,6 +252,22 @@ impl OpenEntry {
         format!("/proc/self/fd/{}", self.handle.as_fd().as_raw_fd())
     }
 
+    /// Lists this directory, sorted by name.
+    fn sorted_entries(&self, display_path: &str) -> Result<Vec<(String, fs::DirEntry)>, Error> {
+        let read = |error| Error::Read(display_path.to_owned(), error);
+        let mut entries: Vec<(String, fs::DirEntry)> = Vec::new();
+        for dir_entry in fs::read_dir(self.path()).map_err(read)? {
+            let dir_entry = dir_entry.map_err(read)?;
+            if entries.len() >= NAMES_MAX {
+                return Err(Error::TooManyEntries(display_path.to_owned()));
+            }
+            entries.push((dir_entry.file_name().to_string_lossy().into_owned(), dir_entry));
+        }
+
+        entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+        Ok(entries)
+    }
+
     /// Emits the file's contents, excluding anything appended after it was opened. Returns false if the
     /// receiver has gone away.
     fn read(&self, display_path: &str, emit: &mut impl FnMut(Part) -> bool) -> Result<bool, Error> {
@@ -256,6 +277,7 @@ impl OpenEntry {
             let mut bytes = vec![0; DATA_MAX];
             let count = file.read(&mut bytes).map_err(read)?;
             bytes.truncate(count);
+
             if count == 0 {
                 return Ok(true);
             }

@@ -61,11 +61,21 @@ pub(crate) fn origin(entry: &str) -> &str {
 pub fn empty(trash: &Path, stop: impl Fn() -> bool) -> EmptyStats {
     let mut stats = EmptyStats::default();
     let mut next_id = 0;
+
     loop {
         let mut progress = 0;
         let mut stuck = 0;
         let mut error = None;
-        let Ok(entries) = fs::read_dir(trash) else { return stats };
+
+        let entries = match fs::read_dir(trash) {
+            Ok(entries) => entries,
+            // The trash is created when it is first used.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return stats,
+            Err(error) => {
+                tracing::warn!(path = %trash.display(), %error, "cannot list the trash");
+                return stats;
+            }
+        };
         for path in entries.flatten().map(|entry| entry.path()) {
             if stop() {
                 return stats;
@@ -76,6 +86,8 @@ pub fn empty(trash: &Path, stop: impl Fn() -> bool) -> EmptyStats {
             }
         }
         stats.steps += progress;
+
+        // Each pass can add subdirectories to the trash, so continue until one changes nothing.
         if progress == 0 {
             if let Some((path, error)) = error {
                 tracing::warn!(stuck, path = %path.display(), %error, "cannot delete directories in the trash");
@@ -112,6 +124,7 @@ fn delete(
         if stop() {
             return Ok(());
         }
+
         let entry = entry?;
         let done = if entry.file_type()?.is_dir() {
             move_to_free_name(&entry.path(), |_| {
@@ -123,18 +136,20 @@ fn delete(
         };
         match done {
             Ok(()) => *progress += 1,
-            Err(error) => drop(first_error.get_or_insert(error)),
+            Err(error) => {
+                first_error.get_or_insert(error);
+            }
         }
     }
-    match first_error {
-        // The successful deletions still count as progress.
-        Some(error) => Err(error),
-        None => {
-            fs::remove_dir(path)?;
-            *progress += 1;
-            Ok(())
-        }
+
+    // After an error, the successful deletions still count as progress.
+    if let Some(error) = first_error {
+        return Err(error);
     }
+
+    fs::remove_dir(path)?;
+    *progress += 1;
+    Ok(())
 }
 
 /// Lists a directory, after restoring the owner permissions that a task may have removed.

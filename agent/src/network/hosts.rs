@@ -81,6 +81,7 @@ impl HostsFiles {
             (HostsFile::Shared(_), None) => self.dir.join(&scope.tenant),
             (HostsFile::Shared(_), Some(run)) => self.dir.join(format!("{}.{run:x}", scope.tenant)),
         };
+
         if let HostsFile::Shared(address) = file {
             let entry = format!("{address}\t{}\n", task_hostname(address));
             if self.task_entries.entry(path.clone()).or_default().insert(entry) {
@@ -93,6 +94,7 @@ impl HostsFiles {
             self.outdated.remove(&path);
             self.files.insert(path.clone(), scope.clone());
         }
+
         self.users.insert(attempt.to_owned(), path.clone());
         Ok(path)
     }
@@ -113,6 +115,12 @@ impl HostsFiles {
 
     /// Forgets the unused files, and rewrites those whose entries have changed.
     pub(super) fn update(&mut self, routes: Option<Arc<Routes>>) -> Result<(), Error> {
+        self.forget_unused();
+        self.mark_outdated(routes);
+        self.write_outdated()
+    }
+
+    fn forget_unused(&mut self) {
         let used: BTreeSet<&PathBuf> = self.users.values().collect();
         for (path, scope) in self.files.iter().filter(|(path, _)| !used.contains(path)) {
             // A tenant's file stays, because replacing it would invalidate the sandboxes of the tenant's slots.
@@ -120,29 +128,47 @@ impl HostsFiles {
                 log_failure(fs::remove_file(path), "remove", path);
             }
         }
+
         self.files.retain(|path, _| used.contains(path));
         self.task_entries.retain(|path, _| used.contains(path));
-        if let Some(changed) = host_entries().filter(|entries| *entries != self.host_entries) {
-            self.host_entries = changed;
+    }
+
+    /// Takes on `routes` and the host's current entries, and marks the files that they change.
+    fn mark_outdated(&mut self, routes: Option<Arc<Routes>>) {
+        if let Some(current) = host_entries()
+            && current != self.host_entries
+        {
+            self.host_entries = current;
             self.outdated.extend(self.files.keys().cloned());
         }
+
         if self.routes.as_ref().map(Arc::as_ptr) != routes.as_ref().map(Arc::as_ptr) {
             let mut changed: BTreeSet<&Scope> = self.files.values().collect();
             changed.retain(|Scope { tenant, run }| match self.routes.as_ref().zip(routes.as_ref()) {
                 Some((old, new)) => ![None, *run].iter().all(|run| old.has_same_names(new, tenant, *run)),
                 None => true,
             });
+
             let files = self.files.iter().filter(|(_, scope)| changed.contains(scope));
             self.outdated.extend(files.map(|(path, _)| path.clone()));
             self.routes = routes;
         }
+    }
+
+    /// Writes the outdated files and returns the first error. A file that is not written stays outdated.
+    fn write_outdated(&mut self) -> Result<(), Error> {
         let mut result = Ok(());
         let mut written: BTreeMap<&str, usize> = BTreeMap::new();
         for path in std::mem::take(&mut self.outdated) {
             let Some(scope) = self.files.get(&path) else { continue };
-            let written =
-                written.entry(berth_shares::holder(berth_shares::name_in(&scope.tenant))).or_default();
-            match if *written < NAMES_PER_UPDATE_MAX { self.write(&path, scope) } else { Ok(None) } {
+            let holder = berth_shares::holder(berth_shares::name_in(&scope.tenant));
+            let written = written.entry(holder).or_default();
+            if *written >= NAMES_PER_UPDATE_MAX {
+                self.outdated.insert(path);
+                continue;
+            }
+
+            match self.write(&path, scope) {
                 Ok(Some(names)) => *written += names,
                 deferred => {
                     self.outdated.insert(path);
@@ -167,9 +193,11 @@ impl HostsFiles {
                 .custom_flags(OFlag::O_NONBLOCK.bits())
                 .open(path)?;
             file.set_permissions(Permissions::from_mode(0o644))?;
+
             let names = self.routes.as_ref().map(|routes| routes.names(scope));
             let name_bytes = BYTES_PER_NAME * names.as_ref().map_or(0, Names::len);
-            let old = read(&file, if is_shared { BYTES_MAX } else { CONTAINER_BYTES_MAX + name_bytes })?;
+            let bytes_max = if is_shared { BYTES_MAX } else { CONTAINER_BYTES_MAX + name_bytes };
+            let old = read(&file, bytes_max)?;
 
             let base = if is_shared { &self.host_entries } else { &old };
             let mut lines = match &names {
@@ -185,6 +213,7 @@ impl HostsFiles {
             file.set_len(new.len() as u64)?;
             Ok(names.as_ref().map_or(0, Names::len))
         };
+
         match write() {
             Ok(names) => Ok(Some(names)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
@@ -211,11 +240,17 @@ fn read(file: &File, limit: usize) -> io::Result<String> {
 fn entries(base: &str, names: &Names) -> Vec<String> {
     let inherited = base.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
-        let address =
-            words.next().filter(|word| word.parse().ok().and_then(VirtualIp::from_address).is_none())?;
+        let address = words.next()?;
+
+        // Entries for virtual addresses come only from `names`, so that removed ones disappear.
+        if address.parse().ok().and_then(VirtualIp::from_address).is_some() {
+            return None;
+        }
+
         let kept: Vec<&str> = words.filter(|name| !names.contains_key(&name.to_ascii_lowercase())).collect();
         (!kept.is_empty()).then(|| format!("{address}\t{}\n", kept.join(" ")))
     });
+
     inherited.chain(names.iter().map(|(name, address)| format!("{address}\t{name}\n"))).collect()
 }
 
@@ -224,10 +259,12 @@ fn arrange(old: &str, lines: &[String]) -> String {
     let wanted = BTreeSet::from_iter(lines.iter().map(String::as_str));
     let present = BTreeSet::from_iter(old.split_inclusive('\n'));
     let mut added = lines.iter().filter(|line| !present.contains(line.as_str())).peekable();
+
     let mut text = String::new();
     let mut offset = 0;
     for line in old.split_inclusive('\n') {
         if wanted.contains(line) {
+            // Fill the gap before this line with the new lines that fit, and the rest of it with empty lines.
             while let Some(new) = added.next_if(|new| text.len() + new.len() <= offset) {
                 text.push_str(new);
             }
@@ -236,6 +273,7 @@ fn arrange(old: &str, lines: &[String]) -> String {
         }
         offset += line.len();
     }
+
     text.extend(added.map(String::as_str));
     text
 }

@@ -53,23 +53,30 @@ pub(super) async fn store(
     let output = output.to_vec();
     let (paths, output) = blocking(move || {
         let output = if is_large(&output) { read(&attempt_dir)? } else { output };
-        Ok((file_paths(&output).map_err(Error::Refused)?, output))
+        let paths = file_paths(&output).map_err(Error::Refused)?;
+        Ok((paths, output))
     })
     .await?;
+
     let mut files = BTreeMap::new();
     while files.len() < paths.len() {
-        let batch = &paths[files.len()..paths.len().min(files.len() + OPEN_FILES_MAX)];
+        let remaining = &paths[files.len()..];
+        let batch = &remaining[..remaining.len().min(OPEN_FILES_MAX)];
         let dir = dir.to_owned();
         let wanted = batch.to_vec();
         let contents = blocking(move || open_batch(&dir, &wanted)).await?;
+
+        // If the files are large, only the first ones were opened. The next batch starts with the rest.
         let stored = blobs.put(attempt, contents).await?;
         files.extend(batch.iter().cloned().zip(stored.iter().map(|blob| blob.digest)));
     }
+
     let (outputs, pages) = blocking(move || pack(&output, &files).map_err(Error::Refused)).await?;
     if !pages.is_empty() {
         let contents: Vec<Content> = pages.into_iter().map(Content::Bytes).collect();
         blobs.put(attempt, contents).await?;
     }
+
     Ok(outputs.to_string().into_bytes())
 }
 
@@ -104,6 +111,7 @@ fn open_batch(dir: &Path, paths: &[String]) -> Result<Vec<Content>, Error> {
                 "`{path}` exceeds {limit} GiB; copy it with a transfer instead"
             )));
         }
+
         contents.push(Content::File(file));
         bytes += size;
         if bytes > BATCH_BYTES {
@@ -129,11 +137,13 @@ fn file_paths(output: &[u8]) -> Result<Vec<String>, String> {
         if key.is_empty() || target.is_empty() || target.len() > task_files::PATH_BYTES_MAX {
             return Err("a line that adds a file must be `KEY<PATH`".to_owned());
         }
+
         paths.insert(target);
         if paths.len() > FILES_MAX {
             return Err(format!("a task can output at most {FILES_MAX} files; put them in an archive"));
         }
     }
+
     Ok(paths.into_iter().map(str::to_owned).collect())
 }
 
@@ -154,16 +164,30 @@ impl List {
 /// Moves the longest lists to pages until the rest fits in a report. Returns the outputs and the pages' contents.
 fn pack(output: &[u8], files: &BTreeMap<String, Digest>) -> Result<(Outputs, Vec<Vec<u8>>), String> {
     let mut lists = Vec::from_iter(group_by_key(output, files)?);
+
+    // The longest of the lists that can be moved comes last.
     let can_move = |key: &str, list: &List| list.count > 1 && !LINEAGE_KEYS.contains(&key);
     lists.sort_by_key(|(key, list)| (can_move(key, list), list.inline_bytes(key)));
+
     let mut inline_bytes: usize = lists.iter().map(|(key, list)| list.inline_bytes(key)).sum();
     let mut outputs = Outputs { files: files.values().copied().collect(), ..Outputs::default() };
     let mut contents = Vec::new();
-    while inline_bytes > OUTPUT_BYTES_MAX.checked_sub(outputs.bytes() as usize).ok_or_else(does_not_fit)? {
-        let (key, list) = lists.pop().filter(|(key, list)| can_move(key, list)).ok_or_else(does_not_fit)?;
+    loop {
+        // The references to files and pages also take room in the report.
+        let room_bytes = OUTPUT_BYTES_MAX.checked_sub(outputs.bytes() as usize).ok_or_else(does_not_fit)?;
+        if inline_bytes <= room_bytes {
+            break;
+        }
+
+        let (key, list) = lists.pop().ok_or_else(does_not_fit)?;
+        if !can_move(key, &list) {
+            return Err(does_not_fit());
+        }
+
         inline_bytes -= list.inline_bytes(key);
         outputs.large.insert(key.to_owned(), paginate(&list.text, &mut contents)?);
     }
+
     for (key, list) in lists {
         outputs.inline.insert(key.to_owned(), list.text.split_terminator('\n').map(str::to_owned).collect());
     }
@@ -188,14 +212,16 @@ fn group_by_key<'a>(
         let (key, value) = match line? {
             OutputLine::Value { key, value } => (key, value),
             OutputLine::Reference { key, target } => {
-                file =
-                    format!("{}{}", Outputs::FILE_PREFIX, files.get(target).ok_or("a file was not stored")?);
+                let digest = files.get(target).ok_or("a file was not stored")?;
+                file = format!("{}{digest}", Outputs::FILE_PREFIX);
                 (key, file.as_str())
             }
         };
+
         let list = lists.entry(key).or_default();
         list.text.extend([value, "\n"]);
         list.count += 1;
+
         // A file's text form can be much longer than its path.
         bytes += value.len() + 1;
         check_size(bytes)?;
@@ -211,6 +237,7 @@ fn paginate(text: &str, contents: &mut Vec<Vec<u8>>) -> Result<Vec<OutputPage>, 
     if text.split('\n').any(|value| value.len() > VALUE_BYTES_MAX) {
         return Err(format!("a value exceeds {VALUE_BYTES_MAX} bytes; pass it as a file with `KEY<PATH`"));
     }
+
     let mut lines = text.split_inclusive('\n').peekable();
     let mut pages = Vec::new();
     while lines.peek().is_some() {
@@ -220,6 +247,7 @@ fn paginate(text: &str, contents: &mut Vec<Vec<u8>>) -> Result<Vec<OutputPage>, 
             content.extend_from_slice(line.as_bytes());
             count += 1;
         }
+
         pages.push(OutputPage { digest: Digest::of(&content), count });
         contents.push(content);
     }

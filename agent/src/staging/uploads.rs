@@ -77,11 +77,15 @@ impl Cache {
     ) -> Result<(), Error> {
         let (_, digest) =
             parse_name(name).ok_or_else(|| Error::Refused("the upload's name is invalid".to_owned()))?;
+
         let guard = Arc::new(self.lock_of(name).lock_owned().await);
         if tokio::fs::try_exists(self.layout.marker(name)).await? {
             return Ok(());
         }
+
         let _slot = slots.acquire().await;
+
+        // If the data does not match its digests, try once more and ask the server to verify its copy.
         for verify in [false, true] {
             let Some(manifest) = read_manifest(client, attempt, digest, verify).await? else { continue };
             let mut download = Download {
@@ -92,21 +96,25 @@ impl Cache {
                 _guard: Arc::clone(&guard),
             };
             download = blocking(move || Ok(download.start()?)).await?;
+
             let blobs: Vec<Blob> = download.wanted.values().map(|files| files[0].content).collect();
             for ranges in batches(&blobs) {
                 let data = client.read_upload(attempt, &ranges, verify).await?;
                 download = blocking(move || Ok(download.append(&ranges, &data)?)).await?;
             }
+
             if blocking(move || Ok(download.finish()?)).await? {
                 return Ok(());
             }
         }
+
         Err(io::Error::other("the uploaded files do not match their digests").into())
     }
 
     fn lock_of(&self, name: &str) -> Arc<AsyncMutex<()>> {
         let mut all = lock(&self.downloads);
         all.retain(|_, download| download.strong_count() > 0);
+
         let download = all.get(name).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(name.to_owned(), Arc::downgrade(&download));
         download
@@ -129,9 +137,15 @@ async fn read_manifest(
             break;
         }
     }
+
     blocking(move || {
-        let manifest = (Digest::of(&encoded) == digest).then(|| Manifest::decode(&encoded));
-        manifest.transpose().map_err(|error| Error::Refused(format!("the upload is invalid: {error}")))
+        if Digest::of(&encoded) != digest {
+            return Ok(None);
+        }
+
+        let manifest = Manifest::decode(&encoded)
+            .map_err(|error| Error::Refused(format!("the upload is invalid: {error}")))?;
+        Ok(Some(manifest))
     })
     .await
 }
@@ -156,15 +170,16 @@ impl Download {
         }
         berth_durable::create_private_dir(&self.layout.root)?;
         create_public_dir(&files)?;
+
         let known = self.known_files();
         for file in self.manifest.files() {
             let path = files.join(&file.path);
             create_public_dir(path.parent().unwrap_or(&files))?;
+
             // Linking fails if the other upload has just been evicted.
-            if known
-                .get(&(file.content, file.executable))
-                .is_none_or(|known| fs::hard_link(known, &path).is_err())
-            {
+            let identical = known.get(&(file.content, file.executable));
+            let is_linked = identical.is_some_and(|original| fs::hard_link(original, &path).is_ok());
+            if !is_linked {
                 self.wanted.entry(file.content.digest).or_default().push(file.clone());
             }
         }
@@ -179,11 +194,12 @@ impl Download {
             let manifest = Manifest::decode(&fs::read(self.layout.marker(&name)).ok()?).ok()?;
             Some((upload_dir(&self.layout.root, &name), manifest))
         });
+
         let mut known = BTreeMap::new();
         for (dir, manifest) in complete.take(BASES_MAX) {
-            known.extend(
-                manifest.files().iter().map(|file| ((file.content, file.executable), dir.join(&file.path))),
-            );
+            for file in manifest.files() {
+                known.insert((file.content, file.executable), dir.join(&file.path));
+            }
         }
         known
     }
@@ -203,17 +219,18 @@ impl Download {
             if Blob::of_reader(File::open(&first)?)? != files[0].content {
                 return Ok(false);
             }
+
             for file in files {
                 let path = self.path(file);
                 if path != first {
                     fs::copy(&first, &path)?;
                 }
-                fs::set_permissions(
-                    path,
-                    Permissions::from_mode(if file.executable { 0o755 } else { 0o644 }),
-                )?;
+
+                let mode = if file.executable { 0o755 } else { 0o644 };
+                fs::set_permissions(path, Permissions::from_mode(mode))?;
             }
         }
+
         berth_durable::write_private_file(&self.layout.marker(&self.name), &self.manifest.encode())?;
         Ok(true)
     }
@@ -235,18 +252,25 @@ fn create_public_dir(path: &Path) -> io::Result<()> {
 
 /// Returns the uploads to delete unless an attempt uses them.
 pub(crate) fn stale(data_dir: &Path) -> Vec<String> {
-    let ranked = by_last_use(&data_dir.join(UPLOADS)).into_iter().enumerate();
-    ranked
-        .filter(|(rank, (_, used))| *rank >= CACHED_MAX || used.elapsed().is_ok_and(|idle| idle > IDLE_MAX))
-        .map(|(_, (name, _))| name)
-        .collect()
+    let uploads = by_last_use(&data_dir.join(UPLOADS));
+
+    let mut names = Vec::new();
+    for (rank, (name, last_used)) in uploads.into_iter().enumerate() {
+        if rank >= CACHED_MAX || last_used.elapsed().is_ok_and(|idle| idle > IDLE_MAX) {
+            names.push(name);
+        }
+    }
+    names
 }
 
 /// Lists the uploads with the time of their last use, most recent first.
 fn by_last_use(root: &Path) -> Vec<(String, SystemTime)> {
     let describe = |entry: fs::DirEntry| {
-        Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.modified().ok()?))
+        let name = entry.file_name().into_string().ok()?;
+        let last_used = entry.metadata().ok()?.modified().ok()?;
+        Some((name, last_used))
     };
+
     let mut uploads: Vec<_> =
         fs::read_dir(root).into_iter().flatten().flatten().filter_map(describe).collect();
     uploads.sort_by_key(|(_, used)| Reverse(*used));

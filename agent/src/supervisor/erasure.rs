@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::assignment::TenantKey;
 use berth_types::id::{AttemptHandle, TenantId};
+use berth_types::injected_bugs::{Bug, is_injected};
 use berth_types::time::Millis;
 
 use super::reconcile::Action;
@@ -43,7 +44,7 @@ impl Erasures {
 #[derive(Debug)]
 struct Erasure {
     tenants: BTreeSet<TenantKey>,
-    /// The number of the last erasure that the request covers, which the confirmation repeats.
+    /// The number up to which the request covers all erasures, which the confirmation repeats.
     through: u64,
     /// After a restore, `through` stands for other erasures, and the tenants may exist again.
     cluster_epoch: u64,
@@ -166,6 +167,10 @@ impl Supervisor {
     }
 
     fn forgotten_of(&self, tenants: &BTreeSet<TenantKey>) -> Vec<AttemptHandle> {
+        if is_injected(Bug::UnerasedAttempts) {
+            return Vec::new();
+        }
+
         let ids: BTreeSet<TenantId> = tenants.iter().map(|tenant| tenant.id).collect();
         let is_theirs = |attempt: &AttemptHandle| {
             self.attempts.forgotten(*attempt).is_some_and(|forgotten| ids.contains(&forgotten.tenant_id))

@@ -23,6 +23,7 @@ struct Row {
 pub(super) fn page() -> String {
     let mut berth = help::add_examples(Cli::command()).disable_help_subcommand(true).disable_help_flag(true);
     berth.build();
+
     let shared = find_shared(&berth);
     format!(
         "# Command-line reference\n\nThis page is generated from `--help`. All commands accept \
@@ -45,6 +46,7 @@ fn find_shared(berth: &Command) -> Shared {
             parents.push(command);
         }
     }
+
     let mut frequent: Vec<_> = uses.into_iter().filter(|(_, count)| *count >= SHARED_USES_MIN).collect();
     // Of several rows with one label, the map keeps the last.
     frequent.sort_by_key(|(_, count)| *count);
@@ -62,10 +64,12 @@ fn sections(parent: &Command, level: &str, shared: &Shared) -> String {
             command.get_long_about().or(command.get_about()).expect("every command has a description");
         text +=
             &format!("\n{level} {}\n\n{}\n", command.get_bin_name().unwrap(), sentence(&about.to_string()));
+
         if !command.has_subcommands() {
             let usage = command.clone().render_usage().to_string();
             text += &format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
         }
+
         let (repeated, specific): (Vec<Row>, Vec<Row>) =
             own_rows(command).into_iter().partition(|row| shared.get(&row.label) == Some(&row.description));
         text += &table(specific.into_iter());
@@ -74,6 +78,7 @@ fn sections(parent: &Command, level: &str, shared: &Shared) -> String {
             let labels: Vec<_> = repeated.iter().map(|row| row.label.replace("\\|", "|")).collect();
             text += &format!("\n[Shared](#shared-arguments): {}\n", labels.join(", "));
         }
+
         text += &after_help(command);
         text += &sections(command, "###", shared);
     }
@@ -91,19 +96,22 @@ fn row(argument: &Arg) -> Option<Row> {
     if argument.get_action().takes_values() {
         let values = argument.get_possible_values();
         let names: Vec<_> = values.iter().map(|value| value.get_name()).collect();
-        description.extend((!names.is_empty()).then(|| format!("One of `{}`.", names.join("`, `"))));
-        description.extend(
-            argument
-                .get_default_values()
-                .iter()
-                .filter(|value| !value.is_empty())
-                .map(|value| format!("Default: `{}`.", value.display())),
-        );
+        if !names.is_empty() {
+            description.push(format!("One of `{}`.", names.join("`, `")));
+        }
+
+        for value in argument.get_default_values().iter().filter(|value| !value.is_empty()) {
+            description.push(format!("Default: `{}`.", value.display()));
+        }
     }
-    description.extend(argument.get_env().map(|name| format!("Environment: `{}`.", name.display())));
+    if let Some(name) = argument.get_env() {
+        description.push(format!("Environment: `{}`.", name.display()));
+    }
+
     if argument.is_hide_set() || (description.is_empty() && argument.is_positional()) {
         return None;
     }
+
     let short = argument.get_long().and(argument.get_short()).map(|short| format!("`-{short}`, "));
     let label = short.unwrap_or_default() + &markdown_line(&format!("`{argument}`"));
     Some(Row { label, description: description.join(" ") })
@@ -111,15 +119,17 @@ fn row(argument: &Arg) -> Option<Row> {
 
 fn after_help(command: &Command) -> String {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let paragraphs =
-        text.split_terminator("\n\n").filter(|paragraph| !repeats_usage(paragraph)).map(|paragraph| {
-            if paragraph.contains("\n  ") {
-                format!("\n```text\n{paragraph}\n```\n")
-            } else {
-                format!("\n{}\n", markdown_line(paragraph))
-            }
-        });
-    paragraphs.collect()
+
+    let mut markdown = String::new();
+    for paragraph in text.split_terminator("\n\n").filter(|paragraph| !repeats_usage(paragraph)) {
+        let is_preformatted = paragraph.contains("\n  ");
+        if is_preformatted {
+            markdown += &format!("\n```text\n{paragraph}\n```\n");
+        } else {
+            markdown += &format!("\n{}\n", markdown_line(paragraph));
+        }
+    }
+    markdown
 }
 
 /// Returns whether a paragraph is a single example without options or a comment, which adds nothing to the usage line.

@@ -54,6 +54,7 @@ pub(crate) async fn follow(
     let mut views = client.follow(run, renderer.refresh());
     let mut tick = tokio::time::interval(TICK);
     let mut deadline = pin!(tokio::time::sleep(timeout.unwrap_or(Duration::MAX)));
+
     let mut last: Option<RunView> = None;
     loop {
         tokio::select! {
@@ -66,11 +67,16 @@ pub(crate) async fn follow(
                 None => break,
             },
             Some(task_progress) = progress.next(), if !quiet => renderer.task_progress = task_progress,
-            _ = tick.tick() => last.iter().for_each(|view| renderer.show(view, units::now_ms())),
+            _ = tick.tick() => {
+                if let Some(view) = &last {
+                    renderer.show(view, units::now_ms());
+                }
+            }
             _ = tokio::signal::ctrl_c() => return Ok(WaitOutcome::Interrupted),
             () = &mut deadline => return Ok(WaitOutcome::TimedOut),
         }
     }
+
     match last {
         Some(view) if view.state() == RunState::Ended => Ok(WaitOutcome::Ended(Box::new(view))),
         _ => Err(berth_client::Error::Malformed { what: "the run's result" }.into()),
@@ -85,6 +91,7 @@ fn progress(client: &Client, run: RunRef) -> impl Stream<Item = Vec<TaskUsage>> 
             tokio::time::sleep(interval).await;
             let mut tasks = client.usage(Some(&run)).await.map(|reply| reply.tasks).unwrap_or_default();
             tasks.retain(|task| task.progress.is_some());
+
             let interval =
                 if tasks.is_empty() { (interval * 2).min(MAX_POLL_INTERVAL) } else { POLL_INTERVAL };
             Some((tasks, interval))
@@ -129,6 +136,7 @@ impl Renderer {
         let is_running =
             |task: &TaskUsage| run.steps.iter().any(|step| step.name == task.task && step.live > 0);
         self.task_progress.retain(is_running);
+
         match &mut self.target {
             Target::Quiet => {}
             Target::Terminal(panel) => {
@@ -143,10 +151,10 @@ impl Renderer {
             }
             Target::Lines(reporter) => {
                 let lines = reporter.lines(run, now_ms);
-                lines
-                    .iter()
-                    .chain(&reporter.milestones.lines(&self.task_progress, now_ms))
-                    .for_each(|line| info(line));
+                let milestones = reporter.milestones.lines(&self.task_progress, now_ms);
+                for line in lines.iter().chain(&milestones) {
+                    info(line);
+                }
             }
         }
     }
@@ -168,16 +176,19 @@ fn screen(
         labels::run(run),
         view::elapsed(run, now_ms)
     );
+
     let task_progress = bars::lines(task_progress, MAX_BARS.min(height / 3));
     let steps_max = STEPS_MAX.min(height.saturating_sub(4 + task_progress.len())).max(1);
     let first = first_shown(&run.steps, steps_max);
     let shown = &run.steps[first..(first + steps_max).min(run.steps.len())];
+
     let mut lines = vec![berth_spec::escape(&head)];
     lines.extend(view::steps(shown, now_ms).lines().map(str::to_owned));
     if shown.len() < run.steps.len() {
         lines.push(format!("{} of {} tasks", shown.len(), run.steps.len()));
     }
     lines.extend(task_progress);
+
     lines.iter().map(|line| berth_spec::truncate(line, width.saturating_sub(1)).to_owned()).collect()
 }
 
@@ -210,6 +221,7 @@ impl LineReporter {
             } else {
                 self.waiting.remove(&step.name);
             }
+
             let text = line(step, now_ms);
             if self.last_lines.get(&step.name) != Some(&text) {
                 lines.push(format!("{} {text}", units::time_of_day(now_ms)));
@@ -221,11 +233,14 @@ impl LineReporter {
 }
 
 fn line(step: &StepView, now_ms: u64) -> String {
-    if let state @ ("not run" | "skipped") = view::step_state(step).as_str()
-        && !view::why(step, now_ms).is_empty()
-    {
-        return berth_spec::escape(&format!("{}: {state} ({})", step.name, view::why(step, now_ms)));
+    let state = view::step_state(step);
+    if matches!(state.as_str(), "not run" | "skipped") {
+        let reason = view::why(step, now_ms);
+        if !reason.is_empty() {
+            return berth_spec::escape(&format!("{}: {state} ({reason})", step.name));
+        }
     }
+
     let mut counts = vec![format!("{} done", view::done(step))];
     for (n, word) in [
         (step.live, "running"),
@@ -238,9 +253,10 @@ fn line(step: &StepView, now_ms: u64) -> String {
             counts.push(format!("{n} {word}"));
         }
     }
+
     let reason = short_reason(&view::why_without_times(step));
     let reason = if reason.is_empty() { reason } else { format!(" ({reason})") };
-    berth_spec::escape(&format!("{}: {}, {}{reason}", step.name, view::step_state(step), counts.join(", ")))
+    berth_spec::escape(&format!("{}: {state}, {}{reason}", step.name, counts.join(", ")))
 }
 
 /// Removes the words that a line's counts already convey: `retry: failed(exit code 2), retrying` becomes

@@ -19,15 +19,20 @@ pub(crate) fn list(tenants: &[TenantView]) -> String {
         path.reverse();
         (path, tenant)
     });
+
     let mut table =
         Table::new(["TENANT", "WEIGHT", "JOBS", "ACTIVE", "QUEUED", "USED", "LIMIT", "GUARANTEE"])
             .right([1, 2, 3, 4]);
+
+    // Sorting by the path from the root puts each tenant directly before its descendants.
     let tree: BTreeMap<_, _> = with_path.collect();
     let guarantees = guarantees(tree.values().rev().copied());
     for (path, tenant) in tree {
         let is_paused = tenant.policy.as_ref().is_some_and(|policy| policy.max_running == Some(0));
+        let indent = "  ".repeat(path.len() - 1);
+        let note = if is_paused { " (paused)" } else { "" };
         table.row([
-            "  ".repeat(path.len() - 1) + &tenant.name + if is_paused { " (paused)" } else { "" },
+            format!("{indent}{}{note}", tenant.name),
             tenant.weight.to_string(),
             tenant.jobs.to_string(),
             tenant.active_runs.to_string(),
@@ -49,6 +54,7 @@ fn guarantees<'a>(children_first: impl Iterator<Item = &'a TenantView>) -> BTree
             let sum = own.entry(name.clone()).or_default();
             *sum = (*sum).max(*amount);
         }
+
         for (name, amount) in own.clone() {
             let sum = all.entry(&tenant.parent).or_default().entry(name).or_default();
             *sum = sum.saturating_add(amount);
@@ -61,6 +67,7 @@ pub(crate) fn show(tenant: &TenantView) -> String {
     let policy = tenant.policy.clone().unwrap_or_default();
     let with_limit =
         |count: u64, max: Option<u32>| max.map_or(count.to_string(), |max| format!("{count} (limit {max})"));
+    let submission_limit = policy.submissions_per_second.map(|max| format!("at most {max} per second"));
     let text = key_values([
         ("tenant", tenant.name.clone()),
         ("id", tenant.id.clone()),
@@ -70,14 +77,12 @@ pub(crate) fn show(tenant: &TenantView) -> String {
         ("active runs", tenant.active_runs.to_string()),
         ("running", with_limit(tenant.running, policy.max_running)),
         ("queued", with_limit(tenant.queued, policy.max_queued)),
-        (
-            "submissions",
-            policy.submissions_per_second.map(|max| format!("at most {max} per second")).unwrap_or_default(),
-        ),
+        ("submissions", submission_limit.unwrap_or_default()),
         ("overcommit", if policy.memory_overcommit { "memory".to_owned() } else { String::new() }),
         ("placements", format!("{} so far", tenant.placements)),
         ("notify", labels::notify(&tenant.notify)),
     ]);
+
     let mut table =
         Table::new(["RESOURCE", "USED", "LIMIT", "GUARANTEE", "BORROWING LIMIT", "LENDING LIMIT"])
             .right([1, 2, 3, 4, 5]);
@@ -90,6 +95,7 @@ pub(crate) fn show(tenant: &TenantView) -> String {
             .map(|all| all.get(name).map_or_else(|| "none".to_owned(), |&amount| units::exact(name, amount)));
         table.row([name.clone(), used, limit, guarantee, borrowing, lending]);
     }
+
     format!("{text}\n{}{}", table.render(), shares(tenant))
 }
 
@@ -97,6 +103,7 @@ fn shares(tenant: &TenantView) -> String {
     if tenant.shares.is_empty() {
         return String::new();
     }
+
     let mut table = Table::new(["ON THE SERVERS", "HELD", "SHARE"]).right([1, 2]);
     for share in &tenant.shares {
         let amount = |amount: u64| if share.is_bytes { units::bytes(amount) } else { amount.to_string() };

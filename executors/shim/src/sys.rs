@@ -37,6 +37,7 @@ fn clone_args(namespaces: Namespaces, cgroup: Option<BorrowedFd<'_>>) -> libc::c
     // SAFETY: all zeros is a valid value for this struct of integers.
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };
     args.exit_signal = u64::from(libc::SIGCHLD.unsigned_abs());
+
     let pid_and_mount = libc::CLONE_NEWPID | libc::CLONE_NEWNS;
     let ipc_and_uts = libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
     let flags = match namespaces {
@@ -47,6 +48,7 @@ fn clone_args(namespaces: Namespaces, cgroup: Option<BorrowedFd<'_>>) -> libc::c
         Namespaces::User => libc::CLONE_NEWUSER,
     };
     args.flags |= u64::from(flags.unsigned_abs());
+
     if let Some(cgroup_fd) = cgroup {
         args.flags |= CLONE_INTO_CGROUP;
         args.cgroup = u64::from(cgroup_fd.as_raw_fd().unsigned_abs());
@@ -74,6 +76,7 @@ pub(crate) fn clone_process(
         // `args` outlives the call, and its exact size is passed.
         unsafe { libc::syscall(libc::SYS_clone3, &raw const args, size_of::<libc::clone_args>()) }
     };
+
     match pid {
         0 => {
             // A panic must not unwind into the child's copy of the parent's stack frames.
@@ -94,6 +97,7 @@ pub(crate) fn vfork<F: Fn() -> i32>(child: &F) -> Result<i32, Errno> {
         // SAFETY: this is the reference that was passed to `clone`.
         unsafe { (*child.cast::<F>())() }
     }
+
     // A 64 KiB stack with 16-byte alignment. Untouched pages cost nothing.
     let mut stack = Box::<[u128]>::new_uninit_slice(4 << 10);
     let top = stack.as_mut_ptr_range().end;
@@ -176,6 +180,7 @@ pub(crate) fn open_tree(path: &CStr, recursive: bool) -> Result<OwnedFd, Errno> 
 pub(crate) fn fsmount(kind: &CStr) -> Result<OwnedFd, Errno> {
     const CLOSE_ON_EXEC: libc::c_long = 1;
     const CREATE: libc::c_long = 6;
+
     let none = ptr::null::<libc::c_char>();
     // SAFETY: the name outlives the call, and `FSCONFIG_CMD_CREATE` takes no key or value. Both returned
     // descriptors are new and have no other owner.
@@ -201,6 +206,7 @@ pub(crate) fn has_no_system_v_objects() -> bool {
     const SHM_INFO: libc::c_long = 14;
     const MSG_INFO: libc::c_long = 12;
     const SEM_INFO: libc::c_long = 19;
+
     // Each command fills a struct that starts with `int` fields, one of which is the object count.
     let queries =
         [(libc::SYS_shmctl, SHM_INFO, 0), (libc::SYS_msgctl, MSG_INFO, 0), (libc::SYS_semctl, SEM_INFO, 7)];
@@ -228,6 +234,7 @@ pub(crate) fn change_detached(
     const MOUNT_ATTR_IDMAP: u64 = 0x10_0000;
     let map = if user_ns.is_some() { MOUNT_ATTR_IDMAP } else { 0 };
     let user_namespace = user_ns.map_or(0, |user_ns| u64::from(user_ns.as_raw_fd().unsigned_abs()));
+
     // Make the mount private, so that later submounts do not propagate to the host.
     let attr = MountAttr { set: set.0 | map, clear: 0, propagation: libc::MS_PRIVATE, user_namespace };
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
@@ -254,8 +261,12 @@ pub(crate) fn attach_mount(mount: BorrowedFd<'_>, dir: BorrowedFd<'_>, at: &CStr
 /// even as root. Current capabilities remain effective until the next exec.
 pub(crate) fn drop_capabilities(kept: &[u8]) {
     const LAST_POSSIBLE: libc::c_ulong = 63;
-    for capability in (0..=LAST_POSSIBLE).filter(|number| kept.iter().all(|kept| u64::from(*kept) != *number))
-    {
+
+    for capability in 0..=LAST_POSSIBLE {
+        if kept.iter().any(|number| u64::from(*number) == capability) {
+            continue;
+        }
+
         // SAFETY: only integer arguments are passed.
         if unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) } != 0 {
             // The call failed because this number is higher than the kernel's last capability.
@@ -267,6 +278,7 @@ pub(crate) fn drop_capabilities(kept: &[u8]) {
 /// Sets exactly these capabilities, including the ambient set so that they survive exec. See capabilities(7).
 pub(crate) fn set_capabilities(numbers: &[u8]) -> Result<(), Errno> {
     capset(numbers, true)?;
+
     for number in numbers {
         let number = libc::c_ulong::from(*number);
         // SAFETY: only integer arguments are passed.
@@ -287,6 +299,7 @@ fn capset(numbers: &[u8], is_inheritable: bool) -> Result<(), Errno> {
         version: u32,
         pid: i32,
     }
+
     #[repr(C)]
     #[derive(Clone, Copy)]
     struct CapData {
@@ -294,15 +307,22 @@ fn capset(numbers: &[u8], is_inheritable: bool) -> Result<(), Errno> {
         permitted: u32,
         inheritable: u32,
     }
-    let header = Header { version: 0x2008_0522, pid: 0 };
+
+    const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
+    let header = Header { version: CAPABILITY_VERSION_3, pid: 0 };
+
+    // The kernel takes each set of 64 capabilities as two 32-bit words.
     let mut data = [CapData { effective: 0, permitted: 0, inheritable: 0 }; 2];
     for number in numbers.iter().filter(|number| **number < 64) {
         let word = &mut data[usize::from(number / 32)];
         let bit = 1u32 << (number % 32);
         word.effective |= bit;
         word.permitted |= bit;
-        word.inheritable |= if is_inheritable { bit } else { 0 };
+        if is_inheritable {
+            word.inheritable |= bit;
+        }
     }
+
     // SAFETY: both structs outlive the call and have the sizes that `_LINUX_CAPABILITY_VERSION_3` requires.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) }).map(drop)
 }
@@ -331,12 +351,14 @@ pub(crate) fn bring_up_loopback() -> Result<(), Errno> {
         *to = from.cast_signed();
     }
     device.ifr_ifru.ifru_flags = libc::c_short::try_from(libc::IFF_UP).expect("IFF_UP fits in c_short");
+
     // SAFETY: only integer arguments are passed.
     let socket =
         Errno::result(unsafe { libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) })?;
     // SAFETY: the struct outlives the call, and this ioctl only reads it.
     let result = unsafe { libc::ioctl(socket, libc::SIOCSIFFLAGS, &raw const device) };
     let result = Errno::result(result).map(drop);
+
     // SAFETY: the descriptor was opened above and has no other owner.
     unsafe { libc::close(socket) };
     result
@@ -390,6 +412,9 @@ pub(crate) fn reap() -> Option<(i32, Exit)> {
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: both pointers refer to live values.
     let pid = unsafe { libc::wait4(-1, &raw mut status, libc::WNOHANG | libc::__WALL, &raw mut usage) };
+    if pid <= 0 {
+        return None;
+    }
 
     let status = if libc::WIFSIGNALED(status) {
         ExitStatus::Signaled(libc::WTERMSIG(status))
@@ -398,7 +423,8 @@ pub(crate) fn reap() -> Option<(i32, Exit)> {
     };
     let ms = |time: libc::timeval| time.tv_sec.unsigned_abs() * 1000 + time.tv_usec.unsigned_abs() / 1000;
     let cpu_ms = ms(usage.ru_utime) + ms(usage.ru_stime);
-    (pid > 0).then_some((pid, Exit { status, resident_peak: usage.ru_maxrss.unsigned_abs() * 1024, cpu_ms }))
+    let resident_peak = usage.ru_maxrss.unsigned_abs() * 1024;
+    Some((pid, Exit { status, resident_peak, cpu_ms }))
 }
 
 /// Returns the I/O class and priority of a process, or -1. See ioprio_get(2).
@@ -420,6 +446,7 @@ pub(crate) fn close_others(first: u32, keep: Option<BorrowedFd<'_>>) {
             unsafe { libc::syscall(libc::SYS_close_range, from, to, 0) };
         }
     };
+
     match keep.map(|fd| fd.as_raw_fd().unsigned_abs()) {
         Some(kept) if kept >= first => {
             if kept > first {
@@ -457,6 +484,7 @@ pub(crate) fn receive(socket: BorrowedFd<'_>, bytes: &mut [u8]) -> io::Result<(u
     let mut parts = [IoSliceMut::new(bytes)];
     let received =
         recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+
     let mut descriptors = Vec::new();
     for message in received.cmsgs()? {
         if let ControlMessageOwned::ScmRights(numbers) = message {

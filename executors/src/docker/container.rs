@@ -65,12 +65,15 @@ pub(super) fn attempt_labels(config: &Config, launch: &Launch) -> Vec<String> {
 /// Returns the container name of an attempt that may have started. Uses the recorded name if there is one,
 /// and otherwise derives the name from the current configuration.
 pub(super) fn resolve_name(config: &Config, launch: &Launch) -> String {
-    let recorded = ContainerRecord::find(&launch.dir).flatten().map(|record| record.container);
-    recorded.unwrap_or_else(|| match launch.restarts {
+    if let Some(record) = ContainerRecord::find(&launch.dir).flatten() {
+        return record.container;
+    }
+
+    match launch.restarts {
         0 => name(config, &launch.name),
         // The engine may not have removed the previous container yet.
         restarts => name(config, &format!("{}.r{restarts}", launch.name)),
-    })
+    }
 }
 
 pub(super) fn listed_name(listed: &ContainerSummary) -> Option<String> {
@@ -115,6 +118,7 @@ pub(super) fn body(
         let target = Some(utf8(target)?);
         Ok::<_, String>(Mount { source, target, typ: Some(MountType::BIND), ..Default::default() })
     };
+
     let dir = writable.private_dir();
     let work = utf8(&writable.work())?;
     let mut mounts = vec![mount(&dir, &dir)?, mount(&writable.tmp(), Path::new("/tmp"))?];
@@ -130,6 +134,8 @@ pub(super) fn body(
     if user.is_restricted && !image_config.env.iter().any(|variable| variable.starts_with("HOME=")) {
         defaults.push(("HOME", &work));
     }
+
+    // The task's own variables override the defaults.
     defaults.retain(|(name, _)| launch.params.env.iter().all(|(set, _)| set != name));
     let variables = launch.params.env.iter().map(|(name, value)| (name.as_str(), value)).chain(defaults);
     let mut env: Vec<String> = variables.map(|(name, value)| format!("{name}={value}")).collect();
@@ -142,6 +148,7 @@ pub(super) fn body(
     } else {
         users::requested(launch, image_config)
     };
+
     Ok(ContainerCreateBody {
         cmd: Some(command.words.clone()),
         env: Some(env),
@@ -156,17 +163,22 @@ pub(super) fn body(
 }
 
 fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>) -> HostConfig {
-    let shares = launch.params.limits.cpu_milli.unwrap_or(0).saturating_mul(SHARES_PER_CORE) / 1000;
-    let memory = launch.params.limits.memory_max.map(saturating_i64);
+    let limits = &launch.params.limits;
+    let shares = limits.cpu_milli.unwrap_or(0).saturating_mul(SHARES_PER_CORE) / 1000;
+    let cpu_quota_us = limits.cpu_max.map(|max| saturating_i64(max).saturating_mul(CPU_PERIOD_US / 1000));
+    let memory = limits.memory_max.map(saturating_i64);
+
     let tmpfs = launch.params.container.tmpfs.iter();
     // Set the tmpfs owner as well as its mode, because the engine ignores the mode if the directory exists in
     // the image.
     let owner = format!(",uid={},gid={}", user.id, user.group);
     let tmpfs = tmpfs.map(|path| (path.clone(), format!("rw,nosuid,nodev,mode=1777{owner}")));
+
     let log = HashMap::from([
         ("max-size".to_owned(), config.log.segment_bytes.to_string()),
         ("max-file".to_owned(), config.log.segments.to_string()),
     ]);
+
     let rights = &launch.params.security;
     let mut security = Vec::new();
     let mut capabilities = rights.capabilities.clone();
@@ -178,6 +190,7 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
     if rights.disable_seccomp {
         security.push("seccomp=unconfined".to_owned());
     }
+
     HostConfig {
         security_opt: Some(security),
         cap_drop: Some(vec!["ALL".to_owned()]),
@@ -186,16 +199,12 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
         privileged: Some(rights.privileged),
         // Use a CFS quota instead of `nano_cpus`, which the engine rejects if it exceeds the host's CPU
         // count.
-        cpu_period: launch.params.limits.cpu_max.map(|_| CPU_PERIOD_US),
-        cpu_quota: launch
-            .params
-            .limits
-            .cpu_max
-            .map(|max| saturating_i64(max).saturating_mul(CPU_PERIOD_US / 1000)),
+        cpu_period: cpu_quota_us.is_some().then_some(CPU_PERIOD_US),
+        cpu_quota: cpu_quota_us,
         tmpfs: Some(tmpfs.collect()),
         shm_size: launch.params.container.shared_memory.map(saturating_i64),
         init: Some(false),
-        pids_limit: Some(saturating_i64(launch.params.limits.pids.min(cgroups::containers::pids_max()))),
+        pids_limit: Some(saturating_i64(limits.pids.min(cgroups::containers::pids_max()))),
         cpu_shares: Some(saturating_i64(shares.clamp(SHARES_RANGE.0, SHARES_RANGE.1))),
         memory,
         // Setting the memory-plus-swap limit to the memory limit disables swap.

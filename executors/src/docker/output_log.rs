@@ -55,12 +55,20 @@ impl OutputLog {
         if let Err(error) = fs::create_dir_all(dir.join(LOG_DIR)) {
             tracing::error!(dir = %dir.display(), %error, "cannot create log directory");
         }
+
         let Cursor(positions) = Cursor::read(&cursor_path).ok().flatten().unwrap_or_default();
         let track = |stream, position| StreamState::new(dir, stream, sizes, position);
         let [stdout, stderr] = positions;
         let streams = [track(Stream::Stdout, stdout), track(Stream::Stderr, stderr)];
-        let (dir, marks, progress) = (dir.to_owned(), MarkerScanner::default(), Tracker::resume(dir));
-        OutputLog { cursor_path, streams, saved: None, dir, marks, progress }
+
+        OutputLog {
+            cursor_path,
+            streams,
+            saved: None,
+            dir: dir.to_owned(),
+            marks: MarkerScanner::default(),
+            progress: Tracker::resume(dir),
+        }
     }
 
     /// Makes the output of a new container follow that of the attempt's earlier ones.
@@ -89,13 +97,18 @@ impl OutputLog {
         container: &str,
         socket: Option<std::os::unix::net::UnixDatagram>,
     ) {
-        let socket = socket.map_or_else(|| berth_shim::hear_at(&progress_dir(&self.dir)), Ok);
+        let socket = match socket {
+            Some(socket) => Ok(socket),
+            None => berth_shim::hear_at(&progress_dir(&self.dir)),
+        };
         let socket = socket.and_then(UnixDatagram::from_std);
         if let Err(error) = &socket {
             tracing::warn!(container, %error, "cannot bind progress socket");
         }
+
         let socket = socket.ok();
         loop {
+            // However the request ends, the next one resumes from the cursor.
             let _ = self.read_once(engine, container, true, socket.as_ref()).await;
             sleep(RETRY_DELAY).await;
         }
@@ -120,6 +133,7 @@ impl OutputLog {
             }
             sleep(RETRY_DELAY).await;
         }
+
         self.progress.save(&self.dir, true);
         self.save();
     }
@@ -147,11 +161,13 @@ impl OutputLog {
     ) -> Option<()> {
         let client = engine.client().ok()?;
         self.streams.iter_mut().for_each(StreamState::rewind);
+
         // Replay from just before the earliest saved position. A stream without a saved position had no
         // messages before then. The margin is needed because the engine timestamps each stream in its own
         // thread, so timestamps can be slightly out of order.
         let known = self.streams.iter().map(|track| track.position.time).filter(|time| *time > 0);
-        let since = (known.min().unwrap_or(0) / 1_000_000_000 - 1).max(0);
+        let earliest_seconds = known.min().unwrap_or(0) / 1_000_000_000;
+        let since = (earliest_seconds - 1).max(0);
         let options = LogsOptions {
             follow,
             stdout: true,
@@ -160,6 +176,7 @@ impl OutputLog {
             since: i32::try_from(since).unwrap_or(0),
             ..Default::default()
         };
+
         let mut messages = client.logs(container, Some(options));
         loop {
             // No timeout while the container runs: it may simply have no output.
@@ -179,6 +196,7 @@ impl OutputLog {
             } else {
                 timeout(DRAIN_READ_TIMEOUT, messages.next()).await.ok()?
             };
+
             let Some(message) = next else { return Some(()) };
             self.append(message.ok()?);
         }
@@ -190,11 +208,16 @@ impl OutputLog {
             LogOutput::StdErr { message } => (1, message),
             LogOutput::StdIn { .. } => return,
         };
+
         let new_bytes = self.streams[track].append(&message);
-        if track == 0 {
-            self.marks.scan(new_bytes).into_iter().for_each(|report| self.progress.apply(report));
+        let is_stdout = track == 0;
+        if is_stdout {
+            for report in self.marks.scan(new_bytes) {
+                self.progress.apply(report);
+            }
             self.progress.save(&self.dir, false);
         }
+
         if self.saved.is_none_or(|saved| saved.elapsed() >= CURSOR_SAVE_INTERVAL) {
             self.save();
         }
@@ -203,6 +226,7 @@ impl OutputLog {
     fn save(&mut self) {
         self.saved = Some(Instant::now());
         let cursor = Cursor(self.streams.each_ref().map(|track| track.position));
+
         // No fsync is needed, because containers do not survive a power loss. A stale or missing cursor only
         // causes more of the engine's log to be replayed.
         let temp_path = self.cursor_path.with_extension("tmp");
@@ -269,11 +293,13 @@ impl StreamState {
                 self.writer.offset()
             }
         };
+
         if time != self.position.time {
             self.position = Position { time, offset: at };
         }
-        let known = usize::try_from(self.writer.offset().saturating_sub(at)).unwrap_or(usize::MAX);
-        let new_bytes = bytes.get(known..).unwrap_or_default();
+
+        let already_written = usize::try_from(self.writer.offset().saturating_sub(at)).unwrap_or(usize::MAX);
+        let new_bytes = bytes.get(already_written..).unwrap_or_default();
         self.writer.write(new_bytes);
         self.at = Some(at + u64::try_from(bytes.len()).expect("lengths fit in 64 bits"));
         new_bytes
@@ -282,12 +308,18 @@ impl StreamState {
 
 /// Splits an engine log entry into its timestamp and message.
 fn split(message: &[u8]) -> (Option<i64>, &[u8]) {
-    let space = message.iter().take(64).position(|&byte| byte == b' ');
-    let parsed = space.and_then(|space| {
-        let time: jiff::Timestamp = std::str::from_utf8(&message[..space]).ok()?.parse().ok()?;
-        Some((i64::try_from(time.as_nanosecond()).ok()?, &message[space + 1..]))
-    });
-    parsed.map_or((None, message), |(time, rest)| (Some(time), rest))
+    let Some(space) = message.iter().take(64).position(|&byte| byte == b' ') else { return (None, message) };
+
+    match parse_time_ns(&message[..space]) {
+        Some(time) => (Some(time), &message[space + 1..]),
+        None => (None, message),
+    }
+}
+
+/// Parses an RFC 3339 timestamp into nanoseconds since the epoch.
+fn parse_time_ns(text: &[u8]) -> Option<i64> {
+    let time: jiff::Timestamp = std::str::from_utf8(text).ok()?.parse().ok()?;
+    i64::try_from(time.as_nanosecond()).ok()
 }
 
 /// The on-disk positions of both streams.

@@ -59,8 +59,10 @@ pub(super) async fn recover_all(shared: &Shared, known: &[Launch], within: Durat
     let deadline = Instant::now() + within;
     let recorded: Vec<RecordedState> =
         known.iter().map(|launch| recorded(launch, shared.boot_id.as_deref())).collect();
+
     let all_finished = recorded.iter().all(|recorded| matches!(recorded, RecordedState::Finished(_)));
     let listed = if all_finished { None } else { list(shared, deadline).await };
+
     let mut outcomes = Vec::with_capacity(known.len());
     for (launch, recorded) in known.iter().zip(recorded) {
         outcomes.push(match (recorded, &listed) {
@@ -89,6 +91,7 @@ fn recorded(launch: &Launch, boot_id: Option<&str>) -> RecordedState {
     if let Some(end) = exit::recorded(&launch.dir) {
         return RecordedState::Finished(end);
     }
+
     match ContainerRecord::find(&launch.dir) {
         Some(Some(record)) if is_from_other_boot(&record, boot_id) => {
             let end = AttemptResult {
@@ -126,10 +129,12 @@ async fn list(shared: &Shared, deadline: Instant) -> Option<BTreeMap<String, Opt
             return None;
         }
     };
+
     Some(listed.iter().filter_map(|one| Some((container::listed_name(one)?, one.state))).collect())
 }
 
-/// Reconciles the recorded state with the engine's listing.
+/// Reconciles the recorded state with the engine's listing. `state` is `None` if the container is not listed, and
+/// `Some(None)` if it is listed without a state.
 async fn reconcile(
     shared: &Shared,
     launch: &Launch,
@@ -143,23 +148,24 @@ async fn reconcile(
         (RecordedState::Absent, Some(_)) => None,
         (RecordedState::Started { started }, _) => started,
     };
+
     let is_listed_as_started =
         matches!(state.flatten(), Some(State::RUNNING | State::PAUSED | State::RESTARTING | State::EXITED));
-    match started {
-        // Report an exited container as running for now, because recovery must not wait for its log to be
-        // copied, which can take a long time.
-        Some(_) if is_listed_as_started => assume_running(launch, started),
-        Some(_) | None => {
-            let inspect = inspect(shared, launch, started);
-            timeout_at(deadline, inspect).await.unwrap_or_else(|_| assume_running(launch, started))
-        }
+    // Report an exited container as running for now, because recovery must not wait for its log to be
+    // copied, which can take a long time.
+    if started.is_some() && is_listed_as_started {
+        return assume_running(launch, started);
     }
+
+    let inspect = inspect(shared, launch, started);
+    timeout_at(deadline, inspect).await.unwrap_or_else(|_| assume_running(launch, started))
 }
 
 /// Inspects a single container.
 async fn inspect(shared: &Shared, launch: &Launch, recorded: Option<Timestamp>) -> Recovery {
     let name = container::resolve_name(&shared.config, launch);
     let log = || OutputLog::resume(&launch.dir, shared.config.log);
+
     let end = match shared.engine.inspect(&name).await {
         Ok(response) => match parse_phase(response) {
             Phase::Running { started, .. } => return assume_running(launch, Some(started)),
@@ -167,9 +173,11 @@ async fn inspect(shared: &Shared, launch: &Launch, recorded: Option<Timestamp>) 
             Phase::NotStarted(_) => {
                 // Remove the container, because the engine may still be processing a start request from a
                 // previous agent process.
-                if shared.engine.remove(&name).await.is_err() {
+                if let Err(error) = shared.engine.remove(&name).await {
+                    tracing::debug!(container = name, %error, "cannot remove a container that was never started");
                     return assume_running(launch, None);
                 }
+
                 let cause = "the agent exited before starting the container";
                 exit::record_not_started(&launch.dir, cause, FailureSource::AgentRestart);
                 exit::recorded(&launch.dir).unwrap_or_else(|| record_removed(launch, None, KILLED, log()))

@@ -59,6 +59,7 @@ pub(super) fn shim_state(dir: &Path) -> ShimState {
         let has_leftovers = record.has_survivors && is_shim_alive(dir).unwrap_or(false);
         return if has_leftovers { ShimState::Unknown } else { ShimState::Recorded(Box::new(record)) };
     }
+
     match is_shim_alive(dir) {
         Ok(true) => {}
         Ok(false) => return ShimState::Gone,
@@ -68,6 +69,7 @@ pub(super) fn shim_state(dir: &Path) -> ShimState {
             return ShimState::Unknown;
         }
     }
+
     let Some(run) = lost::read::<RunRecord>(dir, RUN_FILE) else { return ShimState::Unknown };
     match run.shim.open() {
         Ok(shim) => ShimState::Running { shim, started: Timestamp(run.started_ms) },
@@ -89,22 +91,26 @@ fn is_shim_alive(dir: &Path) -> io::Result<bool> {
 /// Recovers all attempts in the agent's journal and hands the running ones to the watcher.
 pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) -> Vec<Recovered> {
     reclaim_resources(host, &known);
+
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut found = Vec::with_capacity(known.len());
     let mut waiting = known;
     loop {
         waiting.retain(|launch| match recover_one(host, watcher, launch) {
-            Some(outcome) => {
-                found.extend(outcome);
+            Recovery::Found(recovered) => {
+                found.push(recovered);
                 false
             }
-            None => true,
+            Recovery::NoRecord => false,
+            Recovery::Pending => true,
         });
         if waiting.is_empty() || Instant::now() >= deadline {
             break;
         }
         thread::sleep(POLL_INTERVAL);
     }
+
+    // These shims are alive but have not described themselves in time, so the watcher polls them.
     for launch in waiting {
         let Launch { attempt, name, dir, .. } = launch;
         watcher.send(Request::AdoptUnknown { attempt, name, dir });
@@ -127,13 +133,14 @@ fn reclaim_resources(host: &Host, known: &[Launch]) {
         })
         .filter_map(|launch| Some((launch, lost::read(&launch.dir, LAUNCH_SPEC_FILE)?)))
         .collect();
+
     endpoint::recover(host, &running);
     for (launch, spec) in &running {
         host.add_container(spec, None);
         host.slots.hold(&launch.name, HeldSlot::of(spec));
     }
 
-    // Each of the other slots ends with one of its attempts.
+    // Give each remaining slot to one of the finished attempts that used it, so that it is cleaned up exactly once.
     let mut taken = host.slots.names();
     for launch in known.iter().filter(|launch| host.slots.held_by(&launch.name).is_none()) {
         let spec = lost::read::<LaunchSpec>(&launch.dir, LAUNCH_SPEC_FILE);
@@ -144,9 +151,15 @@ fn reclaim_resources(host: &Host, known: &[Launch]) {
     }
 }
 
-/// Recovers one attempt. Returns `Some(None)` if there is no record of it, and `None` if it must be polled
-/// again.
-fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<Option<Recovered>> {
+/// The result of one try to recover an attempt.
+enum Recovery<T> {
+    Found(T),
+    NoRecord,
+    /// The attempt must be polled again.
+    Pending,
+}
+
+fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Recovery<Recovered> {
     let attempt = launch.attempt;
     let dir = &launch.dir;
     let end = match shim_state(dir) {
@@ -154,14 +167,15 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
         // The outcome is unknown, because a power loss may have discarded the launch spec.
         ShimState::NotLaunched => {
             host.end_slot(&launch.name);
-            return Some(None);
+            return Recovery::NoRecord;
         }
-        ShimState::Unknown => return None,
+        ShimState::Unknown => return Recovery::Pending,
         ShimState::Running { shim, started } => {
             let name = launch.name.clone();
             let dir = dir.clone();
             watcher.send(Request::Adopt { attempt, name, dir, started, shim });
-            return Some(Some(Recovered::Running { attempt, started, ports: host.published_ports(attempt) }));
+            let ports = host.published_ports(attempt);
+            return Recovery::Found(Recovered::Running { attempt, started, ports });
         }
         ShimState::Recorded(record) => exit::end(dir, *record),
         ShimState::Gone => match exit::recorded(dir) {
@@ -174,7 +188,8 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
             None => lost::clean_up(dir, &host.boot_id, None, None, FailureSource::AgentRestart),
         },
     };
-    Some(Some(finished(host, watcher, launch, end)))
+
+    Recovery::Found(finished(host, watcher, launch, end))
 }
 
 /// Returns the outcome for a finished attempt, which is reported as running while it still has processes.
@@ -187,6 +202,7 @@ fn finished(host: &Host, watcher: &WatcherHandle, launch: &Launch, end: AttemptR
         watcher.send(Request::AdoptStraggler(Box::new(Straggler::new(attempt, name, Some(started), end))));
         return Recovered::Running { attempt, started, ports: Vec::new() };
     }
+
     watcher.send(Request::EndSlot { attempt_name: name });
     Recovered::Ended { attempt, end }
 }
@@ -198,6 +214,7 @@ pub(super) fn open_shim(dir: &Path) -> Option<Pidfd> {
     if let Some(run) = lost::read::<RunRecord>(dir, RUN_FILE) {
         return run.shim.open().ok();
     }
+
     let shim = Client::connect(dir).and_then(|client| client.shim()).ok()?;
     // Check that the shim is still alive. If it is, the PID obtained from its socket cannot have been reused
     // before the pidfd was opened.

@@ -131,7 +131,10 @@ impl World {
         if let Some(time) = &mut inner.now {
             *time = now.max(*time);
         }
-        while let Some(&(ends, attempt)) = inner.ends.first().filter(|(ends, _)| *ends <= now) {
+
+        while let Some(&(ends, attempt)) = inner.ends.first()
+            && ends <= now
+        {
             let reason = inner.works.get(&attempt).map_or(EndReason::Succeeded, Work::end_reason);
             inner.finish(attempt, reason, ends);
         }
@@ -145,6 +148,7 @@ impl World {
         let mut inner = self.lock();
         let booted = Timestamp(inner.time().0.saturating_sub(now.0));
         inner.contact = Some(ContactFile { record, booted });
+
         for attempt in running {
             inner.follow_contact(attempt);
         }
@@ -227,13 +231,15 @@ impl World {
         let restarts = launch.restarts;
         let is_duplicate =
             inner.works.get(&attempt).is_some_and(|work| work.end.is_none() || work.restarts >= restarts);
+
         let rejection = match &launch.params.program {
             Program::Fake { .. } if is_duplicate => Some("the attempt was already started"),
             Program::Fake { runs_for, exit_code, output } => {
                 let ends = now + *runs_for;
                 let exit_code = *exit_code;
                 let output = output.clone();
-                let disconnect = launch.params.freeze_limit.and_then(|_| launch.disconnect_spec());
+                let can_freeze = launch.params.freeze_limit.is_some();
+                let disconnect = if can_freeze { launch.disconnect_spec() } else { None };
                 let work = Work {
                     restarts,
                     started: now,
@@ -245,6 +251,7 @@ impl World {
                     end: None,
                     watched: true,
                 };
+
                 inner.works.insert(attempt, work);
                 inner.ends.insert((ends, attempt));
                 inner.follow_contact(attempt);
@@ -258,6 +265,7 @@ impl World {
                 Some("the fake executor only runs simulated work")
             }
         };
+
         if let Some(cause) = rejection {
             let end = end(EndReason::StartFailed(cause.into()), None, now, "");
             inner.events.push_back(Event::Ended { attempt, end });
@@ -304,7 +312,12 @@ impl World {
     /// Drains the events for the executor `generation`. Returns `None` if it is no longer attached.
     pub(super) fn events(&self, generation: u64) -> Option<(EventSink, Vec<Event>)> {
         let mut inner = self.lock();
-        let sink = inner.attached.as_ref().filter(|attached| attached.generation == generation)?.sink.clone();
+        let attached = inner.attached.as_ref()?;
+        if attached.generation != generation {
+            return None;
+        }
+
+        let sink = attached.sink.clone();
         Some((sink, inner.events.drain(..).collect()))
     }
 
@@ -356,10 +369,15 @@ impl Inner {
 
     /// Finishes an attempt if it is running.
     fn finish(&mut self, attempt: AttemptHandle, reason: EndReason, at: Timestamp) {
-        let Some(work) = self.works.get_mut(&attempt).filter(|work| work.end.is_none()) else { return };
+        let Some(work) = self.works.get_mut(&attempt) else { return };
+        if work.end.is_some() {
+            return;
+        }
+
         let output = if reason.is_success() { work.output.as_str() } else { "" };
         let end = end(reason, Some(work.started), at, output);
         let stopped = end.stopped;
+
         work.end = Some(end.clone());
         self.ends.remove(&(work.ends(), attempt));
         if work.watched {
@@ -370,10 +388,10 @@ impl Inner {
 
     fn record_end(&mut self, attempt: AttemptHandle, at: Timestamp, stopped: bool) {
         let last_ran = self.works.get(&attempt).map_or(at, |work| work.freezes.min(at));
+
         let mut executions = self.history.iter_mut().flatten().rev();
-        if let Some(execution) =
-            executions.find(|execution| execution.attempt == attempt && execution.ended.is_none())
-        {
+        let unfinished = executions.find(|execution| execution.attempt == attempt && execution.ended.is_none());
+        if let Some(execution) = unfinished {
             execution.ended = Some(last_ran);
             execution.stopped = stopped;
         }

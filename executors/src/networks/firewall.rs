@@ -86,12 +86,14 @@ impl Firewall {
         let (literals, names): (Vec<_>, Vec<_>) =
             blocked_addresses.into_iter().partition(|address| address.parse::<SocketAddr>().is_ok());
         let blocked = literals.iter().filter_map(|address| address.parse().ok()).collect();
+
         let firewall = Arc::new(Firewall {
             owner: owner.to_owned(),
             cloud_endpoints,
             has_lost_engine_rules: AtomicBool::new(false),
             state: Mutex::new(State { blocked, ..State::default() }),
         });
+
         if !names.is_empty() {
             let firewall = Arc::downgrade(&firewall);
             thread::spawn(move || block_names(&firewall, names));
@@ -113,20 +115,32 @@ impl Firewall {
     /// Checks all rules if they are required, and repairs them. Call this periodically.
     pub fn reconcile(&self) -> Result<(), Error> {
         let mut state = self.state();
-        if state.is_required { self.reconcile_all(&mut state, false) } else { Ok(()) }
+        if !state.is_required {
+            return Ok(());
+        }
+
+        self.reconcile_all(&mut state, false)
     }
 
     /// Like [`Firewall::reconcile`], but also moves intact rules ahead of those that other software has put before them.
     pub fn reinstall(&self) -> Result<(), Error> {
         let mut state = self.state();
-        if state.is_required { self.reconcile_all(&mut state, true) } else { Ok(()) }
+        if !state.is_required {
+            return Ok(());
+        }
+
+        self.reconcile_all(&mut state, true)
     }
 
     /// Checks and repairs the rules for IPv4, unless that was done a moment ago.
     pub(crate) fn check_before_start(&self) -> Result<(), Error> {
         let mut state = self.state();
         let is_valid = state.valid_until.is_some_and(|until| Instant::now() < until);
-        if !state.is_required || is_valid { Ok(()) } else { self.reconcile_ipv4(&mut state, false) }
+        if !state.is_required || is_valid {
+            return Ok(());
+        }
+
+        self.reconcile_ipv4(&mut state, false)
     }
 
     pub fn is_required(&self) -> bool {
@@ -185,6 +199,7 @@ impl Firewall {
                 "cannot block IPv6 traffic from tasks; do not enable IPv6 for their networks"
             );
         }
+
         self.reconcile_ipv4(state, is_forced).and(routed)
     }
 
@@ -195,13 +210,21 @@ impl Firewall {
     fn reconcile_ipv4(&self, state: &mut State, is_forced: bool) -> Result<(), Error> {
         let started = Instant::now();
         state.valid_until = None;
+
         let wanted = |installed: &Installed| {
             let redirect = state.redirect_port.map(|port| self.proxy_rules(port));
             [host_rules(installed), self.agent_rules(state)].into_iter().chain(redirect).collect()
         };
         let installed = replace_if_different("iptables", wanted, is_forced)?;
-        state.valid_until = Some(started + CHECK_VALIDITY_MIN.max(started.elapsed() * CHECK_VALIDITY_FACTOR));
+        let validity = CHECK_VALIDITY_MIN.max(started.elapsed() * CHECK_VALIDITY_FACTOR);
+        state.valid_until = Some(started + validity);
 
+        self.check_engine_rules(&installed);
+        Ok(())
+        }
+
+        /// Records whether the Docker engine once had rules for the container bridge that are now missing.
+        fn check_engine_rules(&self, installed: &Installed) {
         let has_engine_rules =
             installed.has_rule_ending_with(&format!("! -o {CONTAINER_BRIDGE} -j MASQUERADE"));
         // An engine can be configured to have no rules. The bridge's alias tells the next agent process that this one had some.
@@ -209,6 +232,7 @@ impl Firewall {
         let has_bridge = Path::new("/proc/sys/net/ipv4/conf").join(CONTAINER_BRIDGE).exists();
         let had_engine_rules =
             has_bridge && fs::read_to_string(&alias).is_ok_and(|text| text.trim() == MASQUERADED);
+
         if has_bridge
             && has_engine_rules
             && !had_engine_rules
@@ -217,7 +241,6 @@ impl Firewall {
             tracing::debug!(%error, "cannot set the alias of the container bridge");
         }
         self.has_lost_engine_rules.store(had_engine_rules && !has_engine_rules, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Returns the rules that follow from this agent's settings.
@@ -233,6 +256,7 @@ impl Firewall {
             };
             rules.add("filter", CHAIN, First, &format!("-p tcp --dport {} {to} -j REJECT", address.port()));
         }
+
         for Grant { value: address, tenants } in &self.cloud_endpoints {
             let (first, last) = routing::ENDPOINT_PORTS;
             // The routing rules in a task's namespace deny these ports unless its tenant is granted the address.
@@ -240,16 +264,12 @@ impl Firewall {
             let selector = if tenants.is_all() { "" } else { &selector };
             rules.add("filter", CHAIN, First, &format!("{selector}-d {address} -j RETURN"));
         }
-        for (protocol, port) in
-            state.dns_relay.iter().flat_map(|ports| [("udp", ports.udp), ("tcp", ports.tcp)])
-        {
+
+        let Some(relay) = state.dns_relay else { return rules };
+        for (protocol, port) in [("udp", relay.udp), ("tcp", relay.tcp)] {
             let matching = format!("-i {} -p {protocol} -d {GATEWAY}", self.interfaces());
-            rules.add(
-                "nat",
-                "PREROUTING",
-                First,
-                &format!("{matching} --dport 53 -j DNAT --to-destination {GATEWAY}:{port}"),
-            );
+            let redirect = format!("{matching} --dport 53 -j DNAT --to-destination {GATEWAY}:{port}");
+            rules.add("nat", "PREROUTING", First, &redirect);
             rules.add("filter", CHAIN, First, &format!("{matching} --dport {port} -j ACCEPT"));
         }
         rules
@@ -328,6 +348,7 @@ fn replace_if_different(
     if !is_forced && wanted(&installed).iter().all(|rules| rules.is_installed(&installed)) {
         return Ok(installed);
     }
+
     let _guard = lock()?;
     // Another agent may have repaired the shared rules while this one waited for the lock.
     installed = Installed::read(program)?;
@@ -337,6 +358,7 @@ fn replace_if_different(
             installed = Installed::read(program)?;
         }
     }
+
     tracing::info!(program, "installed the firewall rules for tasks");
     Ok(installed)
 }
@@ -367,23 +389,33 @@ fn uninstall(tags: &[String]) {
 fn block_names(firewall: &Weak<Firewall>, mut names: Vec<String>) {
     for _ in 0..RESOLVE_ATTEMPTS {
         let mut resolved = Vec::new();
-        names.retain(|name| name.to_socket_addrs().map(|found| resolved.extend(found)).is_err());
+        names.retain(|name| {
+            let Ok(addresses) = name.to_socket_addrs() else { return true };
+            resolved.extend(addresses);
+            false
+        });
+
         let Some(firewall) = firewall.upgrade() else { return };
         let mut state = firewall.state();
         state.blocked.extend(resolved);
         state.valid_until = None;
         drop(state);
         drop(firewall);
+
         if names.is_empty() {
             return;
         }
         thread::sleep(RESOLVE_RETRY_DELAY);
     }
+
     tracing::warn!(?names, "cannot resolve these addresses, so tasks are not blocked from reaching them");
 }
 
 /// Returns an error message unless tasks are denied `address` as one of the cloud's host endpoints.
 pub fn cloud_endpoint_error(address: Ipv4Addr) -> Option<String> {
-    (!CLOUD_ENDPOINTS.iter().any(|network| network.contains(&address)))
-        .then(|| format!("{address} is not a host endpoint of a cloud, so it needs no permission; remove it"))
+    if CLOUD_ENDPOINTS.iter().any(|network| network.contains(&address)) {
+        return None;
+    }
+
+    Some(format!("{address} is not a host endpoint of a cloud, so it needs no permission; remove it"))
 }

@@ -47,10 +47,12 @@ impl Probe {
     /// Creates the agent's namespace for probes, replacing an earlier one.
     pub fn create(owner: &str) -> Result<Probe, Error> {
         remove_probe(owner);
+
         let prefix = prefix(owner);
         let _guard = lock()?;
         let number = allocate_numbers(1).pop().ok_or(Error::NoAddresses)?;
         let name = format!("{prefix}{PROBE}{number}");
+
         let namespace = namespaces::create(&name)?;
         set_up(&prefix, number, &namespace)?;
         Ok(Probe(namespace))
@@ -65,6 +67,7 @@ impl Probe {
             stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
             stream.read(&mut [0]).map(drop)
         };
+
         match inside(&self.0, connect) {
             Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(Error::Probe(error)),
             Ok(()) | Err(_) => Ok(()),
@@ -89,6 +92,7 @@ pub(super) fn assign_virtual_ip(namespace: &Path, device: &str, virtual_ip: Virt
          -A POSTROUTING -s {virtual_ip} ! -o lo -j MASQUERADE\n\
          COMMIT\n"
     );
+
     let assign = || {
         Link::find(device)?.add_address(virtual_ip)?;
         run_tool("iptables-restore", &["--noflush", "-w"], &rules).map_err(io::Error::other)?;
@@ -110,18 +114,30 @@ pub fn link_container(
     if let Some(number) = existing.as_deref().and_then(number_of) {
         return Ok(address(number));
     }
+
     let _guard = lock()?;
     let number = allocate_numbers(1).pop().ok_or(Error::NoAddresses)?;
     let name = format!("{prefix}{}-{number}", attempt.0);
+
     let link = || {
         let namespace = namespaces::attach(&name, init.pid)?;
+        // If the container has exited and its PID was reused, this is another process's namespace.
         if Process::from_pid(init.pid).ok() != Some(init) {
             return Err(Error::ContainerExited);
         }
+
         connect(&prefix, number, &namespace, CONTAINER_DEVICE, virtual_range()).map_err(Error::Netlink)?;
-        virtual_ip.map_or(Ok(()), |virtual_ip| assign_virtual_ip(&namespace, CONTAINER_DEVICE, virtual_ip))
+        match virtual_ip {
+            Some(virtual_ip) => assign_virtual_ip(&namespace, CONTAINER_DEVICE, virtual_ip),
+            None => Ok(()),
+        }
     };
-    link().map(|()| address(number)).inspect_err(|_| unlink_containers(owner, |linked| linked == attempt))
+
+    if let Err(error) = link() {
+        unlink_containers(owner, |linked| linked == attempt);
+        return Err(error);
+    }
+    Ok(address(number))
 }
 
 /// Frees the addresses of the selected attempts' containers.
@@ -131,5 +147,6 @@ pub fn unlink_containers(owner: &str, is_selected: impl Fn(AttemptHandle) -> boo
 }
 
 fn linked_attempt(prefix: &str, namespace: &str) -> Option<AttemptHandle> {
-    namespace.strip_prefix(prefix)?.split_once('-')?.0.parse().ok().map(AttemptHandle)
+    let (attempt, _number) = namespace.strip_prefix(prefix)?.split_once('-')?;
+    attempt.parse().ok().map(AttemptHandle)
 }

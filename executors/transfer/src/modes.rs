@@ -47,9 +47,20 @@ pub enum Outcome {
 /// Checks and runs a transfer spec.
 pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     let plan = rules::resolve(&spec.from, &spec.to, &spec.options)?;
+
+    let mut part = spec.clone();
+    if let Some(reason) = indivisible_reason(spec, plan)
+        && let Some(shard) = part.options.shard.take()
+    {
+        if shard.index > 0 {
+            return Ok(Outcome::Copied(Summary::default()));
+        }
+        spec.report.warn(format_args!("`count` has no effect: {reason}, so the first task does all of it"));
+    }
+
     let outcome = match &spec.options.restore {
-        Some(selector) => restore(spec, plan, selector)?,
-        None => start(spec, plan)?,
+        Some(selector) => restore(&part, plan, selector)?,
+        None => start(&part, plan)?,
     };
 
     spec.report.ensure_exact()?;
@@ -61,6 +72,20 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     Ok(outcome)
 }
 
+/// Returns why the tasks of an array cannot share the transfer, or `None` if they can.
+fn indivisible_reason(spec: &TransferSpec, plan: plan::Plan) -> Option<&'static str> {
+    if !plan.is_divisible() {
+        return Some("this transfer cannot be split");
+    }
+
+    // The tasks start at different times, so each could select another generation.
+    let selector = spec.options.restore.as_deref()?;
+    if backup::is_generation_name(selector) {
+        return None;
+    }
+    Some("a restore is split only if it names its generation")
+}
+
 /// Stages the source if the plan calls for it, and does this task's part of the work.
 fn start(spec: &TransferSpec, plan: plan::Plan) -> Result<Outcome, Error> {
     if task::mount_of(&spec.to).as_deref() == Some("/tmp") {
@@ -69,26 +94,15 @@ fn start(spec: &TransferSpec, plan: plan::Plan) -> Result<Outcome, Error> {
         return Err(Error::invalid(format!("{} {why}", spec.to)));
     }
 
-    let mut spec = spec.clone();
-    if !plan.is_divisible()
-        && let Some(shard) = spec.options.shard.take()
-    {
-        if shard.index > 0 {
-            return Ok(Outcome::Copied(Summary::default()));
-        }
-        spec.report
-            .warn("`count` has no effect: this transfer cannot be split, so the first task does all of it");
-    }
-
     let next = |staged: &TransferSpec| execute(staged, plan.work);
     if matches!(spec.options.mode, Mode::List | Mode::Generations) {
-        return next(&spec);
+        return next(spec);
     }
 
     match plan.staging {
-        Some(Staging::Command) => pipe::from(&spec, plan.work, next),
-        Some(Staging::Documents) => documents::stage(&spec, plan.work, next),
-        None => next(&spec),
+        Some(Staging::Command) => pipe::from(spec, plan.work, next),
+        Some(Staging::Documents) => documents::stage(spec, plan.work, next),
+        None => next(spec),
     }
 }
 

@@ -40,6 +40,11 @@ pub(crate) trait Session {
 
     fn commit(&mut self) -> Result<(), Error>;
 
+    /// Returns `true` if the server reports that a rollback would not undo all changes of the open transaction.
+    fn has_irreversible_changes(&mut self) -> bool {
+        false
+    }
+
     /// Gives up the transaction after an error. No statement may follow this call.
     fn abandon(&mut self) -> Rollback {
         Rollback::Complete
@@ -109,6 +114,7 @@ impl Statement {
         if found == values {
             return Ok(());
         }
+
         Err(Error::invalid(format!(
             "it has {values} variables, but the server found {found} parameters; a variable is bound as a value, so \
              it cannot be inside quotes or a comment"
@@ -148,6 +154,7 @@ impl Script {
     pub fn run(&self, dir: &Path, log: fn(&str)) -> Result<Applied, Error> {
         let connection = Connection::read_any(dir, &self.connection)?;
         let mut session = self.connect(dir, connection.get("kind"))?;
+
         let cancel = session.canceller();
         let (running, finished) = mpsc::sync_channel::<()>(0);
         // The cancellation is repeated, because it has no effect between two statements.
@@ -158,6 +165,7 @@ impl Script {
                 }
             }
         });
+
         let result = if self.transaction {
             self.run_in_transaction(&mut *session, &connection, log)
         } else {
@@ -201,6 +209,7 @@ impl Script {
         let key = task::receipt_key(self.rerun)
             .ok_or_else(|| Error::invalid("statements can run only as a task of a job"))?;
         let execute = |session: &mut dyn Session| self.execute(session, log)?.into_applied(connection, log);
+
         let applied = match session.begin(&key) {
             Ok(Receipt::Found(outputs)) if outputs.is_empty() => return Err(interrupted()),
             Ok(Receipt::Found(outputs)) => {
@@ -208,7 +217,17 @@ impl Script {
                 return Ok(Applied { summary, outputs });
             }
             Ok(Receipt::Inserted) => {
-                let applied = execute(session)?;
+                let mut applied = execute(session)?;
+
+                // An attempt that loses its connection or its node cannot report what it has left behind.
+                let is_retry = task::attempt().is_some_and(|number| number > 1);
+                if is_retry && session.has_irreversible_changes() {
+                    applied.summary.push_str(
+                        "; warning: an earlier attempt may have made the same changes to tables without \
+                         transactions, such as MyISAM tables; check their data",
+                    );
+                }
+
                 session.save_outputs(&key, &applied.outputs)?;
                 applied
             }
@@ -223,6 +242,7 @@ impl Script {
             }
             Err(error) => return Err(error),
         };
+
         session.commit()?;
         Ok(applied)
     }
@@ -240,6 +260,7 @@ impl Script {
                  statement that starts a transaction or turns off autocommit",
             ));
         }
+
         finished.into_applied(connection, log).map_err(|error| {
             Error::new(error.kind, format!("the statements have been committed, but {error}"))
         })
@@ -249,6 +270,7 @@ impl Script {
         let count = self.statements.len();
         let mut last = Executed::default();
         let mut summary = String::new();
+
         for (number, statement) in (1..).zip(&self.statements) {
             progress::note(&format!("running statement {number} of {count}"));
             let failed =
@@ -258,12 +280,12 @@ impl Script {
             if shutdown::is_requested() {
                 return Err(stopped());
             }
-            last.warnings.iter().for_each(|warning| log(&format!("warning: statement {number}: {warning}")));
-            summary = format!(
-                "statement {number} of {count}: {} {}",
-                last.rows,
-                if last.rows == 1 { "row" } else { "rows" }
-            );
+
+            for warning in &last.warnings {
+                log(&format!("warning: statement {number}: {warning}"));
+            }
+            let unit = if last.rows == 1 { "row" } else { "rows" };
+            summary = format!("statement {number} of {count}: {} {unit}", last.rows);
             log(&summary);
         }
         Ok(Finished { summary, last })
@@ -310,24 +332,29 @@ fn stopped() -> Error {
 fn outputs(result: &Executed, connection: &Connection, log: fn(&str)) -> Result<String, Error> {
     let mut outputs = String::new();
     for (name, value) in &result.only_row {
-        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-') {
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+        if name.is_empty() || !name.chars().all(is_name_char) {
             log(&format!("warning: column {name:?} is not an output; give it a simple name with AS"));
-        } else if value.contains(['\n', '\r', '\0']) {
+            continue;
+        }
+
+        if value.contains(['\n', '\r', '\0']) {
             let message = format!("cannot output column `{name}`: its value is not a single line of text");
             return Err(Error::new(Kind::Rejected, message));
-        } else if connection.appears_in(&format!("{name}={value}")) {
-            let cause = "it contains a setting or the secret of the connection";
-            return Err(Error::new(
-                Kind::Rejected,
-                format!("cannot output column `{name}`: {cause}; leave it out"),
-            ));
-        } else {
-            outputs.push_str(&format!("{name}={value}\n"));
         }
+        if connection.appears_in(&format!("{name}={value}")) {
+            let cause = "it contains a setting or the secret of the connection";
+            let message = format!("cannot output column `{name}`: {cause}; leave it out");
+            return Err(Error::new(Kind::Rejected, message));
+        }
+
+        outputs.push_str(&format!("{name}={value}\n"));
     }
+
     if result.only_row.iter().all(|(name, _)| name != "rows") {
         outputs.push_str(&format!("rows={}\n", result.rows));
     }
+
     if outputs.len() > OUTPUT_BYTES_MAX {
         let message =
             format!("cannot output the row: it exceeds {OUTPUT_BYTES_MAX} bytes; export it with a transfer");

@@ -48,18 +48,23 @@ impl CompiledSchedule {
         evaluations: &mut u64,
     ) -> Result<CompiledSchedule, Vec<ScheduleDiagnostic>> {
         let mut diagnostics = Vec::new();
-        let zone = (!when.timezone.is_empty()).then(|| zone::find(&when.timezone)).transpose();
-        let zone = zone.unwrap_or_else(|diagnostic| {
-            diagnostics.push(diagnostic.at(Part::TimeZone));
-            None
-        });
+        let mut zone = None;
+        if !when.timezone.is_empty() {
+            match zone::find(&when.timezone) {
+                Ok(found) => zone = Some(found),
+                Err(diagnostic) => diagnostics.push(diagnostic.at(Part::TimeZone)),
+            }
+        }
+
         let mut read = |patterns: &[Pattern], part: fn(usize) -> Part| -> Vec<Source> {
-            let read = |pattern| Source::parse(pattern, zone.as_ref(), when.dst, owner);
-            let read = patterns.iter().map(read).enumerate();
-            read.filter_map(|(at, source)| {
-                source.map_err(|diagnostic| diagnostics.push(diagnostic.at(part(at)))).ok()
-            })
-            .collect()
+            let mut sources = Vec::new();
+            for (index, pattern) in patterns.iter().enumerate() {
+                match Source::parse(pattern, zone.as_ref(), when.dst, owner) {
+                    Ok(source) => sources.push(source),
+                    Err(diagnostic) => diagnostics.push(diagnostic.at(part(index))),
+                }
+            }
+            sources
         };
         let patterns = read(&when.patterns, Part::Pattern);
         let plan = CompiledSchedule {
@@ -74,10 +79,13 @@ impl CompiledSchedule {
             not_before: when.not_before.unwrap_or(Timestamp(0)),
             not_after: when.not_after.unwrap_or(Timestamp::MAX),
         };
-        if diagnostics.is_empty() {
-            diagnostics.extend(plan.check(when, evaluations).err());
+
+        if !diagnostics.is_empty() {
+            return Err(diagnostics);
         }
-        if diagnostics.is_empty() { Ok(plan) } else { Err(diagnostics) }
+
+        plan.check(when, evaluations).map_err(|diagnostic| vec![diagnostic])?;
+        Ok(plan)
     }
 
     /// Returns the first fire time after `after`. Returns `None` if the schedule has ended, or if the
@@ -103,14 +111,18 @@ impl CompiledSchedule {
         let after = after.max(self.not_before - Millis(1));
         let mut candidates: Vec<Option<FireTime>> =
             self.patterns.iter().map(|pattern| pattern.next_after(after)).collect();
+
         for _ in 0..EVALUATIONS_MAX / sources {
             *evaluations += sources as u64;
             let next = candidates.iter().flatten().min_by_key(|next| next.at).copied()?;
             if next.at > self.not_after {
                 return None;
             }
+
             let excluded = self.except.iter().filter_map(|source| source.covers(next.at, self.precision));
             let Some(excluded) = excluded.max() else { return Some(next) };
+
+            // Move every pattern past the end of the excluded period.
             for (pattern, next) in self.patterns.iter().zip(&mut candidates) {
                 if next.is_some_and(|next| next.at <= excluded) {
                     *next = pattern.next_after(excluded);
@@ -130,6 +142,7 @@ impl CompiledSchedule {
             let message = "the schedule mixes two cron dialects";
             return Err(ScheduleDiagnostic::invalid(message, "use the same dialect for all expressions"));
         }
+
         let can_fire = self.patterns.iter().any(|pattern| pattern.next_after(Timestamp(0)).is_some());
         if can_fire && self.search_patterns(Timestamp(0), evaluations).is_none() {
             let message = "the schedule never fires: its bounds and exceptions exclude every time";
@@ -155,15 +168,20 @@ impl SearchBudget {
     /// Like [`CompiledSchedule::new`]. Returns `None` if the schedule is invalid or the budget is exhausted.
     pub fn compile(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> Option<CompiledSchedule> {
         if self.is_exhausted() {
-            None
-        } else {
-            CompiledSchedule::compile(when, owner, &mut self.evaluations).ok()
+            return None;
         }
+
+        CompiledSchedule::compile(when, owner, &mut self.evaluations).ok()
     }
 
     /// Like [`CompiledSchedule::next_after`]. Also returns `None` if the budget is exhausted.
     pub fn next_after(&mut self, schedule: &CompiledSchedule, after: Timestamp) -> Option<Timestamp> {
-        if self.is_exhausted() { None } else { Some(schedule.search(after, &mut self.evaluations)?.at) }
+        if self.is_exhausted() {
+            return None;
+        }
+
+        let next = schedule.search(after, &mut self.evaluations)?;
+        Some(next.at)
     }
 
     pub fn is_exhausted(&self) -> bool {
@@ -228,11 +246,13 @@ impl ScheduleCache {
         if !self.entries.contains_key(when) {
             self.entries.insert(when.clone(), HashMap::new());
         }
+
         let by_owner = self.entries.get_mut(when).expect("the schedule was just added");
         let key = OwnerKey::of(when, owner);
         if by_owner.get(&key).is_some_and(|entry| entry.calendar.as_ref() != owner.calendar) {
             by_owner.remove(&key);
         }
+
         by_owner.entry(key).or_insert_with(|| {
             self.patterns += when.patterns.len() + when.except.len();
             self.patterns +=
@@ -263,10 +283,12 @@ impl Calendar for ScheduleCache {
             self.patterns = 0;
             self.expires_at = after + CACHE_TTL;
         }
+
         let entry = self.entry(when, owner);
         if let Some((_, result)) = entry.memo.iter().find(|(key_time, _)| *key_time == after) {
             return *result;
         }
+
         let mut evaluations = 0;
         let result = entry.plan.as_ref()?.search(after, &mut evaluations).map(|next| next.at);
         entry.memo[entry.next] = (after, result);

@@ -136,6 +136,8 @@ pub fn load<T: Sections>(
 ) -> Result<Loaded<T>, Error> {
     let keys = Keys::of::<T>();
     let mut problems = Vec::new();
+
+    // Each layer overrides those before it.
     let mut overrides: BTreeMap<String, Setting> = BTreeMap::new();
     if let Some(path) = file {
         overrides.extend(file::read(path, &keys, &mut problems)?);
@@ -144,6 +146,7 @@ pub fn load<T: Sections>(
     overrides.extend(from_aliases(&env, T::ALIASES, &keys, &mut problems));
     overrides.extend(from_env(env.into_iter(), &keys, &mut problems));
     overrides.extend(from_flags(flags, &keys, &mut problems));
+
     loaded::merge(&keys, overrides, problems)
 }
 
@@ -164,6 +167,7 @@ fn from_aliases(
         else {
             continue;
         };
+
         let origin = Origin::Env { name: name.clone() };
         match text::parse(value, kind) {
             Ok(value) => found.push(((*key).to_owned(), Setting { value, origin })),
@@ -187,18 +191,18 @@ fn from_env(
         // A variable that maps to a key is configuration even if it matches `NOT_CONFIG`.
         name.starts_with(PREFIX) && (keys.by_variable(name).is_some() || !NOT_CONFIG.iter().any(matches))
     };
+
     for (name, value) in env.filter(|(name, _)| is_config(name)) {
         let origin = Origin::Env { name: name.clone() };
-        match keys.by_variable(&name) {
-            Some((key, kind)) => match text::parse(&value, kind) {
-                Ok(value) => found.push((key.to_owned(), Setting { value, origin })),
-                Err(message) => problems.push(Problem::new(origin, message, None)),
-            },
-            None => {
-                let hint =
-                    keys.closest_variable(&name).map(|suggestion| format!("did you mean {suggestion}?"));
-                problems.push(Problem::new(origin, "unknown setting".to_owned(), hint));
-            }
+        let Some((key, kind)) = keys.by_variable(&name) else {
+            let hint = keys.closest_variable(&name).map(|suggestion| format!("did you mean {suggestion}?"));
+            problems.push(Problem::new(origin, "unknown setting".to_owned(), hint));
+            continue;
+        };
+
+        match text::parse(&value, kind) {
+            Ok(value) => found.push((key.to_owned(), Setting { value, origin })),
+            Err(message) => problems.push(Problem::new(origin, message, None)),
         }
     }
     found
@@ -216,6 +220,8 @@ fn from_flags(flags: Vec<Flag>, keys: &Keys, problems: &mut Vec<Problem>) -> BTr
                 continue;
             }
         };
+
+        // A repeated list flag adds to the list. Of any other flag, the last value counts.
         match (found.get_mut(key), value) {
             (Some(Setting { value: Value::Array(all), .. }), Value::Array(more)) => all.extend(more),
             (_, value) => {

@@ -98,13 +98,16 @@ impl Table {
         self.sequence += 1;
         let key = Key { network: source.network(), sequence: self.sequence };
         let outcome = Arc::<Outcome>::default();
+
         let connection = Unauthenticated { source, reserved_bytes: 0, outcome: Arc::clone(&outcome) };
         self.unauthenticated.entry(key.network).or_default().insert(key.sequence, connection);
         self.unauthenticated_count += 1;
+
         self.evict_excess();
         (key, outcome)
     }
 
+    /// Counts a request's memory against the limits, if its connection is unauthenticated.
     pub(crate) fn reserve(&mut self, key: Key, bytes: usize) {
         let connection =
             self.unauthenticated.get_mut(&key.network).and_then(|all| all.get_mut(&key.sequence));
@@ -112,11 +115,13 @@ impl Table {
         if bytes > CONNECTION_BYTES_MAX - connection.reserved_bytes {
             return self.reject(key, &"it sent too many requests without authenticating");
         }
+
         connection.reserved_bytes += bytes;
         self.reserved_bytes += bytes;
         self.evict_excess();
     }
 
+    /// Like [`Table::authenticate`], but only while the tenant is within its share of the connections.
     pub(crate) fn authenticate_tenant(&mut self, key: Key, tenant: &str) {
         let usage = self.count_by_owner.iter().map(|(owner, count)| (owner.as_str(), *count as u64));
         let limit = self.limits.per_owner as u64;
@@ -125,14 +130,19 @@ impl Table {
         }
     }
 
+    /// Exempts a connection from eviction. If a limit has been reached, it stays unauthenticated.
     pub(crate) fn authenticate(&mut self, key: Key, owner: Option<&str>) {
         let owned = owner.and_then(|owner| self.count_by_owner.get(owner)).copied().unwrap_or(0);
         if self.authenticated.len() >= self.limits.authenticated || owned >= self.limits.per_owner {
             return;
         }
+
         let Some(connection) = self.take_unauthenticated(key) else { return };
         self.authenticated.insert(key.sequence, owner.map(str::to_owned));
-        self.count_by_owner.extend(owner.map(|owner| (owner.to_owned(), owned + 1)));
+        if let Some(owner) = owner {
+            self.count_by_owner.insert(owner.to_owned(), owned + 1);
+        }
+
         connection.outcome.is_authenticated.store(true, Ordering::Release);
         connection.outcome.settled.cancel();
     }
@@ -147,6 +157,7 @@ impl Table {
     pub(crate) fn reject(&mut self, key: Key, reason: &dyn fmt::Display) {
         let Some(from) = self.close(key) else { return };
         self.dropped += 1;
+
         if self.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged = Some(Instant::now());
             let listener = self.listener;
@@ -165,9 +176,12 @@ impl Table {
         }
     }
 
+    fn is_over_limit(&self) -> bool {
+        self.unauthenticated_count > self.limits.unauthenticated || self.reserved_bytes > LISTENER_BYTES_MAX
+    }
+
     fn evict_excess(&mut self) {
-        while (self.unauthenticated_count > self.limits.unauthenticated
-            || self.reserved_bytes > LISTENER_BYTES_MAX)
+        while self.is_over_limit()
             && let Some(victim) = self.next_victim()
         {
             self.reject(victim, &"the listener has too many unauthenticated connections");
@@ -188,6 +202,7 @@ impl Table {
         if connections.is_empty() {
             self.unauthenticated.remove(&key.network);
         }
+
         self.unauthenticated_count -= 1;
         self.reserved_bytes -= connection.reserved_bytes;
         Some(connection)

@@ -32,7 +32,8 @@ const SHARED_FIELDS: [&str; 6] = ["constraints", "network", "retry", "semaphores
 /// Returns the document without `duckdb` tasks, or `None` after reporting an error.
 pub(crate) fn expand(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Node>> {
     let default_memory = root.get("defaults").and_then(|defaults| defaults.get("resources")?.get("memory"));
-    Expander { default_memory, nodes: root.nodes, bytes: root.bytes }.expand_lists(root, "", false, reader)
+    let mut expander = Expander { default_memory, nodes: root.nodes, bytes: root.bytes };
+    expander.expand_lists(root, "", false, reader)
 }
 
 struct Expander<'a> {
@@ -54,6 +55,7 @@ impl Expander<'_> {
     ) -> Option<Arc<Node>> {
         let Value::Map(fields) = &parent.value else { return Some(Arc::clone(parent)) };
         let is_mapped = is_mapped || parent.get("count").or(parent.get("for_each")).is_some();
+
         let mut fields = fields.clone();
         for field in &mut fields {
             if let Value::List(tasks) = &field.value.value
@@ -67,6 +69,7 @@ impl Expander<'_> {
                 field.value = field.value.with_value(Value::List(tasks.collect::<Option<_>>()?));
             }
         }
+
         Some(parent.with_value(Value::Map(fields)))
     }
 
@@ -83,37 +86,43 @@ impl Expander<'_> {
             let name = &name[..name.floor_char_boundary(NAME_MAX)];
             return self.expand_lists(task, &format!("{scope}{name}."), is_mapped, reader);
         };
+
         if is_mapped {
-            let diagnostic = reader
-                .invalid_value(name.span, "a `duckdb` task cannot be in a group with `count` or `for_each`");
-            return reader.reject(diagnostic.help("move it to a child job"));
+            let message = "a `duckdb` task cannot be in a group with `count` or `for_each`";
+            return reader.reject(reader.invalid_value(name.span, message).help("move it to a child job"));
         }
+
         check_task_fields(task, reader)?;
         let name = reader.inside("name", |reader| Name::read(name, reader))?.0;
         let fields = reader.inside("duckdb", |reader| DuckDbFields::read(body, reader))?;
-        let builder =
-            Builder { task, span: body.span, dir: format!("${{run.dir}}/duckdb-{scope}{name}"), name };
+        let dir = format!("${{run.dir}}/duckdb-{scope}{name}");
+        let builder = Builder { task, span: body.span, dir, name };
         let group = builder.group(&fields, self.default_memory, reader)?;
+
         self.nodes += group.nodes;
         self.bytes += group.bytes;
         if self.nodes > NODES_MAX || self.bytes > EXPANDED_BYTES_MAX {
             let message = "the job is too large once its `duckdb` tasks are expanded";
             return reader.reject(Diagnostic::new(Code::TooLarge, body.span, message).help("split the job"));
         }
+
         Some(group)
     }
 }
 
+/// Reports each field that a `duckdb` task cannot have, and returns `None` if there is any.
 fn check_task_fields(task: &Node, reader: &mut Reader<'_>) -> Option<()> {
     let known = [&GROUP_FIELDS[..], &["duckdb", "resources"], &SHARED_FIELDS].concat();
     let accepted = reader.entries(task, "a task", "", |entry, reader| {
         if known.contains(&entry.key.as_str()) {
             return Some(());
         }
+
         let message = format!("a `duckdb` task cannot have {}", quote(&entry.key));
         let why = format!("it has only {}", list(known.iter().copied()));
         reader.reject(reader.invalid_value(entry.key_span, message).why(why))
     })?;
+
     (accepted.len() == task.entries().len()).then_some(())
 }
 
@@ -128,6 +137,7 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
+    /// Builds the group: a transfer for each input, the query, and a transfer for its result.
     fn group(
         &self,
         fields: &DuckDbFields,
@@ -146,6 +156,7 @@ impl Builder<'_> {
         let query = fields.query.valid()?;
         let args = [self.dir.clone(), memory.to_string(), tables.join(" ")].map(|arg| string(self.span, arg));
         let bound = bind(&query.with(&query.value.0), reader)?.into_iter().map(|arg| string(query.span, arg));
+
         let version = fields.version.valid()?;
         let requirement = string(version.span, format!("duckdb=={}", version.value.0));
         let mut python = vec![
@@ -161,7 +172,8 @@ impl Builder<'_> {
         members.push(self.member("load", &["query"], vec![transfer]));
 
         let members = self.entry("tasks", self.node(Value::List(members)));
-        Some(self.task.with_value(Value::Map(select(self.task, &GROUP_FIELDS).chain([members]).collect())))
+        let group_fields = select(self.task, &GROUP_FIELDS).chain([members]).collect();
+        Some(self.task.with_value(Value::Map(group_fields)))
     }
 
     /// Returns the query's `resources`, and its memory in bytes.
@@ -171,7 +183,10 @@ impl Builder<'_> {
         let memory = resources.get("memory").or(default_memory).cloned();
         let memory = memory.unwrap_or_else(|| string(self.span, DEFAULT_MEMORY));
         let bytes = reader.inside("resources.memory", |reader| Memory::read(&memory, reader))?.0;
-        if let (Value::Map(own), None) = (&resources.value, resources.get("memory")) {
+
+        if let Value::Map(own) = &resources.value
+            && resources.get("memory").is_none()
+        {
             resources = resources.with_value(Value::Map([own, &[self.entry("memory", memory)][..]].concat()));
         }
         Some((self.entry("resources", resources), bytes))
@@ -191,10 +206,11 @@ impl Builder<'_> {
                 self.task.get("duckdb").is_some_and(|body| mentions(body, &format!("${{tasks.{name}.")));
             string(self.span, if would_hide { format!("{}-{name}", self.name) } else { name })
         };
+
         fields.push(self.entry("name", name(suffix)));
         if !after.is_empty() {
-            fields
-                .push(self.entry("after", self.node(Value::List(after.iter().copied().map(name).collect()))));
+            let dependencies = after.iter().copied().map(name).collect();
+            fields.push(self.entry("after", self.node(Value::List(dependencies))));
         }
         fields.extend(select(self.task, &SHARED_FIELDS));
         self.node(Value::Map(fields))
@@ -218,8 +234,8 @@ fn bind(query: &Spanned<&Template>, reader: &mut Reader<'_>) -> Option<Vec<Strin
             Piece::Text(plain) => text.push_str(plain),
             Piece::Variable(variable) if variable.is_splat() => {
                 let diagnostic = query.diagnostic(Code::Variable, "a query cannot use `[*]`");
-                return reader
-                    .reject(diagnostic.help("each variable is bound as one value, so remove `[*]`"));
+                let help = "each variable is bound as one value, so remove `[*]`";
+                return reader.reject(diagnostic.help(help));
             }
             Piece::Variable(_) => {
                 variables.push(Template::from(piece.clone()).to_string());
@@ -227,6 +243,7 @@ fn bind(query: &Spanned<&Template>, reader: &mut Reader<'_>) -> Option<Vec<Strin
             }
         }
     }
+
     variables.insert(0, Template::literal(text).to_string());
     Some(variables)
 }

@@ -208,7 +208,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
 
     let mut resources = BTreeMap::from([
         ("cpu".to_owned(), 1 + rng.below(5000)),
-        ("memory".to_owned(), 1 + rng.below(1 << 40)),
+        ("memory".to_owned(), (1 << 20) + rng.below(1 << 40)),
     ]);
     if rng.below(3) == 0 {
         resources.insert("gpu".to_owned(), 1 + rng.below(9000));

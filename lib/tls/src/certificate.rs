@@ -47,21 +47,24 @@ impl CertificateRequest<'_> {
             Identity::Server(member) => format!("{SERVER_PREFIX}{member}"),
             Identity::Node(name) => format!("{NODE_PREFIX}{name}"),
         };
+
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.not_before = (self.issued - BACKDATE).into();
         params.not_after = expires.into();
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        params.subject_alt_names = vec![
-            SanType::URI(subject.try_into()?),
-            SanType::URI(format!("{EXPIRY_PREFIX}{}", unix_seconds(expires)).try_into()?),
-            SanType::URI(format!("{CLAIMS_PREFIX}{}", URL_SAFE_NO_PAD.encode(self.claims)).try_into()?),
-        ];
+
+        let expiry = format!("{EXPIRY_PREFIX}{}", unix_seconds(expires));
+        let claims = format!("{CLAIMS_PREFIX}{}", URL_SAFE_NO_PAD.encode(self.claims));
+        params.subject_alt_names =
+            vec![SanType::URI(subject.try_into()?), SanType::URI(expiry.try_into()?), SanType::URI(claims.try_into()?)];
+
         if let Identity::Server(_) = self.identity {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             params.subject_alt_names.push(SanType::DnsName(SERVER_NAME.try_into()?));
         }
+
         Ok(params)
     }
 }
@@ -84,14 +87,15 @@ impl Certificate {
         let parsed = EndEntityCert::try_from(&der).ok()?;
         let value = |prefix: &str| parsed.valid_uri_names().find_map(|name| name.strip_prefix(prefix));
         let expires = Duration::from_secs(value(EXPIRY_PREFIX)?.parse().ok()?);
+
         // Verify as of the certificate's own last second. The caller checks the time, so that it can explain a
         // rejection to the peer, which a failed handshake cannot.
         let time = UnixTime::since_unix_epoch(expires);
         let anchors = [webpki::anchor_from_trusted_cert(&authority).ok()?];
         let algorithms = [webpki::ring::ECDSA_P256_SHA256];
-        parsed
-            .verify_for_usage(&algorithms, &anchors, &[], time, KeyUsage::client_auth(), None, None)
-            .ok()?;
+        let usage = KeyUsage::client_auth();
+        parsed.verify_for_usage(&algorithms, &anchors, &[], time, usage, None, None).ok()?;
+
         let identity = match value(NODE_PREFIX) {
             Some(name) => Identity::Node(name.to_owned()),
             None => Identity::Server(value(SERVER_PREFIX)?.parse().ok()?),

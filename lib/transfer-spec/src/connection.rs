@@ -20,8 +20,9 @@ pub type Settings = BTreeMap<String, String>;
 /// repeated, the last value counts.
 pub fn parse(text: &str) -> (Settings, &str) {
     let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
-    let settings = head.lines().filter_map(|line| line.split_once('='));
-    (settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(), secret)
+    let pairs = head.lines().filter_map(|line| line.split_once('='));
+    let settings = pairs.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect();
+    (settings, secret)
 }
 
 /// Returns the text of a connection, the inverse of [`parse`] and [`split_secret`]. For Azure, the secret may
@@ -40,24 +41,22 @@ pub fn to_text(settings: &Settings, secret: &str, client_key: &str) -> Result<St
         let pem = String::from_utf8_lossy(&BASE64.decode(value).unwrap_or_default()).into_owned();
         // Other members of the tenant can see the settings.
         if pem.contains("PRIVATE KEY-----") || !pem.contains("-----BEGIN CERTIFICATE-----") {
-            return Err(Error::new(
-                name,
-                format!("`{name}` must contain PEM certificates and no private key"),
-            ));
+            let message = format!("`{name}` must contain PEM certificates and no private key");
+            return Err(Error::new(name, message));
         }
     }
-    if get(settings, "client_cert").is_some() == client_key.is_empty() {
-        return Err(Error::new(
-            "client_cert",
-            "a client certificate requires both `client_cert` and `client_key`",
-        ));
+
+    let has_certificate = get(settings, "client_cert").is_some();
+    let has_key = !client_key.is_empty();
+    if has_certificate != has_key {
+        let message = "a client certificate requires both `client_cert` and `client_key`";
+        return Err(Error::new("client_cert", message));
     }
     if !secret.is_empty() && !needs_secret(settings) {
-        return Err(Error::new(
-            "auth",
-            "this credential provider takes no secret; remove it or change `auth`",
-        ));
+        let message = "this credential provider takes no secret; remove it or change `auth`";
+        return Err(Error::new("auth", message));
     }
+
     let set = settings.iter().filter(|(_, value)| !value.is_empty());
     let head: String = set.map(|(name, value)| format!("{name}={value}\n")).collect();
     // Put the secret on its own line, so that it is masked wherever it appears in task logs.
@@ -66,10 +65,14 @@ pub fn to_text(settings: &Settings, secret: &str, client_key: &str) -> Result<St
 
 /// Splits the text after a connection's settings into the secret and the private key of its client certificate.
 pub fn split_secret<'a>(settings: &Settings, text: &'a str) -> (&'a str, &'a str) {
+    if get(settings, "client_cert").is_none() {
+        return (text.trim(), "");
+    }
+
     // The PEM block in a service account key does not start a line.
     let mut blocks = text.match_indices("-----BEGIN ").map(|(at, _)| at);
-    let key_start =
-        get(settings, "client_cert").and_then(|_| blocks.find(|at| *at == 0 || text[..*at].ends_with('\n')));
+    let key_start = blocks.find(|at| *at == 0 || text[..*at].ends_with('\n'));
+
     let (secret, client_key) = text.split_at(key_start.unwrap_or(text.len()));
     (secret.trim(), client_key)
 }
@@ -320,6 +323,7 @@ impl TlsMode {
         let endpoint = get(settings, "endpoint").unwrap_or_default();
         let is_database = store.is_sql() || store.has_connector();
         let is_local_database = is_database && is_loopback(endpoint) && get(settings, "ca").is_none();
+
         Ok(match get(settings, "tls") {
             None if endpoint.starts_with("http://") => TlsMode::Disable,
             None if is_local_database && get(settings, "client_cert").is_some() => TlsMode::Require,
@@ -354,6 +358,7 @@ impl TlsMode {
 pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     let store = store(kind)?;
     let auth = check_provider(store, settings)?;
+
     let required: &[&str] = match store {
         Store::Azure | Store::AzureTable | Store::AzureQueue if get(settings, "endpoint").is_none() => {
             &["account"]
@@ -369,7 +374,12 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     if let Some(name) = required.iter().find(|name| get(settings, name).is_none()) {
         return Err(Error::new(name, format!("a connection of kind {kind} requires `{name}`")));
     }
-    if store == Store::Sftp { Ok(()) } else { check_transport(store, auth, settings) }
+
+    // SFTP runs over SSH, so it has no TLS settings.
+    if store == Store::Sftp {
+        return Ok(());
+    }
+    check_transport(store, auth, settings)
 }
 
 /// Checks the settings of an identity in a node's policy. It has a provider, but names no particular store.
@@ -383,6 +393,7 @@ pub fn check_identity(kind: &str, settings: &Settings) -> Result<(), Error> {
     if auth.is_ambient() {
         return Ok(());
     }
+
     let names = provider_names(store, Auth::is_ambient);
     let remedy =
         if names.is_empty() { "use kind az, s3 or gs".to_owned() } else { format!("use one of: {names}") };
@@ -441,8 +452,10 @@ fn provider(store: Store, settings: &Settings) -> Result<&'static Provider, Erro
         _ => Auth::Key,
     };
     let name = get(settings, "auth").unwrap_or(default.name());
+
     PROVIDERS.iter().find(|row| row.name == name && row.stores.contains(&store)).ok_or_else(|| {
-        let (store, names) = (store.description(), provider_names(store, |_| true));
+        let names = provider_names(store, |_| true);
+        let store = store.description();
         Error::new("auth", format!("`auth={name}` does not work with {store}; use one of: {names}"))
     })
 }
@@ -455,6 +468,7 @@ fn provider_names(store: Store, keep: impl Fn(Auth) -> bool) -> String {
 fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
     let provider = provider(store, settings)?;
     let auth = provider.name;
+
     for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
         let problem = if value.contains(char::is_control) {
             format!("`{name}` must be a single line")
@@ -470,12 +484,12 @@ fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
         };
         return Err(Error::new(name, problem));
     }
+
     if let Some(name) = provider.required.iter().find(|name| get(settings, name).is_none()) {
-        return Err(Error::new(
-            name,
-            format!("{} with `auth={auth}` requires `{name}`", store.description()),
-        ));
+        let message = format!("{} with `auth={auth}` requires `{name}`", store.description());
+        return Err(Error::new(name, message));
     }
+
     if let Some(authority) = get(settings, "authority") {
         check_url("authority", authority)?;
         let may_be_plaintext = provider.auth.uses_metadata_service() || is_loopback(authority);
@@ -483,6 +497,7 @@ fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
             return Err(Error::new("authority", "`authority` receives credentials; use an https:// URL"));
         }
     }
+
     Ok(provider.auth)
 }
 
@@ -500,28 +515,32 @@ fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), 
             endpoint => check_http(store, auth, endpoint, settings)?,
         }
     }
+
     let verifies_authority = get(settings, "authority").is_some_and(|url| url.starts_with("https://"));
     if get(settings, "ca").is_some() && mode != TlsMode::Verify && !verifies_authority {
         let message = "`ca` has no effect unless the server is verified; use TLS with `tls=verify`";
         return Err(Error::new("ca", message));
     }
     if get(settings, "client_cert").is_some() && matches!(mode, TlsMode::Prefer | TlsMode::Disable) {
-        return Err(Error::new(
-            "client_cert",
-            "`client_cert` requires TLS with `tls=verify` or `tls=require`",
-        ));
+        let message = "`client_cert` requires TLS with `tls=verify` or `tls=require`";
+        return Err(Error::new("client_cert", message));
     }
+
     Ok(())
 }
 
 fn check_http(store: Store, auth: Auth, endpoint: Option<&str>, settings: &Settings) -> Result<(), Error> {
     let mode = TlsMode::of(store, settings)?;
-    endpoint.map_or(Ok(()), |endpoint| check_url("endpoint", endpoint))?;
+    if let Some(endpoint) = endpoint {
+        check_url("endpoint", endpoint)?;
+    }
+
     let plaintext = endpoint.filter(|endpoint| endpoint.starts_with("http://"));
     if mode == TlsMode::Prefer || plaintext.is_some() != (mode == TlsMode::Disable) {
         let remedy = "use verify or require with https://, and disable with http://";
         return Err(Error::new("tls", format!("`tls` contradicts the endpoint; {remedy}")));
     }
+
     // Unlike a signature, a bearer token can be replayed by anyone who sees it.
     let is_bearer =
         store != Store::S3 && (auth.is_renewable() || matches!(auth, Auth::Node | Auth::DelegationToken));
@@ -552,6 +571,7 @@ fn check_url(name: &str, url: &str) -> Result<(), Error> {
     if rest.is_empty() {
         return Err(Error::new(name, format!("`{name}` must start with https:// or http://")));
     }
+
     // Settings are displayed, so a password or a SAS must not hide in one.
     if rest.contains(['?', '#', ' ']) || rest.split('/').next().is_some_and(|host| host.contains('@')) {
         let message = format!("`{name}` must not contain credentials or a query; enter them as the secret");
@@ -568,6 +588,7 @@ fn is_loopback(endpoint: &str) -> bool {
         Some(bracketed) => bracketed.split(']').next(),
         None => authority.split(':').next(),
     };
+
     host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
 }
 

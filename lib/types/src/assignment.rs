@@ -143,9 +143,9 @@ canonical!(Launch {
     18: secret_env,
     19: needs_inputs,
     20: service,
-    27: discovery,
-    28: image_digest,
-    40: freeze_limit,
+    21: discovery,
+    22: image_digest,
+    23: freeze_limit,
 });
 
 /// How a node identifies the owner of files and routes, written as `NAME.ID`. The ID keeps them from a later tenant
@@ -305,7 +305,7 @@ canonical!(enum FileSource {
     1: Text(text),
     2: Download { 1: url, 2: sha256, 3: unpack },
     3: SecretText(parts),
-    180: Output { 1: directory },
+    4: Output { 1: directory },
 });
 
 /// A directory on the node that outlives the attempt.
@@ -342,7 +342,7 @@ canonical!(enum Program {
     2: Container { 1: image, 2: command },
     3: Fake { 1: runs_for, 2: exit_code, 3: output },
     4: Transfer,
-    190: Python { 1: python, 2: args },
+    5: Python { 1: python, 2: args },
 });
 
 /// Resource limits enforced on an attempt.

@@ -24,6 +24,10 @@ pub enum Bug {
     LateLeaderFence,
     /// An agent thaws its attempts as soon as it reaches a server, before it knows which of them are still live.
     UnconfirmedThaw,
+    /// The time between an attempt's placement and its start is not charged.
+    UnmeteredStartup,
+    /// An agent that erases a tenant overlooks the finished attempts that it keeps for their logs.
+    UnerasedAttempts,
 }
 
 thread_local! {

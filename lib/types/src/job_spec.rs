@@ -175,27 +175,27 @@ pub struct JobSpec {
 }
 
 canonical!(JobSpec {
-    2: tenant,
-    3: name,
-    4: priority,
-    5: schedule,
-    6: tasks,
-    7: params,
-    8: after,
-    9: timeout,
-    10: queue_timeout,
-    11: concurrency_limit,
-    12: service,
-    19: depends_on_past,
-    30: notify,
-    31: deadline,
-    40: data,
-    41: events,
-    45: semaphores,
-    50: cleanup_timeout,
-    55: tenancy,
-    60: upload,
-    61: metadata,
+    1: tenant,
+    2: name,
+    3: priority,
+    4: schedule,
+    5: tasks,
+    6: params,
+    7: after,
+    8: timeout,
+    9: queue_timeout,
+    10: concurrency_limit,
+    11: service,
+    12: depends_on_past,
+    13: notify,
+    14: deadline,
+    15: data,
+    16: events,
+    17: semaphores,
+    18: cleanup_timeout,
+    19: tenancy,
+    20: upload,
+    21: metadata,
 });
 
 /// The default limit on a task's processes and threads. A JVM with large thread pools needs thousands.
@@ -255,22 +255,22 @@ canonical!(TaskSpec {
     6: memory_max,
     7: env,
     8: retry,
-    12: on_disconnect,
-    13: runtime,
-    14: trigger,
-    20: one_per_node,
-    21: cpu_max,
-    22: disk_max,
-    23: security,
-    24: placement,
-    26: role,
-    27: processes,
-    28: service,
-    33: flow,
-    60: constraints,
-    61: volumes,
-    62: container,
-    63: files,
+    9: on_disconnect,
+    10: runtime,
+    11: trigger,
+    12: one_per_node,
+    13: cpu_max,
+    14: disk_max,
+    15: security,
+    16: placement,
+    17: role,
+    18: processes,
+    19: service,
+    20: flow,
+    21: constraints,
+    22: volumes,
+    23: container,
+    24: files,
 });
 
 /// The list of the spec that a task belongs to. A task never depends on a task with a later role.
@@ -320,7 +320,7 @@ pub enum Count {
     Param(String),
 }
 
-canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: key }, 4: Each(values), 150: Param(name) });
+canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: key }, 4: Each(values), 5: Param(name) });
 
 impl Count {
     /// Returns the size of an array, if the spec determines it.
@@ -364,8 +364,8 @@ canonical!(enum ProgramSpec {
     5: Wait(wait),
     6: Remote(remote),
     7: Sql(sql),
-    140: Control(control),
-    190: Python { 1: python, 2: args },
+    8: Control(control),
+    9: Python { 1: python, 2: args },
 });
 
 /// Simulated work: attempts 1 to `fail_first` exit with 1, later ones with `exit_code`.

@@ -61,12 +61,12 @@ canonical!(enum EndReason {
     8: Preempted,
     9: NodeLost,
     10: StartFailed(cause),
-    12: PostconditionFailed(what),
-    14: UpstreamFailed,
-    15: Skipped(reason),
-    140: Rejected(by),
-    141: ChildFailed(run),
-    320: Fenced,
+    11: PostconditionFailed(what),
+    12: UpstreamFailed,
+    13: Skipped(reason),
+    14: Rejected(by),
+    15: ChildFailed(run),
+    16: Fenced,
 });
 
 /// The reason a scheduled time or a task was skipped.
@@ -108,12 +108,12 @@ canonical!(enum SkipReason {
     5: Upstream,
     6: Paused,
     7: AlreadySucceeded,
-    130: Condition,
-    131: ExitCode,
-    132: Timeout,
-    133: NoItems,
-    134: NotApproved,
-    350: Promotion,
+    8: Condition,
+    9: ExitCode,
+    10: Timeout,
+    11: NoItems,
+    12: NotApproved,
+    13: Promotion,
 });
 
 impl SkipReason {

@@ -12,6 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::canonical::canonical;
 
+const DAY_MS: u64 = 86_400_000;
+/// The number of days from 0000-03-01 to the Unix epoch.
+const EPOCH_DAYS: u64 = 719_468;
+
 /// Milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
@@ -43,20 +47,24 @@ impl Timestamp {
 
     /// Returns the time in a zone, or `None` if it is after the year 9999.
     pub fn in_zone(self, zone: &jiff::tz::TimeZone) -> Option<jiff::Zoned> {
-        Some(jiff::Timestamp::from_millisecond(i64::try_from(self.0).ok()?).ok()?.to_zoned(zone.clone()))
+        let millis = i64::try_from(self.0).ok()?;
+        let instant = jiff::Timestamp::from_millisecond(millis).ok()?;
+        Some(instant.to_zoned(zone.clone()))
     }
 
     /// Formats the timestamp as RFC 3339 in UTC, such as `2025-11-02T06:00:00Z`. Milliseconds are omitted if
     /// zero.
     pub fn rfc3339(self) -> String {
-        let days = self.0 / 86_400_000;
-        let in_day = self.0 % 86_400_000;
+        let days = self.0 / DAY_MS;
+        let in_day = self.0 % DAY_MS;
         let (year, month, day) = civil_from_days(days);
+
         let seconds = in_day / 1000;
         let millis = in_day % 1000;
         let hour = seconds / 3600;
         let minute = seconds / 60 % 60;
         let second = seconds % 60;
+
         let fraction = if millis == 0 { String::new() } else { format!(".{millis:03}") };
         format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
     }
@@ -75,12 +83,9 @@ impl DayOrTime {
 
     /// Returns `None` if the text has another form, or is before the Unix epoch.
     pub fn parse(text: &str) -> Option<DayOrTime> {
-        let time = |text: &str| {
-            Some(Timestamp(text.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()?))
-        };
         match parse_date(text) {
-            Some(day) => time(&format!("{day}T00:00:00Z")).map(DayOrTime::Day),
-            None => time(text).map(DayOrTime::Time),
+            Some(day) => parse_instant(&format!("{day}T00:00:00Z")).map(DayOrTime::Day),
+            None => parse_instant(text).map(DayOrTime::Time),
         }
     }
 }
@@ -108,9 +113,15 @@ impl RequestedDate {
             return Some(RequestedDate::Absolute(date));
         }
 
-        let local: jiff::Timestamp = format!("{text}Z").parse().ok()?;
-        Some(RequestedDate::LocalTime(Timestamp(local.as_millisecond().try_into().ok()?)))
+        parse_instant(&format!("{text}Z")).map(RequestedDate::LocalTime)
     }
+}
+
+/// Parses a time with a UTC offset. Returns `None` if it is malformed, or before the Unix epoch.
+fn parse_instant(text: &str) -> Option<Timestamp> {
+    let instant: jiff::Timestamp = text.parse().ok()?;
+    let millis = u64::try_from(instant.as_millisecond()).ok()?;
+    Some(Timestamp(millis))
 }
 
 /// Parses a date that is written exactly as `YYYY-MM-DD`.
@@ -122,15 +133,17 @@ pub(crate) fn parse_date(text: &str) -> Option<jiff::civil::Date> {
 /// so that the leap day comes last, and are grouped into 400-year eras of equal length.
 pub(crate) fn civil_from_days(days: u64) -> (u64, u64, u64) {
     const ERA_DAYS: u64 = 146_097;
-    // The offset is the number of days from 0000-03-01 to the Unix epoch.
-    let since_era = days + 719_468;
+
+    let since_era = days + EPOCH_DAYS;
     let era = since_era / ERA_DAYS;
     let day_of_era = since_era % ERA_DAYS;
+
     // Count the leap days so far in this 400-year era. Every 4th year (1,461 days) is a leap year, except for
     // every 100th (36,524 days), unless it is also a 400th.
     let leap_days = day_of_era / 1_460 + day_of_era / (ERA_DAYS - 1) - day_of_era / 36_524;
     let year_of_era = (day_of_era - leap_days) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+
     // Starting in March, every five months have 153 days: 31, 30, 31, 30, 31.
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
@@ -143,7 +156,8 @@ pub(crate) fn civil_from_days(days: u64) -> (u64, u64, u64) {
 pub(crate) fn days_from_civil(year: u64, month: u64, day: u64) -> u64 {
     let (year, month_from_march) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
     let day_of_year = (153 * month_from_march + 2) / 5 + day - 1;
-    365 * year + year / 4 - year / 100 + year / 400 + day_of_year - 719_468
+    let leap_days = year / 4 - year / 100 + year / 400;
+    365 * year + leap_days + day_of_year - EPOCH_DAYS
 }
 
 impl BootTime {
@@ -214,7 +228,8 @@ impl From<Millis> for std::time::Duration {
 impl fmt::Display for Millis {
     /// Formats the duration in a compact form, such as `10s` or `1h30m`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
+        const UNITS: [(u64, &str); 4] = [(DAY_MS, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
+
         let mut text = String::new();
         let mut rest = self.0;
         for (size, unit) in UNITS {
@@ -223,6 +238,7 @@ impl fmt::Display for Millis {
                 rest %= size;
             }
         }
+
         if rest > 0 || text.is_empty() {
             text.push_str(&format!("{rest}ms"));
         }

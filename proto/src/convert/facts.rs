@@ -36,6 +36,7 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
         check_text(key, ATTRIBUTE_KEY_MAX, "attributes")?;
         check_text(value, FACT_TEXT_MAX, "attributes")?;
     }
+
     check_text(&facts.run_dirs, FACT_TEXT_MAX, "run_dirs")?;
     if let Some(shared) = &facts.shared {
         check_text(shared, NAME_MAX, "shared")?;
@@ -47,18 +48,9 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
         check_text(tenant, NAME_MAX, "over_disk_quota")?;
         check_text(explanation, FACT_TEXT_MAX, "over_disk_quota")?;
     }
-    let mut executors = BTreeMap::new();
-    for (index, status) in facts.executors.into_iter().enumerate() {
-        let locate = |error: Error| error.at_index(index).in_field("executors");
-        let kind = ExecutorKind::from_proto(status.kind, "kind").map_err(locate)?;
-        check_text(&status.detail, FACT_TEXT_MAX, "detail").map_err(locate)?;
-        let missing = status.missing.into_iter().map(|feature| Isolation::from_proto(feature, "missing"));
-        let missing = missing.collect::<Result<_, _>>().map_err(locate)?;
-        let status = ExecutorStatus { ready: status.ready, detail: status.detail, missing };
-        if executors.insert(kind, status).is_some() {
-            return Err(locate(Error::at("kind", ErrorKind::Duplicate(kind.as_str().to_owned()))));
-        }
-    }
+
+    let executors = executors_from_proto(facts.executors)?;
+
     Ok(NodeFacts {
         capacity: capacity_from_proto(facts.capacity, "capacity")?,
         attributes: facts.attributes,
@@ -72,20 +64,36 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
     })
 }
 
+fn executors_from_proto(statuses: Vec<v1::ExecutorStatus>) -> Result<BTreeMap<ExecutorKind, ExecutorStatus>, Error> {
+    let mut executors = BTreeMap::new();
+    for (index, status) in statuses.into_iter().enumerate() {
+        let locate = |error: Error| error.at_index(index).in_field("executors");
+        let kind = ExecutorKind::from_proto(status.kind, "kind").map_err(locate)?;
+        check_text(&status.detail, FACT_TEXT_MAX, "detail").map_err(locate)?;
+        let missing = status.missing.into_iter().map(|feature| Isolation::from_proto(feature, "missing"));
+        let missing = missing.collect::<Result<_, _>>().map_err(locate)?;
+
+        let status = ExecutorStatus { ready: status.ready, detail: status.detail, missing };
+        if executors.insert(kind, status).is_some() {
+            return Err(locate(Error::at("kind", ErrorKind::Duplicate(kind.as_str().to_owned()))));
+        }
+    }
+
+    Ok(executors)
+}
+
 pub fn to_proto(facts: &NodeFacts) -> v1::NodeFacts {
+    let executors = facts.executors.iter().map(|(kind, status)| v1::ExecutorStatus {
+        kind: kind.to_proto(),
+        ready: status.ready,
+        detail: status.detail.clone(),
+        missing: status.missing.iter().map(|feature| feature.to_proto()).collect(),
+    });
+
     v1::NodeFacts {
         capacity: facts.capacity.clone(),
         attributes: facts.attributes.clone(),
-        executors: facts
-            .executors
-            .iter()
-            .map(|(kind, status)| v1::ExecutorStatus {
-                kind: kind.to_proto(),
-                ready: status.ready,
-                detail: status.detail.clone(),
-                missing: status.missing.iter().map(|feature| feature.to_proto()).collect(),
-            })
-            .collect(),
+        executors: executors.collect(),
         run_dirs: facts.run_dirs.clone(),
         shared: facts.shared.clone(),
         unhealthy: facts.unhealthy.clone(),
@@ -102,9 +110,12 @@ pub fn to_proto_bounded(facts: &NodeFacts) -> v1::NodeFacts {
     for text in details.chain(&mut message.unhealthy).chain(message.over_disk_quota.values_mut()) {
         text.truncate(text.floor_char_boundary(FACT_TEXT_MAX));
     }
+
+    // Drop the explanations before any tenant's name.
     if message.encoded_len() > FACTS_BYTES_MAX {
         message.over_disk_quota.values_mut().for_each(String::clear);
     }
+
     // The node still rejects the attempts of the tenants that are left out.
     let mut excess = message.encoded_len().saturating_sub(FACTS_BYTES_MAX);
     while excess > 0
@@ -112,6 +123,7 @@ pub fn to_proto_bounded(facts: &NodeFacts) -> v1::NodeFacts {
     {
         excess = excess.saturating_sub(tenant.len());
     }
+
     message
 }
 

@@ -136,6 +136,22 @@ fn task_without_requests_gets_the_defaults() {
 }
 
 #[test]
+fn memory_limit_is_at_least_one_mebibyte() {
+    let rejected_path = |request: u64, limit: Option<u64>| {
+        let result = checked(|spec| {
+            spec.tasks[0].resources.insert("memory".to_owned(), request);
+            spec.tasks[0].memory_max_bytes = limit;
+        });
+        result.err().map(|error| error.path)
+    };
+
+    assert_eq!(rejected_path((1 << 20) - 1, None).unwrap(), "tasks[0].resources.memory");
+    assert_eq!(rejected_path(512, Some(512)).unwrap(), "tasks[0].resources.memory_max");
+    assert_eq!(rejected_path(1 << 20, None), None);
+    assert_eq!(rejected_path(512, Some(1 << 20)), None);
+}
+
+#[test]
 fn only_unset_fields_get_defaults() {
     let unset = checked(|spec| spec.kind = 0).unwrap();
     assert_eq!(unset.priority, 50);

@@ -17,6 +17,8 @@ pub struct Catalog {
     pub(crate) segments: OrdMap<SegmentId, LogSegment>,
     /// For each retention group, the newest segment that has been evicted since the store was opened.
     pub(crate) trimmed: OrdMap<RetentionGroup, SegmentId>,
+    /// The segments that could not be read when the store was opened.
+    pub(crate) unreadable: OrdMap<SegmentId, SegmentName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +42,7 @@ impl Catalog {
         Ok(Catalog {
             dir: dir.into(),
             trimmed: OrdMap::new(),
+            unreadable: OrdMap::new(),
             segments: SegmentName::list(dir)?.into_iter().filter_map(load).collect(),
         })
     }
@@ -77,6 +80,11 @@ impl Catalog {
     pub fn is_evicted(&self, name: &SegmentName) -> bool {
         self.segment(name.id).is_none()
             && self.trimmed.get(&name.group).is_some_and(|newest| name.id <= *newest)
+    }
+
+    /// Returns true if a segment's file is gone, in which case a failure to read it is routine.
+    pub(crate) fn is_deleted(&self, name: &SegmentName) -> bool {
+        matches!(name.path(&self.dir).try_exists(), Ok(false))
     }
 
     pub fn weight(&self) -> Weight {

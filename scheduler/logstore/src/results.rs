@@ -44,6 +44,9 @@ pub struct SearchResults {
     pub groups: BTreeMap<u32, Group>,
     /// Set if the search stopped early. Lines at or before this time may be missing.
     pub incomplete_until_ms: Option<u64>,
+    /// True if the scan could not read some logs. The indexer leaves those to the scan, so it never sets this.
+    #[serde(skip)]
+    pub has_unreadable: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -74,6 +77,7 @@ impl SearchResults {
             buckets,
             groups,
             incomplete_until_ms: None,
+            has_unreadable: false,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::index::{IndexRequest, IndexResponse};
 use crate::line::{self, Field, LogLine};
 use crate::query::Query;
 use crate::results::{LineId, SearchResults};
-use crate::segment::{Reader, RetentionGroup, SegmentId};
+use crate::segment::{Reader, RetentionGroup, SegmentId, SegmentName};
 use crate::stream::Stream;
 use crate::text;
 
@@ -29,9 +29,13 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
     let from = |segment: &LogSegment| covered.get(&segment.name.id).copied().unwrap_or(0);
     let mut segments: Vec<&LogSegment> = catalog
         .segments()
-        .filter(|segment| from(segment) < segment.last.end && may_match(query, segment))
+        .filter(|segment| from(segment) < segment.last.end && segment.last.newest_ms >= query.time_ms.start)
+        .filter(|segment| may_match(query, &segment.name.group))
         .collect();
     segments.sort_by_key(|segment| segment.last.newest_ms);
+
+    let mut unreadable: Vec<&SegmentName> =
+        catalog.unreadable.values().filter(|name| may_match(query, &name.group)).collect();
 
     for segment in segments.into_iter().rev() {
         if Instant::now() >= deadline {
@@ -39,9 +43,21 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
             break;
         }
 
-        let Ok(reader) = Reader::open(catalog.dir(), &segment.name) else { continue };
-        let newest_first = catalog.chunks_of(segment, from(segment)).into_iter().rev();
-        for entry in newest_first {
+        let Ok(reader) = Reader::open(catalog.dir(), &segment.name) else {
+            unreadable.push(&segment.name);
+            continue;
+        };
+
+        // A damaged chunk list leaves out some chunks.
+        let entries = catalog.chunks_of(segment, from(segment));
+        let listed_end =
+            entries.iter().try_fold(from(segment), |end, entry| (entry.start == end).then_some(entry.end));
+        if listed_end != Some(segment.last.end) {
+            tracing::warn!(segment = %segment.name, "incomplete list of log chunks");
+            unreadable.push(&segment.name);
+        }
+
+        for entry in entries.into_iter().rev() {
             if entry.newest_ms < query.time_ms.start || entry.oldest_ms >= query.time_ms.end {
                 continue;
             }
@@ -50,7 +66,10 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
                 break;
             }
 
-            let chunk = reader.chunk(entry.start, entry.end).unwrap_or_default();
+            let Some(chunk) = reader.chunk(entry.start, entry.end) else {
+                unreadable.push(&segment.name);
+                continue;
+            };
             for (id, line) in
                 LogLine::all(&segment.name, entry, &chunk).filter(|(_, line)| query.matches(line))
             {
@@ -58,13 +77,13 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
             }
         }
     }
+
+    results.has_unreadable = unreadable.into_iter().any(|name| !catalog.is_deleted(name));
     results
 }
 
-fn may_match(query: &Query, segment: &LogSegment) -> bool {
-    let group = &segment.name.group;
-    segment.last.newest_ms >= query.time_ms.start
-        && query.allows(Field::Tenant, group.tenant())
+fn may_match(query: &Query, group: &RetentionGroup) -> bool {
+    query.allows(Field::Tenant, group.tenant())
         && (matches!(group, RetentionGroup::History(_)) || query.allows(Field::Kind, "log"))
 }
 
@@ -75,21 +94,34 @@ pub struct Hits<'a> {
     query: &'a Query,
     /// The chunk of the previous hit, which often contains the next one too.
     cached: Option<((SegmentId, u32), Chunk)>,
+    has_unreadable: bool,
 }
 
 impl<'a> Hits<'a> {
     pub fn new(catalog: &'a Catalog, query: &'a Query) -> Hits<'a> {
-        Hits { catalog, query, cached: None }
+        Hits { catalog, query, cached: None, has_unreadable: false }
     }
 
-    /// Reads a matching line, or returns `None` if it was deleted. The query is evaluated again, so that a
-    /// corrupt index cannot expose another tenant's lines.
+    /// Returns true if a line could not be read although its segment exists.
+    pub fn has_unreadable(&self) -> bool {
+        self.has_unreadable
+    }
+
+    /// Reads a matching line, or returns `None` if it is deleted or unreadable. The query is evaluated again, so
+    /// that a corrupt index cannot expose another tenant's lines.
     pub fn read(&mut self, id: LineId) -> Option<LogLine<'_>> {
+        // The index can be ahead of the catalog.
+        let segment = self.catalog.segment(id.segment).filter(|segment| id.end <= segment.last.end)?;
+
         if self.cached.as_ref().is_none_or(|(position, _)| *position != (id.segment, id.start)) {
-            self.cached = Some(((id.segment, id.start), self.catalog.chunk(id.segment, id.start, id.end)?));
+            let Some(chunk) = self.catalog.chunk(id.segment, id.start, id.end) else {
+                self.has_unreadable |= !self.catalog.is_deleted(&segment.name);
+                return None;
+            };
+            self.cached = Some(((id.segment, id.start), chunk));
         }
 
-        let tenant_key = self.catalog.segment(id.segment)?.name.group.tenant_key();
+        let tenant_key = segment.name.group.tenant_key();
         LogLine::nth(tenant_key, &self.cached.as_ref()?.1, id.number).filter(|line| self.query.matches(line))
     }
 }

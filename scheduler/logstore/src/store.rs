@@ -37,25 +37,35 @@ impl Store {
     /// lists.
     ///
     /// # Errors
-    /// Fails if the directory cannot be created or read. Unreadable segments are skipped.
+    /// Fails if the directory cannot be created or read. Unreadable segments are skipped, and searches report that.
     pub fn open(dir: &Path, limits: Limits) -> io::Result<Store> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let mut store = Store::empty(dir, limits);
+
         let mut names = SegmentName::list(dir)?;
         names.sort_by_key(|name| name.id);
         for name in names {
             match repair(dir, &name) {
                 Ok(last) => store.record(name, last),
-                Err(error) => tracing::warn!(segment = %name, %error, "cannot read a log segment"),
+                Err(error) => {
+                    tracing::warn!(segment = %name, %error, "cannot read a log segment");
+                    store.catalog.unreadable.insert(name.id, name);
+                }
             }
         }
+
         Ok(store)
     }
 
     /// Creates an empty store for a directory that could not be opened. Appends succeed once the directory
     /// becomes writable.
     pub fn empty(dir: &Path, limits: Limits) -> Store {
-        let catalog = Catalog { dir: dir.into(), segments: OrdMap::new(), trimmed: OrdMap::new() };
+        let catalog = Catalog {
+            dir: dir.into(),
+            segments: OrdMap::new(),
+            trimmed: OrdMap::new(),
+            unreadable: OrdMap::new(),
+        };
         Store { catalog, limits, total_max: limits.total, frozen: None, open: BTreeMap::new(), changes: 0 }
     }
 
@@ -75,9 +85,11 @@ impl Store {
             Some(segment) => segment.name.id,
             None => self.new_id(now_ms),
         };
+
         let compressed: io::Result<Vec<_>> =
             chunks.into_iter().map(|chunk| Ok((chunk.compress()?, chunk))).collect();
         self.append(SegmentName { id, group: group.clone() }, compressed?.into_iter())?;
+
         self.open.insert(group.clone(), id);
         Ok(())
     }
@@ -89,17 +101,19 @@ impl Store {
     /// Fails on I/O errors, or if the local replica was deleted externally.
     pub fn extend(&mut self, name: SegmentName, from: u32, compressed: Vec<Vec<u8>>) -> io::Result<()> {
         // Drop an externally deleted segment from the catalog, so that it is replicated again from the start.
-        if self.catalog.segment(name.id).is_some_and(|segment| {
-            !segment.name.list_path(&self.catalog.dir).exists()
-                || !segment.name.path(&self.catalog.dir).exists()
-        }) {
+        let dir = &self.catalog.dir;
+        if let Some(segment) = self.catalog.segment(name.id)
+            && (!segment.name.list_path(dir).exists() || !segment.name.path(dir).exists())
+        {
             self.catalog.segments.remove(&name.id);
             return Err(io::Error::other(format!("{name} was deleted")));
         }
+
         let is_conflict = self.catalog.segment(name.id).is_some_and(|segment| segment.name != name);
         if is_conflict || compressed.is_empty() || self.catalog.length_of(name.id) != from {
             return Ok(());
         }
+
         let decoded = compressed.into_iter().map(|compressed| {
             let chunk = Chunk::decompress(&compressed).unwrap_or_default();
             (compressed, chunk)
@@ -111,14 +125,19 @@ impl Store {
     /// low, they are capped at their current size or 1% of the disk, whichever is larger, so that other
     /// programs filling the disk cannot cause all logs to be evicted.
     pub fn trim(&mut self, now_ms: u64, disk: Disk) {
-        let current = || self.catalog.weight().max(disk.bytes / 100);
-        self.frozen = disk.is_low().then(|| self.frozen.unwrap_or_else(current));
+        if !disk.is_low() {
+            self.frozen = None;
+        } else if self.frozen.is_none() {
+            self.frozen = Some(self.catalog.weight().max(disk.bytes / 100));
+        }
         self.limits.total = self.total_max.min(disk.bytes / 4).min(self.frozen.unwrap_or(Weight::MAX));
+
         for id in self.limits.select_evictions(self.catalog.segments(), now_ms) {
             let Some(LogSegment { name, .. }) = self.catalog.segments.remove(&id) else { continue };
             self.open.retain(|_, open| *open != id);
             let newest = self.catalog.trimmed.entry(name.group.clone()).or_default();
             *newest = id.max(*newest);
+
             for path in [name.list_path(&self.catalog.dir), name.path(&self.catalog.dir)] {
                 if let Err(error) = fs::remove_file(&path) {
                     tracing::warn!(path = %path.display(), %error, "cannot delete expired logs");
@@ -173,15 +192,18 @@ impl Store {
             last = list::add(&mut rows, last, &chunk, compressed.len())?;
             bytes.extend(compressed);
         }
+
         let dir = &self.catalog.dir;
         let is_new = before.end == 0;
         let segment = OpenOptions::new().write(true).create(is_new).open(name.path(dir))?;
         segment.write_all_at(&bytes, before.end.into())?;
         segment.sync_data()?;
+
         if is_new {
             File::open(dir)?.sync_all()?;
             File::create(name.list_path(dir))?;
         }
+
         let mut list = OpenOptions::new().append(true).open(name.list_path(dir))?;
         let list_len = list.metadata()?.len();
         if let Err(error) = list.write_all(&rows) {
@@ -189,12 +211,14 @@ impl Store {
             list.set_len(list_len)?;
             return Err(error);
         }
+
         self.record(name, last);
         Ok(())
     }
 
     fn record(&mut self, name: SegmentName, last: ChunkEntry) {
         self.changes += 1;
+        self.catalog.unreadable.remove(&name.id);
         self.catalog.segments.insert(name.id, LogSegment { name, last, change: self.changes });
     }
 }
@@ -204,9 +228,12 @@ fn repair(dir: &Path, name: &SegmentName) -> io::Result<ChunkEntry> {
     let path = name.path(dir);
     let list_path = name.list_path(dir);
     let length = path.metadata()?.len();
-    if let Some(last) = list::last(&list_path).filter(|last| u64::from(last.end) == length) {
+    if let Some(last) = list::last(&list_path)
+        && u64::from(last.end) == length
+    {
         return Ok(last);
     }
+
     let (rows, last) = list::rebuild(&fs::read(&path)?)?;
     let segment = OpenOptions::new().write(true).open(&path)?;
     segment.set_len(last.end.into())?;

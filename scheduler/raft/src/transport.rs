@@ -114,6 +114,7 @@ impl Peer {
         if !self.queued.add(bytes, QUEUE_BYTES_MAX) {
             return false;
         }
+
         let accepted = self.queue.try_send(message).is_ok();
         if !accepted {
             self.queued.remove(bytes);
@@ -158,6 +159,7 @@ impl Transport {
             signed_epoch: admission.signed_epoch(),
             ..identity.to_proto(address)
         };
+
         let peers = ArcSwap::default();
         let connector = Connector(dialer);
         let addresses = Mutex::new(AddressBook::new(identity.member, configured_peers));
@@ -191,16 +193,22 @@ impl Transport {
                 Some(peer) if peer.address == address => Some(peer.clone()),
                 Some(_) | None => self.connect(id, address),
             };
-            after.extend(peer.map(|peer| (id, peer)));
+            if let Some(peer) = peer {
+                after.insert(id, peer);
+            }
         }
+
+        // Stop the tasks of peers that were removed or have moved.
         for (id, peer) in before.iter() {
             if after.get(id).is_none_or(|kept| kept.address != peer.address) {
                 peer.cancel.cancel();
             }
         }
+
         self.shared.peers.store(Arc::new(after));
     }
 
+    /// Starts a peer's two tasks: one streams Raft messages, and the other forwards requests.
     fn connect(&self, id: MemberId, address: String) -> Option<Peer> {
         let endpoint = match endpoint(&address) {
             Ok(endpoint) => endpoint,
@@ -209,11 +217,13 @@ impl Transport {
                 return None;
             }
         };
+
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
         let cancel = self.shared.tasks.shutdown.child_token();
         // A lazy channel needs the runtime's context, although it does not connect yet.
         let _context = self.shared.tasks.runtime.enter();
         let channel = endpoint.connect_with_connector_lazy(self.shared.connector.clone());
+
         let queued = Arc::<Backlog>::default();
         let waiting = peer::SendQueue { queue: waiting, queued: Arc::clone(&queued) };
         let unreachable = Arc::<AtomicBool>::default();
@@ -228,6 +238,7 @@ impl Transport {
         self.shared.tasks.spawn(async move {
             cancelled.run_until_cancelled(link.run()).await;
         });
+
         let (requests, waiting) = forward::RequestQueue::new();
         let forwarder = forward::Forwarder {
             shared: Arc::clone(&self.shared),
@@ -238,6 +249,7 @@ impl Transport {
         self.shared.tasks.spawn(async move {
             cancelled.run_until_cancelled(forwarder.run()).await;
         });
+
         Some(Peer { address, queue, queued, requests, channel, unreachable, cancel })
     }
 
@@ -256,8 +268,11 @@ impl Transport {
     pub async fn forward(&self, member: MemberId, request: Bytes) -> Result<Bytes, Error> {
         let response =
             self.peer(member)?.requests.try_enqueue(request).ok_or(Error::Overloaded { member })?;
-        let cancel = |_| tonic::Status::unavailable("the connection to the server was closed");
-        response.await.map_err(cancel).flatten().map_err(|status| failed(member, status))
+        let Ok(reply) = response.await else {
+            return Err(failed(member, tonic::Status::unavailable("the connection to the server was closed")));
+        };
+
+        reply.map_err(|status| failed(member, status))
     }
 
     /// Gets the read index from the leader.
@@ -350,12 +365,10 @@ impl Tasks {
     /// retransmits anything lost.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let shutdown = self.shutdown.clone();
-        self.tracker.spawn_on(
-            async move {
-                shutdown.run_until_cancelled(task).await;
-            },
-            &self.runtime,
-        );
+        let until_shutdown = async move {
+            shutdown.run_until_cancelled(task).await;
+        };
+        self.tracker.spawn_on(until_shutdown, &self.runtime);
     }
 
     /// Runs `work` on the server's runtime. Dropping the future aborts it. Returns `None` on shutdown.

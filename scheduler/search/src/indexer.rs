@@ -113,14 +113,20 @@ impl Indexer {
     }
 
     fn add(&mut self, catalog: &Catalog, segment: &LogSegment) -> Result<()> {
-        let from = self.covered.get(&segment.name.id).copied().unwrap_or(0);
+        let mut from = self.covered.get(&segment.name.id).copied().unwrap_or(0);
         if from == segment.last.end || self.added >= COMMIT_WEIGHT_MAX {
             return Ok(());
         }
         // The server may have just deleted the segment.
         let Ok(reader) = Reader::open(&self.segments_dir, &segment.name) else { return Ok(()) };
         for entry in catalog.chunks_of(segment, from) {
-            let chunk = reader.chunk(entry.start, entry.end).unwrap_or_default();
+            // Stop before a chunk that is unlisted or unreadable. Searches then scan the rest, and report the damage.
+            if entry.start != from {
+                break;
+            }
+            let Some(chunk) = reader.chunk(entry.start, entry.end) else { break };
+            from = entry.end;
+
             for (id, line) in LogLine::all(&segment.name, entry, &chunk) {
                 self.writer.add_document(self.fields.document(id, &line))?;
             }

@@ -25,24 +25,30 @@ pub(crate) fn search(snapshot: &Snapshot, request: &IndexRequest) -> Result<Inde
     let deadline = Instant::now() + request.timeout;
     let clauses = request.query.clauses.iter().map(|clause| PreparedClause::new(clause, &snapshot.fields));
     let clauses = clauses.collect::<Result<Vec<_>>>()?;
+
     for segment in &snapshot.segments {
         let times = segment.times();
         let newest_ms = segment.times().max_value();
         if newest_ms < time_range.start || times.min_value() >= time_range.end {
             continue;
         }
+
         let has_enough = results.lines >= COUNTED_MAX && !results.could_be_hit(newest_ms);
         let lines = if has_enough { None } else { matching(&clauses, &segment.reader, deadline)? };
         let Some(lines) = lines else {
             results.skip(newest_ms);
             break;
         };
+
         for line in lines.into_iter().rev().filter(|line| !segment.reader.is_deleted(*line)) {
-            if let Some(time_ms) = times.first(line).filter(|time_ms| time_range.contains(time_ms)) {
+            if let Some(time_ms) = times.first(line)
+                && time_range.contains(&time_ms)
+            {
                 segment.count(line, time_ms, &mut results);
             }
         }
     }
+
     Ok(IndexResponse { results, covered: snapshot.covered.clone() })
 }
 
@@ -78,11 +84,11 @@ fn matching(
     let mut check = DeadlineCheck { deadline, steps: 0, is_expired: Instant::now() >= deadline };
     let mut scorers = Vec::new();
     for PreparedClause { is_negated, terms } in clauses {
-        scorers.push((
-            *is_negated,
-            terms.iter().map(|term| term.scorer(segment, 1.0)).collect::<Result<Vec<_>>>()?,
-        ));
+        let terms = terms.iter().map(|term| term.scorer(segment, 1.0)).collect::<Result<Vec<_>>>()?;
+        scorers.push((*is_negated, terms));
     }
+
+    // A negated clause cannot produce candidates. If there is no other, every line is one.
     scorers.sort_by_key(|(is_negated, terms)| (*is_negated, terms.iter().map(DocSet::cost).sum::<u64>()));
     let mut scorers = scorers.into_iter().peekable();
     let mut lines = Vec::new();
@@ -99,15 +105,20 @@ fn matching(
         }
         None => lines.extend(0..segment.max_doc()),
     }
+
     for (is_negated, mut terms) in scorers {
         lines.retain(|&line| {
-            check.has_time()
-                && terms
-                    .iter_mut()
-                    .any(|term| term.doc() == line || (term.doc() < line && term.seek(line) == line))
-                    != is_negated
+            if !check.has_time() {
+                return false;
+            }
+
+            // A scorer can only seek forward.
+            let has_term =
+                terms.iter_mut().any(|term| term.doc() == line || (term.doc() < line && term.seek(line) == line));
+            has_term != is_negated
         });
     }
+
     Ok((!check.is_expired).then_some(lines))
 }
 
@@ -128,20 +139,27 @@ impl DeadlineCheck {
 }
 
 fn value_query(field: Field, pattern: &str) -> Result<Box<dyn Query>> {
-    Ok(if pattern.contains('*') {
-        Box::new(RegexQuery::from_pattern(&wildcard_query_to_regex_str(pattern), field)?)
-    } else {
-        Box::new(TermQuery::new(tantivy::Term::from_field_text(field, pattern), IndexRecordOption::Basic))
-    })
+    if pattern.contains('*') {
+        let regex = wildcard_query_to_regex_str(pattern);
+        return Ok(Box::new(RegexQuery::from_pattern(&regex, field)?));
+    }
+
+    let term = tantivy::Term::from_field_text(field, pattern);
+    Ok(Box::new(TermQuery::new(term, IndexRecordOption::Basic)))
 }
 
 fn phrase_query(field: Field, text: &str) -> Result<Box<dyn Query>> {
     let words = text.split_whitespace();
-    Ok(if words.clone().count() < 2 {
-        value_query(field, text.trim())?
-    } else if text.ends_with('*') {
-        Box::new(RegexPhraseQuery::new(field, words.map(wildcard_query_to_regex_str).collect()))
-    } else {
-        Box::new(PhraseQuery::new(words.map(|word| tantivy::Term::from_field_text(field, word)).collect()))
-    })
+    // A phrase query needs at least two terms.
+    if words.clone().count() < 2 {
+        return value_query(field, text.trim());
+    }
+
+    if text.ends_with('*') {
+        let patterns = words.map(wildcard_query_to_regex_str).collect();
+        return Ok(Box::new(RegexPhraseQuery::new(field, patterns)));
+    }
+
+    let terms = words.map(|word| tantivy::Term::from_field_text(field, word)).collect();
+    Ok(Box::new(PhraseQuery::new(terms)))
 }

@@ -159,6 +159,30 @@ fn index_recovers_from_kills_corruption_and_deletions() {
     assert_equal(&mut process, &store, "reset");
 }
 
+#[test]
+fn index_does_not_hide_a_corrupt_chunk() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::open(dir.path(), Limits::default()).unwrap();
+    for fragments in [0..5, 5..10, 10..15] {
+        write(&mut store, "a", fragments);
+    }
+
+    let segment = store.catalog().segments().next().unwrap();
+    let second = store.catalog().chunks_of(segment, 0)[1];
+    let path = segment.name.path(dir.path());
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[second.start as usize] = 0;
+    fs::write(path, bytes).unwrap();
+
+    let mut process = start(&store);
+    let started = Instant::now();
+    while process.covered().unwrap().is_none_or(|covered| covered.is_empty()) {
+        assert!(started.elapsed() < WAIT_MAX, "nothing was indexed");
+        thread::sleep(Duration::from_millis(20));
+    }
+    assert_equal(&mut process, &store, "reset");
+}
+
 /// Returns the number of lines with this word in the index's files, including lines that are marked as deleted.
 fn stored_lines(store: &Store, word: &str) -> u64 {
     let index = tantivy::Index::open_in_dir(store.catalog().dir().join(index::DIR)).unwrap();

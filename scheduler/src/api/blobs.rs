@@ -56,13 +56,16 @@ impl<'a> TenantBlobs<'a> {
         let blobs = convert::from_proto(blobs).map_err(malformed)?;
         let server = self.admitted.server;
         let now = server.log.clocks().cluster_time(&self.view.state);
+
         let mut unleased = blobs.clone();
         unleased.retain(|blob| self.record(*blob).is_none_or(|record| record.leased + RENEW_AFTER <= now));
+
         let mut index = self.view.applied.index;
         if !unleased.is_empty() {
             let command = Command::ReserveBlobs { tenant: self.tenant_name(), blobs: unleased };
             (index, _) = self.admitted.write(None, command).await?;
         }
+
         // Ask the disks even about committed blobs, so that uploading again replaces lost ones.
         let missing = server.blobs.missing(self.tenant, index, &blobs).await?;
         Ok(v1::MissingBlobs { blobs: convert::to_proto(&missing) })
@@ -79,6 +82,7 @@ impl<'a> TenantBlobs<'a> {
         if let Some(blob) = blobs.iter().find(|blob| self.record(**blob).is_none()) {
             return Err(Error::NotReserved(blob.digest).into());
         }
+
         let missing = self.admitted.server.blobs.missing(self.tenant, confirmed_index, &blobs).await?;
         if missing.is_empty() && !self.is_committed(&blobs, manifest) {
             if let Some(manifest) = manifest {
@@ -87,11 +91,13 @@ impl<'a> TenantBlobs<'a> {
             if let Some(run) = self.run {
                 self.check_for_secrets(run, &blobs).await?;
             }
+
             let digests = blobs.iter().map(|blob| blob.digest).collect();
             let commit =
                 CommitBlobs { tenant: self.tenant_name(), digests, confirmed_index, manifest, run: self.run };
             self.admitted.write(None, Command::CommitBlobs(commit)).await?;
         }
+
         Ok(v1::MissingBlobs { blobs: convert::to_proto(&missing) })
     }
 
@@ -102,8 +108,10 @@ impl<'a> TenantBlobs<'a> {
             Some(run) => state.holds_blob(BlobHolder::Run(run), key),
             None => state.stored_blob(key).is_some(),
         };
-        manifest.is_none_or(|manifest| state.tables().manifests().get(&(self.tenant, manifest)).is_some())
-            && blobs.iter().all(|blob| is_committed((self.tenant, blob.digest)))
+
+        let has_manifest =
+            manifest.is_none_or(|manifest| state.tables().manifests().get(&(self.tenant, manifest)).is_some());
+        has_manifest && blobs.iter().all(|blob| is_committed((self.tenant, blob.digest)))
     }
 
     /// Rejects outputs that contain a secret of their run. No client can read them before they are committed.
@@ -111,11 +119,13 @@ impl<'a> TenantBlobs<'a> {
         let view = Arc::clone(&self.view);
         let vault = self.admitted.server.vault.clone();
         let busy = || Status::unavailable("cannot check the outputs for secrets now");
+
         let mask = spawn_blocking(move || Mask::for_stream(&view.state, run, vault.as_deref())).await;
         let mask = mask.ok().flatten().ok_or_else(busy)?;
         if mask.is_empty() {
             return Ok(());
         }
+
         for blob in blobs {
             let key = (self.tenant, blob.digest);
             let mask = mask.clone();
@@ -133,18 +143,19 @@ impl<'a> TenantBlobs<'a> {
         if manifest.size > MANIFEST_BYTES_MAX {
             return Err(rejected(&upload::Error::ManifestTooLarge));
         }
+
         let mut listed = read_manifest(&self.admitted, (self.tenant, digest)).await?.blobs();
         listed.insert(manifest);
-        if listed == blobs.iter().copied().collect::<BTreeSet<_>>() { Ok(()) } else { Err(mismatch()) }
+        let given: BTreeSet<_> = blobs.iter().copied().collect();
+        if listed != given {
+            return Err(mismatch());
+        }
+        Ok(())
     }
 
     fn record(&self, blob: Blob) -> Option<&BlobRecord> {
-        self.view
-            .state
-            .tables()
-            .blobs()
-            .get(&(self.tenant, blob.digest))
-            .filter(|record| record.size == blob.size)
+        let record = self.view.state.tables().blobs().get(&(self.tenant, blob.digest));
+        record.filter(|record| record.size == blob.size)
     }
 
     fn tenant_name(&self) -> String {
@@ -156,8 +167,8 @@ impl<'a> TenantBlobs<'a> {
 async fn read_manifest(admitted: &Authorized<'_>, key: (TenantHandle, Digest)) -> Result<Manifest, Status> {
     let file = admitted.server.blobs.open_verified(key).await?;
     // This runs on the tenant's threads, whose number also bounds the memory for manifests.
-    let text = std::io::read_to_string(file).map_err(|_| upload::Error::Encoding);
-    text.and_then(|text| Manifest::decode(text.as_bytes())).map_err(|error| rejected(&error))
+    let text = std::io::read_to_string(file).map_err(|_| rejected(&upload::Error::Encoding))?;
+    Manifest::decode(text.as_bytes()).map_err(|error| rejected(&error))
 }
 
 fn rejected(error: &upload::Error) -> Status {
@@ -204,6 +215,7 @@ impl Blobs for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let TenantBlobs { admitted, view, tenant, .. } =
             TenantBlobs::of_tenant(admitted, &request.tenant).await?;
+
         let digest = convert::digest_from_proto(&request.digest, "digest").map_err(malformed)?;
         let mut blob = view.state.stored_blob((tenant, digest)).ok_or(Error::NotFound(digest))?;
         let is_manifest = view.state.tables().manifests().get(&(tenant, digest)).is_some();
@@ -213,16 +225,18 @@ impl Blobs for Api {
         if is_manifest && !is_pins && !admitted.may(Action::Submit) {
             return Err(error_status(ErrorCode::Denied, "reading an upload requires the submitter role"));
         }
+
         if !request.path.is_empty() {
             if !is_manifest {
                 return Err(invalid("path", "requires the digest of an upload's manifest"));
             }
             let manifest = read_manifest(&admitted, (tenant, digest)).await?;
-            let file = manifest.files().iter().find(|file| file.path == request.path);
-            blob = file
-                .ok_or_else(|| error_status(ErrorCode::UnknownBlob, "the upload has no such file"))?
-                .content;
+            let Some(file) = manifest.files().iter().find(|file| file.path == request.path) else {
+                return Err(error_status(ErrorCode::UnknownBlob, "the upload has no such file"));
+            };
+            blob = file.content;
         }
+
         let data = admitted.server.blobs.download(tenant, blob, request.offset).await?;
         Ok(Response::new(v1::ReadBlobReply { data, size: blob.size }))
     }
@@ -265,9 +279,12 @@ impl AttemptBlobs for Api {
         let state = &admitted.read(false).await?.state;
         let run = own_attempt(&admitted, state, AttemptHandle(request.attempt))?.run;
         let ranges = convert::ranges_from_proto(&request.ranges).map_err(malformed)?;
-        let manifest = state.manifest_of(state.spec(state.run(run).spec));
-        let (owner, manifest) =
-            manifest.ok_or_else(|| error_status(ErrorCode::UnknownBlob, "the run has no upload"))?;
+
+        let Some((owner, manifest)) = state.manifest_of(state.spec(state.run(run).spec)) else {
+            return Err(error_status(ErrorCode::UnknownBlob, "the run has no upload"));
+        };
+
+        // An attempt may read only its own run's manifest, and the files that it lists.
         let files = state.tables().manifests().get(&(owner, manifest)).cloned().unwrap_or_default();
         if let Some(other) = ranges
             .iter()
@@ -275,6 +292,7 @@ impl AttemptBlobs for Api {
         {
             return Err(Error::NotFound(other.digest).into());
         }
+
         let data = admitted.server.blobs.read(owner, &ranges, request.verify).await?;
         Ok(Response::new(agent::BlobData { data }))
     }

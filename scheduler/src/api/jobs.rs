@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use berth_calendar::SearchBudget;
 use berth_proto::convert::status::from_invalid;
-use berth_proto::convert::{Error, ErrorKind, job_spec, optional_timestamp};
+use berth_proto::convert::{job_spec, optional_timestamp};
 use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
@@ -19,7 +19,6 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::JobSpec;
-use berth_types::resources::MEMORY;
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Authorized, fill_tenant};
@@ -39,8 +38,6 @@ const RUNS_MAX: usize = 100;
 const OUTCOMES_MAX: usize = 1_000;
 /// Maximum length of a user-supplied note.
 pub(super) const NOTE_BYTES_MAX: usize = 1_000;
-/// Minimum memory limit of a task. A smaller number was probably meant as megabytes.
-const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 #[tonic::async_trait]
 impl Jobs for Api {
@@ -148,7 +145,7 @@ impl Jobs for Api {
         let view = admitted.read(request.stale_ok).await?;
         let as_of_index = view.applied.index;
 
-        let spec = match accept_spec(spec) {
+        let spec = match job_spec::from_client(spec) {
             Ok(spec) => spec,
             Err(error) => {
                 let violations = from_invalid(&error).violations;
@@ -275,7 +272,7 @@ async fn submit(
     request: v1::SubmitRequest,
 ) -> Result<Response<v1::SubmitReply>, Status> {
     let key = key_or_random(&request.idempotency_key)?;
-    let spec = request.spec.map(accept_spec).transpose();
+    let spec = request.spec.map(job_spec::from_client).transpose();
     let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
 
     if spec.is_none() && request.job.is_empty() {
@@ -358,24 +355,6 @@ async fn submit(
         }
         (_, other) => Err(unexpected(&other)),
     }
-}
-
-/// Converts and checks a client's spec. Also rejects a memory limit under which no process can start.
-pub(super) fn accept_spec(spec: v1::JobSpec) -> Result<JobSpec, Error> {
-    let spec = job_spec::from_client(spec)?;
-
-    for (index, task) in spec.tasks.iter().enumerate() {
-        let (field, bytes) = match (task.memory_max, task.resources.get(MEMORY)) {
-            (Some(limit), _) => ("memory_max", limit),
-            (None, Some(request)) => ("memory", *request),
-            (None, None) => continue,
-        };
-        if bytes < MEMORY_BYTES_MIN {
-            let message = format!("must be at least {MEMORY_BYTES_MIN} bytes (1Mi), but is {bytes} bytes");
-            return Err(Error::at(&format!("tasks[{index}].resources.{field}"), ErrorKind::Custom(message)));
-        }
-    }
-    Ok(spec)
 }
 
 /// Returns the requested pause, which is indefinite by default, or `None` to resume the job.

@@ -22,8 +22,9 @@ impl Services for Api {
     ) -> Result<Response<v1::GetServiceReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
-        let service =
-            find_service(&view.state, admitted.scope(), &request.name)?.details(request.awaited_version);
+
+        let snapshot = find_service(&view.state, admitted.scope(), &request.name)?;
+        let service = snapshot.details(request.awaited_version);
         Ok(Response::new(v1::GetServiceReply { service: Some(service), as_of_index: view.applied.index }))
     }
 
@@ -34,18 +35,21 @@ impl Services for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
+
         let selector = list::parse_selector(&request.selector)?;
         let matching = list::jobs_from(state, admitted.scope(), &request.page_token)?
             .filter(|job| state.job(*job).name.contains(&request.name_contains))
             .filter(|job| list::is_selected(state, selector.as_ref(), *job))
             .filter_map(|job| ServiceSnapshot::of(state, job))
             .filter(|service| !request.unhealthy_only || service.is_unhealthy());
+
         let (services, next_page_token) = pagination::paginate(
             matching,
             pagination::size(request.page_size),
             |service| service.summary(None),
             |service| list::page_token(state, service.job),
         );
+
         Ok(Response::new(v1::ListServicesReply {
             services,
             next_page_token,
@@ -60,6 +64,7 @@ impl Services for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let replicas = request.replicas.ok_or_else(|| invalid("replicas", "missing"))?;
+
         // The state machine cannot evaluate schedules, because members may have different time zone data.
         let view = admitted.read(false).await?;
         let state = &view.state;
@@ -67,13 +72,16 @@ impl Services for Api {
         let now = admitted.server.log.clocks().cluster_time(state);
         let job = state.tenant_named(&request.tenant).and_then(|tenant| state.job_named(tenant, name));
         let minimum = job.and_then(|job| scheduled_minimum(state, &mut ScheduleCache::default(), job, now));
-        if let Some(minimum) = minimum.filter(|minimum| replicas < *minimum) {
+        if let Some(minimum) = minimum
+            && replicas < minimum
+        {
             let message = format!(
                 "cannot scale `{name}`: its schedule currently sets a minimum of {minimum}; change \
                  `replicas.schedule` in its spec"
             );
             return Err(error_status(ErrorCode::Invalid, message));
         }
+
         let action = ServiceAction::Scale { replicas };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
         let (index, _) = admitted.write(key, command).await?;
@@ -86,6 +94,7 @@ impl Services for Api {
     ) -> Result<Response<v1::RestartServiceReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
+
         let action = ServiceAction::Restart { index: request.instance };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
         let (index, _) = admitted.write(key, command).await?;
@@ -98,6 +107,7 @@ impl Services for Api {
     ) -> Result<Response<v1::PromoteServiceReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
+
         let action = ServiceAction::Promote { version: request.version };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
         let (index, _) = admitted.write(key, command).await?;
@@ -110,14 +120,13 @@ impl Services for Api {
     ) -> Result<Response<v1::RollbackServiceReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
+
         let action = ServiceAction::Rollback { version: request.version };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
-        match admitted.write(key, command).await? {
-            (index, Reply::Submitted { version, .. }) => {
-                Ok(Response::new(v1::RollbackServiceReply { version, index }))
-            }
-            (_, other) => Err(unexpected(&other)),
-        }
+        let (index, reply) = admitted.write(key, command).await?;
+
+        let Reply::Submitted { version, .. } = reply else { return Err(unexpected(&reply)) };
+        Ok(Response::new(v1::RollbackServiceReply { version, index }))
     }
 }
 
@@ -129,8 +138,10 @@ pub(super) fn find_service<'a>(
 ) -> Result<ServiceSnapshot<'a>, Status> {
     let tenant = scope.top().ok_or_else(|| invalid("tenant", "must be set with a service name"))?;
     let job = state.job_named(find_tenant(state, tenant)?, name);
-    job.and_then(|job| ServiceSnapshot::of(state, job)).ok_or_else(|| {
-        let hint = if job.is_some() { "; this is the name of a job" } else { "" };
-        error_status(ErrorCode::UnknownJob, format!("service `{name}` not found in tenant `{tenant}`{hint}"))
-    })
+    if let Some(service) = job.and_then(|job| ServiceSnapshot::of(state, job)) {
+        return Ok(service);
+    }
+
+    let hint = if job.is_some() { "; this is the name of a job" } else { "" };
+    Err(error_status(ErrorCode::UnknownJob, format!("service `{name}` not found in tenant `{tenant}`{hint}")))
 }

@@ -88,6 +88,7 @@ impl GroupRule {
         if !self.tenant.is_empty() && !NameKind::Object.is_valid(&self.tenant) {
             return Err(format!("a tenant name must have {}", NameKind::Object.rule()));
         }
+
         self.role.check_scope(!self.tenant.is_empty())
     }
 }
@@ -170,7 +171,9 @@ impl Sso {
             let _permit = permit;
             work(&*provider)
         });
-        done.await.map_err(|error| Error::Provider(error.into()))?.map_err(Error::Provider)
+
+        let result = done.await.map_err(|error| Error::Provider(error.into()))?;
+        result.map_err(Error::Provider)
     }
 }
 
@@ -180,19 +183,25 @@ fn grant(rules: &[GroupRule], user: &User, tenant: &str) -> Result<SignIn, Error
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         return Err(Error::Name);
     }
+
     let matching: Vec<_> = rules.iter().filter(|rule| groups.contains(&rule.group)).collect();
-    let first =
-        matching.first().ok_or_else(|| Error::NoAccess { name: name.clone(), groups: groups.len() })?;
+    let Some(first) = matching.first() else {
+        return Err(Error::NoAccess { name: name.clone(), groups: groups.len() });
+    };
+    // The first rule that matches gives the default tenant.
     let tenant = if tenant.is_empty() { &first.tenant } else { tenant };
+
     let mut tenants: Vec<_> = matching.iter().map(|rule| rule.tenant.clone()).collect();
     tenants.sort();
     tenants.dedup();
+
     let roles = matching.iter().filter(|rule| rule.tenant == tenant).map(|rule| rule.role);
     let Some(role) = roles.reduce(|best, role| if role.includes(best) { role } else { best }) else {
         let choices = tenants.iter().map(|name| if name.is_empty() { "no tenant" } else { name });
         let choices = choices.collect::<Vec<_>>().join(", ");
         return Err(Error::Tenant { name: name.clone(), tenant: tenant.to_owned(), choices });
     };
+
     Ok(SignIn { subject: format!("{SUBJECT_PREFIX}{name}"), tenant: tenant.to_owned(), role, tenants })
 }
 
@@ -220,15 +229,16 @@ impl Calls {
             Ok(address) => Source::from(address).network().to_string(),
             Err(_) => from.to_owned(),
         };
+
         let mut calls = self.lock();
         let own = calls.running.iter().filter(|other| **other == network).count();
         let paid_until = calls.paid_until.get(&network).map_or(now, |at| now.max(*at)) + CALL_INTERVAL;
-        if calls.running.len() >= CALLS_MAX
-            || own >= CALLS_PER_NETWORK_MAX
-            || paid_until > now + CALL_INTERVAL * CALL_BURST
-        {
+        let has_too_many_calls = calls.running.len() >= CALLS_MAX || own >= CALLS_PER_NETWORK_MAX;
+        let exceeds_rate = paid_until > now + CALL_INTERVAL * CALL_BURST;
+        if has_too_many_calls || exceeds_rate {
             return None;
         }
+
         calls.paid_until.retain(|_, at| *at > now);
         calls.paid_until.insert(network.clone(), paid_until);
         calls.running.push(network.clone());

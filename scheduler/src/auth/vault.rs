@@ -50,6 +50,7 @@ impl Vault {
     pub(crate) fn encrypt(&self, tenant: &str, name: &str, value: &str, request: &[u8]) -> Bytes {
         let keyring = self.keys.keyring();
         let key = keyring.secrets_key().expect("a server's keyring always has a secrets key");
+
         let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
         for part in [tenant.as_bytes(), name.as_bytes(), value.as_bytes(), request] {
             mac.update(&(part.len() as u64).to_le_bytes());
@@ -57,6 +58,7 @@ impl Vault {
         }
         let mut nonce = [0; NONCE_LEN];
         nonce.copy_from_slice(&mac.sign().as_ref()[..NONCE_LEN]);
+
         let mut sealed = value.as_bytes().to_vec();
         let aad = Aad::from(associated_data(tenant, name));
         cipher(key)
@@ -74,14 +76,20 @@ impl Vault {
         if open(self.keys.keyring().secrets_key()?, tenant, name, sealed).is_some() {
             return None;
         }
-        Some(self.encrypt(tenant, name, &self.decrypt(tenant, name, sealed)?, &sealed.0))
+
+        let value = self.decrypt(tenant, name, sealed)?;
+        Some(self.encrypt(tenant, name, &value, &sealed.0))
     }
 
     /// Returns a connection's non-secret settings: the `name=value` lines before the blank line that precedes
     /// its credential.
     pub(crate) fn settings(&self, tenant: &str, name: &str, sealed: &Bytes) -> BTreeMap<String, String> {
-        let text =
-            self.decrypt(tenant, name, sealed).filter(|text| text.contains("\n\n")).unwrap_or_default();
+        let Some(text) = self.decrypt(tenant, name, sealed) else { return BTreeMap::new() };
+        // Without the blank line, any of the text could be the credential.
+        if !text.contains("\n\n") {
+            return BTreeMap::new();
+        }
+
         let lines = text.lines().take_while(|line| !line.is_empty());
         lines
             .filter_map(|line| line.split_once('='))
@@ -101,10 +109,12 @@ impl Vault {
         task: &TaskSpec,
     ) -> Result<Vec<(String, String)>, String> {
         let mut values = BTreeMap::from_iter(self.values(state, tenant, task.secrets())?);
+
         for variable in task.templates().flat_map(Template::variables) {
             let Variable::Connection { field, .. } = variable else { continue };
             let text = variable.stored_secret().and_then(|name| values.get(&name));
             let text = text.map_or("", String::as_str);
+
             let is_container = matches!(task.program, ProgramSpec::Container { .. });
             if is_container
                 && field == "password"
@@ -114,10 +124,12 @@ impl Vault {
                     "cannot use `{variable}`: a container cannot use a node identity; use an `exec` or `python` task"
                 ));
             }
+
             let value =
                 fields::value(text, field).map_err(|error| format!("cannot use `{variable}`: {error}"))?;
             values.extend(variable.delivered_secret().map(|name| (name, value)));
         }
+
         Ok(values.into_iter().collect())
     }
 
@@ -143,6 +155,7 @@ impl Vault {
             };
             value(name).ok_or_else(missing)
         };
+
         let mut values = BTreeMap::new();
         let mut bytes = 0;
         for name in names {
@@ -160,6 +173,7 @@ impl Vault {
                 ));
             }
         }
+
         Ok(values.into_iter().collect())
     }
 }
@@ -172,9 +186,10 @@ fn cipher(key: &SecretsKey) -> LessSafeKey {
 fn open(key: &SecretsKey, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
     let (nonce, sealed) = sealed.0.split_at_checked(NONCE_LEN)?;
     let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+
     let mut value = sealed.to_vec();
-    let value =
-        cipher(key).open_in_place(nonce, Aad::from(associated_data(tenant, name)), &mut value).ok()?;
+    let aad = Aad::from(associated_data(tenant, name));
+    let value = cipher(key).open_in_place(nonce, aad, &mut value).ok()?;
     String::from_utf8(value.to_vec()).ok()
 }
 
@@ -203,9 +218,8 @@ impl Mask {
     /// Creates a mask for the secrets that a run's spec references.
     pub(crate) fn of(state: &State, run: RunHandle, vault: Option<&Vault>) -> Mask {
         let run = state.run(run);
-        vault
-            .map(|vault| Mask::of_spec(state, state.job(run.job).tenant, run.spec, vault))
-            .unwrap_or_default()
+        let Some(vault) = vault else { return Mask::default() };
+        Mask::of_spec(state, state.job(run.job).tenant, run.spec, vault)
     }
 
     /// Like [`Mask::of`], for a mask that is kept while waiting for a client or a node. Returns `None` if the tenant's
@@ -244,6 +258,7 @@ impl Mask {
             }
             Some(value)
         });
+
         let values = vault.matchers.get(state.index().quotas.top(owner), values, bytes_max)?;
         Some(Mask { values, ..Mask::default() })
     }
@@ -258,10 +273,17 @@ impl Mask {
     ) -> bool {
         let owner = state.job(state.run(run).job).tenant;
         secrets_of(state, state.run(run).spec).into_iter().all(|name| {
-            let changes =
-                || audit::count_secret_changes(state, &state.tenant(owner).name, &name, since).max(1);
-            let secret = vault.and(state.tables().secrets().get(&(owner, name.clone())));
-            secret.is_some_and(|secret| secret.changed <= since || changes() <= secret.previous.len())
+            if vault.is_none() {
+                return false;
+            }
+
+            let Some(secret) = state.tables().secrets().get(&(owner, name.clone())) else { return false };
+            if secret.changed <= since {
+                return true;
+            }
+
+            let changes = audit::count_secret_changes(state, &state.tenant(owner).name, &name, since).max(1);
+            changes <= secret.previous.len()
         })
     }
 
@@ -288,13 +310,17 @@ impl Mask {
             }
             bytes[found].fill(b'*');
         }
+
         // Also match with escape sequences removed. Programs such as `grep` insert color codes inside a
         // secret, but terminals and search results still show it in one piece.
         if !self.is_empty() && bytes.contains(&0x1b) {
             let offsets: Vec<usize> = text::visible(bytes).flatten().collect();
             let plain: Vec<u8> = offsets.iter().map(|at| bytes[*at]).collect();
-            self.matcher().find(&plain).into_iter().flatten().for_each(|at| bytes[offsets[at]] = b'*');
+            for at in self.matcher().find(&plain).into_iter().flatten() {
+                bytes[offsets[at]] = b'*';
+            }
         }
+
         cut
     }
 
@@ -308,6 +334,8 @@ impl Mask {
             if masked != window {
                 return Ok(true);
             }
+
+            // Keep enough to find a secret that spans two chunks.
             window.drain(..window.len().saturating_sub(self.lookbehind()));
         }
         Ok(false)
@@ -331,6 +359,7 @@ impl Mask {
     pub(crate) fn push(&mut self, bytes: &[u8]) -> (usize, Vec<u8>) {
         let before = self.buffered.len();
         self.buffered.extend_from_slice(bytes);
+
         let retained = self.matcher().partial_suffix_len(&self.buffered);
         (before, self.emit(self.buffered.len() - retained))
     }
@@ -347,6 +376,7 @@ impl Mask {
         self.apply(&mut all);
         let from = self.emitted.len();
         let emitted = all[from..from + count].to_vec();
+
         self.emitted.extend(self.buffered.drain(..count));
         let excess = self.emitted.len().saturating_sub(self.lookbehind());
         self.emitted.drain(..excess);

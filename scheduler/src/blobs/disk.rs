@@ -61,16 +61,20 @@ impl Disk {
         if self.has(tenant, blob)? {
             return Ok(true);
         }
+
         berth_durable::create_private_dir(&self.dir(tenant))?;
         let partial = self.path(key).with_extension(PARTIAL);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&partial)?;
         if offset > file.metadata()?.len() {
             return Ok(false);
         }
+
         file.write_all_at(data, offset)?;
         // Sync every part, so that the Raft log's fsyncs never wait behind a whole blob.
         file.sync_data()?;
-        if offset + data.len() as u64 == blob.size {
+
+        let is_last_part = offset + data.len() as u64 == blob.size;
+        if is_last_part {
             if Blob::of_reader(&file)? != blob {
                 fs::remove_file(&partial)?;
                 let message = format!("the content of blob {} does not match its digest", blob.digest);
@@ -84,11 +88,13 @@ impl Disk {
     /// Calls [`Disk::write`] for each part. Different blobs are written concurrently, so that the file system can
     /// combine their fsyncs.
     pub(super) fn write_batch(&self, tenant: TenantHandle, parts: &[Part]) -> io::Result<Vec<bool>> {
+        // All parts of a blob go to the same writer, which keeps them in order.
         let mut writer_of: BTreeMap<Digest, usize> = BTreeMap::new();
         for part in parts {
             let next = writer_of.len() % WRITERS_MAX;
             writer_of.entry(part.blob.digest).or_insert(next);
         }
+
         let write = |writer: usize| -> io::Result<Vec<usize>> {
             let mut written = Vec::new();
             for (index, part) in parts.iter().enumerate() {
@@ -100,15 +106,19 @@ impl Disk {
             }
             Ok(written)
         };
+
         thread::scope(|scope| {
             let mut others = Vec::new();
             for writer in 1..writer_of.len().min(WRITERS_MAX) {
                 others.push(thread::Builder::new().spawn_scoped(scope, move || write(writer))?);
             }
+
+            // This thread is the first writer.
             let mut written = write(0)?;
             for other in others {
                 written.extend(other.join().unwrap_or_else(|payload| panic::resume_unwind(payload))?);
             }
+
             Ok((0..parts.len()).map(|index| written.contains(&index)).collect())
         })
     }
@@ -120,12 +130,15 @@ impl Disk {
             self.has(tenant, *blob)
         };
         let present = blobs.iter().map(has).collect::<io::Result<_>>()?;
-        self.sync(tenant).map(|()| present)
+
+        self.sync(tenant)?;
+        Ok(present)
     }
 
     /// Persists the names of a tenant's complete blobs.
     pub(crate) fn sync(&self, tenant: TenantHandle) -> io::Result<()> {
-        if_exists(File::open(self.dir(tenant)))?.map_or(Ok(()), |dir| dir.sync_all())
+        let Some(dir) = if_exists(File::open(self.dir(tenant)))? else { return Ok(()) };
+        dir.sync_all()
     }
 
     pub(super) fn open(&self, key: BlobKey) -> io::Result<Option<File>> {
@@ -137,6 +150,7 @@ impl Disk {
         let Some(mut file) = self.open((tenant, range.digest))? else { return Ok(None) };
         let size = file.metadata()?.len();
         file.seek(SeekFrom::Start(range.offset.min(size)))?;
+
         let mut data = Vec::with_capacity(range.length as usize);
         file.take(range.length.into()).read_to_end(&mut data)?;
         Ok(Some(data))
@@ -148,6 +162,7 @@ impl Disk {
         if !check()? {
             return Ok(false);
         }
+
         // Check again under the lock, because the copy may have been replaced, or the error may have been transient.
         let _lock = self.lock(key);
         let is_corrupt = check()?;
@@ -170,9 +185,12 @@ impl Disk {
     /// Lists all blobs. Files with other names are ignored.
     pub(super) fn list(&self) -> io::Result<Listing> {
         let mut listing = Listing::default();
-        for dir in if_exists(fs::read_dir(&self.root))?.into_iter().flatten() {
+        let Some(dirs) = if_exists(fs::read_dir(&self.root))? else { return Ok(listing) };
+
+        for dir in dirs {
             let dir = dir?;
             let Ok(tenant) = dir.file_name().to_string_lossy().parse().map(TenantHandle) else { continue };
+
             for file in fs::read_dir(dir.path())? {
                 let name = file?.file_name().to_string_lossy().into_owned();
                 let (digest, keys) = match name.split_once('.') {
@@ -184,6 +202,7 @@ impl Disk {
                 }
             }
         }
+
         Ok(listing)
     }
 
@@ -197,7 +216,8 @@ impl Disk {
     }
 
     fn path(&self, key: BlobKey) -> PathBuf {
-        self.dir(key.0).join(key.1.to_string())
+        let (tenant, digest) = key;
+        self.dir(tenant).join(digest.to_string())
     }
 
     fn lock(&self, key: BlobKey) -> BlobLock<'_> {

@@ -1,6 +1,7 @@
 //! The state machine of one agent session, starting with its `Hello` message.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use berth_proto::agent::{self, from_agent, rejected::Code, to_agent};
 use berth_proto::convert::{facts, report};
@@ -22,8 +23,8 @@ const PROTOCOL: u32 = 1;
 const REMOVED_RETRY_MS: u64 = 5_000;
 /// How long an agent waits before reconnecting if another agent serves its node.
 pub(super) const NAME_TAKEN_RETRY_MS: u64 = 1_000;
-/// Maximum number of erased tenants in one message.
-const ERASURES_MAX: usize = 1_000;
+/// The number of erasures in a page. A message has at most two pages.
+pub(super) const ERASURES_PER_PAGE: u64 = 1_000;
 
 /// A session with an agent.
 #[derive(Debug)]
@@ -441,21 +442,35 @@ impl Session {
         Action::SendDesiredState(parts.finish())
     }
 
-    /// Returns the oldest erasures that the node has not confirmed, unless its assignments are withheld.
-    pub(super) fn pending_erasures(&self, view: &View) -> Option<agent::EraseTenants> {
+    /// Returns the oldest page of erasures that the node has not confirmed, unless its assignments are withheld.
+    /// A later page may be added, so that an erasure that keeps failing does not hold back the others.
+    pub(super) fn pending_erasures(&self, view: &View, boot_ms: u64) -> Option<agent::EraseTenants> {
         let (node, _) = self.served()?;
         if self.assignment_override(view).is_some() {
             return None;
         }
 
         let confirmed = view.state.confirmed_erasures(DataHost::Node(node));
-        let mut message = agent::EraseTenants::default();
-        for (number, tenant) in view.state.erasures_after(confirmed).take(ERASURES_MAX) {
-            message.tenants.push(agent::ErasedTenant { id: tenant.id.0, name: tenant.name.clone() });
-            message.through = number;
+        let last = view.state.last_erasure();
+        if confirmed >= last {
+            return None;
         }
 
-        (!message.tenants.is_empty()).then_some(message)
+        // An agent ignores requests between its retries, so a fixed rotation could always give it the same page.
+        // Choosing page 0 sends it alone, which lets the node confirm it even if all later pages fail.
+        let pages = (last - confirmed).div_ceil(ERASURES_PER_PAGE);
+        let chosen = BuildHasherDefault::<DefaultHasher>::default().hash_one(boot_ms) % pages;
+
+        let mut tenants = Vec::new();
+        for page in BTreeSet::from([0, chosen]) {
+            let after = confirmed + page * ERASURES_PER_PAGE;
+            let end = after + ERASURES_PER_PAGE;
+            for (_, tenant) in view.state.erasures_after(after).take_while(|(number, _)| *number <= end) {
+                tenants.push(agent::ErasedTenant { id: tenant.id.0, name: tenant.name.clone() });
+            }
+        }
+
+        Some(agent::EraseTenants { tenants, through: last.min(confirmed + ERASURES_PER_PAGE) })
     }
 
     /// Returns the node's full desired state.

@@ -214,6 +214,35 @@ fn erasure_is_repeated_across_leaders_until_the_node_confirms_it() {
 }
 
 #[test]
+fn unconfirmed_erasures_do_not_hold_back_later_ones() {
+    let page = session::ERASURES_PER_PAGE;
+    let mut cluster = Cluster::new();
+    for number in 1..=page + 1 {
+        let name = format!("t{number}");
+        cluster.apply_now(Command::apply_tenant(TenantInTree::new(&name).spec));
+        cluster.apply_now(Command::delete_tenant(&name, DeleteScope::Tenant));
+    }
+    assert_eq!(cluster.machine.state().last_erasure(), page + 1);
+
+    cluster.leader = Leader::new(Config::default(), CLUSTER, 1, Arc::new(cluster.view.clone()), cluster.now);
+    cluster.hello(1, |_| {});
+
+    let mut newest = BTreeSet::new();
+    for minute in 0..32 {
+        let heartbeat = agent::Heartbeat { boot_ms: minute * 60_000, ..agent::Heartbeat::default() };
+        cluster.send(1, from_agent::Message::Heartbeat(heartbeat));
+        let Some(to_agent::Message::EraseTenants(mut request)) = cluster.sent.pop().unwrap().1.message else {
+            panic!("no erasure was requested");
+        };
+
+        assert_eq!(request.tenants[0].name, "t1");
+        assert_eq!(request.through, page, "only the oldest page can be confirmed");
+        newest.insert(request.tenants.pop().unwrap().name);
+    }
+    assert_eq!(newest, BTreeSet::from([page, page + 1].map(|number| format!("t{number}"))));
+}
+
+#[test]
 fn reconnect_keeps_epoch_and_closes_old_session() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});

@@ -38,6 +38,7 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, unre
     // progress.
     let mut cursors: BTreeMap<MemberId, Option<String>> = BTreeMap::new();
     let mut rounds = FuturesUnordered::new();
+
     loop {
         for member in replicator.log.members().into_iter().filter(|member| *member != this) {
             let Some(cursor) = cursors.entry(member).or_insert(Some(String::new())).take() else { continue };
@@ -47,15 +48,17 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, unre
                 (member, next.unwrap_or((cursor, 0)))
             });
         }
-        match rounds.next().await {
-            Some((member, (cursor, bytes))) => {
-                cursors.insert(member, Some(cursor));
-                missing.insert(member, bytes);
-                missing.retain(|member, _| replicator.log.members().contains(member));
-                unreplicated.set(missing.values().copied().max().unwrap_or(0));
-            }
-            None => sleep(POLL_INTERVAL).await,
-        }
+
+        let Some((member, (cursor, bytes))) = rounds.next().await else {
+            // There is no other member yet.
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
+
+        cursors.insert(member, Some(cursor));
+        missing.insert(member, bytes);
+        missing.retain(|member, _| replicator.log.members().contains(member));
+        unreplicated.set(missing.values().copied().max().unwrap_or(0));
     }
 }
 
@@ -67,6 +70,7 @@ impl Replicator {
         let Response::Segments(listed) = self.query(member, PeerRequest::ListSegments(request)).await? else {
             return None;
         };
+
         let deadline = Instant::now() + ROUND_MAX;
         let mut remaining = 0;
         for (name, length) in listed.lengths.into_iter().rev() {
@@ -77,28 +81,38 @@ impl Replicator {
             if catalog.is_evicted(&name) {
                 continue;
             }
+
             if Instant::now() >= deadline || self.copy(member, name, length).await.is_none() {
                 remaining += i64::from(missing);
             }
         }
-        Some((if remaining == 0 { listed.cursor } else { cursor }, remaining))
+
+        // Keep the old cursor while anything is missing, so that the next round lists those segments again.
+        let next_cursor = if remaining == 0 { listed.cursor } else { cursor };
+        Some((next_cursor, remaining))
     }
 
+    /// Extends the local copy of a segment to `length`. Returns `None` if a read or a write fails.
     async fn copy(&self, member: MemberId, name: SegmentName, length: u32) -> Option<()> {
-        let mut before = None;
+        let mut previous_offset: Option<u32> = None;
         loop {
             let offset = self.own.catalog().length_of(name.id);
             // Stop when the local copy is complete or has stopped growing. It stops growing if the segment
             // exceeds the local limits, belongs to a deleted tenant, or was deleted on the other member.
-            if offset >= length || before.replace(offset) >= Some(offset) {
+            if offset >= length || previous_offset.is_some_and(|previous| offset <= previous) {
                 return Some(());
             }
+            previous_offset = Some(offset);
+
             let request = ReadSegmentRequest { name: name.to_string(), offset };
             let Response::Chunks(read) = self.query(member, PeerRequest::ReadSegment(request)).await? else {
                 return None;
             };
+
             let chunks = read.chunks.into_iter().map(Into::into).collect();
-            self.writer.extend(name.clone(), offset, chunks).await.then_some(())?;
+            if !self.writer.extend(name.clone(), offset, chunks).await {
+                return None;
+            }
         }
     }
 

@@ -86,20 +86,24 @@ impl Email {
     pub(super) fn read(section: &Table) -> Result<Email, String> {
         check_keys(section, "an email channel", &["kind", "smtp", "from", "to", "private"])?;
         let private = private(section)?;
-        let server: Option<Uri> = required_str(section, "smtp")?.parse().ok();
-        let server = server.as_ref().and_then(|server| Some((server.scheme_str()?, server.authority()?)));
+
         let invalid = "`smtp` must be a URL such as smtps://user:password@mail.example.org";
-        let (scheme, authority) = server.ok_or(invalid)?;
+        let server: Uri = required_str(section, "smtp")?.parse().map_err(|_| invalid)?;
+        let scheme = server.scheme_str().ok_or(invalid)?;
+        let authority = server.authority().ok_or(invalid)?;
         let user = authority.as_str().rsplit_once('@').map(|(user, _)| credentials(user));
         let user = user.transpose()?;
+
         let (encryption, port) = match (scheme, &user) {
             ("smtps", _) => (Encryption::Implicit, SMTPS),
             ("smtp", None) if private => (Encryption::Never, SMTP),
             ("smtp", _) => (Encryption::StartTls, SMTP),
             _ => return Err(invalid.to_owned()),
         };
+
         let from = required_str(section, "from")?.parse();
         let from = from.map_err(|_| "`from` must be an address such as `Berth <berth@example.org>`")?;
+
         Ok(Email {
             host: authority.host().trim_start_matches('[').trim_end_matches(']').to_owned(),
             port: authority.port_u16().unwrap_or(port),
@@ -115,24 +119,28 @@ impl Email {
     pub(super) async fn send(&self, message: &Message<'_>) -> Result<(), Error> {
         let (envelope, mail) = self.build(message)?;
         let addresses = resolve(&self.host, self.port, self.private).await?;
-        let (always, start) = match self.encryption {
+        let (implicit_tls, start_tls) = match self.encryption {
             Encryption::Implicit => (Some(self.tls_parameters().await?), None),
             Encryption::StartTls => (None, Some(self.tls_parameters().await?)),
             Encryption::Never => (None, None),
         };
+
         let name = ClientId::default();
         let timeout = Some(CONNECT_TIMEOUT);
         let mut server =
-            AsyncSmtpConnection::connect_tokio1(&addresses[..], timeout, &name, always, None).await?;
-        if let Some(tls_parameters) = start {
+            AsyncSmtpConnection::connect_tokio1(&addresses[..], timeout, &name, implicit_tls, None).await?;
+
+        if let Some(tls_parameters) = start_tls {
             if !server.can_starttls() {
                 return Err(Error::NoStartTls);
             }
             server.starttls(tls_parameters, &name).await?;
         }
+
         if let Some(user) = &self.user {
             server.auth(DEFAULT_MECHANISMS, user).await?;
         }
+
         server.send(&envelope, &mail).await?;
         // The server has already accepted the message, so errors no longer matter.
         let _ = server.quit().await;
@@ -155,6 +163,7 @@ impl Email {
                 "auto-generated".to_owned(),
             ));
         let builder = self.to.iter().cloned().fold(builder, MessageBuilder::to);
+
         // Quoted-printable keeps task output from being interpreted as SMTP commands.
         let text = Body::new_with_encoding(message.text(), ContentTransferEncoding::QuotedPrintable);
         let mail = builder.body(text.expect("any text can be encoded as quoted-printable"))?;
@@ -173,11 +182,11 @@ impl Email {
 
 /// Parses the percent-encoded `user:password` of a URL.
 fn credentials(text: &str) -> Result<Credentials, String> {
-    let plain = |part: &str| percent_decode_str(part).decode_utf8().ok().map(String::from);
-    let parts = text.split_once(':').and_then(|(user, password)| Some((plain(user)?, plain(password)?)));
-    let (user, password) =
-        parts.ok_or("the `smtp` URL has a user name but no password; use user:password@host")?;
-    Ok(Credentials::new(user, password))
+    let invalid = "the `smtp` URL has a user name but no password; use user:password@host";
+    let (user, password) = text.split_once(':').ok_or(invalid)?;
+
+    let decode = |part: &str| percent_decode_str(part).decode_utf8().map(String::from).map_err(|_| invalid);
+    Ok(Credentials::new(decode(user)?, decode(password)?))
 }
 
 /// Parses one address or a list of addresses.
@@ -187,8 +196,12 @@ fn parse_recipients(value: Option<&Value>) -> Result<Vec<Mailbox>, String> {
         Some(Value::Array(list)) => list.iter().map(one).collect(),
         other => other.and_then(one).map(|boxes| vec![boxes]),
     };
-    let all: Vec<Mailbox> = boxes.into_iter().flatten().flatten().collect();
-    if all.is_empty() { Err("`to` must be an address or a list of addresses".to_owned()) } else { Ok(all) }
+
+    let recipients: Vec<Mailbox> = boxes.unwrap_or_default().into_iter().flatten().collect();
+    if recipients.is_empty() {
+        return Err("`to` must be an address or a list of addresses".to_owned());
+    }
+    Ok(recipients)
 }
 
 /// Replaces control characters with spaces, because a line break would end the header.

@@ -106,25 +106,16 @@ impl HttpClient {
 
     async fn post(&self, outgoing: HttpRequest<'_>, mode: ReadMode) -> Result<String, Error> {
         let HttpRequest { url, private, headers, body } = outgoing;
-        let default_port = if url.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
+        let is_https = url.scheme() == Some(&Scheme::HTTPS);
+        let default_port = if is_https { 443 } else { 80 };
         let port = url.port_u16().unwrap_or(default_port);
         let stream = connect(&resolve(bare_host(url), port, private).await?).await?;
-        let mut request = Request::new(Full::new(Bytes::from(body)));
-        *request.method_mut() = http::Method::POST;
-        // The request target is only the path and query.
-        let path = url.path_and_query().map_or("/", |path| path.as_str());
-        // A URL may have a query but no path.
-        let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-        *request.uri_mut() = path.parse().expect("the path comes from a valid URL");
-        *request.headers_mut() = headers;
-        let host = url.authority().map_or("", |authority| authority.as_str());
-        let host = HeaderValue::from_str(host).expect("the authority comes from a valid URL");
-        request.headers_mut().insert(HOST, host);
-        let agent = HeaderValue::from_static(concat!("berth/", env!("CARGO_PKG_VERSION")));
-        request.headers_mut().insert(USER_AGENT, agent);
-        if url.scheme() != Some(&Scheme::HTTPS) {
+
+        let request = build_post(url, headers, body);
+        if !is_https {
             return exchange(stream, request, mode).await;
         }
+
         let name = ServerName::try_from(bare_host(url).to_owned());
         let name = name.map_err(|error| Error::Tls(io::Error::other(error)))?;
         let tls = TlsConnector::from(self.tls().await?).connect(name, stream).await.map_err(Error::Tls)?;
@@ -139,6 +130,25 @@ impl HttpClient {
         });
         config.await.cloned()
     }
+}
+
+fn build_post(url: &Uri, headers: HeaderMap, body: Vec<u8>) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::new(Bytes::from(body)));
+    *request.method_mut() = http::Method::POST;
+
+    // The request target is only the path and query. A URL may have a query but no path.
+    let path = url.path_and_query().map_or("/", |path| path.as_str());
+    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    *request.uri_mut() = path.parse().expect("the path comes from a valid URL");
+
+    let host = url.authority().map_or("", |authority| authority.as_str());
+    let host = HeaderValue::from_str(host).expect("the authority comes from a valid URL");
+    let agent = HeaderValue::from_static(concat!("berth/", env!("CARGO_PKG_VERSION")));
+    *request.headers_mut() = headers;
+    request.headers_mut().insert(HOST, host);
+    request.headers_mut().insert(USER_AGENT, agent);
+
+    request
 }
 
 /// Loads the host's CA certificates. Unparsable ones are skipped, because the rest suffice for most
@@ -186,6 +196,7 @@ async fn exchange(
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut response_future =
         pin!(async move { check_response(sender.send_request(request).await?, mode).await });
+
     // Polling `connection` drives the I/O. If it finishes first, the response or an error is already
     // available.
     tokio::select! {
@@ -203,12 +214,20 @@ async fn check_response(response: Response<Incoming>, mode: ReadMode) -> Result<
     if status.is_redirection() {
         return Err(Error::Redirect(status));
     }
+
     let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
-    let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
+    let text = match body {
+        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
+        Err(error) => {
+            tracing::debug!(%status, %error, "cannot read the body of a receiver's response");
+            String::new()
+        }
+    };
     if status.is_success() {
         return Ok(text);
     }
+
     Err(Error::Status { status, text, retry_after: Duration::from_secs(retry_after.unwrap_or(0)) })
 }
 

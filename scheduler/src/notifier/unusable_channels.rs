@@ -25,10 +25,12 @@ impl ChannelsInSpecs {
     /// may include channels used only by older job versions.
     fn of(&self, state: &State) -> BTreeSet<String> {
         let specs = state.tables().specs();
-        let known = self.0.load_full();
-        if known.0 == specs.hash().sum() {
-            return known.1.clone();
+        let cached = self.0.load_full();
+        let (cached_hash, cached_names) = &*cached;
+        if *cached_hash == specs.hash().sum() {
+            return cached_names.clone();
         }
+
         let notify = specs.iter().filter_map(|(_, record)| record.spec.notify.as_ref()).flatten();
         let names: BTreeSet<&str> = notify.map(|notify| notify.channel.as_str()).collect();
         let names: BTreeSet<String> = names.into_iter().map(str::to_owned).collect();
@@ -43,24 +45,32 @@ pub(crate) fn alarms(state: &State, in_specs: &ChannelsInSpecs, file: Option<&Pa
     let of_tenants = state.tables().tenants().iter().flat_map(|(_, tenant)| &tenant.notify);
     let named: BTreeSet<&str> =
         in_specs.iter().chain(of_tenants.map(|notify| &notify.channel)).map(String::as_str).collect();
+
     let channels = match Channels::read(file) {
         Ok(channels) => channels,
         // An unreadable file is an error even if no channel is in use yet.
         Err(error) if file.is_some() => return vec![with_causes(&error)],
         Err(error) => {
-            let first = users(state, &named).pop_first();
-            return first
-                .map(|(name, user)| alarm_message(name, &user, &with_causes(&error)))
-                .into_iter()
-                .collect();
+            // Without a file, all channels fail for the same reason, so one alarm is enough.
+            let Some((name, user)) = users(state, &named).pop_first() else { return Vec::new() };
+            return vec![alarm_message(name, &user, &with_causes(&error))];
         }
     };
-    let errors = |name| Some((name, with_causes(&channels.get(name).err()?)));
-    let errors: BTreeMap<&str, String> = named.into_iter().filter_map(errors).collect();
+
+    let mut errors: BTreeMap<&str, String> = BTreeMap::new();
+    for name in named {
+        if let Err(error) = channels.get(name) {
+            errors.insert(name, with_causes(&error));
+        }
+    }
+
     let users = users(state, &errors.keys().copied().collect());
     let listed = users.iter().take(LISTED_MAX).map(|(name, user)| alarm_message(name, user, &errors[name]));
-    let more = users.len().saturating_sub(LISTED_MAX);
-    listed.chain((more > 0).then(|| format!("{more} more channels cannot be used"))).collect()
+    let mut alarms: Vec<String> = listed.collect();
+    if users.len() > LISTED_MAX {
+        alarms.push(format!("{} more channels cannot be used", users.len() - LISTED_MAX));
+    }
+    alarms
 }
 
 /// Returns the index and error of each unusable channel in a spec. Blocks on file I/O.
@@ -71,6 +81,7 @@ pub(crate) fn spec_warnings(state: &State, spec: &JobSpec, file: Option<&Path>) 
         Ok(channels) => channels.get(name).err().map(|error| with_causes(&error)),
         Err(error) => Some(with_causes(error)),
     };
+
     // Instances notify the channels of their own tenants.
     let tenants: Vec<&String> = match spec.for_each_tenant().zip(state.tenant_named(&spec.tenant)) {
         Some((each, parent)) => {
@@ -79,6 +90,7 @@ pub(crate) fn spec_warnings(state: &State, spec: &JobSpec, file: Option<&Path>) 
         }
         None => vec![&spec.tenant],
     };
+
     named
         .filter(|(_, name)| !tenants.iter().all(|tenant| is_tenant_channel(state, tenant, name)))
         .filter_map(|(index, name)| Some((index, check(name)?)))
@@ -96,6 +108,7 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
     if channels.is_empty() {
         return users;
     }
+
     let needs_file = |tenant: &str, channel: &str| {
         channels.contains(channel) && !is_tenant_channel(state, tenant, channel)
     };
@@ -104,6 +117,7 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
             users.entry(&*notify.channel).or_insert_with(|| format!("tenant {}", tenant.name));
         }
     }
+
     for ((tenant, name), job) in state.index().jobs().iter().filter(|(_, job)| !state.is_template(**job)) {
         let notify = state.spec(state.job(*job).spec).notify.iter().flatten();
         for notify in notify.filter(|notify| needs_file(&state.tenant(*tenant).name, &notify.channel)) {
@@ -111,6 +125,7 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
             users.entry(&*notify.channel).or_insert_with(job);
         }
     }
+
     users
 }
 

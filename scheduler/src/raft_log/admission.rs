@@ -38,6 +38,7 @@ pub(crate) fn violations(
         let help = "ask an operator to add the tenant with `berth tenant apply`";
         return (vec![violation("tenant".into(), Code::NotVisible, message, help, Severity::Error)], true);
     };
+
     let misfits = explain::unschedulable_tasks(state, spec);
     let mut violations = queued(state, tenant, spec, &misfits);
     violations.extend(misfits.iter().map(never_fits));
@@ -48,27 +49,29 @@ pub(crate) fn violations(
         let path = format!("after.jobs[{index}]");
         violations.push(violation(path, Code::Cycle, message, "", Severity::Error));
     }
+
     let known = state.job_named(tenant, &spec.name);
     if let Some(message) = known.and_then(|job| find_removed_task(state, job, spec)) {
         violations.push(violation("tasks".into(), Code::Cycle, message, "", Severity::Error));
     }
-    for (caller, message) in known.into_iter().flat_map(|job| find_broken_callers(state, job, spec)) {
-        violations.push(violation(
-            format!("{CALLED_BY_PATH}{caller}"),
-            Code::Cycle,
-            message,
-            "",
-            Severity::Error,
-        ));
+    if let Some(job) = known {
+        for (caller, message) in find_broken_callers(state, job, spec) {
+            let path = format!("{CALLED_BY_PATH}{caller}");
+            violations.push(violation(path, Code::Cycle, message, "", Severity::Error));
+        }
+        violations.extend(stuck_runs::warning(state, job));
+        violations.extend(data::lost_events(state, job, spec));
+        violations.extend(data::forgotten_files(state, job, spec));
     }
-    violations.extend(known.and_then(|job| stuck_runs::warning(state, job)));
-    violations.extend(known.and_then(|job| data::lost_events(state, job, spec)));
+
+    violations.extend(data::repeated_files(state, tenant, spec));
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));
     violations.extend(references::missing_semaphore(state, spec));
     violations.extend(references::warnings(state, tenant, spec));
     violations.extend(services::warnings(state, tenant, spec));
     violations.extend(templates::violations(state, tenant, spec));
+
     let changes = known.is_none_or(|job| {
         !state.job(job).enabled || state.has_inactive_triggers(job) || state.spec_of(job) != *spec
     });
@@ -78,8 +81,11 @@ pub(crate) fn violations(
 /// Rejects a request to start an existing job if one of its secrets is missing.
 pub(crate) fn check_start(state: &State, tenant: &str, job: &str) -> Option<ErrorDetail> {
     let owner = state.tenant_named(tenant)?;
-    let spec = state.spec(state.job(state.job_named(owner, job)?).spec);
-    Some(missing_object_error(missing_secret(state, tenant, spec)?))
+    let job = state.job_named(owner, job)?;
+    let spec = state.spec(state.job(job).spec);
+
+    let violation = missing_secret(state, tenant, spec)?;
+    Some(missing_object_error(violation))
 }
 
 fn missing_object_error(violation: FieldViolation) -> ErrorDetail {
@@ -93,19 +99,25 @@ fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldVio
     let tenant = state.tenant_named(owner)?;
     let (index, name) = state.missing_secret(tenant, spec)?;
     let (kind, name, field) = match name.strip_prefix(CONNECTION_PREFIX) {
-        Some(connection) => match spec.tasks.get(index).map(|task| &task.program) {
-            Some(ProgramSpec::Sql(_)) => ("connection", connection, "sql"),
-            Some(ProgramSpec::Exec { .. } | ProgramSpec::Python { .. } | ProgramSpec::Container { .. }) => {
-                ("connection", connection, "connections")
-            }
-            _ => ("connection", connection, "transfer"),
-        },
+        Some(connection) => ("connection", connection, connection_field(spec, index)),
         None => ("secret", name.as_str(), "env"),
     };
+
     let message = format!("tenant `{owner}` has no {kind} `{name}`");
     let help = format!("run `berth {kind} set {name}` to add it");
     let path = if index < spec.tasks.len() { format!("tasks[{index}].{field}") } else { "events".to_owned() };
     Some(violation(path, Code::NotVisible, message, &help, Severity::Error))
+}
+
+/// Returns the field in which the task at `index` names its connections.
+fn connection_field(spec: &JobSpec, index: usize) -> &'static str {
+    match spec.tasks.get(index).map(|task| &task.program) {
+        Some(ProgramSpec::Sql(_)) => "sql",
+        Some(ProgramSpec::Exec { .. } | ProgramSpec::Python { .. } | ProgramSpec::Container { .. }) => {
+            "connections"
+        }
+        _ => "transfer",
+    }
 }
 
 /// Rejects a spec whose schedule is invalid. This can be expensive, so the server that received the request does it
@@ -113,6 +125,7 @@ fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldVio
 pub(crate) fn check_schedule(spec: &JobSpec) -> Option<ErrorDetail> {
     let errors = schedule::errors(spec);
     let first = errors.first()?;
+
     let code = first.code.clone();
     let message = format!("{}: {}", first.path, first.message);
     Some(ErrorDetail { code, violations: errors, ..detail(ErrorCode::Invalid, message) })
@@ -125,11 +138,13 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
         let message = violation.message.clone();
         return Some(ErrorDetail { violations: vec![violation], ..detail(ErrorCode::NeverFits, message) });
     }
-    if let Some(violation) =
-        missing_secret(state, &spec.tenant, spec).or_else(|| references::missing_semaphore(state, spec))
-    {
+
+    let missing =
+        missing_secret(state, &spec.tenant, spec).or_else(|| references::missing_semaphore(state, spec));
+    if let Some(violation) = missing {
         return Some(missing_object_error(violation));
     }
+
     let too_large = |misfit: &UnschedulableTask| matches!(misfit.obstacle, Obstacle::Nodes(_));
     let misfits: Vec<UnschedulableTask> =
         explain::unschedulable_tasks(state, spec).into_iter().filter(too_large).collect();
@@ -148,6 +163,7 @@ fn forbidden(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
         Permission::STATIC_PORTS => "container.ports",
         _ => "security",
     };
+
     let message = format!("no node is allowed to run task {task}: it requires `{line}` in the node's policy");
     let help = "ask the node's operator to set this under `[policy]` in the agent's configuration";
     Some(violation(format!("tasks[{index}].{field}"), Code::NeverFits, message, help, Severity::Error))
@@ -198,6 +214,7 @@ fn queued(
         if !task.after.is_empty() || misfits.iter().any(|misfit| misfit.task == index) {
             continue;
         }
+
         for excess in quota.excesses(task) {
             let position = match explain::tasks_ahead(state, owner, spec.priority) {
                 0 => "first".to_owned(),

@@ -116,23 +116,21 @@ impl Backup {
 
     /// Counts the blobs that jobs and runs refer to, but that no server could provide for the backup.
     pub fn missing_blobs(&self) -> usize {
-        self.state
-            .tables()
-            .blobs()
-            .iter()
-            .filter(|(key, record)| record.users > 0 && !self.blobs.contains(*key))
-            .count()
+        let records = self.state.tables().blobs().iter();
+        records.filter(|(key, record)| record.users > 0 && !self.blobs.contains(*key)).count()
     }
 
     /// Returns the warning about [`Backup::missing_blobs`], if there are any.
     pub fn warning(&self) -> Option<String> {
         let missing = self.missing_blobs();
-        (missing > 0).then(|| {
-            format!(
-                "the backup lacks {missing} uploaded files or large outputs that no server could provide; apply the \
-                 affected jobs again"
-            )
-        })
+        if missing == 0 {
+            return None;
+        }
+
+        Some(format!(
+            "the backup lacks {missing} uploaded files or large outputs that no server could provide; apply the \
+             affected jobs again"
+        ))
     }
 
     /// Passes the bytes of the file to `send`, piece by piece. A blob is left out if `open` returns `None`.
@@ -144,8 +142,10 @@ impl Backup {
         send(MAGIC.to_vec())?;
         let mut send = |content: &[u8]| send(write_frame(content)?);
         send(&serde_json::to_vec(&self.metadata)?)?;
+
         snapshot::encode(self.state.tables()).try_for_each(|chunk| send(&chunk))?;
         send(&[])?;
+
         for (tenant, blob) in self.state.stored_blobs() {
             let Some(mut content) = open((tenant, blob.digest))? else { continue };
             send(&stored::write(&(tenant, blob), u32::MAX))?;
@@ -169,29 +169,40 @@ impl Backup {
         if !Backup::has_magic(&mut file) {
             return Err(Error::NotABackup);
         }
+
         let mut file = zstd::Decoder::new(file).map_err(corrupt)?;
         let metadata = read_frame(&mut file).map_err(corrupt)?.unwrap_or_default();
         let metadata: Metadata = serde_json::from_slice(&metadata).map_err(corrupt)?;
+
+        // The decoder takes chunks and not results, so a read error ends them and is kept for later.
         let mut failure = None;
-        let mut chunks =
-            iter::from_fn(|| read_frame(&mut file).map_err(|error| failure = Some(error)).ok()?)
-                .take_while(|chunk| !chunk.is_empty())
-                .fuse();
+        let frames = iter::from_fn(|| match read_frame(&mut file) {
+            Ok(frame) => frame,
+            Err(error) => {
+                failure = Some(error);
+                None
+            }
+        });
+        let mut chunks = frames.take_while(|chunk| !chunk.is_empty()).fuse();
         let tables = snapshot::decode(&mut chunks);
+
         // Corruption can look like data from a newer release, so verify the remaining checksums first.
         chunks.for_each(drop);
-        match (failure, tables) {
-            (Some(error), _) => Err(corrupt(error)),
-            (None, Err(stored::Error::Unknown { .. })) => Err(Error::NewerRelease(metadata.release)),
-            (None, Err(error)) => Err(corrupt(error)),
-            (None, Ok(tables)) if tables.header.feature_level > level::MAX_SUPPORTED => {
-                Err(Error::NewerRelease(metadata.release))
-            }
-            (None, Ok(tables)) => {
-                let blobs = read_blobs(&mut file, extract_to)?;
-                Ok(Backup { blobs, ..Backup::new(metadata, State::from_tables(tables)) })
-            }
+
+        if let Some(error) = failure {
+            return Err(corrupt(error));
         }
+        let tables = match tables {
+            Ok(tables) => tables,
+            Err(stored::Error::Unknown { .. }) => return Err(Error::NewerRelease(metadata.release)),
+            Err(error) => return Err(corrupt(error)),
+        };
+        if tables.header.feature_level > level::MAX_SUPPORTED {
+            return Err(Error::NewerRelease(metadata.release));
+        }
+
+        let blobs = read_blobs(&mut file, extract_to)?;
+        Ok(Backup { blobs, ..Backup::new(metadata, State::from_tables(tables)) })
     }
 }
 
@@ -217,6 +228,7 @@ impl Source {
         let runtime = Handle::current();
         let members = node.status().borrow().membership.clone();
         let metadata = Metadata::new(node.identity(), view.applied, &members, self.keys.as_deref());
+
         let fetch = |key| runtime.block_on(self.stop.run_until_cancelled(self.blobs.open_verified(key)));
         let open = |key| match fetch(key).ok_or_else(|| io::Error::other("this server is shutting down"))? {
             Ok(file) => Ok(Some(file)),
@@ -225,6 +237,7 @@ impl Source {
             Err(blobs::Error::Unavailable) if stale_ok => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         };
+
         Backup::new(metadata, view.state.clone()).write(open, send)
     }
 }
@@ -234,12 +247,18 @@ fn read_blobs(file: &mut impl Read, extract_to: Option<&Disk>) -> Result<BTreeSe
     let mut next = || read_frame(file).map_err(corrupt)?.ok_or_else(|| corrupt("its blobs are incomplete"));
     let mut blobs = BTreeSet::new();
     let mut tenants = BTreeSet::new();
-    while let Some(header) = Some(next()?).filter(|header| !header.is_empty()) {
+    loop {
+        let header = next()?;
+        if header.is_empty() {
+            break;
+        }
+
         let (tenant, blob): (TenantHandle, Blob) = stored::read(&header).map_err(corrupt)?;
         if let Some(disk) = extract_to {
             // A write keeps any existing copy of the right size.
             disk.remove_if_corrupt((tenant, blob.digest)).map_err(Error::Extract)?;
         }
+
         let mut hasher = Hasher::default();
         for range in blob.ranges() {
             let part = next()?;
@@ -248,12 +267,15 @@ fn read_blobs(file: &mut impl Read, extract_to: Option<&Disk>) -> Result<BTreeSe
                 disk.write(tenant, blob, range.offset, &part).map_err(Error::Extract)?;
             }
         }
+
         if hasher.finish() != blob {
             return Err(corrupt(format!("blob {} does not match its digest", blob.digest)));
         }
+
         blobs.insert((tenant, blob.digest));
         tenants.insert(tenant);
     }
+
     if read_frame(file).map_err(corrupt)?.is_some() {
         return Err(corrupt("it has trailing data"));
     }
@@ -270,7 +292,9 @@ fn corrupt(error: impl std::fmt::Display) -> Error {
 fn write_frame(content: &[u8]) -> io::Result<Vec<u8>> {
     let mut frame = zstd::Encoder::new(Vec::new(), 1)?;
     frame.include_checksum(true)?;
-    frame.write_all(&u32::try_from(content.len()).map_err(io::Error::other)?.to_be_bytes())?;
+
+    let length = u32::try_from(content.len()).map_err(io::Error::other)?;
+    frame.write_all(&length.to_be_bytes())?;
     frame.write_all(content)?;
     frame.finish()
 }
@@ -281,6 +305,7 @@ fn read_frame(file: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
     if file.read(&mut length[..1])? == 0 {
         return Ok(None);
     }
+
     file.read_exact(&mut length[1..])?;
     let mut content = vec![0; u32::from_be_bytes(length).min(PIECE_BYTES_MAX) as usize];
     file.read_exact(&mut content)?;
@@ -303,9 +328,11 @@ mod tests {
         assert!(disk.write(tenant, blob, 0, b"content").unwrap());
         let path = dir.path().join(format!("blobs/{tenant}/{}", blob.digest));
         std::fs::write(&path, "corrupt").unwrap();
+
         let pieces = [stored::write(&(tenant, blob), u32::MAX), b"content".to_vec(), Vec::new()];
         let bytes = pieces.map(|piece| write_frame(&piece).unwrap()).concat();
         read_blobs(&mut zstd::Decoder::new(bytes.as_slice()).unwrap(), Some(&disk)).unwrap();
+
         assert_eq!(std::fs::read_to_string(path).unwrap(), "content");
     }
 
@@ -319,12 +346,14 @@ mod tests {
         let backup = Backup::new(metadata, cluster.state);
         let mut bytes = Vec::new();
         backup.write(|_| Ok(Some(&b"content"[..])), |piece| bytes.write_all(&piece)).unwrap();
+
         let is_same = |read: Backup| {
             read.metadata == backup.metadata
                 && read.state.hash() == backup.state.hash()
                 && read.blobs.len() == 1
         };
         assert!(is_same(Backup::read(&bytes[..], None).unwrap()));
+
         for at in 0..bytes.len() {
             assert!(Backup::read(&bytes[..at], None).is_err(), "truncated at {at}");
             let mut changed = bytes.clone();

@@ -96,6 +96,7 @@ impl ScheduledBackups {
             "newest_timestamp_seconds",
             "Unix time of the state in the newest scheduled backup, or 0 if there is none",
         );
+
         let (alarm, receiver) = watch::channel(None);
         if let Some(config) = config {
             interval.set((config.interval.0 / 1000).cast_signed());
@@ -111,18 +112,22 @@ impl ScheduledBackups {
     /// A backup that has started continues after a leader change, so frequent elections cannot prevent all backups.
     async fn run(&self) {
         self.clear_staging().await;
+
         let mut known = self.series();
         loop {
             sleep(POLL_INTERVAL).await;
+            // Another server has stored a backup, so this one's problem is out of date.
             if self.series() != known {
                 self.problem.send_replace(None);
             }
             if !self.is_due() {
                 continue;
             }
+
             let result = self.back_up().await;
             self.clear_staging().await;
             known = self.series();
+
             let has_failed = result.is_err();
             let problem =
                 result.unwrap_or_else(|error| Some(format!("cannot back up to {}: {error}", self.config.to)));
@@ -145,12 +150,15 @@ impl ScheduledBackups {
         loop {
             let newest = self.series().and_then(|series| series.newest);
             metric.set(newest.map_or(0, |at| (at.0 / 1000).cast_signed()));
+
             let age = self.age().map_or_else(|| started.elapsed(), Duration::from);
-            let overdue = (age / 2 > Duration::from(self.config.interval)).then(|| match newest {
+            let is_overdue = age / 2 > Duration::from(self.config.interval);
+            let overdue = is_overdue.then(|| match newest {
                 Some(at) => format!("scheduled backups are overdue: the newest is from {}", at.rfc3339()),
                 None => "scheduled backups are overdue: none has been stored".to_owned(),
             });
             alarm.send_replace(alarm_text(self.problem.borrow().clone(), overdue));
+
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -159,9 +167,12 @@ impl ScheduledBackups {
         self.source.log.latest().state.tables().header.backups
     }
 
+    /// Returns the age of the newest backup, if there is one.
     fn age(&self) -> Option<Millis> {
         let log = &self.source.log;
-        Some(log.clocks().cluster_time(&log.latest().state).since(self.series()?.newest?))
+        let now = log.clocks().cluster_time(&log.latest().state);
+        let newest = self.series()?.newest?;
+        Some(now.since(newest))
     }
 
     /// A restored cluster expires no backup before it is resumed, because the operator may still want another one.
@@ -178,13 +189,16 @@ impl ScheduledBackups {
         if self.series().is_none() {
             self.commit(Command::StartBackups).await?;
         }
+
         let as_of = log.clocks().cluster_time(&log.latest().state);
         let view = log.read(false).await.map_err(|error| Error::Log(error.message))?;
+
         let config = self.config.clone();
         let source = self.source.clone();
         let dir = self.staging.clone();
         let staged = spawn_blocking(move || stage(&config, &source, &view, &dir)).await;
         let warning = staged.map_err(io::Error::other)??;
+
         let summary = self.transfer(as_of).await?;
         self.commit(Command::RecordBackup(as_of)).await?;
         tracing::info!(to = self.config.to, summary, "backup stored");
@@ -192,6 +206,7 @@ impl ScheduledBackups {
         if warning.is_some() || self.config.connection.is_some() {
             return Ok(warning);
         }
+
         let to = PathBuf::from(&self.config.to);
         let staging = self.staging.clone();
         Ok(spawn_blocking(move || own_disk_warning(&to, &staging)).await.map_err(io::Error::other)?)
@@ -207,15 +222,20 @@ impl ScheduledBackups {
         let dir = path::absolute(&self.staging)?;
         let mut command = tokio::process::Command::new(&self.config.program);
         command.arg(&dir).current_dir(&dir).stdin(Stdio::null()).kill_on_drop(true);
+
         // Credential providers need the environment, but the server's own variables may contain its join token.
         command
             .env_clear()
             .envs(env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"BERTH_")));
+
         // Date the generation by its state, so that a former leader's late backup does not become the latest.
         command.env("BERTH_LOGICAL_DATE", as_of.rfc3339());
-        let output = timeout(TRANSFER_TIMEOUT, command.output()).await;
-        let output =
-            output.map_err(|_| Error::Transfer("the transfer timed out".to_owned()))?.map_err(Error::Run)?;
+
+        let Ok(output) = timeout(TRANSFER_TIMEOUT, command.output()).await else {
+            return Err(Error::Transfer("the transfer timed out".to_owned()));
+        };
+        let output = output.map_err(Error::Run)?;
+
         let message = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
         if output.status.success() {
             Ok(message)
@@ -245,6 +265,7 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
     let series = view.state.tables().header.backups.map_or(0, |series| series.id);
     let from = format!("{}-{series}/", source.log.node().identity().cluster);
     fs::create_dir_all(dir.join(&from))?;
+
     let path = dir.join(FILE_NAME);
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
     source.write(view, false, |piece| {
@@ -254,6 +275,7 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
         }
         file.write_all(&piece)
     })?;
+
     let backup = Backup::read(File::open(&path)?, None).map_err(io::Error::other)?;
     // A transfer that has outlived a killed server must never find a partial file.
     fs::rename(path, dir.join(&from).join(FILE_NAME))?;
@@ -268,6 +290,7 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
     if let Some(Connection { name, file }) = &config.connection {
         symlink(file, dir.join(format!("{name}.connection")))?;
     }
+
     Ok(backup.warning())
 }
 
@@ -276,7 +299,8 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
 fn own_disk_warning(to: &Path, staging: &Path) -> Option<String> {
     let device_of = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
     let device = device_of(to)?;
-    if ![staging, Path::new("/")].map(device_of).contains(&Some(device)) {
+    let own_devices = [staging, Path::new("/")].map(device_of);
+    if !own_devices.contains(&Some(device)) {
         return None;
     }
 

@@ -81,9 +81,15 @@ macro_rules! assemble {
         }
 
         #[test]
-        fn table_numbers_are_unique() {
-            let numbers = [$(crate::$owner::OwnTables::NUMBERS),+].concat();
-            assert_eq!(std::collections::BTreeSet::from_iter(&numbers).len(), numbers.len());
+        fn table_numbers_are_consecutive() {
+            // Snapshots use the lower numbers as markers.
+            const FIRST_TABLE: u64 = 2;
+
+            let mut numbers = [$(crate::$owner::OwnTables::NUMBERS),+].concat();
+            numbers.sort_unstable();
+
+            let consecutive: Vec<u64> = (FIRST_TABLE..).take(numbers.len()).collect();
+            assert_eq!(numbers, consecutive);
         }
     };
 }

@@ -66,10 +66,12 @@ async fn forward(
         spawn_blocking(move || Call::new(route, uri.path(), uri.query().unwrap_or_default(), body)).await;
     let call =
         call.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??;
-    let key = headers
-        .get("idempotency-key")
-        .map(|text| parse_key(text.to_str().unwrap_or_default()))
-        .transpose()?;
+
+    let key = match headers.get("idempotency-key") {
+        Some(header) => Some(parse_key(header.to_str().unwrap_or_default())?),
+        None => None,
+    };
+
     match route.reply {
         Reply::Message => Ok(response::json(&call.send(&caller.client, key).await?)),
         // Browser sessions cannot create tokens, because a token would outlive the session.
@@ -87,7 +89,12 @@ async fn forward(
         Reply::Metrics => prometheus::metrics(&caller.client, &call).await,
         Reply::Log => {
             let mut lines = logs::read(&caller.client, &call).fuse();
-            let first = timeout(FIRST_LINE_TIMEOUT, lines.next()).await.ok().flatten().transpose()?;
+
+            // An error before the first line becomes the HTTP status. A later one can only be sent as a line.
+            let first = match timeout(FIRST_LINE_TIMEOUT, lines.next()).await {
+                Ok(Some(line)) => Some(line?),
+                Ok(None) | Err(_) => None,
+            };
             let lines = stream::iter(first).chain(lines.map(|line| line.unwrap_or_else(ApiError::into_json)));
             Ok(response::lines(lines.take_until(caller.wait_for_sign_out())))
         }
@@ -114,16 +121,18 @@ impl Call {
         if path.contains("//") {
             return Err(not_found(path));
         }
-        for (name, value) in
-            route.parameters(path).chain(form_urlencoded::parse(query.as_bytes()).into_owned())
-        {
+
+        let query_fields = form_urlencoded::parse(query.as_bytes()).into_owned();
+        for (name, value) in route.parameters(path).chain(query_fields) {
             if values.insert(name.clone(), value.into()).is_some() {
                 return Err(ApiError::invalid(format!(
                     "duplicate field `{name}`; to pass several values, separate them with commas"
                 )));
             }
         }
-        Ok(Call { route, request: fields::message(&route.descriptor().input(), values)? })
+
+        let request = fields::message(&route.descriptor().input(), values)?;
+        Ok(Call { route, request })
     }
 
     /// Builds the GET call for a topic of `/v1/live`. A topic does not arrive as its own HTTP request, so
@@ -138,10 +147,13 @@ impl Call {
             }
             matcher
         });
+
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let routes = *MATCHER.at(path).map_err(|_| not_found(path))?.value;
-        let route = routes.iter().find(|route| route.verb == Method::GET);
-        Call::new(route.ok_or_else(|| method_not_allowed(path, routes))?, path, query, Map::new())
+        let Some(route) = routes.iter().find(|route| route.verb == Method::GET) else {
+            return Err(method_not_allowed(path, routes));
+        };
+        Call::new(route, path, query, Map::new())
     }
 
     /// Sends the request and renders the response. If the method takes an idempotency key and the caller supplied none, generates one.
@@ -156,6 +168,7 @@ impl Call {
             None if self.route.verb == Method::GET => RetryMode::Always,
             None => RetryMode::Never,
         };
+
         let method = format!("berth.v1.{}", self.route.method);
         let reply = client.call_encoded(&method, request.encode_to_vec().into(), repeat).await?;
         let reply = DynamicMessage::decode(self.route.descriptor().output(), reply)
@@ -168,6 +181,7 @@ impl Call {
     async fn create_token(mut self, client: &Client) -> Result<Value, ApiError> {
         let (secret, hash) = berth_client::generate_token();
         self.request.set_field_by_name("hash", prost_reflect::Value::Bytes(hash.into()));
+
         let reply = self.send(client, None).await?;
         let ca_fingerprint = reply["ca_fingerprint"].as_str().unwrap_or_default();
         Ok(json!({ "token": bearer::with_fingerprint(&secret, ca_fingerprint) }))

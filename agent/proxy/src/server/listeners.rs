@@ -65,18 +65,18 @@ impl Listeners {
             agent_seen: Instant::now(),
             inherited,
         };
+
         // Bind both before accepting on either, so that a takeover that fails loses no connection.
         let peers = Role::Peer(Limiter::new("proxy peers", Limits::default()));
-        let redirect = proxy
-            .config
-            .redirect_listen
-            .map(|address| listeners.bind(address, previous.redirect, Role::Redirect))
-            .transpose()?;
-        let peer = proxy
-            .config
-            .peer_listen
-            .map(|address| listeners.bind(address, previous.peer, peers))
-            .transpose()?;
+        let redirect = match proxy.config.redirect_listen {
+            Some(address) => Some(listeners.bind(address, previous.redirect, Role::Redirect)?),
+            None => None,
+        };
+        let peer = match proxy.config.peer_listen {
+            Some(address) => Some(listeners.bind(address, previous.peer, peers)?),
+            None => None,
+        };
+
         listeners.redirect = redirect.map(Acceptor::start);
         listeners.peer = peer.map(Acceptor::start);
         listeners.update_published();
@@ -84,7 +84,7 @@ impl Listeners {
         Ok(listeners)
     }
 
-    /// Binds `address`. If that leaves the port open, prefers the `previous` one.
+    /// Binds `address`. If its port is 0, which means any port, tries the `previous` one first.
     fn bind(
         &mut self,
         address: SocketAddr,
@@ -93,12 +93,18 @@ impl Listeners {
     ) -> Result<Acceptor, Error> {
         let mut listen =
             |address| self.inherited.remove(&address).map_or_else(|| socket::listen(address), Ok);
-        let previous = previous.filter(|previous| address.port() == 0 && address.ip() == previous.ip());
-        let socket = previous.and_then(|previous| listen(previous).ok()).map_or_else(|| listen(address), Ok);
+        let socket = match previous {
+            Some(previous) if address.port() == 0 && address.ip() == previous.ip() => {
+                listen(previous).or_else(|_| listen(address))
+            }
+            Some(_) | None => listen(address),
+        };
+
         let acceptor = socket.and_then(|socket| {
             if matches!(role, Role::Redirect) {
                 socket::configure_for_task(&SockRef::from(&socket))?;
             }
+
             let address = socket.local_addr()?;
             let socket = tokio::net::TcpListener::from_std(socket)?;
             Ok(Acceptor {
@@ -114,8 +120,10 @@ impl Listeners {
 
     /// Opens and closes published ports to match the routes.
     pub(super) fn update_published(&mut self) {
+        // Close the ports that are no longer wanted. This leaves only those to open in `wanted`.
         let mut wanted = self.wanted_ports();
         self.published.retain(|port, _| wanted.remove(port));
+
         let reported = std::mem::take(&mut self.unavailable);
         for port in wanted {
             match self.bind((self.proxy.config.publish_address, port).into(), None, Role::Published) {
@@ -137,14 +145,17 @@ impl Listeners {
     fn wanted_ports(&mut self) -> BTreeSet<u16> {
         let is_agent_down = self.agent_seen.elapsed() >= AGENT_TIMEOUT;
         let earlier = std::mem::take(&mut self.dead_ends);
+
         let mut wanted = BTreeSet::new();
         for (port, route) in self.proxy.routes.load().published() {
             let all = route.backends().count();
             let gone = route.backends().filter(|backend| balancer::is_gone(&self.proxy, backend)).count();
+
             // A connection to a service without instances can start one, but only through the agent.
             if gone == all && (all > 0 || is_agent_down) {
                 self.dead_ends.insert(port, earlier.get(&port).copied().unwrap_or_else(Instant::now));
             }
+
             if self.dead_ends.get(&port).is_none_or(|since| since.elapsed() < DEAD_END_GRACE) {
                 wanted.insert(port);
             } else if self.published.contains_key(&port) {
@@ -231,11 +242,11 @@ impl Acceptor {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 accepted => accepted?,
             };
+
             stream.set_nonblocking(true)?;
-            self.dispatch(
-                TcpStream::from_std(stream.into())?,
-                from.as_socket().ok_or(io::ErrorKind::InvalidData)?,
-            );
+            let stream = TcpStream::from_std(stream.into())?;
+            let from = from.as_socket().ok_or(io::ErrorKind::InvalidData)?;
+            self.dispatch(stream, from);
         }
         Ok(())
     }
@@ -249,11 +260,10 @@ impl Acceptor {
         let from = socket::canonical(from);
         match &self.role {
             Role::Redirect => frontend::accept_redirected(proxy, stream, from),
-            Role::Peer(limiter) => proxy.spawn_connection(peer::serve(
-                Arc::clone(proxy),
-                stream,
-                limiter.admit(from.ip().into()),
-            )),
+            Role::Peer(limiter) => {
+                let connection = limiter.admit(from.ip().into());
+                proxy.spawn_connection(peer::serve(Arc::clone(proxy), stream, connection));
+            }
             Role::Published => frontend::accept_published(proxy, stream, from),
         }
     }

@@ -68,15 +68,22 @@ impl UploadCursor {
         }
         let offsets = self.offsets.or_else(|| shipped_offsets(&self.location.dir)).unwrap_or_default();
         self.offsets = Some(offsets);
+
         let mut parts = Vec::new();
-        for (index, offset) in offsets.into_iter().enumerate().filter(|(_, offset)| *offset != DONE) {
+        for (index, offset) in offsets.into_iter().enumerate() {
+            if offset == DONE {
+                continue;
+            }
+
             match self.part(index, offset, now) {
-                Ok(part) => parts.extend((part.last || !part.data.is_empty()).then_some(part)),
+                Ok(part) if part.last || !part.data.is_empty() => parts.push(part),
+                Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(attempt = self.location.name, %error, "cannot read the log")
                 }
             }
         }
+
         // Send nothing if the logs are empty or were deleted. The servers must not mistake a deleted log for
         // a complete one.
         let has_no_output =
@@ -93,10 +100,12 @@ impl UploadCursor {
         let index = usize::from(part.stream() == LogStream::Stderr);
         let length = part.data.len() as u64;
         let accepted = if self.before_gap[index] { length } else { accepted.min(length) };
+
         let offsets = self.offsets.get_or_insert_default();
         offsets[index] = if part.last && accepted == length { DONE } else { part.offset + accepted };
         let bytes = offsets.map(u64::to_le_bytes);
         self.partial_line_since[index] = None;
+
         // Overwrite in place, which needs no new blocks on a full disk.
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(self.path());
         if let Err(error) = file.and_then(|mut file| file.write_all(bytes.as_flattened())) {
@@ -104,11 +113,13 @@ impl UploadCursor {
         }
     }
 
+    /// Reads the stream `STREAMS[index]` from `offset`, up to the next gap or the size limit of a part.
     fn part(&mut self, index: usize, offset: u64, now: BootTime) -> io::Result<LogPart> {
         let (stream, wire) = STREAMS[index];
         let name = self.location.name.clone();
         let mut part =
             LogPart { attempt: self.attempt.0, name, stream: wire.into(), offset, ..LogPart::default() };
+
         let mut reader = Reader::new(&self.location.dir, stream, offset).with_times();
         let mut data = Vec::new();
         let mut buffer = [0; 32 << 10];
@@ -127,8 +138,10 @@ impl UploadCursor {
                 }
             }
         }
+
         self.before_gap[index] = gap_follows;
-        if !(part.last || gap_follows || data.is_empty()) {
+        let may_continue = !part.last && !gap_follows;
+        if may_continue && !data.is_empty() {
             data.truncate(self.sendable_len(index, &data, now));
         }
         Ok(LogPart { data: data.into(), ..part })
@@ -136,14 +149,17 @@ impl UploadCursor {
 
     /// Returns how many bytes to send now from a stream that may still grow.
     fn sendable_len(&mut self, index: usize, data: &[u8], now: BootTime) -> usize {
-        match data.iter().rposition(|byte| matches!(byte, b'\n' | b'\r')) {
-            Some(end) => end + 1,
-            None if data.len() >= PART_BYTES_MAX => data.len(),
-            None if now >= *self.partial_line_since[index].get_or_insert(now) + PARTIAL_LINE_TIMEOUT => {
-                data.len()
-            }
-            None => 0,
+        if let Some(line_end) = data.iter().rposition(|byte| matches!(byte, b'\n' | b'\r')) {
+            return line_end + 1;
         }
+
+        // An incomplete line is sent once it fills a part, or has been held back for long enough.
+        if data.len() >= PART_BYTES_MAX {
+            return data.len();
+        }
+
+        let held_since = *self.partial_line_since[index].get_or_insert(now);
+        if now >= held_since + PARTIAL_LINE_TIMEOUT { data.len() } else { 0 }
     }
 
     /// Returns the lengths of both streams according to the exit record.

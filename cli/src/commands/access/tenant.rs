@@ -20,8 +20,8 @@ pub(crate) enum Tenant {
     /// Create a tenant, or update only the given settings
     ///
     /// A new tenant has weight 1 and no limits. Each setting applies to the tenant and all its descendants
-    /// combined. Write amounts as cpu=4,memory=1.5Gi, and use `none` to unset one. Updates are
-    /// read-modify-write, so concurrent updates of the same tenant can overwrite each other.
+    /// combined. Write amounts as cpu=4,memory=1.5Gi, and use `none` to unset one. Concurrent updates
+    /// of different settings all take effect.
     ///
     /// An admin of the tenant `shop` can change its descendants, and create those with names such as `shop--acme`.
     /// They divide the quota of `shop`, which that admin cannot change.

@@ -25,6 +25,9 @@ use crate::supervisor::control::{Client, Reply, Request};
 use crate::supervisor::lifecycle;
 use crate::sys::{self, Namespaces};
 
+/// The exit code with which a shell reports a command that it cannot execute.
+const EXIT_CANNOT_EXECUTE: i32 = 126;
+
 /// A failure to start the command. The message is shown to the user.
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -40,6 +43,7 @@ enum Error {
 pub(crate) fn serve(dir: &Path) -> io::Result<()> {
     let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let Some(Frame::Spec(spec)) = Frame::read(&mut socket)? else { return Ok(()) };
+
     let final_frame = match ExecProcess::spawn(dir, spec) {
         Ok(process) => {
             socket.write_all(&Frame::Started.encode())?;
@@ -75,14 +79,17 @@ impl ExecProcess {
         let mut spec =
             LaunchSpec::read(&dir.join(LAUNCH_SPEC_FILE)).ok().flatten().ok_or(Error::NotRunning)?;
         let (pid, task) = task_pidfd(&dir).map_err(|_| Error::NotRunning)?;
+
         // Open host resources now, because they are not visible after setns(2).
         let cgroup = spec.cgroups.unified.as_deref().map(launch::open_dir).transpose();
         let cgroup = cgroup.map_err(prepare("open the task's cgroup"))?;
         let v1_tasks_files = launch::open_v1_tasks_files(&spec).map_err(prepare("open the task's cgroup"))?;
         lifecycle::substitute_secrets(&mut spec)?;
+
         // If the PID has been reused by now, entering the other namespaces through the pidfd fails.
         let credentials = spec.container().map(|container| Credentials::of_init(pid, container));
         let credentials = credentials.transpose().map_err(|_| Error::NotRunning)?;
+
         let namespaces = namespaces_of(&spec);
         if !namespaces.is_empty() {
             setns(&task, namespaces).map_err(|error| match error {
@@ -90,17 +97,20 @@ impl ExecProcess {
                 error => Error::Prepare("enter the task's namespaces", error.into()),
             })?;
         }
+
         spec.command = request.command;
         spec.environment.retain(|(key, _)| request.environment.iter().all(|(name, _)| name != key));
         spec.environment.extend(request.environment);
         let work_dir = spec.work_dir(&dir);
         let program = launch::resolve_program(&spec, &work_dir, None)?;
         let security = spec.sandbox.as_ref().map(|sandbox| SecurityContext::new(sandbox, credentials));
-        let (stdio, input, outputs) = match request.terminal {
+
+        let streams = match request.terminal {
             Some(size) => terminal(size, spec.sandbox.as_ref().and_then(|sandbox| sandbox.user)),
             None => pipes(),
-        }
-        .map_err(prepare("create the command's standard streams"))?;
+        };
+        let (stdio, input, outputs) = streams.map_err(prepare("create the command's standard streams"))?;
+
         let strings = ExecArgs::new(&Command::new(&spec, program, work_dir))?;
         let has_terminal = request.terminal.is_some();
         let setup = ChildSetup { spec: &spec, security, stdio, v1_tasks_files, terminal: has_terminal };
@@ -123,24 +133,32 @@ struct ChildSetup<'a> {
 impl ChildSetup<'_> {
     /// Execs the command. Returns only on failure, with a shell-style exit code.
     fn run(&self, strings: &ExecArgs) -> i32 {
-        let error = self.apply_task_isolation(strings).err().unwrap_or_else(|| strings.exec());
+        let error = match self.apply_task_isolation(strings) {
+            Ok(()) => strings.exec(),
+            Err(error) => error,
+        };
+
         let _ = writeln!(io::stderr(), "cannot run `{}`: {error}", self.spec.command[0]);
-        126
+        EXIT_CANNOT_EXECUTE
     }
 
     fn apply_task_isolation(&self, strings: &ExecArgs) -> Result<(), Errno> {
         dup2_stdin(&self.stdio.stdin)?;
         dup2_stdout(&self.stdio.stdout)?;
         dup2_stderr(&self.stdio.stderr)?;
+
+        // In cgroup v1, a thread joins a cgroup by writing 0 to its `tasks` file.
         for tasks_file in &self.v1_tasks_files {
             nix::unistd::write(tasks_file, b"0")?;
         }
+
         sys::reset_signal_handlers();
         launch::reset_inherited_limits(self.spec.open_files);
         sandbox::enter(c"/", self.security.as_ref()).map_err(|(_, error)| error)?;
         if self.terminal {
             sys::set_controlling_terminal();
         }
+
         // The command must not outlive the helper. Set the parent-death signal last, because changing the
         // user clears it.
         set_pdeathsig(Signal::SIGKILL)?;
@@ -164,31 +182,33 @@ fn task_pidfd(dir: &Path) -> io::Result<(i32, Pidfd)> {
         }
         Reply::Done | Reply::Rejected(_) => Err(ended()),
     };
+
     let pid: i32 = query_pid()?;
     let task = Pidfd::open(pid)?;
+
     // If the shim still reports the same PID, it has not reaped the process, so the PID was not reused.
     if query_pid()? == pid { Ok((pid, task)) } else { Err(ended()) }
 }
 
 fn namespaces_of(spec: &LaunchSpec) -> CloneFlags {
-    let base = CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNS;
-    match (spec.namespaces, &spec.sandbox) {
-        (false, _) => CloneFlags::empty(),
-        (true, None) => base,
-        (true, Some(sandbox)) => {
-            let base =
-                base | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWCGROUP;
-            match sandbox.user {
-                Some(_) => base | CloneFlags::CLONE_NEWNET,
-                // Skip the network namespace. The task uses the host's, which this process is already in and
-                // lacks the privileges to rejoin.
-                None if !sandbox.no_network => base | CloneFlags::CLONE_NEWUSER,
-                None => base | CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNET,
-            }
-        }
+    if !spec.namespaces {
+        return CloneFlags::empty();
+    }
+
+    let mut flags = CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNS;
+    let Some(sandbox) = &spec.sandbox else { return flags };
+
+    flags |= CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWCGROUP;
+    match sandbox.user {
+        Some(_) => flags | CloneFlags::CLONE_NEWNET,
+        // Skip the network namespace. The task uses the host's, which this process is already in and
+        // lacks the privileges to rejoin.
+        None if !sandbox.no_network => flags | CloneFlags::CLONE_NEWUSER,
+        None => flags | CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNET,
     }
 }
 
+/// The child's ends of its streams, followed by the helper's ends of the input and of the outputs.
 type Streams = (ChildStdio, File, Vec<(Stream, File)>);
 
 /// Opens a pseudoterminal in the task's devpts instance, owned by the task's user.
@@ -197,6 +217,7 @@ fn terminal(size: Resize, user: Option<u32>) -> io::Result<Streams> {
     if let Some(user) = user {
         fchown(&slave, Some(Uid::from_raw(user)), Some(Gid::from_raw(user)))?;
     }
+
     let stdio = ChildStdio { stdin: slave.try_clone()?, stdout: slave.try_clone()?, stderr: slave };
     Ok((stdio, master.try_clone()?.into(), vec![(Stream::Stdout, master.into())]))
 }
@@ -205,6 +226,7 @@ fn pipes() -> io::Result<Streams> {
     let (stdin, input) = io::pipe()?;
     let (output, stdout) = io::pipe()?;
     let (errors, stderr) = io::pipe()?;
+
     let stdio = ChildStdio { stdin: stdin.into(), stdout: stdout.into(), stderr: stderr.into() };
     let file = |pipe: OwnedFd| File::from(pipe);
     let outputs = vec![(Stream::Stdout, file(output.into())), (Stream::Stderr, file(errors.into()))];

@@ -36,7 +36,11 @@ pub(super) fn describe(image: &Path) -> Result<Image, Failure> {
     let mut files = Files(image);
     match files.open(SAVED_MANIFEST) {
         Ok(manifest) => describe_saved(&files, &read_document(manifest)?),
-        Err(_) => manifest::describe(read_document(files.open("index.json")?)?, &mut files),
+        // Without the manifest of `docker save`, the image must be an OCI image layout.
+        Err(_) => {
+            let index = read_document(files.open("index.json")?)?;
+            manifest::describe(index, &mut files)
+        }
     }
 }
 
@@ -51,6 +55,7 @@ pub(super) fn write_layer(image: &Path, layer: &Layer) -> Result<(), Failure> {
         io::ErrorKind::BrokenPipe => Failure::new(FailureKind::Abandoned, error),
         _ => error.into(),
     })?;
+
     if describe_root_file_system(image)?.digest != layer.digest {
         return Err(Failure::other("its files have changed since the run started"));
     }
@@ -69,6 +74,7 @@ fn describe_saved(files: &Files<'_>, manifest: &[u8]) -> Result<Image, Failure> 
             images.len()
         )));
     };
+
     let document = read_document(files.open(&saved.config)?)?;
     let config: ImageConfiguration = parse(&document, "configuration")?;
     if saved.layers.len() != config.rootfs().diff_ids().len() {
@@ -78,10 +84,14 @@ fn describe_saved(files: &Files<'_>, manifest: &[u8]) -> Result<Image, Failure> 
     let mut layers = Vec::new();
     for (path, uncompressed_digest) in saved.layers.iter().zip(config.rootfs().diff_ids()) {
         // Since Docker 25, a layer is named by its digest, and may be compressed.
-        let digest =
-            path.strip_prefix(BLOBS).map_or(uncompressed_digest.clone(), |name| name.replace('/', ":"));
-        layers.push(Layer { digest, bytes: files.open(path)?.limit(), path: Some(path.clone()) });
+        let digest = match path.strip_prefix(BLOBS) {
+            Some(name) => name.replace('/', ":"),
+            None => uncompressed_digest.clone(),
+        };
+        let bytes = files.open(path)?.limit();
+        layers.push(Layer { digest, bytes, path: Some(path.clone()) });
     }
+
     manifest::assemble(digest_of(&document), &config, layers)
 }
 
@@ -97,6 +107,7 @@ fn describe_root_file_system(root: &Path) -> io::Result<Image> {
         } else if file.is_symlink() {
             line += &format!(" {:?}", fs::read_link(root.join(path))?);
         }
+
         hasher.update(line.as_bytes());
         Ok(())
     })?;
@@ -110,10 +121,12 @@ fn write_root_file_system(root: &Path) -> io::Result<()> {
     let mut archive = tar::Builder::new(io::BufWriter::new(raw_stdout()?));
     archive.follow_symlinks(false);
     archive.sparse(false);
+
     walk(root, |path, file| {
         if file.is_file() || file.is_dir() || file.is_symlink() {
             return archive.append_path_with_name(root.join(path), path);
         }
+
         if file.file_type().is_fifo() {
             let mut header = tar::Header::new_gnu();
             header.set_metadata(file);
@@ -121,6 +134,7 @@ fn write_root_file_system(root: &Path) -> io::Result<()> {
         }
         Ok(())
     })?;
+
     io::Write::flush(&mut archive.into_inner()?)
 }
 
@@ -130,6 +144,7 @@ fn walk(root: &Path, mut visit: impl FnMut(&Path, &fs::Metadata) -> io::Result<(
     while let Some(dir) = pending.pop() {
         let mut entries = fs::read_dir(root.join(&dir))?.collect::<io::Result<Vec<_>>>()?;
         entries.sort_by_key(fs::DirEntry::file_name);
+
         for entry in entries {
             let path = dir.join(entry.file_name());
             let metadata = entry.metadata()?;
@@ -174,7 +189,8 @@ impl Files<'_> {
         };
         let mut wanted = plain(name);
 
-        // Older versions of Docker store a repeated layer as a symlink to `../OTHER/layer.tar`.
+        // Older versions of Docker store a repeated layer as a symlink to `../OTHER/layer.tar`. The second pass
+        // looks for the target of such a link.
         for _ in 0..2 {
             let mut archive = tar::Archive::new(File::open(self.0)?);
             for entry in archive.entries_with_seek()? {
@@ -182,15 +198,18 @@ impl Files<'_> {
                 if plain(&entry.path()?) != wanted {
                     continue;
                 }
+
                 if let Some(target) = entry.link_name()? {
                     wanted = plain(&target);
                     break;
                 }
+
                 let mut file = File::open(self.0)?;
                 file.seek(SeekFrom::Start(entry.raw_file_position()))?;
                 return Ok(file.take(entry.size()));
             }
         }
+
         Err(io::ErrorKind::NotFound.into())
     }
 }

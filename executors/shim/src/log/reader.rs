@@ -64,15 +64,18 @@ impl Reader {
         if let Some(chunk) = self.read_open(buffer)? {
             return Ok(chunk);
         }
+
         let all = segments(&self.dir, self.stream)?;
         let Some(segment) = all.iter().find(|segment| segment.end() > self.offset) else {
             return Ok(if finished { self.end() } else { Chunk::Wait });
         };
+
         if segment.base > self.offset {
             let bytes = segment.base - self.offset;
             self.offset = segment.base;
             return Ok(Chunk::Gap { bytes });
         }
+
         match open(&Segment::path(&self.dir, self.stream, segment.number)) {
             Ok(file) => self.open = Some((segment.clone(), file)),
             // The segment was rotated away after it was listed. The next call sees the gap.
@@ -90,25 +93,29 @@ impl Reader {
             Stream::Stdout => ends.stdout,
             Stream::Stderr => ends.stderr,
         });
-        match end.and_then(|end| end.checked_sub(self.offset)) {
-            Some(bytes) if bytes > 0 => {
-                self.offset += bytes;
-                Chunk::Gap { bytes }
-            }
-            Some(_) | None => Chunk::End,
+
+        let dropped = end.unwrap_or(0).saturating_sub(self.offset);
+        if dropped == 0 {
+            return Chunk::End;
         }
+
+        self.offset += dropped;
+        Chunk::Gap { bytes: dropped }
     }
 
     /// Reads from the open segment. Returns `None` at its current end.
     fn read_open(&mut self, buffer: &mut [u8]) -> io::Result<Option<Chunk>> {
         let Some((segment, file)) = &self.open else { return Ok(None) };
+
         let written = if self.times { self.timestamp_at_offset(segment.number)? } else { None };
         let limit = written.and_then(|(_, bytes)| usize::try_from(bytes?).ok()).unwrap_or(usize::MAX);
         let limit = limit.min(buffer.len());
+
         let bytes = file.read_at(&mut buffer[..limit], self.offset - segment.base)?;
         if bytes == 0 {
             return Ok(None);
         }
+
         let offset = self.offset;
         self.offset += u64::try_from(bytes).expect("lengths fit in 64 bits");
         Ok(Some(Chunk::Data { offset, bytes, written_ms: written.map(|(ms, _)| ms) }))
@@ -121,18 +128,26 @@ impl Reader {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             index => index?,
         };
+
         // Use binary search, because the index can grow by one entry per second for many days.
-        let mut at = None;
-        let mut length = None;
+        let mut written_ms = None;
+        let mut bytes_to_next_entry = None;
         let mut range = 0..index.metadata()?.len() / INDEX_ENTRY_BYTES as u64;
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);
             match entry_at(&index, middle) {
-                Some((offset, ms)) if offset <= self.offset => (at, range.start) = (Some(ms), middle + 1),
-                later => (length, range.end) = (later.map(|(offset, _)| offset - self.offset), middle),
+                Some((offset, ms)) if offset <= self.offset => {
+                    written_ms = Some(ms);
+                    range.start = middle + 1;
+                }
+                later => {
+                    bytes_to_next_entry = later.map(|(offset, _)| offset - self.offset);
+                    range.end = middle;
+                }
             }
         }
-        Ok(at.map(|ms| (ms, length)))
+
+        Ok(written_ms.map(|ms| (ms, bytes_to_next_entry)))
     }
 }
 
@@ -158,6 +173,7 @@ pub fn tail_lines(dir: &Path, stream: Stream, lines: u64) -> io::Result<u64> {
     if lines == 0 {
         return Ok(end);
     }
+
     let mut seen = 0;
     let mut buffer = vec![0; usize::try_from(TAIL_STEP).expect("64 KiB fits in usize")];
     for segment in all.iter().rev() {
@@ -167,11 +183,14 @@ pub fn tail_lines(dir: &Path, stream: Stream, lines: u64) -> io::Result<u64> {
             let from = upto.saturating_sub(TAIL_STEP);
             let part = &mut buffer[..usize::try_from(upto - from).expect("the length is at most TAIL_STEP")];
             file.read_exact_at(part, from)?;
+
             for (position, _) in part.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                 let after = segment.base + from + u64::try_from(position).expect("fits") + 1;
+                // The line feed at the end of the stream does not start another line.
                 if after == end {
                     continue;
                 }
+
                 seen += 1;
                 if seen == lines {
                     return Ok(after);
@@ -180,6 +199,7 @@ pub fn tail_lines(dir: &Path, stream: Stream, lines: u64) -> io::Result<u64> {
             upto = from;
         }
     }
+
     Ok(all.first().map_or(0, |segment| segment.base))
 }
 
@@ -193,12 +213,14 @@ pub fn since(dir: &Path, stream: Stream, wall_ms: u64) -> io::Result<u64> {
     for segment in &all {
         let index = fs::read(Segment::index_path(dir, stream, segment.number))?;
         let mut entries = index.chunks_exact(INDEX_ENTRY_BYTES).map(decode_entry);
+
         // Data is written within `INDEX_MS` of the index entry that precedes it, because later data gets a
         // new entry.
         if let Some((offset, _)) = entries.find(|(_, at)| at + INDEX_MS > wall_ms) {
             return next_line_start(dir, stream, &all, offset);
         }
     }
+
     Ok(all.last().map_or(0, Segment::end))
 }
 
@@ -208,10 +230,12 @@ fn next_line_start(dir: &Path, stream: Stream, all: &[Segment], offset: u64) -> 
     let Some(segment) = all.iter().find(|segment| segment.base <= before && before < segment.end()) else {
         return Ok(offset);
     };
+
     let mut part = Vec::new();
     let mut file = open(&Segment::path(dir, stream, segment.number))?;
     file.seek(SeekFrom::Start(before - segment.base))?;
     file.take(TAIL_STEP).read_to_end(&mut part)?;
+
     let end = part.iter().position(|byte| *byte == b'\n');
     Ok(end.map_or(offset, |position| before + u64::try_from(position).expect("fits") + 1))
 }

@@ -86,6 +86,7 @@ impl Writer {
     pub fn resume(dir: &Path, stream: Stream, sizes: LogSizes) -> io::Result<Writer> {
         let mut writer = Writer::new(dir, stream, sizes);
         let Some(last) = segments(dir, stream)?.pop() else { return Ok(writer) };
+
         let append = |path: PathBuf| {
             OpenOptions::new().append(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
         };
@@ -137,27 +138,28 @@ impl Writer {
 
     pub(super) fn write_at(&mut self, mut bytes: &[u8], now: Now) {
         while !bytes.is_empty() {
-            let (part, ends) = self.split(bytes);
-            match self.append(part, now) {
-                Ok(()) => bytes = &bytes[part.len()..],
-                Err(written) => {
-                    // Drop the bytes that could not be written. The next segment starts after the resulting
-                    // gap.
-                    let dropped = bytes.len() - written;
-                    self.lost += length(dropped);
-                    self.offset += length(dropped);
-                    self.current = None;
-                    // Start a new retry delay only if the previous one has expired, so that dropped writes do
-                    // not extend it.
-                    if now.boot_ms >= self.retry_at_boot {
-                        self.retry_at_boot = now.boot_ms + RETRY_MS;
-                    }
-                    return;
-                }
+            let (part, ends_segment) = self.split(bytes);
+            if let Err(written) = self.append(part, now) {
+                self.record_failed_write(length(bytes.len() - written), now);
+                return;
             }
-            if ends {
+
+            bytes = &bytes[part.len()..];
+            if ends_segment {
                 self.current = None;
             }
+        }
+    }
+
+    /// Skips the bytes that could not be written. The next segment starts after the resulting gap.
+    fn record_failed_write(&mut self, dropped_bytes: u64, now: Now) {
+        self.lost += dropped_bytes;
+        self.offset += dropped_bytes;
+        self.current = None;
+
+        // Start a new retry delay only if the previous one has expired, so that dropped writes do not extend it.
+        if now.boot_ms >= self.retry_at_boot {
+            self.retry_at_boot = now.boot_ms + RETRY_MS;
         }
     }
 
@@ -166,15 +168,20 @@ impl Writer {
         let used = self.current.as_ref().map_or(0, |current| self.offset - current.base);
         let hard = self.sizes.segment_bytes.max(1);
         let remaining = usize::try_from(hard.saturating_sub(used).max(1)).unwrap_or(usize::MAX);
+        let search_bytes = LINE_SEARCH.min(hard / 4);
+
+        // Everything fits, but a nearly full segment ends at the first line feed past the soft limit.
         if bytes.len() < remaining {
-            let soft = hard.saturating_sub(LINE_SEARCH.min(hard / 4));
+            let soft = hard.saturating_sub(search_bytes);
             let from = usize::try_from(soft.saturating_sub(used)).unwrap_or(usize::MAX).min(bytes.len());
             return match bytes[from..].iter().position(|&byte| byte == b'\n') {
                 Some(position) => (&bytes[..from + position + 1], true),
                 None => (bytes, false),
             };
         }
-        let soft = remaining - usize::try_from(LINE_SEARCH.min(hard / 4)).unwrap_or(0).min(remaining);
+
+        // The segment fills up. End it at the last line feed near the hard limit, or else within a line.
+        let soft = remaining - usize::try_from(search_bytes).unwrap_or(0).min(remaining);
         match bytes[soft..remaining].iter().rposition(|&byte| byte == b'\n') {
             Some(position) => (&bytes[..soft + position + 1], true),
             None => (&bytes[..remaining], true),
@@ -189,14 +196,17 @@ impl Writer {
             }
             self.current = Some(self.open(now).map_err(|_| 0usize)?);
         }
+
         let current = self.current.as_mut().expect("set above");
         if self.offset - current.indexed_offset >= INDEX_BYTES
             || now.boot_ms >= current.indexed_boot_ms + INDEX_MS
         {
             // Ignore errors, because a missing entry only makes the index less precise.
             let _ = current.index.write_all(&encode_entry(self.offset, now.wall_ms));
-            (current.indexed_offset, current.indexed_boot_ms) = (self.offset, now.boot_ms);
+            current.indexed_offset = self.offset;
+            current.indexed_boot_ms = now.boot_ms;
         }
+
         let mut written = 0;
         while written < part.len() {
             match current.data.write(&part[written..]) {
@@ -220,8 +230,9 @@ impl Writer {
         }
 
         let expired = 1..=self.next - kept + 1;
-        let shipped =
-            shipped_offsets(&self.dir).unwrap_or_default()[usize::from(self.stream == Stream::Stderr)];
+        let stream_index = usize::from(self.stream == Stream::Stderr);
+        let shipped = shipped_offsets(&self.dir).unwrap_or_default()[stream_index];
+
         for segment in segments(&self.dir, self.stream).unwrap_or_default() {
             if expired.contains(&segment.number)
                 && fs::remove_file(Segment::path(&self.dir, self.stream, segment.number)).is_ok()
@@ -240,6 +251,7 @@ impl Writer {
         let number = self.next;
         let create =
             |path: PathBuf| OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path);
+
         let index_path = Segment::index_path(&self.dir, self.stream, number);
         let mut index = match create(index_path.clone()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -250,6 +262,7 @@ impl Writer {
             result => result?,
         };
         index.write_all(&encode_entry(self.offset, now.wall_ms))?;
+
         let data = create(Segment::path(&self.dir, self.stream, number))?;
         self.next += 1;
         Ok(OpenSegment {

@@ -145,26 +145,37 @@ impl Rootfs {
     pub(crate) fn plan(sandbox: &SandboxSpec, dir: &Path, spec: &LaunchSpec) -> io::Result<Rootfs> {
         let mut plan = Plan::new(&sandbox.root)?;
         plan.private_file_systems(&dir.join(TMP_DIR))?;
-        if sandbox.minimal_root {
+
+        let system_paths = if sandbox.minimal_root {
             plan.mask_root_only_proc_files()?;
-            MINIMAL_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?;
+            MINIMAL_SYSTEM_PATHS.as_slice()
         } else {
-            HOST_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?;
+            HOST_SYSTEM_PATHS.as_slice()
+        };
+        for path in system_paths {
+            plan.bind_read_only(Path::new(path))?;
         }
-        sandbox.read_only_paths.iter().try_for_each(|path| plan.bind_read_only(path))?;
+        for path in &sandbox.read_only_paths {
+            plan.bind_read_only(path)?;
+        }
+
         plan.bind_resolver_files(sandbox)?;
         plan.add_passwd_entry(sandbox.user.unwrap_or_else(|| geteuid().as_raw()), dir, spec)?;
+
         for (source, target) in [(&sandbox.upload, PROJECT_IN_SANDBOX), (&sandbox.venv, VENV_IN_SANDBOX)] {
             if let Some(source) = source {
                 plan.dir(Path::new(target))?;
                 plan.bind(source, Path::new(target), Phase::ReadOnly)?;
             }
         }
+
         let socket = Path::new(SOCKET_IN_SANDBOX);
         plan.file(socket)?;
         plan.bind(&dir.join(PROGRESS_SOCKET), socket, Phase::ReadOnly)?;
+
         plan.processor_info()?;
         plan.own_cgroups(&spec.cgroups)?;
+
         for path in ["/run", "/var"] {
             plan.dir(Path::new(path))?;
         }
@@ -172,9 +183,14 @@ impl Rootfs {
         // resolve on the host until pivot_root(2).
         plan.link("/var/tmp", "../tmp")?;
         plan.link("/var/run", "../run")?;
+
         plan.bind_writable_paths(sandbox)?;
-        if let Some(data) = sandbox.root.parent().filter(|data| plan.is_visible(data)) {
-            plan.hide(data, spec.run_dir.iter())?;
+
+        // The agent's own files must stay private, even if they are below a path that tasks can see.
+        if let Some(data_dir) = sandbox.root.parent()
+            && plan.is_visible(data_dir)
+        {
+            plan.hide(data_dir, spec.run_dir.iter())?;
         }
         if let Some(run_dir) = &spec.run_dir {
             plan.dir(run_dir)?;
@@ -184,9 +200,11 @@ impl Rootfs {
         // `/tmp` is already mounted, because host paths can be inside it.
         for own in task_dirs(spec, dir).iter().filter(|own| own.target != TMP) {
             let target = Path::new(own.target);
+            let phase = if own.is_read_only { Phase::ReadOnly } else { Phase::Writable };
             plan.dir(target)?;
-            plan.bind(&own.source, target, if own.is_read_only { Phase::ReadOnly } else { Phase::Writable })?;
+            plan.bind(&own.source, target, phase)?;
         }
+
         for volume in &sandbox.volumes {
             plan.volume(volume, sandbox.user).map_err(|error| volume.mount_error(&error))?;
         }
@@ -235,15 +253,18 @@ impl Rootfs {
         make_mounts_private()?;
         let tmpfs = Some(c"tmpfs");
         mount(tmpfs, self.at.as_c_str(), tmpfs, MsFlags::MS_NOSUID, Some(c"mode=755,size=1m"))?;
+
         apply_all(&self.read_only)?;
         let read_only = MountAttributes::READ_ONLY | MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
         sys::change_mount(&self.at, read_only, MountAttributes::NONE, true)?;
         for path in &self.writable_mount_points {
             sys::change_mount(path, MountAttributes::NONE, MountAttributes::READ_ONLY, false)?;
         }
+
         apply_all(&self.writable)?;
         let writable = MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
         sys::change_mount(&self.at, writable, MountAttributes::NONE, true)?;
+
         apply_all(&self.devices)
     }
 }
@@ -264,7 +285,14 @@ pub(super) fn pivot_into(root: &CStr) -> Result<(), Errno> {
 }
 
 fn apply_all<'a>(ops: impl IntoIterator<Item = &'a MountOp>) -> Result<(), Errno> {
-    ops.into_iter().map(MountOp::apply).filter(|result| *result != Err(Errno::EEXIST)).collect()
+    for op in ops {
+        match op.apply() {
+            // An earlier operation may already have provided the mount point.
+            Ok(()) | Err(Errno::EEXIST) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 impl MountOp {
@@ -288,7 +316,10 @@ impl MountOp {
             MountOp::Volume { detached, root, at } => {
                 let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
                 let inside = how.resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS);
-                fchdir(openat2(openat2(AT_FDCWD, root.as_c_str(), how)?, at.as_c_str(), inside)?)?;
+                let root_dir = openat2(AT_FDCWD, root.as_c_str(), how)?;
+                let mount_point = openat2(root_dir, at.as_c_str(), inside)?;
+
+                fchdir(mount_point)?;
                 detached.attach(c".")
             }
             MountOp::Mount { kind, at, flags, options } => {

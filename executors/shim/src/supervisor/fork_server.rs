@@ -127,10 +127,11 @@ impl ForkServer {
         status_pipe: &PipeWriter,
         reusable: bool,
     ) -> io::Result<Option<ForkedShim>> {
-        let (channel, theirs) = reusable.then(sys::message_sockets).and_then(Result::ok).unzip();
-        let descriptors = Vec::from_iter(
-            [spec.as_fd(), status_pipe.as_fd()].into_iter().chain(theirs.as_ref().map(AsFd::as_fd)),
-        );
+        // If no channel can be created, the shim runs only this attempt.
+        let sockets = if reusable { sys::message_sockets().ok() } else { None };
+        let (channel, theirs) = sockets.unzip();
+        let shim_end = theirs.as_ref().map(AsFd::as_fd);
+        let descriptors = Vec::from_iter([spec.as_fd(), status_pipe.as_fd()].into_iter().chain(shim_end));
 
         let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
         if let Ok(Some(_)) = process.child.try_wait() {
@@ -141,18 +142,20 @@ impl ForkServer {
         if sys::send(socket.as_fd(), dir.as_os_str().as_bytes(), &descriptors).is_err() {
             return Ok(None);
         }
+
         let mut response = [0; 1];
-        let (length, mut pidfd) = sys::receive(socket.as_fd(), &mut response)?;
-        match (length, response) {
-            (0, _) => Err(io::Error::other("the fork server has exited")),
-            (_, [FORK_FAILED]) => Ok(None),
-            _ => match pidfd.pop() {
-                Some(pidfd) => {
-                    Ok(Some(ForkedShim { shim: Pidfd::from(pidfd), channel: channel.map(ShimChannel) }))
-                }
-                None => Err(io::Error::other("the fork server started the shim but returned no pidfd")),
-            },
+        let (length, mut received) = sys::receive(socket.as_fd(), &mut response)?;
+        if length == 0 {
+            return Err(io::Error::other("the fork server has exited"));
         }
+        if response == [FORK_FAILED] {
+            return Ok(None);
+        }
+
+        let Some(pidfd) = received.pop() else {
+            return Err(io::Error::other("the fork server started the shim but returned no pidfd"));
+        };
+        Ok(Some(ForkedShim { shim: Pidfd::from(pidfd), channel: channel.map(ShimChannel) }))
     }
 }
 
@@ -183,20 +186,25 @@ pub(crate) fn run(shim_main: ShimMain) -> io::Result<()> {
     let socket = io::stdin().as_fd().try_clone_to_owned()?;
     let mut path = [0; PATH_MAX];
     let mut children = 0;
+
     loop {
+        // Reap the shims that have exited.
         while children > 0
             && waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|state| state.pid().is_some())
         {
             children -= 1;
         }
+
         let timeout = if children > 0 { PollTimeout::from(REAP_INTERVAL_MS) } else { PollTimeout::NONE };
         let mut fds = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
         if poll(&mut fds, timeout).is_ok_and(|ready| ready == 0) {
             continue;
         }
+
         let (length, descriptors) = sys::receive(socket.as_fd(), &mut path)?;
         let [spec, status_pipe, channel @ ..] = &descriptors[..] else { return Ok(()) };
         let dir = Path::new(OsStr::from_bytes(&path[..length]));
+
         let forked = sys::clone_process(Namespaces::None, None, || {
             if redirect_stdio(spec, status_pipe).is_err() {
                 return 1;
@@ -209,6 +217,7 @@ pub(crate) fn run(shim_main: ShimMain) -> io::Result<()> {
             sys::send(socket.as_fd(), &[FORK_FAILED], &[])?;
             continue;
         };
+
         children += 1;
         let pidfd = sys::pidfd_open(pid);
         let handles: Vec<BorrowedFd<'_>> = pidfd.iter().map(AsFd::as_fd).collect();
@@ -229,12 +238,15 @@ pub(crate) fn next_attempt(channel: BorrowedFd<'_>) -> Option<PathBuf> {
     dup2_stdin(io::stderr()).ok()?;
     chdir("/").ok()?;
     sys::send(channel, &[IDLE], &[]).ok()?;
+
     let mut path = [0; PATH_MAX];
     let (length, descriptors) = sys::receive(channel, &mut path).ok()?;
     let [spec, status_pipe] = &descriptors[..] else { return None };
-    redirect_stdio(spec, status_pipe).ok().map(|()| OsStr::from_bytes(&path[..length]).into())
+    redirect_stdio(spec, status_pipe).ok()?;
+    Some(OsStr::from_bytes(&path[..length]).into())
 }
 
 fn redirect_stdio(spec: &OwnedFd, status_pipe: &OwnedFd) -> nix::Result<()> {
-    dup2_stdin(spec).and_then(|()| dup2_stdout(status_pipe))
+    dup2_stdin(spec)?;
+    dup2_stdout(status_pipe)
 }

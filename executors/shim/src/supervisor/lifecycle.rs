@@ -47,6 +47,7 @@ const LAUNCH_SPEC_MAX: usize = 16 << 20;
 pub(crate) fn run_shim(dir: &Path, channel: Option<BorrowedFd<'_>>) -> bool {
     // The agent's umask might deny the task's user access to files created here.
     umask(Mode::from_bits_truncate(0o022));
+
     let result = run_attempts(dir, channel);
     if let Err(error) = &result {
         report_fatal(&format!("failed {error}"));
@@ -58,6 +59,7 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
     std::env::set_current_dir(dir)?;
     std::panic::set_hook(Box::new(|panic| report_fatal(&panic.to_string())));
     let mut spec = read_launch_spec()?;
+
     // Leave the agent's session, so that a terminal hangup does not kill the task. This fails only if the
     // shim already leads its own session.
     let _ = setsid();
@@ -66,6 +68,7 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
     SigSet::all().thread_block()?;
     sys::reset_signal_handlers();
     leave_agent_cgroups(&spec);
+
     let mut shim =
         Shim { process: Process::current()?, signals: Signals::open()?, channel, idle: None, spare: None };
     loop {
@@ -107,9 +110,11 @@ impl Shim<'_> {
                 .map_err(launch::Error::VenvCache)
         });
 
+        // The previous task's sandbox is reused only if it suits this task and nothing has to be built first.
+        let is_ready_to_start = matches!(build, Ok(None));
         let mut idle = self.idle.take();
         if let Some(sandbox) = &idle
-            && !(matches!(build, Ok(None)) && sandbox.prepare_for(&spec, &dir))
+            && !(is_ready_to_start && sandbox.prepare_for(&spec, &dir))
         {
             idle = None;
         }
@@ -173,18 +178,22 @@ impl Shim<'_> {
                 // A restarted agent can still tell from the shim's lock that the task is running.
                 log_line(&format!("cannot write {RUN_FILE}: {error}"));
             }
-            self.channel.into_iter().for_each(fork_server::notify_running);
+            if let Some(channel) = self.channel {
+                fork_server::notify_running(channel);
+            }
         }
 
         let result = match build {
             Some(build) => build_and_run(&mut supervisor, spec, dir, build, &mut origin),
             None => supervisor.run(),
         };
+
         let mut record = exit_record(spec, result, start, meter);
         if !record.stopped && self.signals.wait_for_shutdown(supervisor.was_init_signaled()) {
             record.outcome = Outcome::Disconnected;
         }
         write_exit_record(exit, &record)?;
+
         if record.has_survivors {
             log_line("some of the task's processes survived SIGKILL");
             supervisor.kill_survivors();
@@ -198,8 +207,10 @@ impl Shim<'_> {
         Ok(())
     }
 
-    /// `child` must not have been reaped. No fsync is needed: while the shim is alive, its lock proves that the task has
-    /// started, and after a host crash, the agent relies on the boot ID in its journal.
+    /// Records the running task, whose process `child` must not have been reaped.
+    ///
+    /// No fsync is needed: while the shim is alive, its lock proves that the task has started, and after a host
+    /// crash, the agent relies on the boot ID in its journal.
     fn write_run_record(
         &self,
         mut file: fs::File,
@@ -238,14 +249,18 @@ fn start_builder(
     substitute_secrets(&mut builder)?;
     // The task's secret files are not mounted.
     builder.secrets = None;
+
     let own_dir = dir.join(BUILDER_DIR);
     let owner = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user).map(|user| (user, user));
     let project = spec.project.as_ref().map(|source| Project::for_builder(source, &own_dir));
-    create_dir(&own_dir)
-        .and_then(|()| create_task_dirs(&own_dir, spec))
-        .and_then(|()| project.map_or(Ok(()), |project| project.copy(owner)))
-        .and_then(|()| symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)))
-        .map_err(launch::Error::Files)?;
+
+    create_dir(&own_dir).map_err(launch::Error::Files)?;
+    create_task_dirs(&own_dir, spec).map_err(launch::Error::Files)?;
+    if let Some(project) = project {
+        project.copy(owner).map_err(launch::Error::Files)?;
+    }
+    symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)).map_err(launch::Error::Files)?;
+
     launch::launch(&builder, &own_dir, Some(&build.lock), control)
 }
 
@@ -314,8 +329,10 @@ fn prepare_files(spec: &LaunchSpec, spare: Option<SpareCopy>) -> Result<(), laun
     let user = users.map(|(_, user)| (user, user));
     let secrets_mount = spec.has_fixed_paths().then_some(Path::new(SECRETS_IN_SANDBOX));
     files::write_inline(Path::new(WORK_DIR), &spec.files, user, spec.secrets.as_ref(), secrets_mount)
-        .and_then(|()| project.map_or(Ok(()), |project| project.copy(user)))
         .map_err(launch::Error::Files)?;
+    if let Some(project) = project {
+        project.copy(user).map_err(launch::Error::Files)?;
+    }
 
     if spec.container().is_some_and(|container| container.user.user == 0) {
         files::open_to_all_users(Path::new("."), spec.run_dir.as_deref(), spec.secrets.as_ref())
@@ -364,12 +381,12 @@ impl Resources {
             }
         };
 
+        let reuses_cgroups = spec.slot != spec.name && !spec.cgroups.is_empty();
         Ok(Resources {
             progress: ProgressSocket::new(origin.progress.try_clone()?, here, secrets),
             origin,
             is_reused,
-            meter: (spec.slot != spec.name && !spec.cgroups.is_empty())
-                .then(|| MemoryMeter::start(&spec.cgroups)),
+            meter: reuses_cgroups.then(|| MemoryMeter::start(&spec.cgroups)),
             control,
             exit: PreallocatedRecord::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
             run: format::create(Path::new(RUN_FILE))?,
@@ -392,6 +409,7 @@ fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Resul
     if let Err(error) = &result {
         log_line(&format!("cannot write {EXIT_FILE}; will retry: {error}"));
     }
+
     while result.is_err() {
         result = record.write_atomically(path);
         match &result {
@@ -417,6 +435,7 @@ fn exit_record(
         let peak = meter.map_or_else(|| cgroups.memory_peak(), |meter| meter.finish(resident_peak));
         (peak, cgroups.cpu_us().saturating_sub(spec.earlier_cpu_us) / 1000)
     };
+
     ExitRecord {
         outcome: result.outcome,
         oom: cgroups.oom_kills() > 0,
@@ -438,7 +457,10 @@ fn usage_of_children() -> (u64, u64) {
     let ms = |time: nix::sys::time::TimeVal| {
         u64::try_from(time.tv_sec()).unwrap_or(0) * 1000 + u64::try_from(time.tv_usec()).unwrap_or(0) / 1000
     };
-    (u64::try_from(usage.max_rss()).unwrap_or(0) * 1024, ms(usage.user_time()) + ms(usage.system_time()))
+
+    let peak_bytes = u64::try_from(usage.max_rss()).unwrap_or(0) * 1024;
+    let cpu_ms = ms(usage.user_time()) + ms(usage.system_time());
+    (peak_bytes, cpu_ms)
 }
 
 /// Reads the launch spec from stdin, which stays open because its lock shows that the shim is alive.
@@ -448,6 +470,7 @@ fn read_launch_spec() -> io::Result<LaunchSpec> {
     if length > LAUNCH_SPEC_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the launch spec is too large"));
     }
+
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, 0)?;
     LaunchSpec::decode(&bytes).map_err(io::Error::other)
@@ -484,9 +507,10 @@ fn create_dir(path: &Path) -> io::Result<()> {
 
 /// Writes the status line to the agent and closes the pipe. If the agent has exited, the next agent process
 /// reads the record files instead.
-fn notify_agent(channel: &str) {
-    let channel = format!("{}\n", channel.replace('\n', " "));
-    let _ = nix::unistd::write(io::stdout().as_fd(), channel.as_bytes());
+fn notify_agent(status: &str) {
+    let line = format!("{}\n", status.replace('\n', " "));
+    let _ = nix::unistd::write(io::stdout().as_fd(), line.as_bytes());
+
     // Close the pipe by replacing stdout with stderr, which is `/dev/null`.
     let _ = dup2_stdout(io::stderr());
 }

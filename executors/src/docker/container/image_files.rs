@@ -15,7 +15,7 @@ use crate::docker::engine::{self, Engine};
 pub(super) const USER_DATABASES: [&str; 3] = [PASSWD, "/etc/group", "/etc/nsswitch.conf"];
 /// Maximum number of cached paths. The cache is cleared when it is full.
 const CACHE_CAPACITY: usize = 4_096;
-/// The same for summaries.
+/// Maximum number of cached summaries. This cache is also cleared when it is full.
 const SUMMARIES_MAX: usize = 64;
 /// Maximum number of paths that the engine is asked about for one container.
 const LOOKUPS_MAX: usize = 512;
@@ -75,16 +75,22 @@ pub(crate) trait ImageFiles {
         let mut detours = Vec::new();
         // The entries of the components of `path`.
         let mut entries: Vec<Entry> = Vec::new();
+
         loop {
-            if detours.len() > DETOURS_MAX || path.as_os_str().len() + rest.as_os_str().len() > PATH_BYTES_MAX
-            {
+            let path_bytes = path.as_os_str().len() + rest.as_os_str().len();
+            if detours.len() > DETOURS_MAX || path_bytes > PATH_BYTES_MAX {
                 return Err(Error::TooComplex);
             }
+
             let mut components = rest.components();
             let Some(component) = components.next() else { break };
             let mut next = components.as_path().to_owned();
+
             match component {
-                Component::RootDir => (path, entries) = (PathBuf::from("/"), Vec::new()),
+                Component::RootDir => {
+                    path = PathBuf::from("/");
+                    entries = Vec::new();
+                }
                 Component::CurDir | Component::Prefix(_) => {}
                 Component::ParentDir => {
                     detours.push(path.clone());
@@ -109,6 +115,7 @@ pub(crate) trait ImageFiles {
             }
             rest = next;
         }
+
         Ok(Resolved { path, entry: entries.pop().unwrap_or(Entry::Dir), detours })
     }
 }
@@ -219,6 +226,7 @@ impl<'a> Probe<'a> {
         if self.lookups == LOOKUPS_MAX {
             return Err(Error::TooComplex);
         }
+
         self.lookups += 1;
         if self.lookups == 1 {
             let host_config =
@@ -228,11 +236,13 @@ impl<'a> Probe<'a> {
                 .await?;
             self.check_user_databases().await?;
         }
+
         Ok(match self.engine.stat(self.container, path).await? {
             None => Entry::Absent,
-            Some(stat) if !stat.link.is_empty() => Entry::Link(
-                self.engine.read_link(self.container, path).await?.unwrap_or_else(|| stat.link.into()),
-            ),
+            Some(stat) if !stat.link.is_empty() => {
+                let target = self.engine.read_link(self.container, path).await?;
+                Entry::Link(target.unwrap_or_else(|| stat.link.into()))
+            }
             Some(stat) if stat.is_dir() => Entry::Dir,
             Some(stat) if stat.is_file() => Entry::File { is_executable: stat.is_executable() },
             Some(_) => Entry::Other,
@@ -246,8 +256,10 @@ impl ImageFiles for Probe<'_> {
         if let Some(entry) = self.cache.entries().get(&key) {
             return Ok(entry.clone());
         }
+
         // The engine cannot be asked about a name that is not UTF-8, and it could be a symlink.
         let entry = self.look_up(path.to_str().ok_or(Error::TooComplex)?).await?;
+
         let mut entries = self.cache.entries();
         if entries.len() >= CACHE_CAPACITY {
             entries.clear();

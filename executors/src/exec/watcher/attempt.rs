@@ -17,6 +17,11 @@ use crate::exec::slots::ReusableShim;
 /// Extra time after the grace period for the shim to stop a task, before the agent kills the task directly.
 const SHIM_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Limits a grace period, so that adding it to the current time cannot overflow.
+const GRACE_MAX: Duration = Duration::from_secs(1 << 30);
+
+const SIGKILL: i32 = 9;
+
 /// Maximum length of a shim's status line, in bytes.
 const MAX_STATUS_LEN: usize = 1024;
 
@@ -94,11 +99,12 @@ impl WatchedAttempt {
         if let Phase::Queued { stopped } = &self.phase {
             stopped.store(true, Ordering::Release);
         }
+
         let grace = self.stop.map_or(grace, |earlier| earlier.min(grace));
         self.stop = Some(grace);
         self.forward_stop();
-        let force_at =
-            Instant::now() + Duration::from(grace).min(Duration::from_secs(1 << 30)) + SHIM_STOP_TIMEOUT;
+
+        let force_at = Instant::now() + Duration::from(grace).min(GRACE_MAX) + SHIM_STOP_TIMEOUT;
         if self.escalation.is_none_or(|(at, _)| force_at < at) {
             self.escalation = Some((force_at, Escalation::KillCgroup));
         }
@@ -112,6 +118,7 @@ impl WatchedAttempt {
         if matches!(self.phase, Phase::Queued { .. }) {
             return;
         }
+
         match Client::connect(&self.dir).and_then(|mut shim| shim.send(Request::Stop { grace_ms })) {
             Ok(()) => self.stop = None,
             // A shim that no longer listens is normally about to exit. If it keeps running, the task is
@@ -124,9 +131,14 @@ impl WatchedAttempt {
     pub(crate) fn read_status(&mut self) -> ShimStatus {
         let Phase::Supervised { status: slot, .. } = &mut self.phase else { return ShimStatus::NotStarted };
         let Some(mut pipe) = slot.take() else { return ShimStatus::NotStarted };
+
         let mut line = [0; MAX_STATUS_LEN];
-        let count = pipe.read(&mut line).unwrap_or(0);
+        let count = pipe.read(&mut line).unwrap_or_else(|error| {
+            tracing::debug!(name = self.name, %error, "cannot read the shim's status");
+            0
+        });
         let line = String::from_utf8_lossy(&line[..count]);
+
         self.failed = line.strip_prefix("failed ").map(|cause| cause.trim_end().to_owned());
         let started = line.strip_prefix("started ").and_then(|ms| ms.trim_end().parse().ok());
         started.map_or(ShimStatus::NotStarted, |ms| ShimStatus::Started(Timestamp(ms)))
@@ -138,6 +150,7 @@ impl WatchedAttempt {
         if at > now {
             return;
         }
+
         let later = now + SHIM_STOP_TIMEOUT;
         if let Phase::Queued { .. } = self.phase {
             // The launch has been cancelled, but a launcher may already be processing it, so check again
@@ -145,6 +158,7 @@ impl WatchedAttempt {
             self.escalation = Some((later, escalation));
             return;
         }
+
         tracing::warn!(
             name = self.name,
             ?escalation,
@@ -162,11 +176,13 @@ impl WatchedAttempt {
                 Some((later, Escalation::KillShim))
             }
             (Escalation::KillShim, Phase::Supervised { shim, .. }) => {
-                let _ = shim.signal(9);
+                if let Err(error) = shim.signal(SIGKILL) {
+                    tracing::debug!(name = self.name, %error, "cannot kill the shim");
+                }
                 None
             }
             (Escalation::KillShim, Phase::Polled) => {
-                match recovery::open_shim(&self.dir).map(|shim| shim.signal(9)) {
+                match recovery::open_shim(&self.dir).map(|shim| shim.signal(SIGKILL)) {
                     Some(Ok(())) => None,
                     Some(Err(_)) | None => Some((later, Escalation::KillShim)),
                 }

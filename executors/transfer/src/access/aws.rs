@@ -33,14 +33,17 @@ pub(super) fn assume_role(connection: &Connection, client: &TokenClient) -> Resu
             form += &format!("&{parameter}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
         }
     }
+
     let default_url = format!("https://sts.{region}.amazonaws.com");
     let mut request = Request::post(connection.get("authority").unwrap_or(&default_url))
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
         .body(form.as_bytes())
         .map_err(|error| client.error(Kind::Invalid, error))?;
+
     let checksum = digest(&SHA256, form.as_bytes());
     let authorizer = AwsAuthorizer::new(&key, "sts", region);
     super::sign(&mut request, |head| authorizer.try_authorize(head, Some(checksum.as_ref())))?;
+
     let body = client.send(request)?;
     let part = |name| field(&body, name).ok_or_else(|| client.invalid_response());
     Ok(TokenSecret::Aws {
@@ -56,22 +59,25 @@ pub(super) fn read_profile(connection: &Connection) -> Result<TokenSecret, Error
     let name = name.unwrap_or_else(|| "default".to_owned());
     let path = env::var_os("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
     let path = path.unwrap_or_else(|| env::home_dir().unwrap_or_default().join(".aws/credentials"));
+
     let unusable = |cause: &dyn std::fmt::Display| {
         let message = format!("cannot use the AWS profile `{name}` in {}: {cause}", path.display());
         Error::new(Kind::AccessDenied, message)
     };
+
     let text = fs::read_to_string(&path).map_err(|error| unusable(&error))?;
     let profile = section(&text, &name);
-    let value = |key| profile.get(key).map(|value| (*value).to_owned());
-    match (value("aws_access_key_id"), value("aws_secret_access_key")) {
-        _ if profile.contains_key("role_arn") => Err(unusable(&"it names a role; use `--auth assume-role`")),
-        (Some(access_key_id), Some(secret_access_key)) => Ok(TokenSecret::Aws {
-            access_key_id,
-            secret_access_key,
-            session_token: value("aws_session_token"),
-        }),
-        _ => Err(unusable(&"it has no access key; add one with `aws configure`")),
+    if profile.contains_key("role_arn") {
+        return Err(unusable(&"it names a role; use `--auth assume-role`"));
     }
+
+    let value = |key| profile.get(key).map(|value| (*value).to_owned());
+    let missing = || unusable(&"it has no access key; add one with `aws configure`");
+    Ok(TokenSecret::Aws {
+        access_key_id: value("aws_access_key_id").ok_or_else(missing)?,
+        secret_access_key: value("aws_secret_access_key").ok_or_else(missing)?,
+        session_token: value("aws_session_token"),
+    })
 }
 
 /// Returns the entries of one section of an INI file.

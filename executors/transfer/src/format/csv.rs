@@ -86,6 +86,7 @@ impl Dialect {
         if !self.is_cqlsh || !text.contains('\\') {
             return Ok(text.to_owned());
         }
+
         let unescaped = if is_quoted {
             // Before Python 3.10, a backslash caused quotes instead of being escaped.
             text.contains(char::from(self.delimiter)).then(|| text.to_owned())
@@ -99,7 +100,9 @@ impl Dialect {
     fn check_quoted(&self, mut rest: &[u8]) -> Result<(), Defect> {
         loop {
             let special = rest.iter().position(|byte| self.needs_escape(*byte));
-            rest = match rest[special.ok_or(Defect::UnterminatedQuote)?..] {
+            let special = special.ok_or(Defect::UnterminatedQuote)?;
+
+            rest = match rest[special..] {
                 [last] if last == self.quote => return Ok(()),
                 [first, second, ..] if first == self.quote && second != self.quote => {
                     return Err(Defect::TextAfterQuote);
@@ -166,6 +169,7 @@ impl<R: BufRead> Parser<R> {
         let mut core = Box::new(builder.build());
         // The library drops a byte order mark from its first input, which would hide it from `raw`.
         core.read_field(b"\n", &mut [0]);
+
         Parser {
             from,
             core,
@@ -187,7 +191,9 @@ impl<R: BufRead> Parser<R> {
     pub(crate) fn advance(&mut self) -> io::Result<bool> {
         self.raw.clear();
         self.fields.clear();
-        (self.defect, self.line) = (None, self.next_line);
+        self.defect = None;
+        self.line = self.next_line;
+
         match self.from.fill_buf()?.first().copied() {
             None => return Ok(false),
             // The library skips blank lines, but in a table with one column they are rows.
@@ -203,6 +209,8 @@ impl<R: BufRead> Parser<R> {
                 self.next_line = self.core.line();
             }
         }
+
+        // The record has ended at the CR of what may be a CRLF.
         if self.raw.last() == Some(&b'\r') {
             self.next_line += 1;
             if self.from.fill_buf()?.first() == Some(&b'\n') {
@@ -219,11 +227,13 @@ impl<R: BufRead> Parser<R> {
         let mut end = self.fields.last().map_or(0, |field| field.end);
         loop {
             let input = self.from.fill_buf()?;
+            // A field ends with a delimiter or a line break, except at the end of the file.
             let terminator_bytes = usize::from(!input.is_empty());
             let (result, read, written) = self.core.read_field(input, &mut self.text[end..]);
             self.raw.extend_from_slice(&input[..read]);
             self.from.consume(read);
             end += written;
+
             if self.raw.len() > self.max_record_bytes || self.fields.len() == MAX_FIELDS {
                 return Err(invalid_data(format!(
                     "the record has more than {} bytes or {MAX_FIELDS} fields; look for a quote that is never \
@@ -231,6 +241,7 @@ impl<R: BufRead> Parser<R> {
                     self.max_record_bytes
                 )));
             }
+
             match result {
                 ReadFieldResult::InputEmpty => {}
                 ReadFieldResult::OutputFull => self.text.resize(end + end / 2, 0),
@@ -238,8 +249,8 @@ impl<R: BufRead> Parser<R> {
                 ReadFieldResult::Field { record_end } => {
                     let raw = &self.raw[start..self.raw.len() - terminator_bytes];
                     let quoted = raw.strip_prefix(&[self.dialect.quote]);
-                    self.defect =
-                        self.defect.or(quoted.and_then(|rest| self.dialect.check_quoted(rest).err()));
+                    let defect = quoted.and_then(|rest| self.dialect.check_quoted(rest).err());
+                    self.defect = self.defect.or(defect);
                     self.fields.push(Field { end, is_quoted: quoted.is_some() });
                     return Ok(!record_end);
                 }
@@ -275,13 +286,17 @@ impl<R: BufRead> Parser<R> {
 
     /// Returns the values of the record.
     pub(crate) fn row(&self) -> Result<Row, Defect> {
-        self.defect.map_or(Ok(()), Err)?;
+        if let Some(defect) = self.defect {
+            return Err(defect);
+        }
+
         let mut row = Row::with_capacity(self.fields.len());
         let mut start = 0;
         for field in &self.fields {
             let value = str::from_utf8(&self.text[start..field.end]).map_err(|_| Defect::InvalidEncoding)?;
             let is_null = !field.is_quoted && value == self.dialect.null;
-            row.push((!is_null).then(|| self.dialect.value(value, field.is_quoted)).transpose()?);
+            let cell = if is_null { None } else { Some(self.dialect.value(value, field.is_quoted)?) };
+            row.push(cell);
             start = field.end;
         }
         Ok(row)

@@ -34,10 +34,13 @@ pub(crate) fn export<'a>(
             spec.to
         )));
     }
+
     let fields = fields(columns, &csv.columns, format)?;
     if format == Format::Csv && !has_settings && fields.len() == columns.len() {
+        // The common row format is standard CSV already.
         return Ok(Box::new(rows));
     }
+
     let mut rows = Reader::new(rows);
     rows.read_header().map_err(Error::from_read)?;
     let columns: Vec<Column> = fields.iter().map(|field| field.column.clone()).collect();
@@ -46,6 +49,7 @@ pub(crate) fn export<'a>(
         let next = nulls::fill_unused(&columns, &spec.report, next).map_err(Error::from_read)?;
         return Ok(Box::new(json(spec, format, &columns, next)));
     }
+
     let encoder =
         CsvEncoder { dialect: Dialect::new(csv, format), charset: Charset::new(csv.encoding.as_deref())? };
     let mut start = encoder.charset.byte_order_mark().to_vec();
@@ -55,6 +59,7 @@ pub(crate) fn export<'a>(
             .write(&names, &mut start)
             .map_err(|why| Error::invalid(format!("cannot write the header: {why}")))?;
     }
+
     Ok(Box::new(io::Cursor::new(start).chain(encoder.rows(next))))
 }
 
@@ -79,6 +84,7 @@ pub(super) fn fields(columns: &[Column], selected: &[String], format: Format) ->
     if selected.is_empty() {
         indexes.extend(0..columns.len());
     }
+
     let mut fields = Vec::new();
     for index in indexes {
         let column = &columns[index];
@@ -87,6 +93,7 @@ pub(super) fn fields(columns: &[Column], selected: &[String], format: Format) ->
         };
         let annotation =
             EdmType::of_column(column).filter(|edm_type| selected.is_empty() && !is_implied(edm_type));
+
         // OData writes a 64-bit integer as a string, because many parsers would round a number.
         let kind = if annotation == Some(EdmType::Int64) { Kind::Text(None) } else { column.kind };
         fields.push(Field {
@@ -109,7 +116,9 @@ fn values(fields: &[Field], mut row: Row) -> Row {
         let value = row[field.index].take();
         values.push(match field.annotation {
             Some(edm_type) if field.is_annotation => {
-                values.last().and_then(Option::as_ref).map(|_| edm_type.name().to_owned())
+                // An annotation follows its value, and is NULL if the value is.
+                let has_value = matches!(values.last(), Some(Some(_)));
+                has_value.then(|| edm_type.name().to_owned())
             }
             Some(EdmType::Binary) => value.map(|hex| edm::to_base64(&hex).unwrap_or(hex)),
             _ => value,
@@ -132,13 +141,19 @@ fn json<'a>(
             writer.report(&spec.report);
             return Ok(false);
         };
+
         if format == Format::Json {
-            text.extend_from_slice(if std::mem::take(&mut is_first) { b"\n" } else { b",\n" });
+            let separator = if is_first { "\n" } else { ",\n" };
+            text.extend_from_slice(separator.as_bytes());
+            is_first = false;
         }
         writer.write(&row, text);
-        text.extend((format == Format::Ndjson).then_some(b'\n'));
+        if format == Format::Ndjson {
+            text.push(b'\n');
+        }
         Ok(true)
     });
+
     if format == Format::Json {
         Box::new(b"[".chain(objects).chain(&b"\n]\n"[..]))
     } else {
@@ -158,6 +173,7 @@ impl CsvEncoder<'_> {
         if self.charset.is_utf8() {
             return Ok(());
         }
+
         let record = into.split_off(start);
         self.charset.encode(&String::from_utf8_lossy(&record), into)
     }

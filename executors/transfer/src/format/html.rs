@@ -61,7 +61,10 @@ pub(crate) fn read(
     let max_bytes = options.max_record_bytes / PAGES_PER_RECORD;
     let mut bytes = Vec::new();
     let content = compression::decompress(path, reader(source, entry.clone()));
-    let page = match content.and_then(|content| content.take(max_bytes as u64 + 1).read_to_end(&mut bytes)) {
+    // One byte more than the limit reveals a page that is too large.
+    let size = content.and_then(|content| content.take(max_bytes as u64 + 1).read_to_end(&mut bytes));
+
+    let page = match size {
         Err(error) => match error.downcast::<Error>() {
             Ok(of_store) => return Err(of_store),
             Err(of_decompressor) => Err(of_decompressor.to_string()),
@@ -71,6 +74,7 @@ pub(crate) fn read(
         }
         Ok(_) => decode_and_extract(entry, &bytes, &options.report),
     };
+
     let invalid = |cause| Error::new(Kind::Rejected, format!("cannot extract text from {path}: {cause}"));
     Ok(page.map(|page| page.into_object(path)).map_err(invalid))
 }
@@ -99,9 +103,11 @@ fn extract(html: &str) -> Result<Page, String> {
     if !html.contains('<') || html.contains('\0') {
         return Err("it is not HTML; select the pages with `include`".to_owned());
     }
+
     let document = parse(html)?;
     let declared = document.select("html").attr("lang").and_then(|tag| primary_language(&tag));
     let headline = find_headline(&document);
+
     let config = Config { text_mode: TextMode::Formatted, ..Config::default() };
     let mut page =
         Readability::with_document(document, None, Some(config)).map_err(|error| error.to_string())?;
@@ -173,11 +179,14 @@ pub(crate) fn to_text(html: &str) -> Result<String, String> {
     if !html.contains(['<', '&']) {
         return Ok(html.to_owned());
     }
+
     let html =
         html.trim().strip_prefix("<![CDATA[").and_then(|rest| rest.strip_suffix("]]>")).unwrap_or(html);
+
     // The parser would discard everything after a `<` that is never closed, as in `a<b`.
     let (markup, rest) = html.split_at(html.rfind('>').unwrap_or_default());
     let html = &format!("{markup}{}", rest.replace('<', "&lt;"));
+
     let lowercase = html.to_ascii_lowercase();
     if ["<html", "<body", "<!doctype html"].iter().any(|tag| lowercase.contains(tag))
         && let Ok(Page { title, text: Some(text), .. }) = extract(html)
@@ -196,10 +205,9 @@ pub(crate) fn to_text(html: &str) -> Result<String, String> {
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
     let decoded = charset::decode(bytes, None)?;
     if decoded.is_guessed {
-        Err("it declares no encoding and is not UTF-8".to_owned())
-    } else {
-        Ok(decoded.text.into())
+        return Err("it declares no encoding and is not UTF-8".to_owned());
     }
+    Ok(decoded.text.into())
 }
 
 /// Builds a tree of bounded size and depth.
@@ -207,6 +215,7 @@ fn parse(html: &str) -> Result<Document, String> {
     if html.matches('<').count() > MAX_TAGS {
         return Err(format!("it has more than {MAX_TAGS} tags"));
     }
+
     let document = Document::from(html);
     let mut level = vec![document.root()];
     for _ in 0..MAX_DEPTH {
@@ -215,6 +224,7 @@ fn parse(html: &str) -> Result<Document, String> {
     if !level.is_empty() {
         return Err(format!("its elements are nested {MAX_DEPTH} levels deep"));
     }
+
     // The formatter does not take these for blocks, and would join their words.
     document
         .select("address, caption, center, dd, details, dt, figcaption, figure, legend, summary")
@@ -231,13 +241,15 @@ fn parse(html: &str) -> Result<Document, String> {
 }
 
 fn non_blank(text: &str) -> Option<String> {
-    Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_owned)
+    let text = text.trim();
+    if text.is_empty() { None } else { Some(text.to_owned()) }
 }
 
 /// Returns the language of a BCP 47 tag such as `en-GB`.
 fn primary_language(tag: &str) -> Option<String> {
     let code = tag.trim().split(['-', '_']).next()?.to_ascii_lowercase();
     let is_code = matches!(code.len(), 2 | 3) && code.bytes().all(|byte| byte.is_ascii_lowercase());
+    // `und` stands for an undetermined language.
     (is_code && code != "und").then_some(code)
 }
 

@@ -54,12 +54,14 @@ pub fn unpack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
             )));
         }
     };
+
     let to = format!("{}/", spec.to.trim_end_matches('/'));
     if spec.options.mirror.is_some() {
         // The archive takes the place of a directory, and must not be deleted from the destination.
         let as_dir = TransferSpec { from: format!("{}/", spec.from), to: to.clone(), ..spec.clone() };
         location::ensure_separate(&as_dir, &Filter::new(&spec.options)?.prune())?;
     }
+
     let dir = create_temp_dir()?;
     let mut path = PathBuf::from(&spec.from);
     if spec.from.contains("://") {
@@ -69,16 +71,17 @@ pub fn unpack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
             TransferSpec { to: path.display().to_string(), report: Report::default(), ..unfiltered(spec) };
         copy::files(&download, counts)?;
     }
+
     let contents = extract(spec, &path, &name)?;
     if contents.is_empty() && !spec.options.allow_empty {
-        return Err(Error::new(
-            Kind::NotFound,
-            format!("cannot unpack {name}: it is empty; set `allow_empty` to accept that"),
-        ));
+        let message = format!("cannot unpack {name}: it is empty; set `allow_empty` to accept that");
+        return Err(Error::new(Kind::NotFound, message));
     }
     spec.report.ensure_exact()?;
+
     let from = format!("{}/", dir.path().display());
-    copy::files_from(Box::new(contents), &TransferSpec { from, to, is_staged: true, ..spec.clone() }, counts)
+    let staged = TransferSpec { from, to, is_staged: true, ..spec.clone() };
+    copy::files_from(Box::new(contents), &staged, counts)
 }
 
 /// Creates an archive from a directory. The destination's extension selects the format.
@@ -88,15 +91,18 @@ pub fn unpack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
 pub fn pack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
     let name = spec.to.rsplit('/').next().unwrap_or_default();
     let format = ArchiveFormat::of(name)?;
+
     let dir = create_temp_dir()?;
     let files = dir.path().join("files");
     let path = dir.path().join(format!("packed-{name}"));
     fs::create_dir(&files).map_err(|error| temp_error(&error))?;
-    let mut summary =
-        copy::files(&TransferSpec { to: format!("{}/", files.display()), ..spec.clone() }, counts)?;
+    let download = TransferSpec { to: format!("{}/", files.display()), ..spec.clone() };
+    let mut summary = copy::files(&download, counts)?;
+
     let file = File::create(&path).map_err(|error| temp_error(&error))?;
     format.write(&files, BufWriter::new(file), &spec.report)?;
     spec.report.ensure_exact()?;
+
     let upload = TransferSpec { from: path.display().to_string(), is_staged: true, ..unfiltered(spec) };
     summary.bytes = copy::files(&upload, counts)?.bytes;
     Ok(summary)
@@ -125,22 +131,26 @@ fn extract(spec: &TransferSpec, path: &Path, name: &str) -> Result<Contents, Err
     let open = || File::open(path).map(BufReader::new).map_err(unreadable);
     let metadata = fs::metadata(path).map_err(unreadable)?;
     let mut contents = Contents::new(spec, metadata.len())?;
+
     let peeked =
         compression::decompress(name, open()?).and_then(|from| compression::peek(from, untar::BLOCK_SIZE));
     let result = peeked.map_err(corrupt).and_then(|(start, mut from)| {
+        // A single compressed file is treated as an archive with one entry.
         if let Some(inner) = compression::inner_name(name) {
             let modified = metadata.modified().ok().and_then(|time| Timestamp::try_from(time).ok());
-            contents.add_file(inner.as_bytes(), Attributes { mode: None, modified }, &mut from).map(drop)
-        } else if untar::is_header(&start) {
-            untar::read(from, &mut contents)
-        } else if let Some((_, format)) =
-            UNSUPPORTED.iter().find(|(signature, _)| start.starts_with(signature))
-        {
-            Err(rejected(format!("the {format} format is not supported; use ZIP or tar")))
-        } else {
-            unzip::read(open()?, &mut contents)
+            let attributes = Attributes { mode: None, modified };
+            return contents.add_file(inner.as_bytes(), attributes, &mut from).map(drop);
         }
+
+        if untar::is_header(&start) {
+            return untar::read(from, &mut contents);
+        }
+        if let Some((_, format)) = UNSUPPORTED.iter().find(|(signature, _)| start.starts_with(signature)) {
+            return Err(rejected(format!("the {format} format is not supported; use ZIP or tar")));
+        }
+        unzip::read(open()?, &mut contents)
     });
+
     result.map_err(|error| Error::new(error.kind, format!("cannot unpack {name}: {error}")))?;
     Ok(contents)
 }

@@ -175,6 +175,11 @@ pub(crate) fn generations(spec: &TransferSpec) -> Result<Vec<Generation>, Error>
     Ok(generations)
 }
 
+/// Returns `true` if a value of `restore` selects the same generation whatever backups finish meanwhile.
+pub(crate) fn is_generation_name(selector: &str) -> bool {
+    generation::time_of(selector).is_some()
+}
+
 /// One attempt to write a generation.
 struct Backup<'a> {
     spec: &'a TransferSpec,
@@ -241,7 +246,8 @@ impl<'a> Backup<'a> {
             ));
         }
 
-        if let Some(Generation { name, .. }) = generation::find_foreign(earlier, &self.trailer.source) {
+        let foreign = earlier.iter().rfind(|it| !it.is_damaged && it.trailer.source != self.trailer.source);
+        if let Some(Generation { name, .. }) = foreign {
             self.spec.report.warn(format_args!(
                 "generation {name} is from another source, so this backup never deletes it; give each source \
                  a location of its own"
@@ -250,12 +256,11 @@ impl<'a> Backup<'a> {
 
         // Only the newest one counts, so a source that has moved for good causes one warning.
         if let Some(newest) = earlier.iter().rfind(|it| it.trailer.source == self.trailer.source)
-            && let (Some(other), Some(own)) = (&newest.trailer.host, &self.trailer.host)
-            && other != own
+            && !newest.trailer.has_same_source(&self.trailer)
         {
             self.spec.report.warn(format_args!(
-                "generation {} is from the same path on another host, and this backup supersedes it; run the \
-                 backup on one node, or give each node a location of its own",
+                "generation {} is from the same path on another host, so this backup never deletes it; run \
+                 the backup on one node, or give each node a location of its own",
                 newest.name
             ));
         }
@@ -263,7 +268,7 @@ impl<'a> Backup<'a> {
 
     /// Downloads the manifest that was last written for this source. Without one, all files are read.
     fn previous(&self, generations: &[Generation]) -> Result<Option<Manifest>, Error> {
-        let own = generations.iter().filter(|generation| generation.trailer.source == self.trailer.source);
+        let own = generations.iter().filter(|generation| generation.trailer.has_same_source(&self.trailer));
         let Some(last) = own.max_by_key(|it| (it.trailer.sequence, it.trailer.started_ns)) else {
             return Ok(None);
         };

@@ -33,6 +33,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     let (end, stream_id) = source.position()?;
     let new_id = position_id(spec, stream_id.as_deref());
     let source = Arc::new(Mutex::new(source));
+
     let mut total = Summary { files: 1, rows: Some(0), ..Summary::default() };
     for number in 1.. {
         let mut destination = Destination::open(spec)?;
@@ -40,22 +41,24 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
         if number == 1 {
             destination.check(spec, stored.as_ref())?;
         }
+
         let from = stored.map(|stored| stored.value);
         let unfinished = destination.unfinished_end();
         let to = unfinished.unwrap_or(&end).to_owned();
-        let batch =
-            Batch::collect(&source, &id, Range { from, to, latest: spec.options.rows == RowsMode::Merge })?;
+        let range = Range { from, to, latest: spec.options.rows == RowsMode::Merge };
+        let batch = Batch::collect(&source, &id, range)?;
         let is_last = batch.is_last() && unfinished.is_none();
-        batch
-            .warnings()
-            .iter()
-            .for_each(|warning| spec.report.warn(format_args!("{}: {warning}", spec.from)));
+        for warning in batch.warnings() {
+            spec.report.warn(format_args!("{}: {warning}", spec.from));
+        }
+
         if batch.is_needed() {
             total.rejected_rows += skip_records(spec, batch.rejected(), total.rejected_rows)?;
             let options =
                 Options { bad_rows: spec.options.bad_rows - total.rejected_rows, ..spec.options.clone() };
             let summary = destination
                 .load(&TransferSpec { options, batch: Some(batch.clone()), ..spec.clone() }, &batch)?;
+
             let has_bad_rows = summary.rejected_rows > 0;
             let has_bad_records = !batch.rejected().is_empty();
             if has_bad_records {
@@ -66,6 +69,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
             }
             total = add(&total, summary, &batch);
         }
+
         if is_last {
             break;
         }
@@ -80,6 +84,7 @@ pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
     let mut destination = Destination::open(spec)?;
     let (_, stored) = destination.position(&position_id(spec, stream_id.as_deref()))?;
     destination.check(spec, stored.as_ref())?;
+
     let mut range =
         Range { from: stored.map(|stored| stored.value), to, latest: spec.options.rows == RowsMode::Merge };
     let mut rows = 0_u64;
@@ -100,10 +105,12 @@ pub(super) fn advance(
     checkpoint: &mut Checkpoint,
 ) -> Result<(), Error> {
     let Some(batch) = &spec.batch else { return Ok(()) };
-    if checkpoint.get::<Position>(&batch.id)?.map(|stored| stored.value) != batch.start {
+    let stored_start = checkpoint.get::<Position>(&batch.id)?.map(|stored| stored.value);
+    if stored_start != batch.start {
         let cause = "another transfer has loaded the same stream; run them one after the other";
         return Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)));
     }
+
     let position = Position {
         source: spec.from.clone(),
         value: batch.end().to_owned(),
@@ -129,9 +136,9 @@ fn check_settings(spec: &TransferSpec, earlier: &Settings, current: &Settings) {
     let removed =
         earlier.transforms.difference(&current.transforms).chain(earlier.losses.difference(&current.losses));
     let added = current.transforms.difference(&earlier.transforms);
-    for (word, setting) in
-        removed.map(|setting| ("with", setting)).chain(added.map(|setting| ("without", setting)))
-    {
+
+    let changes = removed.map(|setting| ("with", setting)).chain(added.map(|setting| ("without", setting)));
+    for (word, setting) in changes {
         spec.report.warn(format_args!(
             "the earlier rows of {} were written {word} {setting}, and stay as they are; drop the destination to start over",
             spec.to
@@ -164,8 +171,12 @@ fn skip_records(spec: &TransferSpec, reasons: &[String], earlier: u64) -> Result
             format!("set `bad_rows` to at least {} to skip such records", earlier + reasons.len() as u64);
         return Err(Error::new(Kind::Rejected, format!("cannot read {}: {reason}; {remedy}", spec.from)));
     }
-    reasons.iter().for_each(|reason| spec.report.skipped("a record", reason));
-    spec.report.ensure_exact().map(|()| reasons.len() as u64)
+
+    for reason in reasons {
+        spec.report.skipped("a record", reason);
+    }
+    spec.report.ensure_exact()?;
+    Ok(reasons.len() as u64)
 }
 
 fn add(total: &Summary, summary: Summary, batch: &Batch) -> Summary {
@@ -205,12 +216,14 @@ impl<'a> Destination<'a> {
             }
             Destination::Files(directory) => return Ok((id.to_owned(), directory.position())),
         };
+
         let (location, stream) = id.split_once('-').unwrap_or_default();
         let of_stream = all.iter().position(|(other, _)| other.ends_with(stream));
         let index = of_stream.or_else(|| all.iter().position(|(other, _)| other.starts_with(location)));
-        Ok(index
-            .map(|index| all.swap_remove(index))
-            .map_or((id.to_owned(), None), |(id, stored)| (id, Some(stored))))
+        let Some(index) = index else { return Ok((id.to_owned(), None)) };
+
+        let (stored_id, stored) = all.swap_remove(index);
+        Ok((stored_id, Some(stored)))
     }
 
     /// Fails if the destination has lost the rows up to the `stored` position, and warns if it may have others.
@@ -220,10 +233,13 @@ impl<'a> Destination<'a> {
             Destination::Rows(destination) => settings(spec, &mut **destination)?,
             Destination::Files(_) => transform::settings(spec)?,
         };
-        stored.iter().for_each(|stored| check_settings(spec, &stored.settings, &current));
+        if let Some(stored) = stored {
+            check_settings(spec, &stored.settings, &current);
+        }
+
         let Destination::Rows(destination) = self else { return Ok(()) };
         let incarnation = checkpoint::incarnation(&mut **destination)?;
-        // A destination that may only be written cannot tell.
+        // An account that may only write cannot find out whether the destination has rows.
         let mut has_rows = || match destination.has_rows() {
             Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => Ok(None),
             found => found.map(Some),
@@ -260,7 +276,6 @@ impl<'a> Destination<'a> {
     fn load(self, spec: &TransferSpec, batch: &Batch) -> Result<Summary, Error> {
         match self {
             Destination::Rows(mut table) => rows::load::run(spec, &mut *table),
-
             Destination::Files(directory) => directory.write(spec, batch),
         }
     }

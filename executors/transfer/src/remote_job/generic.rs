@@ -129,6 +129,7 @@ impl Generic {
     fn find_by_path(&self, find: &Request) -> Result<Option<String>, Error> {
         let Some(response) = self.query(find)? else { return Ok(None) };
         let document = json(&response)?;
+
         let id = find_id(&document, &self.key, &self.id).or_else(|| field(&document, &self.id));
         if id.is_none() && field(&document, &self.state).is_some() {
             return self.key_as_id().map(Some).ok_or_else(|| self.missing_id());
@@ -142,31 +143,35 @@ impl Generic {
         let mut listed = 0;
         for _ in 0..MAX_PAGES {
             let Some(response) = self.query(&request)? else {
-                return if find.contains("{key}") {
-                    Ok(None)
-                } else {
-                    Err(Error::invalid("the `find` request returned HTTP 404 instead of a list of jobs"))
-                };
+                // A search for the key may answer 404 if nothing matches.
+                if find.contains("{key}") {
+                    return Ok(None);
+                }
+                return Err(Error::invalid("the `find` request returned HTTP 404 instead of a list of jobs"));
             };
+
             let page = json(&response)?;
             if let Some(id) = find_id(&page, &self.key, &self.id) {
                 return Ok(Some(id));
             }
+
             let jobs = longest_list(&page);
             if jobs.iter().any(|job| contains_key(job, &self.key)) {
                 return self.key_as_id().map(Some).ok_or_else(|| self.missing_id());
             }
+
             listed += jobs.len();
             let next = self.next_page.as_ref().and_then(|path| field(&page, path));
-            request = match next.or_else(|| next_link(&response)) {
+            let next_request = match next.or_else(|| next_link(&response)) {
                 Some(token) if find.contains("{page}") => find.with("{page}", &token),
                 Some(link) => request.follow(&link)?,
                 None if find.contains("{offset}") && !jobs.is_empty() => find.clone(),
                 None if announces_more(&page, listed) => break,
                 None => return Ok(None),
-            }
-            .with("{offset}", &listed.to_string());
+            };
+            request = next_request.with("{offset}", &listed.to_string());
         }
+
         Err(Error::invalid(format!(
             "the list continues after {listed} jobs, so the job could be submitted twice; look it up by \
              {{key}} in `find`, or read all pages with `next_page` or {{offset}}"
@@ -192,18 +197,16 @@ impl Generic {
 
 impl Api for Generic {
     fn find(&self) -> Result<Option<String>, Error> {
-        match &self.find {
-            Some(find) if find.url.split('?').next().is_some_and(|path| path.contains("{key}")) => {
-                self.find_by_path(find)
-            }
-            Some(find) => self.find_in_list(find),
-            None => Ok(None),
-        }
+        let Some(find) = &self.find else { return Ok(None) };
+
+        let has_key_in_path = find.url.split('?').next().is_some_and(|path| path.contains("{key}"));
+        if has_key_in_path { self.find_by_path(find) } else { self.find_in_list(find) }
     }
 
     fn submit(&self) -> Result<Option<String>, Error> {
         let response = self.send(&self.submit)?;
-        Ok(json(&response).ok().and_then(|job| field(&job, &self.id)).or_else(|| self.key_as_id()))
+        let id = json(&response).ok().and_then(|job| field(&job, &self.id));
+        Ok(id.or_else(|| self.key_as_id()))
     }
 
     fn status(&self, id: &str) -> Result<Option<Status>, Error> {
@@ -212,6 +215,7 @@ impl Api for Generic {
         if !self.is_ours(id, &job)? {
             return Ok(None);
         }
+
         let state = field(&job, &self.state).unwrap_or_else(|| "no state yet".to_owned());
         let is_in = |states: &[String]| states.iter().any(|one| one.eq_ignore_ascii_case(&state));
         let (phase, detail) = if is_in(&self.succeeded) {
@@ -222,6 +226,7 @@ impl Api for Generic {
             let final_states = [&self.succeeded[..], &self.failed].concat().join(", ");
             (Phase::Running, format!("waiting for one of {final_states}"))
         };
+
         let percent = self.progress.as_ref().and_then(|path| field(&job, path)?.parse().ok());
         Ok(Some(Status { phase, state, percent, detail }))
     }
@@ -239,7 +244,9 @@ impl Api for Generic {
 
 /// Returns the values of an array or an object.
 fn children(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(|map| map.values()))
+    let elements = value.as_array().into_iter().flatten();
+    let members = value.as_object().into_iter().flat_map(|map| map.values());
+    elements.chain(members)
 }
 
 /// Returns the ID of the innermost object that has one and contains `key`.

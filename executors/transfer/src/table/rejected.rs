@@ -73,6 +73,7 @@ impl RejectedRows {
         self.count += 1;
         let Log { total, names, path, first_reason, file } = &mut *self.log();
         *total += 1;
+
         if self.limit == 0 {
             let others = if self.is_non_atomic { " (other rows may have been written)" } else { "" };
             return Err(Error::new(Kind::Rejected, format!("{reason}{others}")));
@@ -83,8 +84,10 @@ impl RejectedRows {
             let text = format!("more than {} rows were rejected ({others}): {reason}", self.limit);
             return Err(Error::new(Kind::Rejected, text));
         }
+
         first_reason.get_or_insert_with(|| reason.to_owned());
         let Some(path) = path else { return Ok(()) };
+
         let failed = |error| Error::from_disk(format!("write {FILE}"), &error);
         let mut text = Vec::new();
         let file = match file {
@@ -94,6 +97,7 @@ impl RejectedRows {
                 file.insert(File::create(path).map_err(failed)?)
             }
         };
+
         // A malformed record has fewer values than there are columns.
         let values = (0..names.len()).map(|at| row.get(at).and_then(Option::as_deref));
         rows::write(&mut text, values.chain([Some(reason)]));
@@ -112,13 +116,17 @@ pub(crate) fn add_records(reasons: &[String], has_rows: bool) -> Result<(), Erro
         if !has_rows {
             fs::write(FILE, "reason\n")?;
         }
+
         let mut file = File::options().read(true).append(true).open(FILE)?;
         let width = rows::Reader::new(BufReader::new(&file)).read_header()?.len();
-        reasons.iter().try_for_each(|reason| {
+
+        for reason in reasons {
+            let empty_values = (1..width).map(|_| None);
             let mut line = Vec::new();
-            rows::write(&mut line, (1..width).map(|_| None).chain([Some(reason.as_str())]));
-            file.write_all(&line)
-        })
+            rows::write(&mut line, empty_values.chain([Some(reason.as_str())]));
+            file.write_all(&line)?;
+        }
+        Ok(())
     };
     append().map_err(|error| Error::from_disk(format!("write {FILE}"), &error))
 }
@@ -135,14 +143,18 @@ pub(crate) fn insert_bisecting(
     rejected: &mut RejectedRows,
     put_all: &mut dyn FnMut(&[Row]) -> Result<u64, Error>,
 ) -> Result<u64, Error> {
-    match (put_all(rows), rows) {
-        (Err(error), [row]) if error.kind == Kind::Rejected => rejected.skip(row, &error.message).map(|()| 0),
-        (Err(error), _) if error.kind == Kind::Rejected => {
-            let (first, second) = rows.split_at(rows.len() / 2);
-            Ok(insert_bisecting(first, rejected, put_all)? + insert_bisecting(second, rejected, put_all)?)
-        }
-        (put, _) => put,
+    let rejection = match put_all(rows) {
+        Err(error) if error.kind == Kind::Rejected => error,
+        result => return result,
+    };
+
+    if let [row] = rows {
+        rejected.skip(row, &rejection.message)?;
+        return Ok(0);
     }
+
+    let (first, second) = rows.split_at(rows.len() / 2);
+    Ok(insert_bisecting(first, rejected, put_all)? + insert_bisecting(second, rejected, put_all)?)
 }
 
 #[cfg(test)]

@@ -76,6 +76,7 @@ impl CronDays {
     pub(crate) fn has_day(&self, date: Date) -> bool {
         let length = usize::from(date.days_in_month().unsigned_abs());
         let pattern = self.by_length.get(length - 28).unwrap_or(&self.by_length[0]);
+
         let weekday = date.weekday().to_sunday_zero_offset().unsigned_abs();
         let month = date.month().unsigned_abs();
         let day = date.day().unsigned_abs();
@@ -93,6 +94,7 @@ pub(crate) fn split(text: &str) -> Result<Fields, ScheduleDiagnostic> {
     if fields.len() == 6 {
         fields.push("*");
     }
+
     let count = fields.len();
     let fields = <[&str; 7]>::try_from(fields).map_err(|_| {
         let wrong = if count < 5 { "too few" } else { "too many" };
@@ -111,11 +113,15 @@ pub(crate) fn parse(
 ) -> Result<DaysAndTimes, ScheduleDiagnostic> {
     // `croner` does not support `L-3`, but for a given month length it is an ordinary day number.
     let lengths = if fields[DAY].contains("L-") { 28..=31 } else { 31..=31 };
-    let by_length = lengths.map(|length| parser.parse(&resolve_last_days(length, fields).join(" ")));
-    let Ok(by_length) = by_length.map(|cron| cron.map(|cron| cron.pattern)).collect::<Result<Vec<_>, _>>()
-    else {
-        return Err(diagnose(parser, &resolve_last_days(31, fields), original));
-    };
+    let mut by_length = Vec::new();
+    for length in lengths {
+        let expression = resolve_last_days(length, fields).join(" ");
+        let Ok(cron) = parser.parse(&expression) else {
+            return Err(diagnose(parser, &resolve_last_days(31, fields), original));
+        };
+        by_length.push(cron.pattern);
+    }
+
     let numbers = |field: &CronComponent| field.values().into_iter().collect();
     let times = Times {
         hours: numbers(&by_length[0].hours),
@@ -131,11 +137,13 @@ fn resolve_last_days(length: u8, fields: &Fields) -> Fields {
         let rest = item.strip_prefix("L-")?;
         let digits = rest.trim_end_matches('W');
         let before = digits.parse().ok().filter(|before| *before <= 30)?;
+
         // If counting back passes the start of the month, use day 31, which never matches in a month that
         // short.
         let day = length.checked_sub(before).filter(|day| *day > 0).unwrap_or(31);
         Some(format!("{day}{}", &rest[digits.len()..]))
     };
+
     let mut fields = fields.clone();
     let days: Vec<String> = fields[DAY].split(',').map(|item| day(item).unwrap_or(item.to_owned())).collect();
     fields[DAY] = days.join(",");
@@ -149,6 +157,8 @@ fn diagnose(parser: CronParser, fields: &Fields, original: &Fields) -> ScheduleD
         parser.parse(&isolated.join(" ")).is_ok()
     };
     let wrong = (0..fields.len()).find(|&at| !is_valid(at, &fields[at])).unwrap_or(DAY);
+
+    // A range that wraps around, such as `FRI-MON`, is a common mistake and has its own remedy.
     for item in original[wrong].split(',') {
         let (range, step) = item.split_at(item.find('/').unwrap_or(item.len()));
         if let Some((from, to)) = range.split_once('-')
@@ -162,6 +172,7 @@ fn diagnose(parser: CronParser, fields: &Fields, original: &Fields) -> ScheduleD
             );
         }
     }
+
     invalid_field(original, wrong)
 }
 

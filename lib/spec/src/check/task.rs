@@ -31,13 +31,11 @@ pub(super) fn check(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
 
 /// Reports an error if a task sets `trigger_rule` but has no dependencies.
 fn check_trigger_rule(task: &TaskFields, reader: &mut Reader<'_>) {
-    let Some(given) = task
-        .trigger_rule
-        .valid()
-        .filter(|given| given.value.0.is_some_and(|rule| rule != Trigger::default()))
-    else {
+    let Some(given) = task.trigger_rule.valid() else { return };
+    if given.value.0.is_none_or(|rule| rule == Trigger::default()) {
         return;
-    };
+    }
+
     if matches!(task.after, Slot::Absent) && !task.incomplete {
         let message = format!("{} sets `trigger_rule` but has no dependencies", describe_task(task));
         let diagnostic = given.diagnostic(Code::IllegalValue, message);
@@ -58,6 +56,7 @@ pub(super) fn check_partial_success<'a>(
     else {
         return;
     };
+
     if let Some(array) =
         upstream.find(|task| task.count.value().is_some() && task.postconditions.value().is_some())
     {
@@ -88,22 +87,20 @@ fn check_gang(task: &TaskFields, reader: &mut Reader<'_>) {
         Some(CountShape::Each(values)) => values.len(),
         Some(CountShape::LengthOf { .. } | CountShape::Param(_)) | None => 1,
     };
-    match (task.gang.valid().filter(|gang| gang.value.0), task.gang_timeout.valid()) {
-        (Some(gang), _) if size > GANG_MAX as usize => {
-            let diagnostic = gang.diagnostic(
-                Code::IllegalValue,
-                format!("a gang can have at most {GANG_MAX} tasks, but the array has {size}"),
-            );
-            reader.report(diagnostic.help("use fewer tasks with more resources each"));
-        }
-        (None, Some(timeout)) if !matches!(task.gang, Slot::Invalid) => {
-            let diagnostic = timeout.diagnostic(
-                Code::IllegalValue,
-                format!("{} sets `gang_timeout` but is not a gang", describe_task(task)),
-            );
-            reader.report(diagnostic.help("add `gang: true`"));
-        }
-        _ => {}
+
+    let gang = task.gang.valid().filter(|gang| gang.value.0);
+    if let Some(gang) = gang
+        && size > GANG_MAX as usize
+    {
+        let message = format!("a gang can have at most {GANG_MAX} tasks, but the array has {size}");
+        let help = "use fewer tasks with more resources each";
+        reader.report(gang.diagnostic(Code::IllegalValue, message).help(help));
+    }
+
+    let may_be_gang = gang.is_some() || matches!(task.gang, Slot::Invalid);
+    if !may_be_gang && let Some(timeout) = task.gang_timeout.valid() {
+        let message = format!("{} sets `gang_timeout` but is not a gang", describe_task(task));
+        reader.report(timeout.diagnostic(Code::IllegalValue, message).help("add `gang: true`"));
     }
 }
 
@@ -119,11 +116,11 @@ fn check_max_parallel(task: &TaskFields, reader: &mut Reader<'_>) {
 /// Reports an error if a task uses `${task.value}` without `for_each`.
 fn check_task_value(task: &TaskFields, reader: &mut Reader<'_>) {
     let count = task.count.valid().map(|count| &count.value);
-    if matches!(count, Some(CountShape::Each(_) | CountShape::LengthOf { .. } | CountShape::Param(_)))
-        || matches!(task.count, Slot::Invalid)
-    {
+    let has_for_each = matches!(count, Some(CountShape::Each(_) | CountShape::LengthOf { .. } | CountShape::Param(_)));
+    if has_for_each || matches!(task.count, Slot::Invalid) {
         return;
     }
+
     for (template, span, path) in task.templates() {
         if template.variables().any(Variable::is_task_value) {
             let span = variable_span(reader, span, "task.value");
@@ -149,6 +146,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
             Slot::Valid(at) => Some((kind, Some(at.key))),
         }
     }
+
     let fields = &task.value;
     let mut given: Vec<_> = [
         present(&fields.exec, "exec"),
@@ -169,6 +167,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     .into_iter()
     .flatten()
     .collect();
+
     let names = list(TaskFields::LAYOUT.names(Presence::Executor));
     if given.is_empty() && !fields.incomplete {
         let span = fields.name.valid().map_or(task.span, |name| name.span);
@@ -180,6 +179,8 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
                 .help("for example `exec: { command: [\"./run.sh\"] }`"),
         );
     }
+
+    // If there are several executors, point at the first and the last one in the source.
     given.sort_by_key(|(_, span)| *span);
     let [(first, first_span), .., (last, last_span)] = given.as_slice() else { return };
     let message =
@@ -195,30 +196,47 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
 
 /// Returns the task's executor kind, if it has one.
 fn kind(task: &TaskFields) -> Option<ExecutorKind> {
-    let exec = (task.exec.value().is_some() || task.python.value().is_some()).then_some(ExecutorKind::Exec);
-    let container = || task.container.value().map(|_| ExecutorKind::Container);
-    let transfer = || {
-        let is_any = task.transfer.value().is_some()
-            || task.wait.value().is_some()
-            || task.remote.value().is_some()
-            || task.sql.value().is_some();
-        is_any.then_some(ExecutorKind::Transfer)
-    };
-    exec.or_else(container).or_else(transfer).or_else(|| task.fake.value().map(|_| ExecutorKind::Fake))
+    if task.exec.value().is_some() || task.python.value().is_some() {
+        return Some(ExecutorKind::Exec);
+    }
+    if task.container.value().is_some() {
+        return Some(ExecutorKind::Container);
+    }
+
+    let uses_transfer_executor = task.transfer.value().is_some()
+        || task.wait.value().is_some()
+        || task.remote.value().is_some()
+        || task.sql.value().is_some();
+    if uses_transfer_executor {
+        return Some(ExecutorKind::Transfer);
+    }
+
+    task.fake.value().map(|_| ExecutorKind::Fake)
 }
 
 /// Reports files, security settings and stop options that the task's executor does not support.
 fn check_executor_support(task: &TaskFields, reader: &mut Reader<'_>) {
     let Some(kind) = kind(task) else { return };
-    let files = task.files.valid().and_then(|at| Some(at.with(TaskFile::list_error(&at.value.0, kind)?)));
-    let rights =
-        task.security.valid().and_then(|at| Some(at.with(at.value.rights()?.validation_error_for(kind)?)));
-    let stop = task.stop_options().validation_error_for(kind).and_then(|error| {
-        let signal = task.stop_signal.valid().map(|at| at.with(error.clone()));
-        signal.or_else(|| Some(task.stop_scope.valid()?.with(error)))
-    });
-    for at in files.into_iter().chain(rights).chain(stop) {
-        reader.report(at.diagnostic(Code::IllegalValue, &at.value));
+
+    if let Some(files) = task.files.valid()
+        && let Some(error) = TaskFile::list_error(&files.value.0, kind)
+    {
+        reader.report(files.diagnostic(Code::IllegalValue, error));
+    }
+
+    if let Some(security) = task.security.valid()
+        && let Some(rights) = security.value.rights()
+        && let Some(error) = rights.validation_error_for(kind)
+    {
+        reader.report(security.diagnostic(Code::IllegalValue, error));
+    }
+
+    if let Some(error) = task.stop_options().validation_error_for(kind) {
+        if let Some(signal) = task.stop_signal.valid() {
+            reader.report(signal.diagnostic(Code::IllegalValue, error));
+        } else if let Some(scope) = task.stop_scope.valid() {
+            reader.report(scope.diagnostic(Code::IllegalValue, error));
+        }
     }
 }
 
@@ -227,6 +245,7 @@ fn check_memory_max(resources: &ResourceFields, reader: &mut Reader<'_>) {
     if memory.is_default() || max.value.0 >= memory.value.0 {
         return;
     }
+
     let requested = with_separators(memory.value.0);
     let limit = with_separators(max.value.0);
     let message = format!("`memory_max` ({limit} bytes) is less than `memory` ({requested} bytes)");
@@ -244,6 +263,7 @@ fn check_backoff(retry: &RetryFields, reader: &mut Reader<'_>) {
     if initial.is_default() || max.is_default() || initial.value.0 <= max.value.0 {
         return;
     }
+
     let message =
         format!("`initial` ({}) is longer than {} ({})", initial.value.0, quote("max"), max.value.0);
     let longest = initial.value.0;

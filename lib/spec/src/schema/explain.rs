@@ -27,26 +27,30 @@ pub fn explain(path: &str) -> Result<String, NoSuchField> {
     let [job, service] = documents();
     let segments: Vec<&str> = path.split('.').filter(|step| !step.is_empty()).collect();
     let steps = segments.strip_prefix(&["job"]).unwrap_or(&segments);
-    let (root, rest) = steps.strip_prefix(&["service"]).map_or((&job, steps), |rest| (&service, rest));
+    let (root, rest) = match steps.strip_prefix(&["service"]) {
+        Some(rest) => (&service, rest),
+        None => (&job, steps),
+    };
     if let Some(found) = rest.iter().try_fold(root, |schema, step| child(schema, step)) {
         return Ok(describe_field(&steps.join("."), found));
     }
+
+    // The path does not start at the root, so describe every field whose path ends with it.
     let all = all_fields();
     let has_suffix = |known: &&(String, Value)| {
         known.0 == path || known.0.strip_suffix(path).is_some_and(|before| before.ends_with('.'))
     };
     let found: Vec<&(String, Value)> = all.iter().filter(has_suffix).collect();
-    match found.as_slice() {
-        [] => {
-            let last = segments.last().copied().unwrap_or_default();
-            let names = all.iter().filter_map(|(path, _)| path.rsplit('.').next());
-            let suggestion = nearest(last, names).map(ToOwned::to_owned);
-            Err(NoSuchField { path: path.to_owned(), suggestion })
-        }
-        found => {
-            Ok(found.iter().map(|(path, schema)| describe_field(path, schema)).collect::<Vec<_>>().join("\n"))
-        }
+
+    if found.is_empty() {
+        let last = segments.last().copied().unwrap_or_default();
+        let names = all.iter().filter_map(|(path, _)| path.rsplit('.').next());
+        let suggestion = nearest(last, names).map(ToOwned::to_owned);
+        return Err(NoSuchField { path: path.to_owned(), suggestion });
     }
+
+    let descriptions: Vec<String> = found.iter().map(|(path, schema)| describe_field(path, schema)).collect();
+    Ok(descriptions.join("\n"))
 }
 
 /// Returns the paths of all fields, such as `tasks.retry`.
@@ -73,9 +77,11 @@ fn maps(schema: &Value) -> Vec<&Value> {
     if schema.get("properties").is_some() {
         found.push(schema);
     }
+
     let branches = ["oneOf", "anyOf"].iter().filter_map(|kind| schema.get(kind)?.as_array()).flatten();
     let inner = ["items", "additionalProperties"].iter().filter_map(|kind| schema.get(kind));
     found.extend(branches.chain(inner).flat_map(maps));
+
     // The schema of a "one map or a list of maps" value contains the map twice.
     found.dedup();
     found
@@ -86,6 +92,7 @@ fn collect(schema: &Value, parent: &str, found: &mut Vec<(String, Value)>) {
     if parent.split('.').count() > DEPTH_MAX {
         return;
     }
+
     for map in maps(schema) {
         for (name, field) in map["properties"].as_object().into_iter().flatten() {
             let path = if parent.is_empty() { name.clone() } else { format!("{parent}.{name}") };
@@ -110,26 +117,27 @@ fn describe_field(path: &str, schema: &Value) -> String {
     if let Some(example) = example(schema) {
         let _ = writeln!(text, "  example: {example}");
     }
-    let fields: Vec<_> =
-        maps(schema).iter().flat_map(|map| map["properties"].as_object()).flatten().collect();
-    if !fields.is_empty() {
-        let required: Vec<&str> = maps(schema)
-            .iter()
-            .filter_map(|map| map["required"].as_array())
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        let _ = writeln!(text, "  fields:");
-        let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-        for (name, field) in fields {
-            let prefix = if required.contains(&name.as_str()) { "required. " } else { "" };
-            let description = field["description"].as_str().unwrap_or_default();
-            let first =
-                description.split_once(". ").map_or(description, |(first, _)| first).trim_end_matches('.');
-            let _ = writeln!(text, "    {name:width$}  {prefix}{first}");
-        }
-    }
+
+    write_nested_fields(&mut text, schema);
     text
+}
+
+/// Lists the fields of a map, each with the first sentence of its description.
+fn write_nested_fields(text: &mut String, schema: &Value) {
+    let maps = maps(schema);
+    let fields: Vec<_> = maps.iter().filter_map(|map| map["properties"].as_object()).flatten().collect();
+    let Some(width) = fields.iter().map(|(name, _)| name.len()).max() else { return };
+
+    let required_lists = maps.iter().filter_map(|map| map["required"].as_array());
+    let required: Vec<&str> = required_lists.flatten().filter_map(Value::as_str).collect();
+
+    text.push_str("  fields:\n");
+    for (name, field) in fields {
+        let prefix = if required.contains(&name.as_str()) { "required. " } else { "" };
+        let description = field["description"].as_str().unwrap_or_default();
+        let first_sentence = description.split_once(". ").map_or(description, |(first, _)| first);
+        let _ = writeln!(text, "    {name:width$}  {prefix}{}", first_sentence.trim_end_matches('.'));
+    }
 }
 
 /// Describes a value's type in words.
@@ -147,6 +155,7 @@ fn kind(schema: &Value) -> String {
         kinds.dedup();
         return kinds.join(", or ");
     }
+
     let bounds = || match (schema.get("minimum"), schema.get("maximum")) {
         (Some(min), Some(max)) => format!(" from {min} to {max}"),
         (Some(min), None) => format!(" of at least {min}"),

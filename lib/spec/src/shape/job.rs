@@ -41,6 +41,7 @@ impl Shape for ApiVersion {
         if text == API_VERSION {
             return Some(ApiVersion);
         }
+
         let number = text.strip_prefix("berth/v").and_then(|number| number.parse::<u32>().ok());
         let description = match number {
             Some(2..) => "a newer format",
@@ -49,6 +50,7 @@ impl Shape for ApiVersion {
             }
             _ => "an unknown format",
         };
+
         let message = format!(
             "unsupported API version {} ({description}); this server supports {API_VERSION}",
             quote(text)
@@ -71,6 +73,7 @@ impl Shape for Kind {
         if KINDS.contains(&text.as_str()) {
             return Some(Kind);
         }
+
         let message = format!("unsupported kind {}; {API_VERSION} supports `Job` and `Service`", quote(text));
         let help =
             intended_kind(text).map_or_else(|| "set `kind: Job` or `kind: Service`".to_owned(), did_you_mean);
@@ -152,6 +155,7 @@ impl Shape for TaskList {
             };
             return reader.reject(reader.type_error(node, "a list of tasks").help(help));
         };
+
         if items.len() > TASKS_MAX {
             let given = with_separators(items.len() as u64);
             let max = with_separators(TASKS_MAX as u64);
@@ -160,12 +164,10 @@ impl Shape for TaskList {
             return reader.reject(Diagnostic::new(Code::TooLarge, node.span, message).help(help));
         }
         if items.is_empty() && !node.truncated {
-            return reader.reject(
-                reader
-                    .invalid_value(node.span, "the job has no tasks")
-                    .help("add at least one task: `- name: ...`"),
-            );
+            let help = "add at least one task: `- name: ...`";
+            return reader.reject(reader.invalid_value(node.span, "the job has no tasks").help(help));
         }
+
         let mut tasks = Vec::new();
         for (index, item) in items.iter().enumerate() {
             let name = item.get("name").and_then(|name| name.scalar()).map(|scalar| scalar.text.as_str());
@@ -176,6 +178,7 @@ impl Shape for TaskList {
             });
             tasks.extend(read);
         }
+
         let named = tasks.iter().filter(|task| task.value.name.valid().is_some()).count();
         Some(TaskList {
             complete: named == items.len() && !node.truncated,
@@ -200,6 +203,7 @@ impl Shape for Params {
             super::text::check_key(entry, reader);
             ParamFields::read(&entry.value, reader)
         })?;
+
         if params.len() > PARAMS_MAX {
             let message = format!("a job can have at most {PARAMS_MAX} parameters");
             return reader.reject(reader.invalid_value(node.span, message));
@@ -243,14 +247,15 @@ impl Shape for NotifyList {
         let tree::Value::List(_) = &node.value else {
             return Some(NotifyList(vec![Channel::read(node, reader)?.0]));
         };
+
         let channels: Vec<Spanned<Channel>> = reader.items(node, "a list of channels")?;
         if channels.len() > CHANNELS_MAX {
             let message =
                 format!("the job lists {} channels, but the limit is {CHANNELS_MAX}", channels.len());
-            return reader.reject(
-                reader.invalid_value(node.span, message).help("use one channel with several recipients"),
-            );
+            let help = "use one channel with several recipients";
+            return reader.reject(reader.invalid_value(node.span, message).help(help));
         }
+
         for (index, channel) in channels.iter().enumerate() {
             let name = &channel.value.0.channel;
             if channels[..index].iter().any(|earlier| earlier.value.0.channel == *name) {
@@ -259,6 +264,7 @@ impl Shape for NotifyList {
                 return reader.reject(reader.invalid_value(channel.span, message).help(help));
             }
         }
+
         Some(NotifyList(channels.into_iter().map(|channel| channel.value.0).collect()))
     }
 
@@ -273,15 +279,19 @@ impl Shape for Channel {
         let tree::Value::Map(_) = &node.value else {
             return Some(Channel(Notify::always(Name::read(node, reader)?.0)));
         };
+
         let fields = NotifyFields::read(node, reader)?;
-        if let Some(on) =
-            node.get("on").filter(|on| matches!(&on.value, tree::Value::List(items) if items.is_empty()))
+        if let Some(on) = node.get("on")
+            && let tree::Value::List(items) = &on.value
+            && items.is_empty()
         {
             let help =
                 "remove `on` to use the default triggers, or set `notify: []` to disable notifications";
             return reader.reject(reader.invalid_value(on.span, "`on` is empty").help(help));
         }
-        let on = fields.on.value().map_or(&[][..], Vec::as_slice).iter().map(|word| word.value.0).collect();
+
+        let triggers = fields.on.value().map_or(&[][..], Vec::as_slice);
+        let on = triggers.iter().map(|word| word.value.0).collect();
         Some(Channel(Notify { channel: fields.channel.value()?.0.clone(), on }))
     }
 

@@ -47,16 +47,14 @@ impl Shape for Factor {
         {
             return Some(Factor(milli));
         }
+
         let message = format!(
             "{} is {}, but must be a number between 1 and 100",
             quote(reader.field()),
             node.describe()
         );
-        reader.reject(
-            reader
-                .invalid_value(node.span, message)
-                .help("use a number such as `2` or `1.5`, with up to three decimal places"),
-        )
+        let help = "use a number such as `2` or `1.5`, with up to three decimal places";
+        reader.reject(reader.invalid_value(node.span, message).help(help))
     }
 
     fn schema() -> Value {
@@ -71,9 +69,12 @@ pub(crate) fn read_integer_in(
     range: RangeInclusive<u64>,
 ) -> Option<u64> {
     let number = read_integer(node, reader, "an integer")?;
-    if let Some(number) = number.filter(|number| range.contains(number)) {
+    if let Some(number) = number
+        && range.contains(&number)
+    {
         return Some(number);
     }
+
     let text = reader.source.slice(node.span).to_owned();
     let message = format!(
         "{} is {text}, but must be between {} and {}",
@@ -90,6 +91,7 @@ pub(crate) fn read_integer(node: &Node, reader: &mut Reader<'_>, expected: &str)
     let Some(scalar) = node.scalar() else {
         return reader.reject(reader.type_error(node, expected));
     };
+
     let text = scalar.text.as_str();
     let digits = text.strip_prefix('-').unwrap_or(text);
     let all_digits = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
@@ -97,6 +99,8 @@ pub(crate) fn read_integer(node: &Node, reader: &mut Reader<'_>, expected: &str)
     if scalar.plain && all_digits && !leading_zero {
         return Some(text.parse().ok());
     }
+
+    // The value is rejected. Suggest what its author probably meant.
     let field = reader.field().to_owned();
     let diagnostic = reader.type_error(node, expected);
     let diagnostic = if all_digits && !scalar.plain {
@@ -126,17 +130,23 @@ fn evaluate(text: &str) -> Option<u64> {
     if let Some(octal) = text.strip_prefix("0o") {
         return u64::from_str_radix(octal, 8).ok();
     }
+
     if let Some((mantissa, exponent)) = text.split_once(['e', 'E']) {
         let exponent: u32 = exponent.parse().ok().filter(|exponent| *exponent < 19)?;
-        let (number, _) = Decimal::split(mantissa).filter(|(_, rest)| rest.is_empty())?;
-        return number.ok()?.in_units(10u64.checked_pow(exponent)?).ok();
+        let Some((Ok(number), "")) = Decimal::split(mantissa) else { return None };
+        return number.in_units(10u64.checked_pow(exponent)?).ok();
     }
+
     let joined: String = text.chars().filter(|c| !matches!(c, '_' | ',' | '\'' | ' ')).collect();
     if joined.bytes().all(|b| b.is_ascii_digit()) {
         return joined.parse().ok();
     }
-    let (number, _) = Decimal::split(text).filter(|(_, rest)| rest.is_empty())?;
-    number.ok().filter(|number| !number.negative)?.in_units(1).ok()
+
+    let Some((Ok(number), "")) = Decimal::split(text) else { return None };
+    if number.negative {
+        return None;
+    }
+    number.in_units(1).ok()
 }
 
 /// A decimal number, `mantissa / 10^scale`.
@@ -170,6 +180,7 @@ impl Decimal {
         if whole.is_empty() || fraction.contains('.') || number.ends_with('.') {
             return None;
         }
+
         Some((Decimal::from_digits(text.starts_with('-'), whole, fraction), unit))
     }
 
@@ -182,10 +193,9 @@ impl Decimal {
         if whole.len() + fraction.len() > DIGITS_MAX {
             return Err(Inexact::Fraction);
         }
-        let mantissa = whole
-            .bytes()
-            .chain(fraction.bytes())
-            .fold(0u128, |sum, digit| sum * 10 + u128::from(digit - b'0'));
+
+        let digits = whole.bytes().chain(fraction.bytes());
+        let mantissa = digits.fold(0u128, |sum, digit| sum * 10 + u128::from(digit - b'0'));
         let scale = u32::try_from(fraction.len()).map_err(|_| Inexact::Fraction)?;
         Ok(Decimal { negative: negative && mantissa != 0, mantissa, scale })
     }
@@ -198,6 +208,7 @@ impl Decimal {
         if !scaled.is_multiple_of(divisor) {
             return Err(Inexact::Fraction);
         }
+
         u64::try_from(scaled / divisor).map_err(|_| Inexact::TooLarge)
     }
 }

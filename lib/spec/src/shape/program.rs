@@ -26,17 +26,16 @@ impl Shape for Command {
         const EXPECTED: &str = "a list of strings";
         if let Some(scalar) = node.scalar().filter(|scalar| scalar.kind() != ScalarKind::Null) {
             let help = format!("use `command: [{}]`", split_command(&scalar.text).join(", "));
-            return reader.reject(
-                reader.type_error(node, EXPECTED).why("the command is not run through a shell").help(help),
-            );
+            let why = "the command is not run through a shell";
+            return reader.reject(reader.type_error(node, EXPECTED).why(why).help(help));
         }
+
         let arguments = reader.items(node, EXPECTED)?;
         if matches!(&node.value, tree::Value::List(items) if items.is_empty()) {
-            return reader.reject(
-                reader
-                    .invalid_value(node.span, "the command is empty; its first item must be the executable"),
-            );
+            let message = "the command is empty; its first item must be the executable";
+            return reader.reject(reader.invalid_value(node.span, message));
         }
+
         Some(Command(arguments))
     }
 
@@ -63,7 +62,9 @@ impl Shape for Env {
         let help = "write one `NAME: value` pair per line";
         let env = reader.entries(node, "a map of names to values", help, |entry, reader| {
             check_name(entry, reader);
-            EnvValue::read(&entry.value, reader).inspect(|value| secret::check(entry, &value.0, reader))
+            let value = EnvValue::read(&entry.value, reader)?;
+            secret::check(entry, &value.0, reader);
+            Some(value)
         });
         env.map(Env)
     }
@@ -84,9 +85,10 @@ impl Shape for EnvValue {
             return reader.reject(reader.type_error(node, "a string or a number").maybe_help(help));
         };
         if scalar.kind() == ScalarKind::Null {
-            return reader
-                .reject(reader.type_error(node, "a string or a number").help("use \"\" for an empty value"));
+            let help = "use \"\" for an empty value";
+            return reader.reject(reader.type_error(node, "a string or a number").help(help));
         }
+
         template::parse(&scalar.text, node, reader).map(EnvValue)
     }
 
@@ -130,11 +132,13 @@ impl Shape for FileMap {
                 }
                 read_file(&entry.key, &entry.value, reader)
             })?;
+
         if files.len() > FILES_MAX {
             let message = format!("a task can have at most {FILES_MAX} files");
             let help = "use an archive, or upload a directory with `--upload`";
             reader.report(reader.invalid_value(node.span, message).help(help));
         }
+
         Some(FileMap(files.into_iter().map(|(_, file)| file.value).collect()))
     }
 
@@ -150,15 +154,14 @@ impl Shape for FileMap {
 fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFile> {
     let path = path.to_owned();
     if !matches!(node.value, tree::Value::Map(_)) {
-        return Some(TaskFile {
-            path,
-            executable: false,
-            content: FileContent::Text(AnyText::read(node, reader)?.0),
-        });
+        let content = FileContent::Text(AnyText::read(node, reader)?.0);
+        return Some(TaskFile { path, executable: false, content });
     }
+
     let fields = FileFields::read(node, reader)?;
     let executable = fields.executable.value()?.0;
     let unpack = fields.unpack.value()?.0;
+
     let output = |reference: &OutputReference, directory| FileContent::Output {
         reference: reference.0.clone(),
         directory,
@@ -169,6 +172,7 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
         fields.outputs.value().map(|reference| output(reference, true)),
     ];
     let sources: Vec<FileContent> = sources.into_iter().flatten().collect();
+
     let content = match (sources.as_slice(), fields.url.value(), fields.checksum.value()) {
         ([only], None, None) if !unpack => only.clone(),
         ([], Some(url), Some(checksum)) => {
@@ -180,16 +184,12 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
             return reader.reject(diagnostic.help("run `sha256sum FILE` and set `checksum: \"sha256:...\"`"));
         }
         _ => {
-            return reader.reject(
-                reader
-                    .invalid_value(
-                        node.span,
-                        "a file must have exactly one source: `text`, `output`, `outputs`, or `url` with `checksum`",
-                    )
-                    .help(FILES_HELP),
-            );
+            let message =
+                "a file must have exactly one source: `text`, `output`, `outputs`, or `url` with `checksum`";
+            return reader.reject(reader.invalid_value(node.span, message).help(FILES_HELP));
         }
     };
+
     Some(TaskFile { path, executable, content })
 }
 
@@ -200,6 +200,7 @@ impl Shape for Checksum {
         if TaskFile::is_sha256(&digits) {
             return Some(Checksum(digits));
         }
+
         let message =
             format!("invalid checksum {}: expected `sha256:` followed by 64 hexadecimal digits", quote(text));
         reader.reject(reader.invalid_value(node.span, message).help("run `sha256sum FILE` to compute it"))
@@ -226,10 +227,12 @@ impl Shape for Ports {
                 reader.reject(reader.invalid_value(entry.value.span, "invalid port").help(PORTS_HELP))
             })
         })?;
+
         if ports.len() > PORTS_MAX {
             let message = format!("a container can have at most {PORTS_MAX} ports");
             reader.report(reader.invalid_value(node.span, message));
         }
+
         Some(Ports(ports.into_iter().map(|(_, port)| port.value).collect()))
     }
 
@@ -255,6 +258,7 @@ fn parse_port(name: &str, text: &str) -> Option<Port> {
         "udp" => true,
         _ => return None,
     };
+
     Some(Port { name: name.to_owned(), container: parse_port_number(container)?, node, udp })
 }
 
@@ -286,17 +290,21 @@ impl Shape for VolumeShape {
                 shared: fields.shared.value()?.0,
             }));
         }
+
         let text = reader.string(node, "a string such as `data:/var/lib/data`")?.to_owned();
-        let (rest, read_only) = text.strip_suffix(":ro").map_or((text.as_str(), false), |rest| (rest, true));
+        let read_only = text.ends_with(":ro");
+        let rest = text.strip_suffix(":ro").unwrap_or(&text);
         let Some((name, path)) = rest.split_once(':') else {
             let message = format!("volume {} has no mount path", quote(&text));
             return reader.reject(reader.invalid_value(node.span, message).help(VOLUME_HELP));
         };
+
         if let Some((_, option)) = path.split_once(':') {
             let message = format!("unknown volume option {}", quote(option));
             let help = "a volume is writable unless it ends in `:ro`; for anything else, write `{ name, path, shared }`";
             return reader.reject(reader.invalid_value(node.span, message).help(help));
         }
+
         if !VolumeMount::is_valid_name(name) {
             let message = format!("invalid volume name {}", quote(name));
             let help = if name.contains('/') {
@@ -309,6 +317,7 @@ impl Shape for VolumeShape {
             };
             return reader.reject(reader.invalid_value(node.span, message).help(help));
         }
+
         let path = validate_mount_path(path, node, reader)?;
         Some(VolumeShape(VolumeMount { name: name.to_owned(), path, read_only, shared: false }))
     }
@@ -395,12 +404,10 @@ impl Shape for VolumeList {
         let items = reader.items::<VolumeShape>(node, "a list of volumes")?;
         let volumes: Vec<VolumeMount> = items.into_iter().map(|item| item.value.0).collect();
         if let Some(error) = VolumeMount::list_error(&volumes) {
-            return reader.reject(
-                reader
-                    .invalid_value(node.span, error)
-                    .help("remove one of the volumes, or choose a different path"),
-            );
+            let help = "remove one of the volumes, or choose a different path";
+            return reader.reject(reader.invalid_value(node.span, error).help(help));
         }
+
         Some(VolumeList(volumes))
     }
 

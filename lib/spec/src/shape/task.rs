@@ -40,16 +40,20 @@ pub(crate) struct ForEachShape(pub(crate) CountShape);
 
 impl Shape for ForEachShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        if let Some(scalar) = node.scalar().filter(|scalar| scalar.text.contains("${")) {
+        if let Some(scalar) = node.scalar()
+            && scalar.text.contains("${")
+        {
             let template = template::parse(&scalar.text, node, reader)?;
             if let [Piece::Variable(Variable::Param(name))] = template.pieces() {
                 return Some(ForEachShape(CountShape::Param(name.clone())));
             }
             return read_output_ref(&template, node, reader).map(ForEachShape);
         }
+
         if let tree::Value::List(_) = &node.value {
             return read_values(node, reader).map(ForEachShape);
         }
+
         let is_number = node.scalar().is_some_and(|scalar| scalar.kind() == ScalarKind::Number);
         let error = reader.type_error(node, &format!("a list of values or {OUTPUT_SYNTAX}"));
         reader.reject(error.maybe_help(is_number.then(|| "for a number of indexes, use `count`".to_owned())))
@@ -71,35 +75,30 @@ impl Shape for CountShape {
         {
             return Some(CountShape::Param(name.clone()));
         }
+
         if text.is_some() || matches!(node.value, tree::Value::List(_)) {
             let error = reader.invalid_value(node.span, "`count` takes a number or an integer parameter");
             return reader.reject(error.help("for one index per value, use `for_each`"));
         }
+
         let number = read_integer(node, reader, "an integer")?;
-        match number.map(u32::try_from) {
+        let max = || with_separators(COUNT_MAX.into());
+        let diagnostic = match number.map(u32::try_from) {
             Some(Ok(count @ 1..=COUNT_MAX)) => return Some(CountShape::Fixed(count)),
             Some(Ok(0)) => {
                 let message = "`count` is 0, so the task would never run";
-                reader.report(
-                    reader.invalid_value(node.span, message).help("remove `count`, or remove the task"),
-                );
+                reader.invalid_value(node.span, message).help("remove `count`, or remove the task")
             }
             _ if reader.source.slice(node.span).starts_with('-') => {
-                reader.report(reader.invalid_value(
-                    node.span,
-                    format!("`count` must be between 1 and {}", with_separators(COUNT_MAX.into())),
-                ));
+                reader.invalid_value(node.span, format!("`count` must be between 1 and {}", max()))
             }
             _ => {
-                let message = format!(
-                    "`count` exceeds the maximum array size of {}",
-                    with_separators(COUNT_MAX.into())
-                );
+                let message = format!("`count` exceeds the maximum array size of {}", max());
                 let help = "split the work across several tasks or jobs, or do more work in each instance";
-                reader.report(Diagnostic::new(Code::TooLarge, node.span, message).help(help));
+                Diagnostic::new(Code::TooLarge, node.span, message).help(help)
             }
-        }
-        None
+        };
+        reader.reject(diagnostic)
     }
 
     fn schema() -> Value {
@@ -112,6 +111,7 @@ impl Shape for CountShape {
 
 fn read_values(node: &Node, reader: &mut Reader<'_>) -> Option<CountShape> {
     let OneOrMore(values) = OneOrMore::<Item>::read(node, reader)?;
+
     let mut strings = Vec::with_capacity(values.len());
     for Spanned { value: Item(value), span, .. } in values {
         let Some(text) = value.to_literal() else {
@@ -123,23 +123,27 @@ fn read_values(node: &Node, reader: &mut Reader<'_>) -> Option<CountShape> {
         };
         strings.push(text);
     }
+
     Some(CountShape::Each(strings))
 }
 
 fn read_output_ref(template: &Template, node: &Node, reader: &mut Reader<'_>) -> Option<CountShape> {
     let mut variables = template.variables();
-    if let (Some(variable @ Variable::Output { task, key, element }), None) =
-        (variables.next(), variables.next())
+    if let Some(variable @ Variable::Output { task, key, element }) = variables.next()
+        && variables.next().is_none()
     {
-        if *element == Element::All && template.to_string() == format!("${{{variable}}}") {
-            return Some(CountShape::LengthOf { task: task.clone(), key: key.clone() });
-        }
         if *element != Element::All {
             let message = "`for_each` must reference a whole output, not one of its elements";
             let help = format!("use \"${{tasks.{task}.outputs.{key}}}\"");
             return reader.reject(Diagnostic::new(Code::Variable, node.span, message).help(help));
         }
+
+        let has_no_other_text = template.to_string() == format!("${{{variable}}}");
+        if has_no_other_text {
+            return Some(CountShape::LengthOf { task: task.clone(), key: key.clone() });
+        }
     }
+
     let message =
         format!("`for_each` must be a list of values, a parameter, or exactly one output: {OUTPUT_SYNTAX}");
     reader.reject(Diagnostic::new(Code::Variable, node.span, message))
@@ -163,6 +167,7 @@ impl Shape for Causes {
             let help = format!("list 1 to {CAUSES_MAX} exit codes or keywords, or remove the field");
             return reader.reject(reader.invalid_value(node.span, message).help(help));
         }
+
         let causes: Vec<Spanned<CauseWord>> = reader.items(node, "a list of causes")?;
         Some(Causes(causes.into_iter().map(|cause| cause.value.0).collect()))
     }
@@ -180,8 +185,9 @@ impl Shape for CauseWord {
             let code = <integer!(RETRY_EXIT_CODE)>::read(node, reader)?;
             return i32::try_from(code.0).ok().map(|code| CauseWord(FailureKind::Exit(code)));
         }
-        super::text::one_of(node, reader, &FailureKind::NAMED.map(|cause| (cause.as_str(), cause)))
-            .map(CauseWord)
+
+        let keywords = FailureKind::NAMED.map(|cause| (cause.as_str(), cause));
+        super::text::one_of(node, reader, &keywords).map(CauseWord)
     }
 
     fn schema() -> Value {
@@ -202,6 +208,7 @@ impl Shape for ConstraintText {
         } else {
             Constraint::parse(text)
         };
+
         match parsed {
             Ok(constraint) => Some(ConstraintText(constraint)),
             Err(why) => {
@@ -229,11 +236,12 @@ pub(crate) struct Shares(pub(crate) BTreeMap<String, u32>);
 impl Shape for Attribute {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let text = reader.string(node, "an attribute name")?;
-        Spread::attribute(text).map(Attribute).or_else(|| {
-            let diagnostic =
-                reader.invalid_value(node.span, format!("invalid attribute name {}", quote(text)));
-            reader.reject(diagnostic.help("run `berth node show` to list a node's attributes"))
-        })
+        if let Some(attribute) = Spread::attribute(text) {
+            return Some(Attribute(attribute));
+        }
+
+        let diagnostic = reader.invalid_value(node.span, format!("invalid attribute name {}", quote(text)));
+        reader.reject(diagnostic.help("run `berth node show` to list a node's attributes"))
     }
 
     fn schema() -> Value {
@@ -248,6 +256,7 @@ impl Shape for Shares {
             reader.entries(node, "a map of attribute values to weights", help, |entry, reader| {
                 u32::try_from(Share::read(&entry.value, reader)?.0).ok()
             })?;
+
         if shares.len() > SHARES_MAX || shares.iter().any(|(value, _)| value.len() > CONSTRAINT_BYTES_MAX) {
             let message = format!(
                 "`shares` can have at most {SHARES_MAX} values of at most {CONSTRAINT_BYTES_MAX} \
@@ -255,6 +264,7 @@ impl Shape for Shares {
             );
             return reader.reject(reader.invalid_value(node.span, message));
         }
+
         Some(Shares(shares.into_iter().map(|(value, share)| (value, share.value)).collect()))
     }
 

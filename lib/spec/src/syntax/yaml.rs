@@ -34,6 +34,7 @@ pub(crate) fn read(source: &Source) -> Documents {
         repeated_bytes: 0,
         documents: Documents::default(),
     };
+
     let mut parser = Parser::new_from_str(&text);
     while let Some(next) = parser.next_event() {
         let problem = match next {
@@ -48,6 +49,7 @@ pub(crate) fn read(source: &Source) -> Documents {
             break;
         }
     }
+
     builder.documents
 }
 
@@ -73,9 +75,17 @@ struct OpenCollection {
 
 enum Children {
     List(Vec<Arc<Node>>),
-    Map { entries: Vec<Entry>, key: Option<Option<(String, Span)>> },
+    Map { entries: Vec<Entry>, key: Option<PendingKey> },
 }
 
+/// A key whose value is the next node.
+enum PendingKey {
+    Valid(String, Span),
+    /// The key is not a string. That has been reported, and its value is dropped.
+    Invalid,
+}
+
+/// An error that stops the parser.
 type Fatal = Box<Diagnostic>;
 
 impl Builder<'_> {
@@ -133,6 +143,7 @@ impl Builder<'_> {
             Children::List(items) => Value::List(items),
             Children::Map { entries, .. } => Value::Map(entries),
         };
+
         let mut node = Node::new(open.span, value);
         node.truncated = truncated;
         let node = Arc::new(node);
@@ -157,31 +168,33 @@ impl Builder<'_> {
             }
             return Ok(());
         };
+
         open.nodes = open.nodes.saturating_add(node.nodes);
         open.bytes = open.bytes.saturating_add(node.bytes);
         let nodes = open.nodes;
         let bytes = open.bytes;
+
         match &mut open.children {
             Children::List(items) => items.push(node),
             Children::Map { entries, key } => match key.take() {
-                Some(Some((text, key_span))) => {
+                Some(PendingKey::Valid(text, key_span)) => {
                     let value = with_key_span(node, key_span);
                     entries.push(Entry { key: text, key_span, value });
                 }
-                Some(None) => {}
+                Some(PendingKey::Invalid) => {}
                 None => match &node.value {
-                    Value::Scalar(scalar) => *key = Some(Some((scalar.text.clone(), span))),
+                    Value::Scalar(scalar) => *key = Some(PendingKey::Valid(scalar.text.clone(), span)),
                     Value::List(_) | Value::Map(_) => {
-                        *key = Some(None);
+                        *key = Some(PendingKey::Invalid);
                         let message = format!("keys must be strings, found {}", node.describe());
                         let help = "quote keys that start with `{` or `[`";
-                        self.documents
-                            .problems
-                            .push(Diagnostic::new(Code::WrongType, span, message).help(help));
+                        let problem = Diagnostic::new(Code::WrongType, span, message).help(help);
+                        self.documents.problems.push(problem);
                     }
                 },
             },
         }
+
         check_size(nodes, bytes.max(self.repeated_bytes), span)
     }
 
@@ -189,21 +202,20 @@ impl Builder<'_> {
     fn check_tag(&mut self, tag: Option<&Tag>, span: Span) -> bool {
         let Some(tag) = tag else { return false };
         self.repeated_bytes = self.repeated_bytes.saturating_add(tag.handle.len() as u64);
-        if !tag.is_yaml_core_schema() {
-            let message = format!("unsupported tag {}", quote(&tag.to_string()));
-            self.documents
-                .problems
-                .push(Diagnostic::new(Code::WrongType, span, message).help("remove the tag"));
+
+        if tag.is_yaml_core_schema() {
+            return tag.suffix == "str";
         }
-        tag.is_yaml_core_schema() && tag.suffix == "str"
+
+        let message = format!("unsupported tag {}", quote(&tag.to_string()));
+        self.documents.problems.push(Diagnostic::new(Code::WrongType, span, message).help("remove the tag"));
+        false
     }
 
     fn recursive_alias(&self, span: Span) -> Fatal {
         let message = format!("recursive alias {}", quote(self.source.slice(span)));
-        Box::new(
-            Diagnostic::new(Code::TooLarge, span, message)
-                .why("the alias refers to a value that contains the alias itself"),
-        )
+        let why = "the alias refers to a value that contains the alias itself";
+        Box::new(Diagnostic::new(Code::TooLarge, span, message).why(why))
     }
 
     fn marker_span(&self, mark: saphyr_parser::Marker) -> Span {
@@ -242,9 +254,8 @@ fn check_size(nodes: u64, bytes: u64, span: Span) -> Result<(), Fatal> {
     } else {
         return Ok(());
     };
+
     let message = format!("the spec has {excess} after expanding aliases");
-    Err(Box::new(
-        Diagnostic::new(Code::TooLarge, span, message)
-            .why("the spec was rejected before its aliases were expanded"),
-    ))
+    let why = "the spec was rejected before its aliases were expanded";
+    Err(Box::new(Diagnostic::new(Code::TooLarge, span, message).why(why)))
 }

@@ -60,12 +60,10 @@ impl Change {
     }
 
     fn between(field: &str, before: String, after: String) -> Option<Change> {
-        let change = || Change {
-            before: Some(before.clone()),
-            after: Some(after.clone()),
-            ..Change::new(ChangeKind::Changed, field)
-        };
-        (before != after).then(change)
+        if before == after {
+            return None;
+        }
+        Some(Change { before: Some(before), after: Some(after), ..Change::new(ChangeKind::Changed, field) })
     }
 
     /// Formats the change as one line, such as `~ priority: 50 -> 80`. Long values are shortened to the part
@@ -76,18 +74,17 @@ impl Change {
             ChangeKind::Removed => '-',
             ChangeKind::Changed => '~',
         };
+
         let values = match (&self.before, &self.after) {
             (Some(before), Some(after)) => {
-                let same = before
-                    .graphemes(true)
-                    .zip(after.graphemes(true))
-                    .take_while(|(old, new)| old == new)
-                    .count();
+                let pairs = before.graphemes(true).zip(after.graphemes(true));
+                let same = pairs.take_while(|(old, new)| old == new).count();
                 format!(": {} -> {}", excerpt(before, same), excerpt(after, same))
             }
             (Some(only), None) | (None, Some(only)) => format!(": {}", excerpt(only, 0)),
             (None, None) => String::new(),
         };
+
         crate::escape(&format!("{sign} {}{values}", self.field))
     }
 
@@ -106,6 +103,7 @@ impl Change {
 /// grapheme clusters.
 fn excerpt(value: &str, same: usize) -> String {
     let value = value.trim();
+
     // Returns the start of the longest suffix of `value[..end]` that fits in `columns`.
     let rewind = |end: usize, columns: usize| {
         let mut used = 0;
@@ -115,9 +113,11 @@ fn excerpt(value: &str, same: usize) -> String {
         });
         fitting.last().map_or(end, |(start, _)| start)
     };
+
     let difference = value.grapheme_indices(true).nth(same).map_or(value.len(), |(start, _)| start);
     let from = rewind(difference, CONTEXT_COLUMNS).min(rewind(value.len(), VALUE_COLUMNS_MAX));
     let shown = truncate(&value[from..], VALUE_COLUMNS_MAX);
+
     let before = if from > 0 { "..." } else { "" };
     let after = if from + shown.len() < value.len() { "..." } else { "" };
     format!("{before}{shown}{after}")
@@ -132,6 +132,7 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
         compare("", &old, &new, &mut changes);
         return changes;
     }
+
     let path = |task: &TaskSpec| {
         format!("{}.{}", if task.service.is_some() { "services" } else { "tasks" }, task.name)
     };
@@ -140,21 +141,20 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     let mut unmatched = BTreeMap::from_iter(old.listed().map(|(position, task)| (&task.name, position)));
     for (position, task) in new.listed() {
         let name = path(task);
-        match unmatched.remove(&task.name) {
-            None => changes.push(Change::new(ChangeKind::Added, name)),
-            Some(old_position) => {
-                let from = list_of(&before.tasks[old_position]);
-                changes.extend(Change::between(&name, format!("in {from}"), format!("in {}", list_of(task))));
-                // The members of a group are compared as tasks of their own.
-                compare(
-                    &name,
-                    &old.fields(old_position, Vec::new()),
-                    &new.fields(position, Vec::new()),
-                    &mut changes,
-                );
-            }
-        }
+        let Some(old_position) = unmatched.remove(&task.name) else {
+            changes.push(Change::new(ChangeKind::Added, name));
+            continue;
+        };
+
+        let from = list_of(&before.tasks[old_position]);
+        changes.extend(Change::between(&name, format!("in {from}"), format!("in {}", list_of(task))));
+
+        // The members of a group are compared as tasks of their own.
+        let old_fields = old.fields(old_position, Vec::new());
+        let new_fields = new.fields(position, Vec::new());
+        compare(&name, &old_fields, &new_fields, &mut changes);
     }
+
     let removed = old.listed().filter(|(_, task)| unmatched.contains_key(&task.name));
     changes.extend(removed.map(|(_, task)| Change::new(ChangeKind::Removed, path(task))));
     changes
@@ -169,6 +169,7 @@ fn job_changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     if before.upload != after.upload {
         changes.push(Change::new(ChangeKind::Changed, "uploaded directory"));
     }
+
     let others =
         new.fields().filter(|(key, _)| !LEADING_FIELDS.contains(key) && !SKIPPED_FIELDS.contains(key));
     changes.extend(others.filter_map(|(key, _)| change(key)));
@@ -189,6 +190,7 @@ fn compare(parent: &str, old: &Map, new: &Map, changes: &mut Vec<Change>) {
     };
     // A block, such as `env`, is indented as it is in an entry of `tasks`.
     let text = |value: &Node| value.indented(3 * INDENT).to_string();
+
     for (key, after) in new.entries() {
         let Some(before) = old.get(key) else {
             changes.push(Change { after: Some(text(after)), ..Change::new(ChangeKind::Added, path(key)) });
@@ -203,6 +205,7 @@ fn compare(parent: &str, old: &Map, new: &Map, changes: &mut Vec<Change>) {
             _ => changes.extend(Change::between(&path(key), text(before), text(after))),
         }
     }
+
     for (key, before) in old.entries().filter(|(key, _)| new.get(key).is_none()) {
         changes.push(Change { before: Some(text(before)), ..Change::new(ChangeKind::Removed, path(key)) });
     }
@@ -247,31 +250,28 @@ fn deadline(job: &JobSpec) -> String {
 }
 
 fn upstream_jobs(job: &JobSpec) -> String {
-    job.after.as_ref().map_or_else(
-        || "none".to_owned(),
-        |after| {
-            let on = if after.on == UpstreamResult::default() {
-                String::new()
-            } else {
-                format!(", on {}", after.on.as_str())
-            };
-            let gaps = if after.allow_gaps { ", gaps allowed" } else { "" };
-            format!("{}, join {}{on}{gaps}", after.entries().join(", "), after.join.as_str())
-        },
-    )
+    let Some(after) = &job.after else { return "none".to_owned() };
+
+    let on = if after.on == UpstreamResult::default() {
+        String::new()
+    } else {
+        format!(", on {}", after.on.as_str())
+    };
+    let gaps = if after.allow_gaps { ", gaps allowed" } else { "" };
+    format!("{}, join {}{on}{gaps}", after.entries().join(", "), after.join.as_str())
 }
 
 fn params(job: &JobSpec) -> String {
+    if job.params.is_empty() {
+        return "none".to_owned();
+    }
+
     let param = |Param { name, kind, default, options, .. }: &Param| {
         let options = if options.is_empty() { String::new() } else { format!(" ({})", options.join("|")) };
         let default = default.as_ref().map(|default| format!(" = {default}")).unwrap_or_default();
         format!("{name} {}{options}{default}", kind.as_str())
     };
-    if job.params.is_empty() {
-        "none".to_owned()
-    } else {
-        job.params.iter().map(param).collect::<Vec<_>>().join(", ")
-    }
+    job.params.iter().map(param).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub enum ControlInput {
     Failed(EndReason),
 }
 
-canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 165: Delay });
+canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 5: Delay });
 
 /// A user's decision on a task that is waiting for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -21,7 +21,7 @@ pub struct TenantSpec {
     pub notify: Vec<Notify>,
 }
 
-canonical!(TenantSpec { 1: name, 2: weight, 3: limit, 30: notify });
+canonical!(TenantSpec { 1: name, 2: weight, 3: limit, 4: notify });
 
 /// A tenant spec with its parent and policy.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -33,10 +33,15 @@ pub trait VariantName {
 /// canonical!(Task { 1: step, 2: index, 3: color since 2 });      a struct
 /// canonical!(enum Count { 1: Single, 2: Fixed(number), 3: LengthOf { 1: task, 2: key } });
 /// canonical!(Millis(_));                                         a newtype, same as its inner value
+/// canonical!(Task { 1: step, 3: color } retired [2, 4]);         fields 2 and 4 were removed
 /// ```
-/// Numbers start at 1 and must be ascending. Never reuse the number of a removed field. Variant 0 is the
-/// default of its type, which an enum needs in order to become a new field of an existing struct. `since`
-/// gives the feature level that added a field or variant; see [`crate::encoding::stored`].
+/// Numbers count up from 1. An enum can also have a variant 0, the default of its type, which it needs in
+/// order to become a new field of an existing struct. `since` gives the feature level that added a field or
+/// variant; see [`crate::encoding::stored`].
+///
+/// `retired` follows the closing brace of a struct, an enum or a variant, and lists its removed numbers in
+/// ascending order. Any other gap is a compile error, and so is reusing a retired number. Decoders reject a
+/// retired number like an unknown one, so retire it only when no stored value can still have it (ADR 10).
 macro_rules! canonical {
     ($($list:tt)+) => {
         $crate::encoding::canonical::digest!($($list)+);
@@ -51,11 +56,16 @@ macro_rules! digest {
     (enum $name:ident { $(
         $number:literal: $variant:ident
         $(($inner:ident))?
-        $({ $($field_number:literal: $field:ident $(since $field_level:literal)?),+ $(,)? })?
+        $(
+            { $($field_number:literal: $field:ident $(since $field_level:literal)?),+ $(,)? }
+            $(retired [$($retired_field:literal),+])?
+        )?
         $(since $level:literal)?
-    ),+ $(,)? }) => {
-        const _: () = assert!($crate::encoding::canonical::is_ascending(&[$($number),+]), "numbers must ascend");
-        $($(const _: () = assert!($crate::encoding::canonical::is_ascending(&[0, $($field_number),+]), "field numbers must be ascending and start at 1 or higher");)?)+
+    ),+ $(,)? } $(retired [$($retired:literal),+])?) => {
+        const _: () = $crate::encoding::canonical::check_variants(&[$($number),+], &[$($($retired),+)?]);
+        $($(
+            const _: () = $crate::encoding::canonical::check_fields(&[$($field_number),+], &[$($($retired_field),+)?]);
+        )?)+
 
         impl $crate::encoding::canonical::Canonical for $name {
             #[inline]
@@ -81,8 +91,12 @@ macro_rules! digest {
             }
         }
     };
-    ($name:ident { $($number:literal: $field:ident $(since $level:literal)?),+ $(,)? } $(without { $($derived:ident),+ })?) => {
-        const _: () = assert!($crate::encoding::canonical::is_ascending(&[0, $($number),+]), "field numbers must be ascending and start at 1 or higher");
+    (
+        $name:ident { $($number:literal: $field:ident $(since $level:literal)?),+ $(,)? }
+        $(retired [$($retired:literal),+])?
+        $(without { $($derived:ident),+ })?
+    ) => {
+        const _: () = $crate::encoding::canonical::check_fields(&[$($number),+], &[$($($retired),+)?]);
 
         impl $crate::encoding::canonical::Canonical for $name {
             #[inline]
@@ -138,16 +152,34 @@ pub(crate) const fn variant(number: u64, content: u128) -> u128 {
     }
 }
 
-/// Returns whether `numbers` is strictly ascending.
-pub(crate) const fn is_ascending(numbers: &[u64]) -> bool {
-    let mut at = 1;
-    while at < numbers.len() {
-        if numbers[at - 1] >= numbers[at] {
-            return false;
+/// Checks the numbers of a record's fields. It runs in a constant, where a panic is a compile error.
+pub(crate) const fn check_fields(used: &[u64], retired: &[u64]) {
+    assert!(
+        is_consecutive(1, used, retired),
+        "field numbers must count up from 1, and each must be either used or listed in `retired [..]`"
+    );
+}
+
+/// Like [`check_fields`], but for the variants of an enum.
+pub(crate) const fn check_variants(used: &[u64], retired: &[u64]) {
+    assert!(
+        is_consecutive(0, used, retired) || is_consecutive(1, used, retired),
+        "variant numbers must count up from 0 or 1, and each must be either used or listed in `retired [..]`"
+    );
+}
+
+/// Returns whether both lists ascend, and together count up from `first` without a gap or a repetition.
+const fn is_consecutive(first: u64, mut used: &[u64], mut retired: &[u64]) -> bool {
+    let mut expected = first;
+    loop {
+        match (used, retired) {
+            ([], []) => return true,
+            ([number, rest @ ..], _) if *number == expected => used = rest,
+            (_, [number, rest @ ..]) if *number == expected => retired = rest,
+            _ => return false,
         }
-        at += 1;
+        expected += 1;
     }
-    true
 }
 
 mod digested;

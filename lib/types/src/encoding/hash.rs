@@ -38,7 +38,7 @@ impl fmt::LowerHex for Checksum {
 
 /// Returns the first 128 bits of the BLAKE3 hash of a value's encoding. Fingerprints are comparable only within one type.
 pub fn fingerprint<T: Stored>(value: &T) -> u128 {
-    let hash = Writer::for_fingerprint().inspect(value, |to| blake3::hash(&to.bytes));
+    let hash = Writer::new(u32::MAX).inspect(value, |to| blake3::hash(&to.bytes));
     u128::from_le_bytes(*hash.as_bytes().first_chunk().expect("the hash has 32 bytes"))
 }
 

@@ -8,8 +8,8 @@
 //!   variant   its number, then its content
 //! ```
 //! A type's default value (zero, empty or absent) is the only one that encodes to all zeros. Default fields
-//! are omitted, so old data remains readable after fields are added. Unknown fields are rejected, never
-//! skipped: members that decoded different parts of a command would diverge.
+//! are omitted, so old data remains readable after fields are added. Unknown and retired fields are rejected,
+//! never skipped: members that decoded different parts of a command would diverge.
 
 use std::cell::Cell;
 
@@ -94,9 +94,12 @@ macro_rules! stored {
     (enum $name:ident { $(
         $number:literal: $variant:ident
         $(($inner:ident))?
-        $({ $($field_number:literal: $field:ident $(since $field_level:literal)?),+ $(,)? })?
+        $(
+            { $($field_number:literal: $field:ident $(since $field_level:literal)?),+ $(,)? }
+            $(retired [$($retired_field:literal),+])?
+        )?
         $(since $level:literal)?
-    ),+ $(,)? }) => {
+    ),+ $(,)? } $(retired [$($retired:literal),+])?) => {
         impl $crate::encoding::stored::Stored for $name {
             fn write(&self, to: &mut $crate::encoding::stored::Writer) {
                 match self {$(
@@ -127,7 +130,10 @@ macro_rules! stored {
             }
         }
     };
-    ($name:ident { $($number:literal: $field:ident $(since $level:literal)?),+ $(,)? }) => {
+    (
+        $name:ident { $($number:literal: $field:ident $(since $level:literal)?),+ $(,)? }
+        $(retired [$($retired:literal),+])?
+    ) => {
         impl $crate::encoding::stored::Stored for $name {
             fn write(&self, to: &mut $crate::encoding::stored::Writer) {
                 let $name { $($field,)+ } = self;
@@ -183,19 +189,12 @@ pub struct Writer {
     required_level: u32,
     /// The number of list items and non-empty strings so far. See [`footprint`].
     items: u64,
-    /// The minimum size of a presence bitmap, in bytes.
-    width_min: usize,
 }
 
 impl Writer {
     /// Creates a writer for readers at feature level `level`.
     pub fn new(level: u32) -> Writer {
-        Writer { bytes: Vec::new(), level, required_level: 0, items: 0, width_min: 0 }
-    }
-
-    /// Creates a writer whose bitmaps all have the largest size, so that unused new fields do not change its output.
-    pub(crate) fn for_fingerprint() -> Writer {
-        Writer { width_min: width(&[FIELDS_MAX]), ..Writer::new(u32::MAX) }
+        Writer { bytes: Vec::new(), level, required_level: 0, items: 0 }
     }
 
     /// Encodes a value with a new writer, only to measure or hash it. Each thread reuses one buffer for this, because
@@ -240,10 +239,9 @@ impl Writer {
         self.number(number);
     }
 
-    /// Starts a record. `width` is the size of its presence bitmap in bytes.
+    /// Starts a record. `width` is the largest size of its presence bitmap in bytes.
     #[inline]
     pub(crate) fn fields(&mut self, width: usize) -> Fields<'_> {
-        let width = width.max(self.width_min);
         let start = self.bytes.len();
         self.bytes.resize(start + width, 0);
         Fields { to: self, start, width, present: 0 }
@@ -282,7 +280,13 @@ pub(crate) const fn bits(numbers: &[u64]) -> u64 {
 
 /// Returns the encoded size in bytes of the presence bitmap for the given field numbers.
 pub(crate) const fn width(numbers: &[u64]) -> usize {
-    (u64::BITS - bits(numbers).leading_zeros()).div_ceil(7) as usize
+    varint_len(bits(numbers))
+}
+
+/// Returns the encoded size in bytes of a number other than zero.
+#[inline]
+const fn varint_len(number: u64) -> usize {
+    (u64::BITS - number.leading_zeros()).div_ceil(7) as usize
 }
 
 /// A record that is being written.
@@ -324,9 +328,16 @@ impl Fields<'_> {
             self.to.bytes.truncate(self.start + 1);
             return;
         }
-        // The bitmap has a fixed width per type, so the fields after it never have to be moved.
-        for byte_index in 0..self.width {
-            let more = if byte_index + 1 < self.width { 0x80 } else { 0 };
+
+        // Drop the bytes that the bitmap does not need. Otherwise, a release that adds or retires a field would
+        // change the sizes and fingerprints of values that do not use it.
+        let width = varint_len(self.present);
+        if width < self.width {
+            self.to.bytes.drain(self.start + width..self.start + self.width);
+        }
+
+        for byte_index in 0..width {
+            let more = if byte_index + 1 < width { 0x80 } else { 0 };
             self.to.bytes[self.start + byte_index] = low_bits(self.present >> (7 * byte_index)) | more;
         }
     }

@@ -24,7 +24,7 @@ pub enum Control {
     Group(Boundary),
 }
 
-canonical!(enum Control { 1: Approval(approval), 2: Job(job), 3: Group(boundary), 4: Await(run), 165: Delay(duration) });
+canonical!(enum Control { 1: Approval(approval), 2: Job(job), 3: Group(boundary), 4: Await(run), 5: Delay(duration) });
 
 impl Control {
     /// Returns the name of the field in a spec.

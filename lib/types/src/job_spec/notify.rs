@@ -47,7 +47,7 @@ pub enum NotificationTrigger {
     ApprovalRequested,
 }
 
-canonical!(enum NotificationTrigger { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale, 7: Rebuilt, 8: RepairEnded, 140: ApprovalRequested, 170: EveryFailure, 171: Resolved });
+canonical!(enum NotificationTrigger { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale, 7: Rebuilt, 8: RepairEnded, 9: ApprovalRequested, 10: EveryFailure, 11: Resolved });
 
 impl NotificationTrigger {
     pub const ALL: [NotificationTrigger; 11] = [

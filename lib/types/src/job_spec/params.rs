@@ -133,7 +133,7 @@ pub enum ParamKind {
     Json,
 }
 
-canonical!(enum ParamKind { 0: Text, 1: Integer, 2: Bool, 3: Date, 150: Float, 151: List, 152: Choice, 153: Timestamp, 154: Json });
+canonical!(enum ParamKind { 0: Text, 1: Integer, 2: Bool, 3: Date, 4: Float, 5: List, 6: Choice, 7: Timestamp, 8: Json });
 
 impl ParamKind {
     pub const ALL: [ParamKind; 9] = [

@@ -1,6 +1,6 @@
 //! Placement requirements: node constraints, spreading and gang scheduling.
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -77,10 +77,13 @@ impl Constraint {
     /// Returns a message that includes examples of the syntax.
     pub fn parse(text: &str) -> Result<Constraint, String> {
         let text = text.trim();
+
+        // Take the leftmost operator, and the longer one if two start there, such as `>=` and `>`.
         let found = OPERATORS
             .iter()
             .filter_map(|(operator, op)| Some((text.find(operator)?, operator.len(), *op)))
-            .min_by_key(|(at, length, _)| (*at, usize::MAX - length));
+            .min_by_key(|(at, length, _)| (*at, Reverse(*length)));
+
         let (attribute, op, values) = if let Some((at, length, op)) = found {
             (&text[..at], op, vec![text[at + length..].trim().to_owned()])
         } else if let Some((attribute, list)) = text.split_once(" in ") {
@@ -92,16 +95,19 @@ impl Constraint {
         } else {
             (text, ConstraintOp::Present, Vec::new())
         };
+
         let attribute = attribute.trim();
         let attribute = attribute.strip_prefix(PREFIX).unwrap_or(attribute);
         let is_valid_char = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
         if attribute.is_empty() || !attribute.chars().all(is_valid_char) {
             return Err(format!("invalid attribute name `{attribute}`; {SYNTAX_HINT}"));
         }
+
         let is_invalid = |value: &String| value.is_empty() || value.contains([',', '(', ')', '=']);
         if values.iter().any(is_invalid) {
             return Err(format!("missing or invalid value; {SYNTAX_HINT}"));
         }
+
         Ok(Constraint { attribute: attribute.to_owned(), op, values })
     }
 
@@ -135,9 +141,12 @@ impl Constraint {
             ConstraintOp::AtMost => order().is_some_and(Ordering::is_le),
             ConstraintOp::Greater => order().is_some_and(Ordering::is_gt),
             ConstraintOp::Less => order().is_some_and(Ordering::is_lt),
-            ConstraintOp::Grants => found.zip(self.values.first()).is_some_and(|(grants, tenant)| {
-                Permission::is_granted(grants, tenant, self.values.get(1).and_then(|port| port.parse().ok()))
-            }),
+            ConstraintOp::Grants => {
+                let Some(grants) = found else { return false };
+                let Some(tenant) = self.values.first() else { return false };
+                let port = self.values.get(1).and_then(|port| port.parse().ok());
+                Permission::is_granted(grants, tenant, port)
+            }
         }
     }
 }
@@ -171,22 +180,28 @@ fn compare_versions(one: &str, other: &str) -> Ordering {
                 let (Some(a), Some(b)) = (one.chars().next(), other.chars().next()) else {
                     return one.len().cmp(&other.len());
                 };
-                (one, other) = (&one[a.len_utf8()..], &other[b.len_utf8()..]);
+                one = &one[a.len_utf8()..];
+                other = &other[b.len_utf8()..];
                 a.cmp(&b)
             }
             (a, b) => {
                 let first = one[..a].trim_start_matches('0');
                 let second = other[..b].trim_start_matches('0');
-                (one, other) = (&one[a..], &other[b..]);
+                one = &one[a..];
+                other = &other[b..];
+
+                // Numbers are compared as text, so that they cannot overflow. The longer one is larger.
                 first.len().cmp(&second.len()).then(first.cmp(second))
             }
         };
+
         if order.is_ne() {
             return order;
         }
     }
 }
 
+/// Returns the number of leading digits.
 fn digits(text: &str) -> usize {
     text.bytes().take_while(u8::is_ascii_digit).count()
 }
@@ -245,8 +260,13 @@ canonical!(Spread { 1: over, 2: shares });
 impl Spread {
     /// Parses an attribute name.
     pub fn attribute(text: &str) -> Option<String> {
-        let read = Constraint::parse(text).ok()?;
-        (read.op == ConstraintOp::Present && text.len() <= CONSTRAINT_BYTES_MAX).then_some(read.attribute)
+        if text.len() > CONSTRAINT_BYTES_MAX {
+            return None;
+        }
+
+        // A name on its own is the constraint that the attribute is present.
+        let constraint = Constraint::parse(text).ok()?;
+        (constraint.op == ConstraintOp::Present).then_some(constraint.attribute)
     }
 }
 

@@ -186,7 +186,7 @@ pub struct Container {
     pub pull_secret: Option<String>,
 }
 
-canonical!(Container { 1: entrypoint, 2: work_dir, 3: tmpfs, 4: shared_memory, 6: ports, 7: pull_secret });
+canonical!(Container { 1: entrypoint, 2: work_dir, 3: tmpfs, 4: shared_memory, 5: ports, 6: pull_secret });
 
 impl Container {
     /// Converts `[""]`, with which Docker clears an image's entrypoint, to an empty list.
@@ -254,7 +254,7 @@ pub enum FileContent {
 canonical!(enum FileContent {
     1: Text(text),
     2: Download { 1: url, 2: sha256, 3: unpack },
-    180: Output { 1: reference, 2: directory },
+    3: Output { 1: reference, 2: directory },
 });
 
 impl TaskFile {

@@ -35,7 +35,7 @@ pub struct Schedule {
     pub count: Option<u32>,
 }
 
-canonical!(Schedule { 2: overlap, 3: when, 5: catch_up, 6: jitter, 7: count });
+canonical!(Schedule { 1: overlap, 2: when, 3: catch_up, 4: jitter, 5: count });
 
 /// The scheduled times of a job, as written in the spec. The leader evaluates it with a [`Calendar`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -97,14 +97,14 @@ canonical!(enum Variable {
     14: Secret(name),
     15: TaskValue,
     16: Connection { 1: name, 2: field },
-    40: WindowStart,
-    41: WindowEnd,
-    42: Window(format),
-    150: Date(expression),
-    151: TaskField(path),
-    152: ParamItems(name),
-    160: FailedTasks,
-    230: InstanceIndex,
+    17: WindowStart,
+    18: WindowEnd,
+    19: Window(format),
+    20: Date(expression),
+    21: TaskField(path),
+    22: ParamItems(name),
+    23: FailedTasks,
+    24: InstanceIndex,
 });
 
 /// Selects values from an output.
@@ -121,7 +121,7 @@ pub enum Element {
     Each,
 }
 
-canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex, 150: Each });
+canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex, 4: Each });
 
 /// The variables that take no argument, in the order used in error messages.
 pub const PLAIN_VARIABLES: [(&str, Variable); 16] = [

@@ -43,7 +43,7 @@ canonical!(Token {
     7: parent,
     8: last_used,
     9: user,
-    12: join,
+    10: join,
 });
 
 /// An RBAC role.

@@ -83,13 +83,13 @@ canonical!(Job {
     14: past_schedules,
     15: suspended_count,
     16: evicted_until,
-    30: failing,
-    31: health_date,
-    32: misses,
-    40: source,
-    41: author,
-    42: draft,
-    50: template,
+    17: failing,
+    18: health_date,
+    19: misses,
+    20: source,
+    21: author,
+    22: draft,
+    23: template,
 });
 
 impl Job {
@@ -221,9 +221,9 @@ canonical!(Outcome {
     5: params,
     6: stale,
     7: no_downstream,
-    20: params_key,
-    21: ad_hoc,
-    22: variant
+    8: params_key,
+    9: ad_hoc,
+    10: variant
 });
 
 /// The fingerprint of those parameter values of a run that differ from the defaults of its job version.
@@ -241,11 +241,13 @@ impl ParamsKey {
     pub fn of(spec: &JobSpec, given: Option<&Values>) -> ParamsKey {
         let Some(given) = given else { return ParamsKey::DEFAULTS };
 
-        let overrides: Values = spec
-            .params
-            .iter()
-            .filter_map(|param| Some((param.name.clone(), param.override_in(given)?.clone())))
-            .collect();
+        let mut overrides = Values::new();
+        for param in &spec.params {
+            if let Some(value) = param.override_in(given) {
+                overrides.insert(param.name.clone(), value.clone());
+            }
+        }
+
         if overrides.is_empty() { ParamsKey::DEFAULTS } else { ParamsKey(hash::fingerprint(&overrides)) }
     }
 }
@@ -318,21 +320,19 @@ impl SpecRecord {
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
         let dependents = Arc::new(dependents_of(&spec));
         let key = hash::fingerprint(&*spec);
+
         let mut edges = output_edges_of(&spec);
-        let each_edges: BTreeSet<(u16, u16)> = (0u16..)
-            .zip(&spec.tasks)
-            .flat_map(|(position, task)| {
-                task.flow.after_each.iter().map(move |upstream| (*upstream, position))
-            })
-            .collect();
+        let each_edges = each_edges_of(&spec);
         let item_edges = take_item_edges(&spec, &mut edges);
         let reversed: BTreeSet<(u16, u16)> = edges.iter().map(|&(source, reader)| (reader, source)).collect();
         let output_edges = edges.into_iter().collect();
         let input_edges = reversed.into_iter().collect();
+
         let memory = SpecRecord::memory_of(&spec);
         let mut by_name: Vec<u16> = (0..=u16::MAX).take(spec.tasks.len()).collect();
         by_name.retain(|position| !spec.tasks[usize::from(*position)].is_entry());
         by_name.sort_by_key(|position| &spec.tasks[usize::from(*position)].name);
+
         SpecRecord {
             services: RunServices::of(&spec).map(Arc::new),
             spec,
@@ -352,7 +352,8 @@ impl SpecRecord {
     /// Like [`JobSpec::task`], in logarithmic time.
     pub fn position_of(&self, name: &str) -> Option<u16> {
         let name_at = |position: &u16| self.spec.tasks[usize::from(*position)].name.as_str();
-        Some(self.by_name[self.by_name.binary_search_by_key(&name, name_at).ok()?])
+        let found = self.by_name.binary_search_by_key(&name, name_at).ok()?;
+        Some(self.by_name[found])
     }
 
     /// Returns the position of the task that a template or the condition of `reader` means by `name`.
@@ -385,6 +386,7 @@ impl SpecRecord {
     pub fn memory_of(spec: &JobSpec) -> u64 {
         const SPEC_BYTES: u64 = 1024;
         const TASK_BYTES: u64 = 1536;
+
         // A class is stored in its table and in an index, and so is a resource name.
         let interned =
             |task: &TaskSpec| 2 * (stored::footprint(&task.resources) + stored::footprint(&task.constraints));
@@ -411,15 +413,16 @@ impl Stored for SpecRecord {
         let spec = Arc::<JobSpec>::read(from)?;
         let users = u64::read(from)?;
         let classes = Vec::read(from)?;
+
         if classes.len() != spec.tasks.len() {
             return Err(Error::Invalid("a spec must have one request class per task"));
         }
-        if (0u16..)
-            .zip(&spec.tasks)
-            .any(|(position, task)| task.after.iter().any(|upstream| *upstream >= position))
-        {
-            return Err(Error::Invalid("the tasks of a spec must be in topological order"));
+        for (position, task) in (0u16..).zip(&spec.tasks) {
+            if task.after.iter().any(|upstream| *upstream >= position) {
+                return Err(Error::Invalid("the tasks of a spec must be in topological order"));
+            }
         }
+
         Ok(SpecRecord::new(spec, users, classes))
     }
 }
@@ -435,13 +438,25 @@ impl stored::sampled::Sampled for SpecRecord {
     }
 }
 
+/// Returns the `(upstream, downstream)` pairs of `after_each`.
+fn each_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
+    let mut edges = BTreeSet::new();
+    for (position, task) in (0u16..).zip(&spec.tasks) {
+        edges.extend(task.flow.after_each.iter().map(|upstream| (*upstream, position)));
+    }
+    edges
+}
+
+/// Returns the `(source, reader)` pairs in which a task's count, templates or condition use another's outputs.
 fn output_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
     let mut edges = BTreeSet::new();
+    // The positions by name are built on first use, because most specs refer to no outputs.
     let mut positions: Option<BTreeMap<&str, u16>> = None;
     for (reader, task) in (0u16..).zip(&spec.tasks) {
         if let Count::LengthOf { task: source, .. } = task.count {
             edges.insert((source, reader));
         }
+
         let in_templates =
             task.templates().flat_map(Template::variables).filter_map(|variable| match variable {
                 Variable::Output { task: source, .. } => Some(source.as_str()),
@@ -452,9 +467,14 @@ fn output_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
             let positions = positions
                 .get_or_insert_with(|| spec.tasks.iter().map(|task| task.name.as_str()).zip(0..).collect());
             let source = resolve_name(&task.name, name, |name| positions.get(name).copied());
-            edges.extend(source.filter(|source| *source < reader).map(|source| (source, reader)));
+            if let Some(source) = source
+                && source < reader
+            {
+                edges.insert((source, reader));
+            }
         }
     }
+
     edges
 }
 
@@ -471,6 +491,7 @@ fn take_item_edges(spec: &JobSpec, edges: &mut BTreeSet<(u16, u16)>) -> BTreeSet
         }
         ancestors.insert(position, own);
     }
+
     let is_connected = |&(source, reader): &(u16, u16)| {
         ancestors.get(&reader).is_some_and(|own| own.contains(source.into()))
     };

@@ -97,7 +97,7 @@ canonical!(NodeFacts {
     6: unhealthy,
     7: over_disk_quota,
     8: shutting_down,
-    12: tenants,
+    9: tenants,
 });
 
 impl NodeFacts {

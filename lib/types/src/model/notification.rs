@@ -80,13 +80,13 @@ canonical!(enum NotificationEvent {
     5: Succeeded { 1: run },
     6: Stalled { 1: run, 2: description },
     7: StallEnded,
-    10: Test { 1: by },
-    40: Data(windows),
-    140: ApprovalRequested { 1: run, 2: task, 3: index, 4: message },
-    170: Resolved { 1: run },
-    240: CrashLoop { 1: run, 2: index, 3: reason },
-    241: CrashLoopEnded,
-    242: UpdateFailed { 1: run, 2: version, 3: reason, 4: reverted },
+    8: Test { 1: by },
+    9: Data(windows),
+    10: ApprovalRequested { 1: run, 2: task, 3: index, 4: message },
+    11: Resolved { 1: run },
+    12: CrashLoop { 1: run, 2: index, 3: reason },
+    13: CrashLoopEnded,
+    14: UpdateFailed { 1: run, 2: version, 3: reason, 4: reverted },
 });
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -109,11 +109,11 @@ canonical!(Run {
     25: interval,
     26: ad_hoc,
     27: moved_to,
-    30: output_memory,
-    40: target,
-    56: started_by,
-    60: user,
-    64: alerts,
+    28: output_memory,
+    29: target,
+    30: started_by,
+    31: user,
+    32: alerts,
 });
 
 /// The scheduled times of a run's upstream jobs between the previous scheduled time of its own job and its
@@ -187,11 +187,11 @@ canonical!(enum RunCause {
     2: Schedule { 1: generation },
     3: After(root),
     4: Backfill { 1: id, 2: round },
-    40: Inputs { 1: at },
-    41: Repair { 1: id, 2: at },
-    42: TriggerEvents { 1: at },
-    140: Parent { 1: run, 2: root },
-    240: Instance { 1: index, 2: serial },
+    5: Inputs { 1: at },
+    6: Repair { 1: id, 2: at },
+    7: TriggerEvents { 1: at },
+    8: Parent { 1: run, 2: root },
+    9: Instance { 1: index, 2: serial },
 });
 
 impl RunCause {
@@ -317,7 +317,7 @@ pub enum RunWait {
     Inputs,
 }
 
-canonical!(enum RunWait { 1: Queued, 2: Until(time), 3: Interval, 4: Runs, 5: Paused, 40: Inputs });
+canonical!(enum RunWait { 1: Queued, 2: Until(time), 3: Interval, 4: Runs, 5: Paused, 6: Inputs });
 
 /// The location of a run directory or volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -364,10 +364,10 @@ canonical!(RunSummary {
     7: reason,
     8: tasks,
     9: succeeded,
-    13: skipped,
-    14: tolerated,
-    15: failed,
-    56: started_by,
+    10: skipped,
+    11: tolerated,
+    12: failed,
+    13: started_by,
 });
 
 impl RunState {

@@ -148,7 +148,7 @@ pub struct ServiceInstance {
     pub unknown_spec: bool,
 }
 
-canonical!(ServiceInstance { 1: node, 3: proven, 4: restart, 5: unknown_spec, 6: replaces_ready_on });
+canonical!(ServiceInstance { 1: node, 2: proven, 3: restart, 4: unknown_spec, 5: replaces_ready_on });
 
 /// Why an instance is replaced or removed. Earlier variants get the disruption budget first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

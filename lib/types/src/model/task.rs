@@ -96,7 +96,7 @@ pub enum TaskState {
     Ended(EndReason),
 }
 
-canonical!(enum TaskState { 1: Ready, 2: Live, 3: Backoff { 1: until }, 4: Ended(reason), 130: Blocked(on) });
+canonical!(enum TaskState { 1: Ready, 2: Live, 3: Backoff { 1: until }, 4: Ended(reason), 5: Blocked(on) });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlockedOn {

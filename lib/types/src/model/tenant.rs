@@ -39,7 +39,7 @@ canonical!(Tenant {
     6: policy,
     7: deletion,
     8: id,
-    30: notify
+    9: notify
 });
 
 impl Tenant {
@@ -205,7 +205,7 @@ pub struct TenantDay {
     pub preempted: u64,
 }
 
-canonical!(TenantDay { 3: owed_s, 4: longest_owed_s, 5: last_owed, 6: preempted });
+canonical!(TenantDay { 1: owed_s, 2: longest_owed_s, 3: last_owed, 4: preempted });
 
 /// The number of days for which daily usage records are retained, including today.
 pub const USAGE_RETENTION_DAYS: u64 = 100;

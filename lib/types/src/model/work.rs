@@ -93,15 +93,15 @@ canonical!(enum WorkItem {
     16: Recheck { 1: from, 2: until },
     17: WakeRuns { 1: job, 2: date, 3: from, 4: until },
     18: Join { 1: upstream, 2: job, 3: logical_date, 4: ad_hoc, 5: is_new },
-    130: Release { 1: step, 2: from, 3: until },
-    140: SyncChild(task),
-    141: OfferPermits { 1: tenant, 2: semaphore, 3: from },
-    142: CheckAwaitedDate(task),
-    150: Reschedule { 1: tenant, 2: calendar, 3: from },
-    210: SyncTemplate { 1: tenant, 2: name, 3: from },
-    211: SyncTenant { 1: tenant, 2: after },
-    230: SyncServices(run),
-    240: Reconcile(job),
+    19: Release { 1: step, 2: from, 3: until },
+    20: SyncChild(task),
+    21: OfferPermits { 1: tenant, 2: semaphore, 3: from },
+    22: CheckAwaitedDate(task),
+    23: Reschedule { 1: tenant, 2: calendar, 3: from },
+    24: SyncTemplate { 1: tenant, 2: name, 3: from },
+    25: SyncTenant { 1: tenant, 2: after },
+    26: SyncServices(run),
+    27: Reconcile(job),
 });
 
 impl WorkItem {
@@ -132,7 +132,7 @@ pub enum PostponedWork {
     Dispatch(JobHandle),
 }
 
-canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset), 230: Dispatch(job) });
+canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset), 3: Dispatch(job) });
 
 impl From<PostponedWork> for WorkItem {
     fn from(work: PostponedWork) -> WorkItem {

@@ -95,6 +95,7 @@ impl Row {
             std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks().0[at]));
         let start = (position >> 32) as u32;
         let end = position as u32;
+
         match key {
             CHUNK_KEY => {
                 Row::Chunk(ChunkEntry { start, end, weight: third, newest_ms: fourth, oldest_ms: fifth })
@@ -121,6 +122,8 @@ pub(crate) fn add(
 ) -> io::Result<ChunkEntry> {
     let start = last.end;
     let end = u32::try_from(last.end as usize + compressed_len).map_err(io::Error::other)?;
+
+    // A stream's row spans all of its fragments in this chunk.
     let mut streams: BTreeMap<u64, (Range<u64>, &Source)> = BTreeMap::new();
     for fragment in &chunk.fragments {
         let Some(key) = fragment.source.stream_key() else { continue };
@@ -131,9 +134,11 @@ pub(crate) fn add(
         let task = TaskTag::new(&source.run, &source.task, source.index.unwrap_or(0));
         Row::Stream { key, start, end, offsets, task }.write(rows);
     }
+
     let weight = last.weight + chunk.fragments.iter().map(Fragment::weight).sum::<Weight>();
-    let newest_ms = chunk.fragments.iter().map(|fragment| fragment.time_ms).fold(last.newest_ms, u64::max);
-    let oldest_ms = chunk.fragments.iter().map(|fragment| fragment.time_ms).min().unwrap_or(newest_ms);
+    let times_ms = chunk.fragments.iter().map(|fragment| fragment.time_ms);
+    let newest_ms = times_ms.clone().fold(last.newest_ms, u64::max);
+    let oldest_ms = times_ms.min().unwrap_or(newest_ms);
     let entry = ChunkEntry { start, end, weight, newest_ms, oldest_ms };
     Row::Chunk(entry).write(rows);
     Ok(entry)
@@ -146,22 +151,27 @@ pub(crate) fn rebuild(segment: &[u8]) -> io::Result<(Vec<u8>, ChunkEntry)> {
     let mut rows = Vec::new();
     let mut last = ChunkEntry::default();
     for start in memchr::memmem::find_iter(segment, FRAME_MAGIC) {
+        // The magic number can also occur by chance, inside the previous chunk or in a corrupt region.
         let Some(corrupt_len) = start.checked_sub(last.end as usize) else { continue };
         let Ok(length) = zstd::zstd_safe::find_frame_compressed_size(&segment[start..]) else { continue };
         let Some(chunk) = Chunk::decompress(&segment[start..start + length]) else { continue };
+
         if corrupt_len > 0 {
             last = add(&mut rows, last, &Chunk::default(), corrupt_len)?;
         }
         last = add(&mut rows, last, &chunk, length)?;
     }
+
     Ok((rows, last))
 }
 
 /// Lazily iterates over the rows of a chunk list, last row first.
 pub(crate) fn read_reversed(path: &Path) -> io::Result<impl Iterator<Item = Row> + use<>> {
     const BLOCK_BYTES: usize = 512 * ROW_BYTES;
+
     let file = super::open_file(path)?;
     let length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+
     let blocks = (0..length).step_by(BLOCK_BYTES).rev().map_while(move |at| {
         let mut block = vec![0; BLOCK_BYTES.min(length - at)];
         if let Err(error) = file.read_exact_at(&mut block, at as u64) {

@@ -1,8 +1,14 @@
+use std::time::Duration;
+
 use proptest::prelude::*;
 use tempfile::{TempDir, tempdir};
 
 use super::*;
 use crate::chunk::{Fragment, Source};
+use crate::index::IndexRequest;
+use crate::query::Query;
+use crate::results::SearchResults;
+use crate::search::{Hits, complete};
 use crate::segment::tenant_key;
 use crate::stream::Stream;
 
@@ -86,6 +92,49 @@ fn corrupt_chunk_does_not_block_reads_or_replication() {
         .unwrap();
     assert_eq!(read(&copy), "one\nthree\n");
     assert_eq!(copy.catalog().length_of(segment.name.id), segment.last.end);
+}
+
+fn scan(store: &Store, text: &str) -> SearchResults {
+    let query = Query::parse(text, 1_000).unwrap();
+    let request = IndexRequest { query, results: SearchResults::new(9, None), timeout: Duration::from_mins(1) };
+    complete(store.catalog(), &request, request.empty_response())
+}
+
+#[test]
+fn search_reports_a_corrupt_chunk_but_not_a_deleted_segment() {
+    let (dir, store, segment) = three_lines();
+    let query = Query::parse("two", 1_000).unwrap();
+    let hit = *scan(&store, "two").hits.first().unwrap();
+    let assert_reported = |expected: bool| {
+        let mut hits = Hits::new(store.catalog(), &query);
+        hits.read(hit);
+        assert_eq!(hits.has_unreadable(), expected);
+        assert_eq!(scan(&store, "two").has_unreadable, expected);
+    };
+    assert_reported(false);
+
+    let path = segment.name.path(dir.path());
+    OpenOptions::new().write(true).open(&path).unwrap().write_all_at(b"rot", hit.start.into()).unwrap();
+    assert_reported(true);
+    assert_eq!(scan(&store, "one OR two OR three").lines, 2);
+    assert!(!scan(&store, "tenant:other").has_unreadable);
+
+    fs::remove_file(path).unwrap();
+    assert_reported(false);
+}
+
+#[test]
+fn search_reports_a_damaged_list_and_a_segment_that_was_not_loaded() {
+    let (dir, store, segment) = three_lines();
+    fs::write(segment.name.list_path(dir.path()), "").unwrap();
+    assert!(scan(&store, "two").has_unreadable);
+
+    let path = segment.name.path(dir.path());
+    fs::remove_file(&path).unwrap();
+    fs::create_dir(path).unwrap();
+    let reopened = Store::open(dir.path(), Limits::default()).unwrap();
+    assert!(scan(&reopened, "two").has_unreadable);
+    assert!(!scan(&reopened, "tenant:other").has_unreadable);
 }
 
 #[test]

@@ -119,6 +119,7 @@ impl<O> Driver<O> {
     /// Advances the raft-rs clock and the timers of this module by one tick.
     pub(super) fn tick_election(&mut self) {
         self.update_election();
+
         if self.is_leader() {
             // Resetting this counter keeps raft-rs from running its own quorum check and from aborting a
             // leadership transfer.
@@ -126,6 +127,7 @@ impl<O> Driver<O> {
             self.check_transfer();
             self.check_quorum();
         }
+
         self.with_raw(raft::RawNode::tick);
         self.decay_backoff();
     }
@@ -150,6 +152,7 @@ impl<O> Driver<O> {
     pub(super) fn on_ticks_missed(&mut self, ticks: u64) {
         let limit = self.settings.ticks_in(QUORUM_TIMEOUT_MAX.saturating_sub(RESUME_GRACE));
         let Some(leader_state) = &mut self.election.leader_state else { return };
+
         for ResponseAge { elapsed, .. } in leader_state.age.values_mut() {
             let total = elapsed.saturating_add(ticks);
             *elapsed = if *elapsed < limit { total.min(limit) } else { total };
@@ -159,6 +162,7 @@ impl<O> Driver<O> {
     /// Tracks term and role changes, and overrides the randomized election timeout of raft-rs.
     pub(super) fn update_election(&mut self) {
         self.detect_failure();
+
         let state = self.raw.raft.state;
         let timeout = match state {
             StateRole::PreCandidate => self.configured_timeout(),
@@ -169,9 +173,11 @@ impl<O> Driver<O> {
             }
             StateRole::Candidate | StateRole::Follower | StateRole::Leader => self.election_timeout(),
         };
+
         // Prefer a leader that can still reach the other site.
         let timeout =
             if self.is_fenced() { (2 * timeout).min(self.settings.election_ticks_max()) } else { timeout };
+
         let role = match state {
             StateRole::Follower => 0,
             StateRole::Candidate => 1,
@@ -190,17 +196,21 @@ impl<O> Driver<O> {
         let is_leader = self.is_leader();
         let election = &mut self.election;
         let mut failure = None;
+
         if is_leader {
             election.leader_state.get_or_insert_default().resigned |= self.raw.raft.lead_transferee.is_some();
         } else if election.leader_state.take().is_some_and(|leader_state| !leader_state.resigned) {
             failure = Some("this server lost leadership");
         }
+
         if term != election.term {
             if election.phase == Phase::Electing {
                 failure = Some("a term ended without a leader");
             }
-            (election.term, election.phase) = (term, Phase::Electing);
+            election.term = term;
+            election.phase = Phase::Electing;
         }
+
         if has_leader {
             if election.phase == Phase::LeaderLost {
                 failure = Some("the leader timed out but was still alive");
@@ -209,6 +219,7 @@ impl<O> Driver<O> {
         } else if election.phase == Phase::HasLeader {
             election.phase = Phase::LeaderLost;
         }
+
         if let Some(cause) = failure {
             election.backoff = (election.backoff + 1).min(BACKOFF_MAX);
             election.stable_ticks = 0;
@@ -217,10 +228,12 @@ impl<O> Driver<O> {
         }
     }
 
+    /// Undoes one step of backoff once heartbeats have been timely for long enough.
     fn decay_backoff(&mut self) {
         if self.election.backoff == 0 {
             return;
         }
+
         let age = if self.is_leader() {
             self.quorum_response_age(|age| age.executed)
         } else {
@@ -228,6 +241,7 @@ impl<O> Driver<O> {
         };
         let stable = self.leader().is_some() && age < self.configured_timeout();
         self.election.stable_ticks = if stable { self.election.stable_ticks + 1 } else { 0 };
+
         if self.election.stable_ticks >= STABLE_TIMEOUTS * self.configured_timeout() {
             self.election.backoff -= 1;
             self.election.stable_ticks = 0;
@@ -240,6 +254,8 @@ impl<O> Driver<O> {
         let age_of = |id| leader_state.age.get(&id).copied().map_or(0, ticks);
         let mut ages: Vec<u64> = self.membership.voters().map(age_of).collect();
         ages.sort_unstable();
+
+        // A majority of the voters has responded at least as recently as the median one.
         ages.get(ages.len() / 2).copied().unwrap_or(0)
     }
 
@@ -250,6 +266,7 @@ impl<O> Driver<O> {
             age.executed += 1;
             age.elapsed = age.elapsed.saturating_add(1);
         }
+
         if self.quorum_response_age(|age| age.executed) >= self.quorum_timeout()
             || self.quorum_response_age(|age| age.elapsed) >= self.settings.ticks_in(QUORUM_TIMEOUT_MAX)
         {
@@ -270,6 +287,7 @@ impl<O> Driver<O> {
             Some((earlier, age)) if earlier == target => (target, age + 1),
             Some(_) | None => (target, 1),
         });
+
         if leader_state.transfer.take_if(|(_, age)| *age >= timeout).is_some() {
             self.raw.raft.abort_leader_transfer();
         }
@@ -284,12 +302,14 @@ impl<O> Driver<O> {
         if !self.is_leader() {
             return Err(TransferError::NotLeader { leader: self.leader() });
         }
+
         let successor = self
             .membership
             .voters()
             .filter(|id| *id != self.member && self.is_live(*id) && to.is_none_or(|to| to == *id))
             .max_by_key(|id| self.raw.raft.prs().get(*id).map_or(0, |progress| progress.matched))
             .ok_or(TransferError::NoSuccessor)?;
+
         // Append accepted proposals first. New ones are rejected during the transfer.
         self.flush_proposals();
         self.with_raw(|raw| raw.transfer_leader(successor));
@@ -310,8 +330,13 @@ impl<O> Driver<O> {
 /// Returns the ticks to wait before campaigning in this term and role, in `base..2 * base`. The jitter is
 /// deterministic, so that simulations can be replayed.
 fn randomize_timeout(seed: u64, member: u64, term: u64, role: u64, base: u64) -> usize {
-    // Use a fraction of `base`, so that the result is monotonic in `base`.
-    let fraction = splitmix64(splitmix64(splitmix64(splitmix64(seed) ^ member) ^ term) ^ role) >> 48;
+    let mut hash = splitmix64(seed);
+    for input in [member, term, role] {
+        hash = splitmix64(hash ^ input);
+    }
+
+    // Use a 16-bit fraction of `base`, so that the result is monotonic in `base`.
+    let fraction = hash >> 48;
     usize::try_from(base + ((base * fraction) >> 16)).expect("tick count fits in usize")
 }
 

@@ -15,6 +15,7 @@ pub(super) struct Proposals {
     queued: Vec<Queued>,
     /// Proposals appended but not yet applied, in log order.
     pending: VecDeque<Pending>,
+    /// The total size of the queued and pending proposals.
     bytes: usize,
 }
 
@@ -43,6 +44,7 @@ impl<O> Driver<O> {
             self.out.responses.push(Response::Proposal { request, result: Err(error) });
             return;
         }
+
         self.proposals.bytes += data.len();
         self.proposals.queued.push(Queued { request, data });
     }
@@ -52,10 +54,12 @@ impl<O> Driver<O> {
         if !self.is_leader() || self.term() != term || self.leader_term != Some(term) || self.is_fenced() {
             return Err(ProposeError::NotLeader { leader: self.leader() });
         }
+
         // Empty entries are reserved for raft-rs.
         if bytes == 0 || bytes > settings.proposal_bytes_max {
             return Err(ProposeError::TooLarge { bytes, max: settings.proposal_bytes_max });
         }
+
         let full = self.proposals.in_flight() >= settings.pending_max
             || self.proposals.bytes + bytes > settings.pending_bytes_max
             || self.pipeline.lag_bytes > settings.apply_lag_bytes_max
@@ -73,28 +77,37 @@ impl<O> Driver<O> {
         if queued.is_empty() {
             return;
         }
+
         let entries: Vec<Entry> =
             queued.iter().map(|proposal| Entry { data: proposal.data.clone(), ..Entry::default() }).collect();
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.member;
         message.set_entries(entries.into());
+
         let term = self.term();
         let mut index = self.raw.raft.raft_log.last_index();
-        if self.with_raw(|raw| raw.raft.step(message)).is_ok() {
-            for Queued { request, data } in queued {
-                index += 1;
-                let entry = EntryId { term, index };
-                self.proposals.pending.push_back(Pending { request, entry, bytes: data.len() });
-            }
+        if self.with_raw(|raw| raw.raft.step(message)).is_err() {
+            self.reject_dropped_proposals(queued);
             return;
         }
+
+        for Queued { request, data } in queued {
+            index += 1;
+            let entry = EntryId { term, index };
+            self.proposals.pending.push_back(Pending { request, entry, bytes: data.len() });
+        }
+    }
+
+    /// Responds to proposals that raft-rs did not append.
+    fn reject_dropped_proposals(&mut self, dropped: Vec<Queued>) {
         let error = if self.is_leader() {
             ProposeError::Busy { retry_after_ms: self.settings.retry_after_ms }
         } else {
             ProposeError::NotLeader { leader: self.leader() }
         };
-        for Queued { request, data } in queued {
+
+        for Queued { request, data } in dropped {
             self.proposals.bytes -= data.len();
             self.out.responses.push(Response::Proposal { request, result: Err(error) });
         }
@@ -103,13 +116,11 @@ impl<O> Driver<O> {
     /// Responds to every proposal up to `applied`.
     pub(super) fn complete_proposals(&mut self, applied: EntryId, outcomes: Vec<(EntryId, O)>) {
         let mut outcomes = outcomes.into_iter().peekable();
-        while let Some(first) = self.proposals.pending.front() {
-            if first.entry.index > applied.index {
-                break;
-            }
-            let Pending { request, entry, bytes } =
-                self.proposals.pending.pop_front().expect("the queue is not empty");
+        while let Some(first) = self.proposals.pending.pop_front_if(|first| first.entry.index <= applied.index) {
+            let Pending { request, entry, bytes } = first;
             self.proposals.bytes -= bytes;
+
+            // Skip the outcomes that no proposal of this member waits for.
             while outcomes.next_if(|(other, _)| other.index < entry.index).is_some() {}
             let result = match outcomes.next_if(|(other, _)| *other == entry) {
                 Some((entry, outcome)) => Ok((entry, outcome)),
@@ -125,6 +136,7 @@ impl<O> Driver<O> {
     pub(super) fn fail_proposals(&mut self) {
         let leader = self.leader();
         let Proposals { queued, pending, .. } = std::mem::take(&mut self.proposals);
+
         for Pending { request, .. } in pending {
             self.out.responses.push(Response::Proposal { request, result: Err(ProposeError::Unknown) });
         }

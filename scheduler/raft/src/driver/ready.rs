@@ -42,6 +42,7 @@ pub(super) struct PendingWrite {
 
 #[derive(Debug)]
 struct QueuedWork {
+    /// The number of the batch that must be durable first, or 0 if there is none.
     after: u64,
     work: Work,
 }
@@ -78,27 +79,31 @@ impl<O> Driver<O> {
         if let Some(state) = ready.hs() {
             self.hard_state = state.clone();
         }
+
         let mut messages = ready.take_messages();
         // If this member has just stepped down, these messages include appends that it created while it was
         // the leader.
-        let mut after = ready.take_persisted_messages();
-        after.retain(is_contiguous);
+        let mut after_write = ready.take_persisted_messages();
+        after_write.retain(is_contiguous);
+
         if !self.is_disk_stalled() {
             // A heartbeat response implies nothing about durability. Queuing it behind slow writes could cost
             // the leader its quorum.
             let is_heartbeat =
                 |message: &mut Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
-            messages.extend(after.extract_if(.., is_heartbeat));
+            messages.extend(after_write.extract_if(.., is_heartbeat));
         }
+
         if !self.may_campaign() {
             // Suppress only this member's own vote requests. Its election timer keeps running, so that it
             // still votes for others.
             messages.retain(is_not_vote_request);
-            after.retain(is_not_vote_request);
+            after_write.retain(is_not_vote_request);
         }
+
         let states = ready.take_read_states();
         let committed = ready.take_committed_entries();
-        let mut batch = WriteBatch { number, messages: after, ..WriteBatch::default() };
+        let mut batch = WriteBatch { number, messages: after_write, ..WriteBatch::default() };
         let install = self.take_snapshot(ready.snapshot(), &mut batch);
         batch.entries = ready.take_entries();
         self.raw.mut_store().append(&batch.entries);
@@ -107,8 +112,8 @@ impl<O> Driver<O> {
         // obsolete quorum.
         let changes_members = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
         let must_sync = ready.must_sync() || changes_members;
-        if must_sync {
-            batch.hard_state = Some(self.hard_state.clone()).filter(|state| *state != HardState::default());
+        if must_sync && self.hard_state != HardState::default() {
+            batch.hard_state = Some(self.hard_state.clone());
         }
         self.raw.advance_append_async(ready);
         self.update_election();
@@ -145,20 +150,25 @@ impl<O> Driver<O> {
         if snapshot.is_empty() {
             return None;
         }
+
         let manifest =
             Manifest::decode(snapshot.get_data()).expect("the manifest was decoded before the fetch");
         let start = manifest.header.entry;
         let conf_state = manifest.header.membership.conf_state();
+
         let tail = self.raw.mut_store();
         tail.reset(start);
         tail.advertise_snapshot(start, conf_state, manifest.encode().into());
+
         batch.reset = Some(start);
         self.snapshots.installing(start.index);
         Some(manifest)
     }
 
     fn queue_write(&mut self, batch: WriteBatch, must_sync: bool) {
-        if must_sync || (!self.pipeline.writes.is_empty() && !batch.messages.is_empty()) {
+        // Messages must not overtake the writes that are still in progress.
+        let delays_messages = !self.pipeline.writes.is_empty() && !batch.messages.is_empty();
+        if must_sync || delays_messages {
             self.pipeline.push_write(&batch, self.tick);
             self.out.writes.push(batch);
         } else if self.pipeline.writes.is_empty() {
@@ -169,10 +179,12 @@ impl<O> Driver<O> {
         }
     }
 
+    /// Queues work for the applier. A snapshot waits until batch `number` is durable, and so do entries if `gated`.
     fn queue_work(&mut self, install: Option<Manifest>, committed: Vec<Entry>, gated: bool, number: u64) {
         if let Some(manifest) = install {
             self.pipeline.waiting.push_back(QueuedWork { after: number, work: Work::Install(manifest) });
         }
+
         if !committed.is_empty() {
             self.pipeline.lag_entries += u64::try_from(committed.len()).expect("length fits in u64");
             self.pipeline.lag_bytes += committed.iter().map(entry_bytes).sum::<u64>();
@@ -190,13 +202,17 @@ impl<O> Driver<O> {
     }
 
     pub(super) fn on_persisted(&mut self, number: u64) {
+        // Of the batches that needed an fsync, the oldest has waited longest.
         let mut latency = None;
         while let Some(write) = self.pipeline.writes.pop_front_if(|write| write.number <= number) {
-            latency = latency.or(write.syncs.then_some(self.tick - write.since));
+            if write.syncs && latency.is_none() {
+                latency = Some(self.tick - write.since);
+            }
         }
         if let Some(ticks) = latency {
             self.pipeline.last_write_ticks = ticks;
         }
+
         self.on_durable(number);
     }
 
@@ -220,6 +236,7 @@ impl<O> Driver<O> {
         self.pipeline.dispatched = self.pipeline.dispatched.saturating_sub(1);
         self.pipeline.lag_entries = self.pipeline.lag_entries.saturating_sub(applied.entries);
         self.pipeline.lag_bytes = self.pipeline.lag_bytes.saturating_sub(applied.bytes);
+
         if let Some(membership) = applied.installed {
             self.membership = Arc::new(membership);
             self.snapshots.installed(applied.entry.index);
@@ -227,10 +244,12 @@ impl<O> Driver<O> {
         for (entry, change, accepted) in &applied.changes {
             self.apply_change(*entry, change, *accepted);
         }
+
         self.applied = applied.entry;
         self.with_raw(|raw| raw.advance_apply_to(applied.entry.index));
         self.fail_overwritten_change(applied.entry);
         self.complete_proposals(applied.entry, applied.outcomes);
+
         if self.is_leader() && applied.term_started == Some(self.term()) {
             self.leader_ready = Some(self.term());
         }

@@ -68,35 +68,39 @@ impl<O> Driver<O> {
             );
             return;
         };
+
         let entry = manifest.header.entry;
         let metadata = message.get_snapshot().get_metadata();
-        if (metadata.index, metadata.term) != (entry.index, entry.term) || message.term < self.term() {
+        let matches_manifest = metadata.index == entry.index && metadata.term == entry.term;
+        if !matches_manifest || message.term < self.term() {
             return;
         }
+
         // No fetch is needed if the snapshot's index is already committed locally, even by a snapshot that is
         // still being installed. raft-rs then reports this to the leader.
         if entry.index <= self.raw.raft.raft_log.committed {
             self.step_raw(message);
             return;
         }
+
         // Defer the message, because fetching a newer snapshot would delete the one that is being restored.
         if self.is_installing() {
             self.snapshots.deferred = Some(message);
             return;
         }
+
+        // A repeated message must not restart the fetch.
         let from = message.from;
-        let same = self
-            .snapshots
-            .fetching
-            .as_ref()
-            .is_some_and(|fetching| fetching.entry == entry && fetching.message.from == from);
-        if same {
-            let fetching = self.snapshots.fetching.as_mut().expect("checked above");
+        if let Some(fetching) = &mut self.snapshots.fetching
+            && fetching.entry == entry
+            && fetching.message.from == from
+        {
             if !fetching.fetched {
                 fetching.message = message;
             }
             return;
         }
+
         self.snapshots.fetching = Some(PendingFetch { entry, message, fetched: false });
         self.out.fetch = Some(Fetch { from, manifest });
     }
@@ -110,13 +114,17 @@ impl<O> Driver<O> {
         // Offer the fetched snapshot to followers even if raft-rs ignores it, because the older one has been
         // deleted.
         self.advertise(manifest);
+
         let entry = manifest.header.entry;
-        if let Some(fetching) = self.snapshots.fetching.as_mut().filter(|fetching| fetching.entry == entry) {
+        if let Some(fetching) = &mut self.snapshots.fetching
+            && fetching.entry == entry
+        {
             // Use the local manifest: an equivalent local snapshot may already exist, with different chunks
             // from the leader's.
             fetching.message.mut_snapshot().set_data(manifest.encode().into());
             fetching.fetched = true;
         }
+
         self.step_fetched();
     }
 
@@ -135,6 +143,7 @@ impl<O> Driver<O> {
         if self.is_installing() {
             return;
         }
+
         if let Some(fetching) = self.snapshots.fetching.take_if(|fetching| fetching.fetched) {
             self.step_raw(fetching.message);
         }
@@ -154,6 +163,7 @@ impl<O> Driver<O> {
             return;
         }
         self.advertise(manifest);
+
         let covered = entry.index.min(self.applied.index);
         let slowest = self.slowest_live_match().unwrap_or(covered);
         let policy = self.settings.snapshots.clone();
@@ -182,9 +192,11 @@ impl<O> Driver<O> {
         }
     }
 
+    /// Forgets the transfers that have ended, and fails those whose follower has stopped requesting chunks.
     pub(super) fn expire_snapshots(&mut self) {
         let oldest = self.tick.saturating_sub(self.settings.snapshot_timeout_ticks);
         let progress = self.raw.raft.prs();
+
         let mut done = Vec::new();
         let mut timed_out = Vec::new();
         for (peer, since) in &self.snapshots.receivers {
@@ -196,6 +208,7 @@ impl<O> Driver<O> {
                 timed_out.push(*peer);
             }
         }
+
         for peer in done {
             self.snapshots.receivers.remove(&peer);
         }

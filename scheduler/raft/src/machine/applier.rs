@@ -94,6 +94,7 @@ impl<M: StateMachine> Applier<M> {
             bytes: entries.iter().map(entry_bytes).sum(),
             installed: None,
         };
+
         for entry in entries {
             assert_eq!(entry.index, self.applied.index + 1, "committed entries must be contiguous");
             let id = EntryId { term: entry.term, index: entry.index };
@@ -103,22 +104,22 @@ impl<M: StateMachine> Applier<M> {
                     done.term_started = Some(id.term);
                 }
                 EntryType::EntryNormal => {
-                    let outcome = self.apply_or_skip(id, &entry.data)?;
-                    done.outcomes.extend(outcome.map(|outcome| (id, outcome)));
+                    if let Some(outcome) = self.apply_or_skip(id, &entry.data)? {
+                        done.outcomes.push((id, outcome));
+                    }
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                    let change = Change::from_entry(entry).ok_or_else(|| {
-                        TooOldError(format!(
-                            "log entry {} contains an unknown kind of membership change",
-                            id.index
-                        ))
-                    })?;
+                    let Some(change) = Change::from_entry(entry) else {
+                        let message = format!("log entry {} contains an unknown kind of membership change", id.index);
+                        return Err(TooOldError(message));
+                    };
                     let accepted = Arc::make_mut(&mut self.membership).apply(&change);
                     done.changes.push((id, change, accepted));
                 }
             }
             self.applied = id;
         }
+
         self.entries += done.entries;
         self.bytes += done.bytes;
         done.entry = self.applied;
@@ -134,9 +135,13 @@ impl<M: StateMachine> Applier<M> {
             self.requested = true;
             return Ok(self.machine.skip(id, data));
         }
-        if let Some(suspect) = self.guard.suspect().filter(|suspect| suspect.index == id.index) {
+
+        if let Some(suspect) = self.guard.suspect()
+            && suspect.index == id.index
+        {
             suspect.report(&self.machine.describe(data));
         }
+
         self.machine.apply(id, data).map(Some)
     }
 
@@ -151,6 +156,7 @@ impl<M: StateMachine> Applier<M> {
         self.membership = Arc::new(manifest.header.membership.clone());
         self.entries = 0;
         self.bytes = 0;
+
         Ok(Applied {
             entry: self.applied,
             outcomes: Vec::new(),
@@ -172,14 +178,17 @@ impl<M: StateMachine> Applier<M> {
     /// Set `defer` while a follower is fetching the last snapshot. A new one then starts only if it was
     /// requested, or if [`SnapshotPolicy::defer_bytes_max`] bytes have been applied.
     pub fn snapshot_due(&mut self, defer: bool) -> Option<SnapshotJob<M::View>> {
-        let grown = self.entries >= self.policy.every_entries || self.bytes >= self.policy.every_bytes;
-        let deferred = defer && self.bytes < self.policy.defer_bytes_max;
-        if self.building
-            || self.entries == 0
-            || !(self.requested || (grown && self.bytes >= self.bytes_min && !deferred))
-        {
+        if self.building || self.entries == 0 {
             return None;
         }
+
+        let grown = self.entries >= self.policy.every_entries || self.bytes >= self.policy.every_bytes;
+        let deferred = defer && self.bytes < self.policy.defer_bytes_max;
+        let is_due = grown && self.bytes >= self.bytes_min && !deferred;
+        if !is_due && !self.requested {
+            return None;
+        }
+
         self.building = true;
         self.requested = false;
         self.entries = 0;
@@ -192,6 +201,7 @@ impl<M: StateMachine> Applier<M> {
         // Prevents a busy member with a large state from writing snapshots back to back.
         const LOG_TO_SNAPSHOT: u64 = 4;
         const SMALL: u64 = 1 << 20;
+
         self.bytes_min = (bytes.saturating_sub(SMALL) * LOG_TO_SNAPSHOT).min(self.policy.defer_bytes_max);
         self.building = false;
     }
@@ -227,6 +237,7 @@ impl<V: View> SnapshotJob<V> {
         {
             return Ok(existing);
         }
+
         let mut writer = snapshots.write(self.header.clone())?;
         for chunk in self.view.chunks() {
             writer.push(&chunk)?;

@@ -57,17 +57,19 @@ pub(super) struct ApplyThread<M: StateMachine, W> {
 impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
     pub(super) fn run(mut self) {
         while !self.stop.is_stopped() {
-            let running = match self.work.recv_timeout(POLL_INTERVAL) {
-                Ok(ApplyInput::Work(work)) => self.apply(work),
+            match self.work.recv_timeout(POLL_INTERVAL) {
+                Ok(ApplyInput::Work(work)) => {
+                    let keeps_running = self.apply(work);
+                    if !keeps_running {
+                        return;
+                    }
+                }
                 Ok(ApplyInput::SnapshotFinished { bytes, cpu_time }) => {
                     self.replay_cost.on_snapshot_finished(cpu_time, Instant::now());
                     self.applier.snapshot_finished(bytes);
-                    true
                 }
-                Err(_) => true,
-            };
-            if !running {
-                return;
+                // A snapshot can become due while there is no work.
+                Err(_) => {}
             }
 
             let defer = self.defer_snapshots.load(Ordering::Relaxed);
@@ -82,6 +84,7 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
         }
     }
 
+    /// Applies entries or installs a snapshot. Returns `false` if the thread must stop.
     fn apply(&mut self, work: Work) -> bool {
         let started = thread_cpu_time();
         let applied = match work {
@@ -108,21 +111,25 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
                 }
             },
         };
+
         Metrics::set(&self.metrics.applied, applied.entry.index);
         self.applied.send_replace(applied.entry);
         self.input_queue.report(Input::Applied(applied))
     }
 
+    /// Writes a snapshot on a thread of its own, so that entries are applied meanwhile.
     fn build(&self, job: SnapshotJob<M::View>) {
         let snapshots = Arc::clone(&self.snapshots);
         let queue = self.queue.clone();
         let input_queue = self.input_queue.clone();
         let metrics = Arc::clone(&self.metrics);
+
         let started = threads::start("raft-snapshot", move || {
             // On Linux this affects only the calling thread. Failure is harmless.
             let _ = rustix::process::nice(SNAPSHOT_NICENESS);
             let written = job.write(&snapshots);
             let bytes = written.as_ref().map_or(0, |manifest| manifest.bytes);
+
             match written {
                 Ok(manifest) => {
                     Metrics::add(&metrics.snapshots, 1);
@@ -137,9 +144,11 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
                 }
                 Err(error) => input_queue.fail(FatalError::Snapshots(error)),
             }
+
             // This fails only if the apply thread has already exited.
             let _ = queue.send(ApplyInput::SnapshotFinished { bytes, cpu_time: thread_cpu_time() });
         });
+
         if let Err(error) = started {
             tracing::error!(error = &error as &dyn std::error::Error, "cannot start the snapshot thread");
             let _ = self.queue.try_send(ApplyInput::SnapshotFinished { bytes: 0, cpu_time: Duration::ZERO });

@@ -89,6 +89,7 @@ impl SimDisk {
         let mut state = self.lock();
         state.generation += 1;
         state.faults = Faults::default();
+
         let mut image = std::mem::take(&mut state.durable);
         for change in std::mem::take(&mut state.unsynced) {
             match change {
@@ -100,6 +101,7 @@ impl SimDisk {
                 Change::Write { offset, bytes } => state.tear(&mut image, offset, &bytes),
             }
         }
+
         state.current.clone_from(&image);
         state.durable = image;
     }
@@ -142,20 +144,23 @@ impl DiskState {
         splitmix64(self.random)
     }
 
+    /// Applies to `image` those sectors of an unsynced write that survive a power failure.
     fn tear(&mut self, image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
         // Most writes are persisted entirely or not at all; some are torn.
         let outcome = self.next_random() % 3;
         let mut done = 0;
         while done < bytes.len() {
-            let until = ((offset + done) / SECTOR + 1) * SECTOR;
-            let length = (until - offset - done).min(bytes.len() - done);
+            let start = offset + done;
+            let sector_end = (start / SECTOR + 1) * SECTOR;
+            let length = (sector_end - start).min(bytes.len() - done);
+
             let keep = match outcome {
                 0 => true,
                 1 => false,
                 _ => self.next_random().is_multiple_of(2),
             };
             if keep {
-                put(image, offset + done, &bytes[done..done + length]);
+                put(image, start, &bytes[done..done + length]);
             }
             done += length;
         }
@@ -193,10 +198,10 @@ impl StorageBackend for SimBackend {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let state = self.state()?;
         let offset = position(offset);
-        let bytes = state
-            .current
-            .get(offset..offset + out.len())
-            .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+        let Some(bytes) = state.current.get(offset..offset + out.len()) else {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        };
+
         out.copy_from_slice(bytes);
         Ok(())
     }
@@ -206,6 +211,7 @@ impl StorageBackend for SimBackend {
         if state.faults.capacity.is_some_and(|capacity| len > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let len = position(len);
         state.current.resize(len, 0);
         state.unsynced.push(Change::Length(len));
@@ -220,6 +226,7 @@ impl StorageBackend for SimBackend {
         if state.faults.ignores_fsync {
             return Ok(());
         }
+
         let DiskState { durable, unsynced, .. } = &mut *state;
         for change in unsynced.drain(..) {
             match change {
@@ -236,6 +243,7 @@ impl StorageBackend for SimBackend {
         if state.faults.capacity.is_some_and(|capacity| end > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let offset = position(offset);
         put(&mut state.current, offset, data);
         state.unsynced.push(Change::Write { offset, bytes: data.to_vec() });

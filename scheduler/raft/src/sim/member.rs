@@ -44,6 +44,7 @@ pub struct Member<M: StateMachine> {
 
 struct Fetching {
     fetch: Fetch,
+    /// The number of the next chunk to request.
     next: u32,
 }
 
@@ -66,10 +67,12 @@ impl<M: StateMachine> Member<M> {
         let opened = recovery::open(log, snapshots, mode, initial, settings, seed)?;
         let awaiting_handshake = opened.start.awaiting_handshake.clone();
         let mut driver = Driver::new(opened.start).expect("raft-rs accepts the recovered state");
+
         // The harness skips the handshake.
         for peer in awaiting_handshake {
             driver.step(Input::HandshakeCompleted { peer, incarnation: 0 });
         }
+
         Ok(Self {
             identity: opened.identity,
             driver,
@@ -127,20 +130,24 @@ impl<M: StateMachine> Member<M> {
     pub fn turn(&mut self) -> Result<(), Error> {
         self.batcher.submit_due(&mut self.driver, self.now);
         let output = self.driver.turn();
+
         self.messages.extend(output.messages);
         self.writes.extend(output.writes);
         self.work.extend(output.work);
         self.responses.extend(output.responses);
+
         if output.snapshot_requested {
             self.applier.request_snapshot();
             self.poll_snapshot();
         }
+
         if let Some(fetch) = output.fetch {
             match self.snapshots.receive(&fetch.manifest)? {
                 Some(next) => self.fetch = Some(Fetching { fetch, next }),
                 None => self.finish_fetch(&fetch)?,
             }
         }
+
         Ok(())
     }
 
@@ -160,6 +167,7 @@ impl<M: StateMachine> Member<M> {
         let count = self.writing.take().unwrap_or(self.writes.len());
         let batches: Vec<_> = self.writes.drain(..count).collect();
         let Some(last) = batches.last() else { return Ok(()) };
+
         self.log.write(&batches)?;
         self.driver.step(Input::Persisted { number: last.number });
         self.messages.extend(batches.into_iter().flat_map(|batch| batch.messages));
@@ -186,6 +194,7 @@ impl<M: StateMachine> Member<M> {
                 applied
             }
         };
+
         self.driver.step(Input::Applied(applied));
         self.poll_snapshot();
         self.turn()
@@ -200,6 +209,7 @@ impl<M: StateMachine> Member<M> {
         let Some(job) = self.job.take() else { return Ok(()) };
         let built = job.write(&self.snapshots);
         self.applier.snapshot_finished(built.as_ref().map_or(0, |manifest| manifest.bytes));
+
         match built {
             Ok(manifest) => self.driver.step(Input::SnapshotBuilt(manifest)),
             // A newer snapshot was fetched in the meantime.
@@ -218,10 +228,8 @@ impl<M: StateMachine> Member<M> {
     /// Returns a chunk for a peer; `None` if the snapshot is gone.
     pub fn serve_chunk(&mut self, peer: MemberId, index: u64, number: u32) -> Option<StoredChunk> {
         let chunk = self.snapshots.chunk(index, number).ok();
-        self.driver.step(match chunk {
-            Some(_) => Input::SnapshotServed { peer },
-            None => Input::SnapshotMissing { peer, index },
-        });
+        let report = if chunk.is_some() { Input::SnapshotServed { peer } } else { Input::SnapshotMissing { peer, index } };
+        self.driver.step(report);
         chunk
     }
 
@@ -232,8 +240,10 @@ impl<M: StateMachine> Member<M> {
         number: u32,
         chunk: Option<&StoredChunk>,
     ) -> Result<(), Error> {
-        let wanted = self.fetch.take_if(|f| f.fetch.manifest.header.entry == entry && f.next == number);
+        // Ignore duplicates, and replies that belong to an earlier fetch.
+        let wanted = self.fetch.take_if(|current| current.fetch.manifest.header.entry == entry && current.next == number);
         let Some(Fetching { fetch, .. }) = wanted else { return Ok(()) };
+
         let taken = match chunk {
             Some(chunk) => self.snapshots.receive_chunk(&fetch.manifest, number, chunk),
             None => Err(snapshots::Error::NotFound { index: entry.index }),
@@ -243,6 +253,7 @@ impl<M: StateMachine> Member<M> {
             Ok(None) => self.finish_fetch(&fetch)?,
             Err(error) => self.fail_fetch(entry, error)?,
         }
+
         self.turn()
     }
 
@@ -294,6 +305,7 @@ impl<M: StateMachine> Member<M> {
         if !matches!(error, NotFound { .. } | BadChunk { .. } | Unreadable { .. }) {
             return Err(error.into());
         }
+
         self.driver.step(Input::SnapshotFetchFailed { entry });
         Ok(())
     }

@@ -97,6 +97,7 @@ pub fn open<M: StateMachine>(
 ) -> Result<Opened<M>, Error> {
     let (log, mut recovered) = LogStore::open(log)?;
     let snapshots = SnapshotStore::open::<M>(snapshots)?;
+
     let identity = match (recovered.identity.take(), mode) {
         (Some(found), mode) => {
             check(&found, mode)?;
@@ -163,9 +164,13 @@ pub fn check(found: &Identity, mode: &StartMode) -> Result<(), Error> {
         StartMode::Bootstrap { identity, .. } | StartMode::Restore { identity, .. } => {
             identity.member == found.member
         }
-        StartMode::Join { identity } => (identity.cluster, identity.member) == (found.cluster, found.member),
+        StartMode::Join { identity } => identity.cluster == found.cluster && identity.member == found.member,
     };
-    if is_match { Ok(()) } else { Err(Error::OtherMember { found: found.clone() }) }
+
+    if !is_match {
+        return Err(Error::OtherMember { found: found.clone() });
+    }
+    Ok(())
 }
 
 fn others(identity: &Identity, membership: &Membership) -> BTreeSet<MemberId> {
@@ -185,6 +190,7 @@ fn bootstrap<M: StateMachine>(
     if membership.get(identity.member).is_none() {
         return Err(Error::NotInitialMember { member: identity.member });
     }
+
     snapshots.clear()?;
     let header = Header {
         cluster: identity.cluster,
@@ -194,6 +200,7 @@ fn bootstrap<M: StateMachine>(
         state_hash: initial.state_hash(),
     };
     SnapshotJob { header, view: initial.view() }.write(snapshots)?;
+
     log.initialize(identity, entry, &others(identity, membership))?;
     Ok(())
 }
@@ -212,25 +219,30 @@ fn align_log_with_snapshot(
         );
         return Err(log::Error::Corrupt { reason }.into());
     }
-    let matches = snapshot.index == recovered.start.index
+
+    let log_continues_snapshot = snapshot.index == recovered.start.index
         || recovered.entries.iter().any(|entry| entry.index == snapshot.index && entry.term == snapshot.term);
     let state = &mut recovered.hard_state;
-    if matches && state.commit >= snapshot.index {
+    if log_continues_snapshot && state.commit >= snapshot.index {
         return Ok(());
     }
+
+    // Everything in a snapshot is committed, and a vote is valid only for the term in which it was cast.
     state.commit = state.commit.max(snapshot.index);
     if state.term < snapshot.term {
         state.term = snapshot.term;
         state.vote = raft::INVALID_ID;
     }
+
     let mut batch = WriteBatch { hard_state: Some(state.clone()), ..WriteBatch::default() };
-    if !matches {
+    if !log_continues_snapshot {
         recovered.entries.clear();
         recovered.start = snapshot;
         state.commit = snapshot.index;
         batch.hard_state = Some(state.clone());
         batch.reset = Some(snapshot);
     }
+
     log.write(&[batch])?;
     Ok(())
 }

@@ -49,38 +49,42 @@ impl Fetcher {
     {
         self.current.cancel();
         self.current = CancellationToken::new();
+
         let current = self.current.clone();
         let transport = self.transport.clone();
         let snapshots = Arc::clone(&self.snapshots);
         self.transport.shared.tasks.spawn(async move {
-            let fetched = match current.run_until_cancelled(run(&transport, &snapshots, &fetch)).await {
-                None => return,
-                Some(Ok(Some(manifest))) => FetchResult::Complete(manifest),
-                Some(Ok(None)) => FetchResult::Unavailable,
-                Some(Err(snapshots::Error::NotFound { .. } | snapshots::Error::BadChunk { .. })) => {
-                    FetchResult::Unavailable
-                }
-                // This release is too old to read the state, so fetching another snapshot would not help.
-                Some(Err(snapshots::Error::Unreadable { source, .. }))
-                    if matches!(*source, snapshots::Error::TooOld(_)) =>
-                {
-                    FetchResult::Failed(*source)
-                }
-                Some(Err(error @ snapshots::Error::Unreadable { .. })) => {
-                    tracing::error!(
-                        error = &error as &dyn std::error::Error,
-                        from = fetch.from,
-                        "discarding a fetched snapshot that failed verification"
-                    );
-                    FetchResult::Unavailable
-                }
-                Some(Err(error)) => FetchResult::Failed(error),
-            };
-            done(fetched).await;
+            if let Some(result) = current.run_until_cancelled(run(&transport, &snapshots, &fetch)).await {
+                done(classify(result, &fetch)).await;
+            }
         });
     }
 }
 
+/// Separates the failures that another fetch can overcome from those that it cannot.
+fn classify(result: Result<Option<Manifest>, snapshots::Error>, fetch: &Fetch) -> FetchResult {
+    match result {
+        Ok(Some(manifest)) => FetchResult::Complete(manifest),
+        Ok(None) | Err(snapshots::Error::NotFound { .. } | snapshots::Error::BadChunk { .. }) => {
+            FetchResult::Unavailable
+        }
+        // This release is too old to read the state, so fetching another snapshot would not help.
+        Err(snapshots::Error::Unreadable { source, .. }) if matches!(*source, snapshots::Error::TooOld(_)) => {
+            FetchResult::Failed(*source)
+        }
+        Err(error @ snapshots::Error::Unreadable { .. }) => {
+            tracing::error!(
+                error = &error as &dyn std::error::Error,
+                from = fetch.from,
+                "discarding a fetched snapshot that failed verification"
+            );
+            FetchResult::Unavailable
+        }
+        Err(error) => FetchResult::Failed(error),
+    }
+}
+
+/// Fetches and stores the missing chunks. Returns `None` if the peer does not supply one, or on shutdown.
 async fn run(
     transport: &Transport,
     snapshots: &Arc<SnapshotStore>,
@@ -95,6 +99,8 @@ async fn run(
             DiskOperation::Put(number, chunk) => snapshots.receive_chunk(&manifest, number, &chunk),
         })
     };
+
+    // Each disk operation returns the number of the next chunk to fetch.
     let Some(begun) = disk(DiskOperation::Begin).await else { return Ok(None) };
     let mut next = begun?;
     while let Some(number) = next {
@@ -102,6 +108,7 @@ async fn run(
         let Some(put) = disk(DiskOperation::Put(number, chunk)).await else { return Ok(None) };
         next = put?;
     }
+
     let snapshots = Arc::clone(snapshots);
     let manifest = fetch.manifest.clone();
     tasks.blocking(move || snapshots.finish_receiving(&manifest)).await.transpose()
@@ -115,6 +122,7 @@ enum DiskOperation {
 async fn fetch_chunk(transport: &Transport, fetch: &Fetch, number: u32) -> Option<StoredChunk> {
     let entry = fetch.manifest.header.entry;
     let mut timeout = CHUNK_TIMEOUT;
+
     for _ in 0..ATTEMPTS_MAX {
         let request = SnapshotChunkRequest {
             identity: Some(transport.shared.own.clone()),
@@ -136,5 +144,6 @@ async fn fetch_chunk(transport: &Transport, fetch: &Fetch, number: u32) -> Optio
             Err(_) => timeout = (timeout * 2).min(TIMEOUT_MAX),
         }
     }
+
     None
 }

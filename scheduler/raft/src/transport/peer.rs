@@ -91,7 +91,8 @@ impl Link {
                 Ok(client) => {
                     self.unreachable.store(false, Ordering::Relaxed);
                     let Err(failure) = self.stream(client).await else { return };
-                    (backoff, last_connected) = (BACKOFF_MIN, Instant::now());
+                    backoff = BACKOFF_MIN;
+                    last_connected = Instant::now();
                     failure
                 }
                 Err(failure) => {
@@ -100,6 +101,7 @@ impl Link {
                     failure
                 }
             };
+
             self.log_failure(&failure, last_connected);
             self.report_rejection(&failure).await;
             self.drop_queued();
@@ -111,9 +113,11 @@ impl Link {
         let peer = self.peer;
         let address = &self.address;
         let error = failure as &dyn std::error::Error;
+
         if let LinkError::Rejected(rejection) = failure {
             tracing::warn!(peer, %rejection, "rejecting a peer");
         }
+
         if last_connected.elapsed() > UNREACHABLE_AFTER && !self.unreachable.swap(true, Ordering::Relaxed) {
             let advice = if matches!(failure, LinkError::Timeout) {
                 "retrying with longer timeouts; check the load on both hosts, and the network path to this address"
@@ -155,6 +159,7 @@ impl Link {
         let incarnation = self.check(reply.into_inner().identity).await?;
         self.shared.local.on_handshake(self.peer, incarnation).await;
         self.shared.local.on_located(self.peer, address.to_owned()).await;
+
         if address != self.address {
             tracing::info!(peer = self.peer, address, "found a peer at a new address");
         }
@@ -171,6 +176,7 @@ impl Link {
         let (frames, stream) = mpsc::channel(FRAME_BUFFER);
         let first = RaftMessages { identity: Some(self.shared.own.clone()), ..RaftMessages::default() };
         frames.try_send(first).map_err(|_| LinkError::Closed)?;
+
         let call = client.raft(ReceiverStream::new(stream));
         tokio::pin!(call);
         loop {
@@ -180,7 +186,13 @@ impl Link {
                     return Err(LinkError::Closed);
                 }
                 frame = tokio::time::timeout(PROGRESS_INTERVAL, next_frame(&mut self.send_queue)) => {
-                    let Some(messages) = frame.unwrap_or_else(|_| Some(Vec::new())) else { return Ok(()) };
+                    let messages = match frame {
+                        Ok(Some(messages)) => messages,
+                        Ok(None) => return Ok(()),
+                        // An idle stream sends an empty frame, to report its progress.
+                        Err(_) => Vec::new(),
+                    };
+
                     // Read the transaction count after dequeuing the messages, so that it includes every
                     // write that they acknowledge.
                     let written = self.shared.admission.written();
@@ -200,6 +212,7 @@ impl Link {
     /// Verifies the peer's identity and returns its incarnation.
     async fn check(&self, identity: Option<crate::peer::Identity>) -> Result<u64, LinkError> {
         let admission = self.shared.admission.clone();
+
         let peer = self.peer;
         let checked = self.shared.tasks.blocking(move || {
             let identity = admission.check(identity.as_ref())?;
@@ -209,19 +222,19 @@ impl Link {
             admission.record_handshake(peer)?;
             Ok(identity.incarnation)
         });
+
         Ok(checked.await.ok_or(Rejection::Unavailable)??)
     }
 
     async fn report_rejection(&self, failure: &LinkError) {
-        if let LinkError::Call(status) = failure
-            && let Some(rejection) = Rejection::from_status(status, self.shared.own.member_id)
-        {
-            if let Rejection::RolledBack { .. } = rejection {
-                let admission = self.shared.admission.clone();
-                self.shared.tasks.blocking(move || admission.invalidate_log(rejection)).await;
-            }
-            self.shared.local.on_rejected(self.peer, rejection);
+        let LinkError::Call(status) = failure else { return };
+        let Some(rejection) = Rejection::from_status(status, self.shared.own.member_id) else { return };
+
+        if let Rejection::RolledBack { .. } = rejection {
+            let admission = self.shared.admission.clone();
+            self.shared.tasks.blocking(move || admission.invalidate_log(rejection)).await;
         }
+        self.shared.local.on_rejected(self.peer, rejection);
     }
 
     /// Drops the queued messages. They would be stale after reconnecting, and Raft retransmits.
@@ -231,14 +244,17 @@ impl Link {
     }
 }
 
+/// Waits for a message, and batches it with those that are already queued. Returns `None` if the queue is closed.
 async fn next_frame(send_queue: &mut SendQueue) -> Option<Vec<Bytes>> {
     let first = send_queue.next().await?;
     let mut bytes = first.len();
     let mut messages = vec![first];
+
     while bytes < FRAME_BYTES && messages.len() < FRAME_MESSAGES_MAX {
         let Some(next) = send_queue.try_next() else { break };
         bytes += next.len();
         messages.push(next);
     }
+
     Some(messages)
 }

@@ -31,6 +31,7 @@ pub(crate) fn serve(
     let service = PeerServer::new(service)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+
     let tasks = transport.shared.tasks.clone();
     transport.shared.tasks.spawn(async move {
         let incoming =
@@ -65,15 +66,20 @@ impl Service {
         {
             return Err(Status::permission_denied("the certificate belongs to a different server"));
         }
+
         if let Some(checked) = shared.admission.try_check(caller.as_ref()) {
             return checked.map_err(super::Rejection::to_status);
         }
+
+        // The full check can block, so it runs on another thread.
         let admission = shared.admission.clone();
         let checked = shared.tasks.blocking(move || admission.check(caller.as_ref())).await;
-        checked.ok_or_else(|| Status::unavailable("shutting down"))?.map_err(super::Rejection::to_status)
+        let checked = checked.ok_or_else(|| Status::unavailable("shutting down"))?;
+        checked.map_err(super::Rejection::to_status)
     }
 }
 
+/// Returns the identity in the caller's certificate, if it has presented one.
 fn subject<T>(request: &Request<T>) -> Option<berth_tls::Identity> {
     request.extensions().get::<PeerInfo>()?.identity().cloned()
 }
@@ -85,11 +91,13 @@ impl Peer for Service {
         let source = request.extensions().get::<PeerInfo>().and_then(|peer| peer.address);
         let HelloRequest { identity, to, dialed } = request.into_inner();
         let shared = &self.transport.shared;
+
         // A caller from a different cluster epoch is not admitted, but still gets a reply so that it can
         // learn this member's epoch.
         if identity.as_ref().is_none_or(|caller| shared.admission.check_epoch(caller).is_ok()) {
             shared.admission.check_receiver(to).map_err(super::Rejection::to_status)?;
             self.admit(subject, identity.clone()).await?;
+
             let identity = identity.unwrap_or_default();
             let source = source.map(|source| source.ip());
             self.transport.with_addresses(|book| book.record_announcement(&identity, source));
@@ -97,6 +105,7 @@ impl Peer for Service {
                 shared.local.on_located(to, dialed).await;
             }
         }
+
         Ok(Response::new(HelloReply { identity: Some(shared.own.clone()) }))
     }
 
@@ -104,15 +113,19 @@ impl Peer for Service {
         let subject = subject(&request);
         let mut frames = request.into_inner();
         let shared = &self.transport.shared;
+
+        // Only the first frame identifies the caller.
         let first = frames.message().await?.ok_or_else(|| Status::invalid_argument("empty stream"))?;
         let start = first.identity.as_ref().map_or(0, |identity| identity.start);
         let caller = self.admit(subject, first.identity).await?;
+
         loop {
             let frame = tokio::select! {
                 () = shared.tasks.shutdown.cancelled() => return Err(Status::unavailable("shutting down")),
                 frame = frames.message() => frame?,
             };
             let Some(frame) = frame else { return Ok(Response::new(RaftClosed {})) };
+
             // The peer may have been removed since the stream started, and this is how it finds out.
             shared.admission.check_present(caller.member).map_err(super::Rejection::to_status)?;
             shared.admission.record_progress(caller.member, start, frame.written);
@@ -126,6 +139,7 @@ impl Peer for Service {
         let subject = subject(&request);
         let ForwardRequest { identity, requests } = request.into_inner();
         self.admit(subject, identity).await?;
+
         let handler = Arc::clone(&self.forward);
         let tasks = &self.transport.shared.tasks;
         let results =
@@ -153,10 +167,12 @@ impl Peer for Service {
         let subject = subject(&request);
         let SnapshotChunkRequest { identity, index, number, .. } = request.into_inner();
         let caller = self.admit(subject, identity).await?;
+
         let shared = &self.transport.shared;
         let snapshots = Arc::clone(&self.snapshots);
         let chunk = shared.tasks.blocking(move || snapshots.chunk(index, number)).await;
         shared.local.on_chunk_request(caller.member, index, matches!(chunk, Some(Ok(_))));
+
         match chunk {
             Some(Ok(chunk)) => {
                 Ok(Response::new(SnapshotChunkReply { chunk: chunk.bytes, crc32c: chunk.crc32c }))

@@ -46,11 +46,13 @@ impl InputSender {
     async fn send_all(&self, inputs: Inputs<'_>) -> Result<(), Status> {
         let loaded = load_values(&self.blobs, self.tenant, inputs).await?;
         let launch = inputs.launch(&loaded).map_err(refuse)?;
+
         for (position, file) in (0..).zip(&launch.files) {
             let FileSource::Output { directory } = file.source else { continue };
             let segments = inputs.values(&file.path, &loaded).map_err(refuse)?;
             self.send_values(position, segments, directory).await?;
         }
+
         let level = inputs.state.tables().header.feature_level;
         self.send(Part::Launch(stored::write(&launch, level).into())).await
     }
@@ -64,6 +66,8 @@ impl InputSender {
     ) -> Result<(), Status> {
         let name = if directory { VALUES_FILE.to_owned() } else { String::new() };
         self.send(Part::File(InputFile { position, name })).await?;
+
+        // Send the values, and collect the files that they refer to, which follow them.
         let mut text = String::new();
         let mut files = BTreeSet::new();
         for segment in segments {
@@ -76,6 +80,7 @@ impl InputSender {
                     text.push_str(value);
                 }
             };
+
             for value in segment.inline {
                 add(&mut text, value);
             }
@@ -86,12 +91,15 @@ impl InputSender {
                 }
                 self.send(Part::Data(std::mem::take(&mut text).into())).await?;
             }
+
             if text.len() >= PART_BYTES {
                 self.send(Part::Data(std::mem::take(&mut text).into())).await?;
             }
+            // A long list must not keep other tasks from running on this thread.
             tokio::task::coop::consume_budget().await;
         }
         self.send(Part::Data(text.into())).await?;
+
         for digest in files {
             if directory {
                 self.send(Part::File(InputFile { position, name: digest.to_string() })).await?;
@@ -106,6 +114,7 @@ impl InputSender {
         let key = (self.tenant, digest);
         let mut hasher = Hasher::default();
         let file = self.blobs.open(key).await.map_err(cannot_open)?;
+
         let error = loop {
             match read(&file, PART_BYTES).await {
                 Ok(data) if data.is_empty() => {
@@ -121,6 +130,8 @@ impl InputSender {
                 Err(error) => break error,
             }
         };
+
+        // Let the store check its copy, so that the retry does not read the same corrupt file.
         self.blobs.verify(key).await?;
         Err(error)
     }
@@ -149,10 +160,11 @@ pub(super) async fn load_values(
 async fn read_page(blobs: &BlobStore, tenant: TenantHandle, digest: Digest) -> Result<String, Status> {
     let file = blobs.open_verified((tenant, digest)).await.map_err(cannot_open)?;
     let bytes = read(&file, OutputPage::BYTES_MAX + 1).await?;
-    String::from_utf8(bytes)
-        .ok()
-        .filter(|page| page.len() <= OutputPage::BYTES_MAX)
-        .ok_or_else(|| invalid_page(digest))
+    if bytes.len() > OutputPage::BYTES_MAX {
+        return Err(invalid_page(digest));
+    }
+
+    String::from_utf8(bytes).map_err(|_| invalid_page(digest))
 }
 
 fn cannot_open(error: Error) -> Status {

@@ -42,22 +42,26 @@ impl Locks for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let attempt = AttemptHandle(request.attempt);
         let (_, job) = open_key_space(&admitted, attempt, request.restarts).await?;
+
         let write = parse_write(request.write.ok_or_else(|| invalid("write", "the write is missing"))?);
         // An oversized write must not enter the log.
         check_write(&write).map_err(rejected)?;
+
         let command = Command::WriteKv {
             attempt,
             write,
             requested_ms: request.requested_ms,
             restarts: request.restarts,
         };
-        let (outcome, session) = match admitted.write(None, command).await?.1 {
+        let (_, reply) = admitted.write(None, command).await?;
+        let (outcome, session) = match reply {
             Reply::Kv(KvOutcome::Applied) => (agent::KvOutcome::Applied, 0),
             Reply::Kv(KvOutcome::SessionCreated(id)) => (agent::KvOutcome::Applied, id.0),
             Reply::Kv(KvOutcome::ConditionFailed) => (agent::KvOutcome::ConditionFailed, 0),
             Reply::Kv(KvOutcome::InvalidSession) => (agent::KvOutcome::InvalidSession, 0),
             other => return Err(unexpected(&other)),
         };
+
         let leader = Some(leader_lock(&admitted.server.log.latest().state, job, attempt));
         Ok(Response::new(agent::KvWriteReply { outcome: outcome.into(), session, leader }))
     }
@@ -72,7 +76,9 @@ impl Locks for Api {
         if request.wait_ms > WAIT_MAX.0 {
             return Err(invalid("wait_ms", "a read can wait for at most ten minutes"));
         }
-        if request.index > 0 && request.wait_ms > 0 {
+
+        let is_blocking = request.index > 0 && request.wait_ms > 0;
+        if is_blocking {
             tokio::select! {
                 changed = wait_for_change(&admitted, &request) => changed?,
                 error = wait_until_cut_off(&admitted, attempt, request.restarts) => return Err(error),
@@ -80,9 +86,11 @@ impl Locks for Api {
                 () = admitted.server.tasks.stopping() => return Err(stopping()),
             }
         }
+
         let (view, job) = open_key_space(&admitted, attempt, request.restarts).await?;
         let listing = list(&view.state, job, &request)?;
         log.admit_kv(&view.state, job, KvCall::Read, listing.bytes()).map_err(|error| failed(&error))?;
+
         Ok(Response::new(agent::KvReadReply {
             entries: listing.entries.iter().map(|(key, entry)| render_entry(key, entry)).collect(),
             index: listing.revision,
@@ -97,7 +105,9 @@ impl Locks for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let (view, job) = open_key_space(&admitted, AttemptHandle(request.attempt), request.restarts).await?;
         admitted.server.log.admit_kv(&view.state, job, KvCall::Renewal, 0).map_err(|error| failed(&error))?;
-        admitted.server.renewals.renew(request).await.map(Response::new).map_err(|error| failed(&error))
+
+        let reply = admitted.server.renewals.renew(request).await.map_err(|error| failed(&error))?;
+        Ok(Response::new(reply))
     }
 }
 
@@ -111,10 +121,12 @@ async fn open_key_space(
     // A blocking read outlasts the deadlines of its request.
     let view = log.read(false).await.map_err(|error| failed(&error))?;
     let state = &view.state;
+
     // A restored cluster does not know all live attempts yet.
     if state.is_frozen() {
         return Err(rejected(Rejection::LocksSuspended));
     }
+
     own_attempt(admitted, state, attempt)?;
     let job = state.key_space_of(attempt, restarts, log.clocks().cluster_time(state)).map_err(rejected)?;
     Ok((view, job))
@@ -124,12 +136,15 @@ async fn open_key_space(
 async fn wait_for_change(admitted: &Authorized<'_>, request: &agent::KvReadRequest) -> Result<(), Status> {
     let mut views = admitted.server.log.views();
     let job = open_key_space(admitted, AttemptHandle(request.attempt), request.restarts).await?.1;
+
     let mut seen = None;
     let mut has_changed = |state: &State| -> Result<bool, Status> {
         let modified = state.tables().key_space(job).modified;
-        if seen.replace(modified) == Some(modified) {
+        if seen == Some(modified) {
             return Ok(false);
         }
+        seen = Some(modified);
+
         let listing = list(state, job, request)?;
         // Scanning many keys costs as much whether or not the result is sent.
         if listing.entries.len() > FREE_SCAN_MAX {
@@ -137,6 +152,7 @@ async fn wait_for_change(admitted: &Authorized<'_>, request: &agent::KvReadReque
         }
         Ok(listing.revision > request.index)
     };
+
     while !has_changed(&views.latest().state)? {
         sleep(WATCH_INTERVAL).await;
         views.changed().await.ok_or_else(stopping)?;

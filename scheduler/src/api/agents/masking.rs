@@ -45,12 +45,12 @@ impl ReportMasker {
 
     /// Returns the message if it has no text from a task. Otherwise, [`ReportMasker::next`] returns it later.
     pub(super) fn filter(&mut self, mut message: agent::FromAgent) -> Option<agent::FromAgent> {
-        let (Some(vault), Some(from_agent::Message::Reports(batch))) = (&self.vault, &message.message) else {
-            return Some(message);
-        };
+        let Some(vault) = &self.vault else { return Some(message) };
+        let Some(from_agent::Message::Reports(batch)) = &message.message else { return Some(message) };
         if !batch.reports.iter().any(has_text) {
             return Some(message);
         }
+
         if self.running.is_none() {
             let view = self.log.latest();
             let vault = Arc::clone(vault);
@@ -66,6 +66,7 @@ impl ReportMasker {
                 message
             }));
         }
+
         None
     }
 
@@ -84,6 +85,7 @@ fn drop_foreign_text(state: &State, subject: Option<&Identity>, report: &mut age
     let tables = state.tables();
     let attempt = tables.attempts().get(AttemptHandle(report.attempt));
     let node = attempt.and_then(|attempt| tables.nodes().get(attempt.node));
+
     if node.is_some_and(|node| !may_act_for(subject, &node.name))
         && let Some(attempt_report::Update::Ended(ended)) = &mut report.update
     {
@@ -122,7 +124,9 @@ impl<'a> Masks<'a> {
         progress: &mut berth_proto::v1::Progress,
     ) {
         let mask = self.of_attempt(attempt);
-        (progress.unit, progress.note) = (mask.text(&progress.unit), mask.text(&progress.note));
+        progress.unit = mask.text(&progress.unit);
+        progress.note = mask.text(&progress.note);
+
         let metrics = std::mem::take(&mut progress.metrics).into_iter();
         progress.metrics = metrics.map(|(name, value)| (mask.text(&name), mask.text(&value))).collect();
     }
@@ -141,23 +145,25 @@ impl<'a> Masks<'a> {
         if !has_text(report) {
             return;
         }
+
         // The leader rejects a malformed report.
         let Ok(mut update) = report::update_from_proto(report.update.clone()) else { return };
         let attempt = AttemptHandle(report.attempt);
         let mask = self.of_attempt(attempt);
+
         if let AttemptUpdate::Ended { output, .. } = &mut update
             && self.polls_azure_queue(attempt)
             && let Ok(report) = std::str::from_utf8(output)
         {
             *output = reject_messages(report, &mask).into_bytes();
         }
+
         mask_update(&mut update, &mask);
         if !self.knows_secrets_of(attempt) {
-            discard_output(
-                &mut update,
-                "cannot check it for secrets, because one was deleted or changed too often",
-            );
+            let cause = "cannot check it for secrets, because one was deleted or changed too often";
+            discard_output(&mut update, cause);
         }
+
         report.update = Some(report::update_to_proto(&update));
     }
 
@@ -167,6 +173,7 @@ impl<'a> Masks<'a> {
         if let Some((_, recovered)) = tables.recovered().get(&attempt) {
             return self.of_job(&recovered.labels);
         }
+
         let Some(step) = tables.attempts().get(attempt).and_then(|attempt| state.step_of(attempt.task))
         else {
             return Mask::default();
@@ -178,14 +185,20 @@ impl<'a> Masks<'a> {
     fn of_job(&mut self, labels: &Labels) -> Mask {
         let state = self.state;
         let job = state.tenant_named(&labels.tenant).and_then(|tenant| state.job_named(tenant, &labels.job));
-        job.map(|job| self.of_spec(state.job(job).tenant, state.job(job).spec)).unwrap_or_default()
+        let Some(job) = job else { return Mask::default() };
+
+        let job = state.job(job);
+        self.of_spec(job.tenant, job.spec)
     }
 
     fn of_spec(&mut self, tenant: TenantHandle, spec: SpecHandle) -> Mask {
         let key = (tenant, spec);
         let build = || Mask::of_spec(self.state, tenant, spec, self.vault);
+
+        // Free the previous mask before the next one is built.
         self.latest.take_if(|(latest, _)| *latest != key);
-        self.latest.get_or_insert_with(|| (key, build())).1.clone()
+        let (_, mask) = self.latest.get_or_insert_with(|| (key, build()));
+        mask.clone()
     }
 
     fn polls_azure_queue(&self, handle: AttemptHandle) -> bool {
@@ -195,6 +208,7 @@ impl<'a> Masks<'a> {
         else {
             return false;
         };
+
         wait.conditions.iter().any(|condition| {
             condition.kind == ConditionKind::Messages
                 && condition.subject.to_string().starts_with("azqueue://")
@@ -207,6 +221,7 @@ impl<'a> Masks<'a> {
         let Some(attempt) = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live()) else {
             return true;
         };
+
         let step = state.step_of_attempt(handle);
         state.task_spec(step).secrets().next().is_none()
             || Mask::is_complete(state, step.run, attempt.placed, Some(self.vault))
@@ -224,20 +239,31 @@ fn reject_messages(report: &str, mask: &Mask) -> String {
             _ => accepted.push(line),
         }
     }
-    let suffix = |line: &str| if line.starts_with("checkpoint=") { rejected.as_str() } else { "" };
-    accepted.into_iter().flat_map(|line| [line, suffix(line), "\n"]).collect()
+
+    let mut filtered = String::new();
+    for line in accepted {
+        filtered.push_str(line);
+        if line.starts_with("checkpoint=") {
+            filtered.push_str(&rejected);
+        }
+        filtered.push('\n');
+    }
+    filtered
 }
 
 fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
     let AttemptUpdate::Ended { reason, output, progress, .. } = update else { return };
+
     if let EndReason::Cancelled(text) | EndReason::StartFailed(text) | EndReason::PostconditionFailed(text) =
         reason
     {
         *text = mask.text(text).into();
     }
     if let Some(progress) = progress {
-        (progress.unit, progress.note) = (mask.text(&progress.unit), mask.text(&progress.note));
+        progress.unit = mask.text(&progress.unit);
+        progress.note = mask.text(&progress.note);
     }
+
     let mut masked = output.clone();
     mask.apply(&mut masked);
     if let Some(at) = output.iter().zip(&masked).position(|(plain, masked)| plain != masked) {
@@ -249,7 +275,8 @@ fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
 /// Drops an attempt's output, and fails the attempt if the output would have been stored.
 fn discard_output(update: &mut AttemptUpdate, cause: &str) {
     let AttemptUpdate::Ended { reason, output, stopped, .. } = update else { return };
-    if !std::mem::take(output).is_empty() && reason.is_success() && !*stopped {
+    let discarded = std::mem::take(output);
+    if !discarded.is_empty() && reason.is_success() && !*stopped {
         *reason = EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {cause}").into());
     }
 }

@@ -26,20 +26,21 @@ struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
+    /// Adds a row for each task of a spec whose name has none yet.
     fn add(&mut self, state: &'a State, spec: SpecHandle) {
-        let row = |name: &'a str| {
-            *self.by_name.entry(name).or_insert_with(|| {
-                self.names.push(name);
-                self.names.len() - 1
-            })
-        };
-        let names = state
-            .spec(spec)
-            .tasks
-            .iter()
-            .filter(|task| task.boundary().is_none())
-            .map(|task| task.name.as_str());
-        self.by_spec.entry(spec).or_insert_with(|| names.map(row).collect());
+        self.by_spec.entry(spec).or_insert_with(|| {
+            let mut rows = Vec::new();
+            for task in state.spec(spec).tasks.iter().filter(|task| task.boundary().is_none()) {
+                let name = task.name.as_str();
+                let new_row = self.names.len();
+                let row = *self.by_name.entry(name).or_insert(new_row);
+                if row == new_row {
+                    self.names.push(name);
+                }
+                rows.push(row);
+            }
+            rows
+        });
     }
 }
 
@@ -60,22 +61,28 @@ pub(super) fn page(
         since: Timestamp(0),
         until: Timestamp::MAX,
     };
+
     let mut rows = Rows::default();
     let mut runs = Vec::new();
     let mut next_page_token = String::new();
     rows.add(state, state.job(job).spec);
+
     for (found, cursor) in list::runs(state, &filter, from) {
         let height = rows.names.len();
         if let FoundRun::Detailed(run) = found {
             rows.add(state, state.run(run).spec);
         }
-        if runs.len() == size || (!runs.is_empty() && rows.names.len() * (runs.len() + 1) > cells_max) {
+
+        let cells = rows.names.len() * (runs.len() + 1);
+        if runs.len() == size || (!runs.is_empty() && cells > cells_max) {
+            // This run starts the next page, so remove the rows that it has added.
             rows.names.truncate(height);
             next_page_token = cursor.to_string();
             break;
         }
         runs.push(found);
     }
+
     v1::GetGridReply {
         columns: runs.into_iter().map(|found| column(state, &rows, found)).collect(),
         tasks: rows.names.into_iter().map(str::to_owned).collect(),
@@ -87,6 +94,7 @@ pub(super) fn page(
 fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
     let run = Some(v1::RunView { params: Default::default(), ..render::found_run(state, found) });
     let FoundRun::Detailed(handle) = found else { return v1::GridColumn { run, ..Default::default() } };
+
     let mut states = vec!['-'; rows.names.len()];
     let mut durations_ms = vec![0; rows.names.len()];
     let record = state.run(handle);
@@ -96,6 +104,7 @@ fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
         durations_ms[row] = step.times.duration().map_or(0, |duration| duration.0.max(1));
         queue_wait_ms = queue_wait_ms.max(step.times.queue_wait().map(|wait| wait.0));
     }
+
     v1::GridColumn {
         run,
         states: states.into_iter().collect(),

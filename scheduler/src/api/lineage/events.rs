@@ -22,6 +22,7 @@ impl Events for Api {
     async fn emit(&self, request: Request<v1::EmitRequest>) -> Result<Response<v1::EmitReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = key_or_random(&request.idempotency_key)?;
+
         let v1::EmitRequest { tenant, name, id, data, .. } = request;
         let id = if id.is_empty() { RunId(key.0).to_string() } else { id };
         emit(&admitted, Some(key), Emit { tenant, name, id, data }).await
@@ -34,17 +35,21 @@ impl Events for Api {
         let v1::EmitSignedRequest { tenant, name, id, timestamp, signature, body } = request.into_inner();
         let signed = SignedContent { id: &id, seconds: timestamp.parse().unwrap_or_default(), body: &body };
         let is_signed = |parts: &Subsystems| {
-            let secrets = parts.vault.as_ref().and_then(|vault| {
-                vault.values(&parts.log.latest().state, &tenant, [format!("events/{name}")].into_iter()).ok()
-            });
-            (parts.log.time().time.0 / 1000).abs_diff(signed.seconds) <= TIMESTAMP_TOLERANCE_S
-                && secrets.iter().flatten().any(|(_, secret)| signed.verify(secret, &signature))
+            let Some(vault) = &parts.vault else { return false };
+            let secret_names = std::iter::once(format!("events/{name}"));
+            let Ok(secrets) = vault.values(&parts.log.latest().state, &tenant, secret_names) else { return false };
+
+            let now_s = parts.log.time().time.0 / 1000;
+            let is_recent = now_s.abs_diff(signed.seconds) <= TIMESTAMP_TOLERANCE_S;
+            is_recent && secrets.iter().any(|(_, secret)| signed.verify(secret, &signature))
         };
+
         // Use one error for all failures, so that it does not reveal which tenants and secrets exist.
         let why = "the request must be signed with the tenant's secret `events/NAME` and have a timestamp \
          within the last five minutes";
         let admitted = self.auth.admit_signed(&tenant, format!("webhook {name}"), is_signed);
         let admitted = admitted.ok_or_else(|| error_status(ErrorCode::Denied, why))?;
+
         let data = str::from_utf8(&body).map_err(|_| invalid("body", "must be UTF-8"))?;
         let data = data.trim().replace(char::is_control, " ");
         emit(&admitted, None, Emit { tenant, name, id, data }).await
@@ -58,12 +63,14 @@ impl Events for Api {
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let as_of_index = view.applied.index;
+
         let job = find_job(state, admitted.scope(), &request.job)?;
         if state.has_inactive_triggers(job) {
             return Err(invalid("job", "receives no events until it is applied"));
         }
         let event_queue =
             state.event_queue(job).ok_or_else(|| invalid("job", "the spec has no `events` field"))?;
+
         let newest = pagination::parse_token(&request.page_token)?.unwrap_or(u64::MAX);
         let numbers = event_queue.first..event_queue.next.min(newest.saturating_add(1));
         let numbered = |number: u64| Some((number, state.trigger_events(job, number..number + 1).next()?));
@@ -79,14 +86,8 @@ impl Events for Api {
             None => format!("a run starts at {}, unless more events arrive", batch.due.rfc3339()),
         });
         let waiting = event_queue.next - event_queue.first_waiting;
-        let why = why.unwrap_or_default();
-        Ok(Response::new(v1::ListEventsReply {
-            events,
-            next_page_token,
-            waiting,
-            wait_reason: why,
-            as_of_index,
-        }))
+        let wait_reason = why.unwrap_or_default();
+        Ok(Response::new(v1::ListEventsReply { events, next_page_token, waiting, wait_reason, as_of_index }))
     }
 }
 
@@ -96,12 +97,10 @@ async fn emit(
     emit: Emit,
 ) -> Result<Response<v1::EmitReply>, Status> {
     let id = emit.id.clone();
-    match admitted.write(key, Command::Emit(emit)).await? {
-        (index, Reply::Emitted { jobs, duplicates: repeated }) => {
-            Ok(Response::new(v1::EmitReply { id, jobs, duplicates: repeated, index }))
-        }
-        (_, other) => Err(unexpected(&other)),
-    }
+    let (index, reply) = admitted.write(key, Command::Emit(emit)).await?;
+
+    let Reply::Emitted { jobs, duplicates } = reply else { return Err(unexpected(&reply)) };
+    Ok(Response::new(v1::EmitReply { id, jobs, duplicates, index }))
 }
 
 fn render_event(event: &TriggerEvent) -> v1::TriggerEventView {

@@ -118,6 +118,7 @@ impl RenderOptions {
                 newest: Some(hit(group.newest, &line, query)),
             })
         });
+        let groups = groups.collect();
 
         let bars = tally.buckets.iter().map(|(&from_ms, bar)| v1::HistogramBar {
             start_time: Some(time::timestamp(from_ms)),
@@ -125,15 +126,15 @@ impl RenderOptions {
             errors: bar.errors,
         });
 
-        let (hits, next) = self.hits(catalog, query, tally);
+        let (hits, next) = self.hits(catalog, query, tally, &mut lines);
         v1::FindReply {
             hits,
             next_page_token: next.map(|id| id.to_string()).unwrap_or_default(),
             lines: tally.lines,
             histogram: bars.collect(),
             bucket: Some(time::duration(tally.bucket_ms)),
-            groups: groups.collect(),
-            partial: self.partial(tally),
+            groups,
+            partial: self.partial(tally, &lines),
             terms: query.words().map(str::to_owned).collect(),
         }
     }
@@ -145,8 +146,8 @@ impl RenderOptions {
         catalog: &Catalog,
         query: &Query,
         tally: &SearchResults,
+        lines: &mut Hits<'_>,
     ) -> (Vec<v1::Hit>, Option<LineId>) {
-        let mut lines = Hits::new(catalog, query);
         let mut context = Context::new(catalog, self.context, TIME_LIMIT / 2);
         let mut hits = Vec::new();
         let mut seen = BTreeSet::new();
@@ -167,14 +168,23 @@ impl RenderOptions {
     }
 
     /// Explains why lines may be missing from the results. Empty if they are complete.
-    fn partial(&self, tally: &SearchResults) -> String {
-        let Some(until) = tally.incomplete_until_ms.map(Timestamp) else {
-            return self
-                .lag_reason
-                .map(|why| format!("this server {why}, so lines may be missing"))
-                .unwrap_or_default();
-        };
+    fn partial(&self, tally: &SearchResults, lines: &Hits<'_>) -> String {
+        let mut reasons = Vec::new();
+        if tally.has_unreadable || lines.has_unreadable() {
+            let reason = "this server cannot read some of its stored logs, so lines may be missing; \
+                          ask an operator to check the server's log";
+            reasons.push(reason.to_owned());
+        }
 
+        if let Some(until_ms) = tally.incomplete_until_ms {
+            reasons.push(self.explain_early_stop(Timestamp(until_ms)));
+        } else if let Some(why) = self.lag_reason {
+            reasons.push(format!("this server {why}, so lines may be missing"));
+        }
+        reasons.join("; also, ")
+    }
+
+    fn explain_early_stop(&self, until: Timestamp) -> String {
         let help = if self.has_index {
             "narrow the search with more words, `job:`, `since:` or `until:`"
         } else {

@@ -1,13 +1,13 @@
 //! The `Placement` service: explains why tasks are waiting, and previews placements.
 
 use berth_planner::dry_run;
+use berth_proto::convert::job_spec;
 use berth_proto::convert::status::from_rejection;
 use berth_proto::v1;
 use berth_proto::v1::placement_server::Placement;
 use tonic::{Request, Response, Status};
 
 use crate::api::authorize::fill_tenant;
-use crate::api::jobs::accept_spec;
 use crate::api::lineage::facts;
 use crate::api::runs::find_steps;
 use crate::api::runs::list::{FoundRun, find_run_by_prefix};
@@ -36,7 +36,7 @@ impl Placement for Api {
         let (admitted, request) = self.auth.admit(request, |request| {
             Resource::Tenant(request.spec.as_ref().map_or("", |spec| spec.tenant.as_str()))
         })?;
-        let spec = accept_spec(request.spec.ok_or_else(|| invalid("spec", "missing"))?);
+        let spec = job_spec::from_client(request.spec.ok_or_else(|| invalid("spec", "missing"))?);
         let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.caller_scope().clone();

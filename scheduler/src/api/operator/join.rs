@@ -27,8 +27,10 @@ use crate::auth::certificates::{NodeCredential, timestamp};
 use crate::auth::{Peer, Resource};
 use crate::raft_log::audit::audit_event;
 
-/// Length and first byte of an uncompressed P-256 point.
-const P256_POINT: (usize, u8) = (65, 4);
+/// The length of an uncompressed P-256 point.
+const P256_POINT_BYTES: usize = 65;
+/// The first byte of an uncompressed point (SEC 1, section 2.3.3).
+const UNCOMPRESSED_POINT_TAG: u8 = 4;
 /// How long `RenewNode` waits for a rotation.
 const RENEWAL_WAIT: Duration = Duration::from_secs(60);
 
@@ -43,15 +45,19 @@ impl Join for Api {
         if !NameKind::Node.is_valid(&request.node) {
             return Err(invalid("node", "must be a valid node name"));
         }
+
         let issuer = Issuer::new(&admitted, &request.public_key)?;
         if let Some(Identity::Node(_)) = admitted.certificate() {
             return Err(error_status(ErrorCode::Denied, JOIN_TOKEN_REQUIRED));
         }
+
         let state = &admitted.read(false).await?.state;
         let own = presented.filter(|own| {
             own.name == request.node
                 && state.certificate_status(&own.name, own.certificate.serial) == CertificateStatus::Valid
         });
+
+        // A node whose certificate is still valid needs no new one.
         let issued = match own {
             Some(own) if !own.is_expired(&admitted.server.log) => None,
             expired => {
@@ -62,12 +68,14 @@ impl Join for Api {
                     (None, Some(_)) => (true, None),
                     (None, None) => (may_enable_tls(admitted.server, state, &request.node), terms.binding),
                 };
+
                 let expires = timestamp(issuer.expiry());
                 let authority = issuer.keyring.fingerprint().0;
                 let join = NodeJoin { expires, authority, may_replace, binding, token: admitted.token() };
                 Some(add_node(&admitted, &issuer, request.node, join).await?)
             }
         };
+
         Ok(Response::new(internal::JoinNodeReply { issued, servers: admitted.server.addresses().await }))
     }
 
@@ -79,6 +87,7 @@ impl Join for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let mut keys = admitted.server.credentials()?.live();
         let issuer = Issuer::new(&admitted, &request.public_key)?;
+
         // Only operators get here without a node certificate of their own.
         let certificate = presented.filter(|certificate| matches!(certificate.identity, Identity::Node(_)));
         let certificate = certificate.or_else(|| issuer.keyring.verify(&request.certificate));
@@ -86,14 +95,18 @@ impl Join for Api {
         else {
             return Err(invalid("certificate", "must be a node certificate from a trusted CA"));
         };
+
         node.check(&admitted.server.log).map_err(|error| failed(&error.detail()))?;
         record_certificate(&admitted, &node).await?;
+
         let is_due = issuer.keyring.is_due_for_renewal(&certificate, issuer.now);
         let issued = if is_due { Some(renew(&admitted, &issuer, node).await?) } else { None };
+
         if request.wait && !is_due {
-            // Either way, the agent asks again.
+            // The agent asks again, whether the keys change or the wait times out.
             let _ = tokio::time::timeout(RENEWAL_WAIT, keys.changed()).await;
         }
+
         Ok(Response::new(internal::RenewNodeReply { issued }))
     }
 
@@ -143,9 +156,11 @@ impl Join for Api {
         if !is_address(&request.address) {
             return Err(invalid("address", "must be a host:port that the other servers can reach"));
         }
+
         let server = admitted.server;
         let issuer = Issuer::new(&admitted, &request.public_key)?;
         let id = match request.member_id {
+            // A new server has no ID yet.
             0 => {
                 let address = request.address.clone();
                 let (change, action) = if request.standby {
@@ -163,11 +178,13 @@ impl Join for Api {
                 known
             }
         };
+
         let node = server.log.node();
         let members = node.status().borrow().membership.clone();
         let others = members.members().filter(|member| member.id != id);
         let others =
             others.map(|member| internal::JoinedMember { id: member.id, address: member.address.clone() });
+
         Ok(Response::new(internal::JoinServerReply {
             issued: Some(issuer.issue(&Identity::Server(id), &[])?),
             cluster_id: node.identity().cluster.to_string(),
@@ -185,6 +202,7 @@ impl Join for Api {
             let message = "only a server with a certificate can fetch the cluster's private keys";
             return Err(error_status(ErrorCode::Denied, message));
         };
+
         // The member may have been added a moment ago, through another server.
         admitted.read(false).await?;
         if admitted.server.log.node().status().borrow().membership.get(*member).is_none() {
@@ -192,6 +210,7 @@ impl Join for Api {
                 format!("cannot send the cluster's private keys: server {member} is not in the cluster");
             return Err(error_status(ErrorCode::Denied, message));
         }
+
         admitted.audit(audit_event("", "send keys to server", &member.to_string(), [])).await?;
         let keyring = admitted.server.credentials()?.keyring().encode().into();
         Ok(Response::new(internal::ServerKeysReply { keyring }))
@@ -217,14 +236,16 @@ struct Issuer<'a> {
 
 impl<'a> Issuer<'a> {
     fn new(admitted: &Authorized<'_>, public_key: &'a [u8]) -> Result<Issuer<'a>, Status> {
-        if (public_key.len(), public_key.first()) != (P256_POINT.0, Some(&P256_POINT.1)) {
+        if public_key.len() != P256_POINT_BYTES || public_key[0] != UNCOMPRESSED_POINT_TAG {
             return Err(invalid("public_key", "must be a P-256 point"));
         }
+
         // This applies even while authentication is disabled, because the certificate stays valid afterward.
         if admitted.is_anonymous() {
             return Err(error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED));
         }
         admitted.require_encryption()?;
+
         let now = SystemTime::UNIX_EPOCH + Duration::from_millis(admitted.server.log.time().time.0);
         Ok(Issuer { keyring: admitted.server.credentials()?.keyring(), public_key, now })
     }
@@ -235,9 +256,10 @@ impl<'a> Issuer<'a> {
 
     fn issue(&self, identity: &Identity, claims: &[u8]) -> Result<internal::IssuedCertificate, Status> {
         let request = CertificateRequest { identity, public_key: self.public_key, claims, issued: self.now };
-        let signed = self.keyring.signer().and_then(|authority| authority.sign(&request).ok());
-        let signed =
-            signed.ok_or_else(|| error_status(ErrorCode::Internal, "cannot sign the certificate"))?;
+        let Some(signed) = self.keyring.signer().and_then(|authority| authority.sign(&request).ok()) else {
+            return Err(error_status(ErrorCode::Internal, "cannot sign the certificate"));
+        };
+
         Ok(internal::IssuedCertificate {
             certificate: signed.into(),
             keyring: self.keyring.public().encode().into(),
@@ -284,23 +306,27 @@ pub(in crate::api) async fn record_certificate(
         let change = IdentityChange::Confirm { certificate: node.certificate, binding: node.binding.clone() };
         admitted.write(None, Command::ChangeIdentity { node: node.name.clone(), change }).await?;
     }
+
     Ok(())
 }
 
 /// Returns the terms of the caller's token, and checks that they allow this name.
 fn join_terms(admitted: &Authorized<'_>, state: &State, name: &str) -> Result<JoinTerms, Status> {
     let Some(hash) = admitted.token() else { return Ok(JoinTerms::default()) };
+
     // Without this check, a token that was revoked a moment ago would join unbound.
-    let token = state.tables().tokens().get(&hash);
-    let terms = token.ok_or_else(|| error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED))?.join.clone();
-    match &terms.node {
-        Some(only) if only != name => {
-            let message =
-                format!("cannot join as `{name}`: the token is for node `{only}`; pass --name {only}");
-            Err(error_status(ErrorCode::Denied, message))
-        }
-        Some(_) | None => Ok(terms),
+    let Some(token) = state.tables().tokens().get(&hash) else {
+        return Err(error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED));
+    };
+
+    if let Some(only) = &token.join.node
+        && only != name
+    {
+        let message = format!("cannot join as `{name}`: the token is for node `{only}`; pass --name {only}");
+        return Err(error_status(ErrorCode::Denied, message));
     }
+
+    Ok(token.join.clone())
 }
 
 /// Returns whether a node may get its first certificate without a token that names it. That is the case while
@@ -325,6 +351,7 @@ async fn add_node(
         Some(_) | None => status,
     })?;
     let Reply::Joined { serial } = reply else { return Err(unexpected(&reply)) };
+
     tracing::info!(node = name, by = admitted.subject(), "a node has joined");
     let view = admitted.server.log.latest();
     let binding = view.state.binding(&name);
@@ -338,11 +365,13 @@ async fn renew(
 ) -> Result<internal::IssuedCertificate, Status> {
     let state = &admitted.read(false).await?.state;
     node.check(&admitted.server.log).map_err(|error| failed(&error.detail()))?;
+
     // Audit each certificate's renewal only once, so that a node cannot flood the audit log.
     if !state.identity(&node.name).is_some_and(|identity| identity.renewing) {
         let command = Command::ChangeIdentity { node: node.name.clone(), change: IdentityChange::Renew };
         admitted.write(None, command).await?;
     }
+
     let current = node.certificate.serial;
     let serial = CertificateSerial { renewals: current.renewals.saturating_add(1), ..current };
     let binding = state.binding(&node.name);
@@ -352,12 +381,15 @@ async fn renew(
 /// Checks that a member cannot have a certificate yet, so that a join token cannot impersonate it.
 fn check_needs_certificate(server: &Subsystems, id: MemberId, address: &str) -> Result<(), Status> {
     let member = server.log.node().status().borrow().membership.get(id).cloned();
-    let member =
-        member.ok_or_else(|| error_status(ErrorCode::UnknownMember, format!("server {id} not found")))?;
+    let Some(member) = member else {
+        return Err(error_status(ErrorCode::UnknownMember, format!("server {id} not found")));
+    };
+
     let is_still_joining = member.suffrage == Suffrage::Learner && member.address == address;
     if is_still_joining || server.mixed.load(Ordering::Relaxed) {
         return Ok(());
     }
+
     let message = format!(
         "cannot issue a certificate to server {id}: it has already joined; run `berth operator remove {id}`, and \
          join with an empty data directory"

@@ -34,16 +34,15 @@ impl Keys for Api {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         let state = &admitted.read(false).await?.state;
         let keyring = admitted.server.credentials()?.keyring();
+
         let active = keyring.fingerprint();
+        let previous = keyring.trusted().filter(|ca| *ca != active);
         let names = state.node_certificates().map(|(name, _)| name);
         let unregistered = names.filter(|name| state.node_named(name).is_none());
+
         Ok(Response::new(v1::KeysStatusReply {
             ca_fingerprint: active.to_string(),
-            previous_ca_fingerprints: keyring
-                .trusted()
-                .filter(|ca| *ca != active)
-                .map(|ca| ca.to_string())
-                .collect(),
+            previous_ca_fingerprints: previous.map(|ca| ca.to_string()).collect(),
             nodes_with_previous_ca: nodes_without(state, active).take(NAMES_MAX).map(str::to_owned).collect(),
             unregistered_nodes: unregistered.take(NAMES_MAX).map(str::to_owned).collect(),
             secrets_key_number: keyring.secrets_key_number(),
@@ -57,6 +56,7 @@ impl Keys for Api {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         let log = &admitted.server.log;
         let replica = admitted.server.keyring_replica()?;
+
         admitted.audit(audit_event("", "rotate ca", "", [])).await?;
         let rotated = replica.rotate(log, Keyring::stage_authority, Keyring::activate_authority).await;
         let ca_fingerprint = rotated.map_err(rotation_failed)?.fingerprint().to_string();
@@ -70,17 +70,19 @@ impl Keys for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let log = &admitted.server.log;
         let replica = admitted.server.keyring_replica()?;
+
         let others = replica.pull(log).await.map_err(rotation_failed)?;
         let keyring = replica.keys.keyring();
         // A server that has missed the activation still depends on the previous CA.
-        if let Some((member, _)) =
-            others.iter().find(|(_, other)| other.fingerprint() != keyring.fingerprint())
-        {
+        let outdated = others.iter().find(|(_, other)| other.fingerprint() != keyring.fingerprint());
+        if let Some((member, _)) = outdated {
             return Err(rotation_failed(rotation::Error::Concurrent(*member)));
         }
+
         if !request.force {
             check_nodes_have_renewed(&admitted.read(false).await?.state, keyring.fingerprint())?;
         }
+
         let forced = request.force.then(|| "forced".to_owned());
         admitted.audit(audit_event("", "retire previous ca", "", forced)).await?;
         replica.publish(log, &keyring.retire_authorities()).await.map_err(rotation_failed)?;
@@ -94,6 +96,7 @@ impl Keys for Api {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         let log = &admitted.server.log;
         let replica = admitted.server.keyring_replica()?;
+
         admitted.audit(audit_event("", "rotate secrets key", "", [])).await?;
         let rotated = replica.rotate(log, Keyring::stage_secrets_key, Keyring::activate_secrets_key).await;
         let secrets_key_number = rotated.map_err(rotation_failed)?.secrets_key_number();
@@ -108,10 +111,12 @@ impl Keys for Api {
         let first =
             parse_page_token(&request.page_token).ok_or_else(|| invalid("page_token", "is malformed"))?;
         let Some(vault) = &admitted.server.vault else { return Ok(Response::new(Default::default())) };
+
         let (values, next_page_token) = reencrypt_page(&admitted.read(false).await?.state, vault, first);
         if !values.is_empty() {
             admitted.write(None, Command::ReencryptSecrets(values)).await?;
         }
+
         Ok(Response::new(v1::ReencryptSecretsReply { next_page_token }))
     }
 }
@@ -138,6 +143,7 @@ fn check_nodes_have_renewed(state: &State, authority: Fingerprint) -> Result<(),
     if nodes.is_empty() {
         return Ok(());
     }
+
     let message = format!(
         "cannot retire the previous CA: these nodes still depend on it: {}; wait until their agents have connected, \
          remove them, or pass --force to lock them out",
@@ -148,7 +154,11 @@ fn check_nodes_have_renewed(state: &State, authority: Fingerprint) -> Result<(),
 
 /// Parses the key of a page's first secret.
 fn parse_page_token(token: &str) -> Option<(TenantHandle, String)> {
-    let (tenant, name) = if token.is_empty() { ("0", "") } else { token.split_once('/')? };
+    if token.is_empty() {
+        return Some((TenantHandle(0), String::new()));
+    }
+
+    let (tenant, name) = token.split_once('/')?;
     Some((TenantHandle(tenant.parse().ok()?), name.to_owned()))
 }
 
@@ -164,16 +174,19 @@ fn reencrypt_page(
         if bytes >= PAGE_BYTES {
             return (values, format!("{handle}/{name}"));
         }
+
         let tenant = &state.tenant(*handle).name;
         for old in iter::once(&secret.ciphertext).chain(&secret.previous) {
             bytes += tenant.len() + name.len() + old.0.len();
-            values.extend(vault.reencrypt(tenant, name, old).map(|ciphertext| ReencryptedValue {
+            let Some(ciphertext) = vault.reencrypt(tenant, name, old) else { continue };
+            values.push(ReencryptedValue {
                 tenant: tenant.clone(),
                 name: name.clone(),
                 replaces: hash::fingerprint(old),
                 ciphertext,
-            }));
+            });
         }
     }
+
     (values, String::new())
 }

@@ -52,10 +52,13 @@ pub(in crate::api) struct RunFilter<'a> {
 }
 
 impl RunFilter<'_> {
-    /// The instances of a service are listed only if the filter names the service.
     fn includes(&self, state: &State, job: JobHandle, cause: RunCause) -> bool {
-        (self.job.is_some() || cause.instance_index().is_none())
-            && self.template.is_none_or(|template| state.is_instance_of(job, template))
+        // The instances of a service are listed only if the filter names the service.
+        if self.job.is_none() && cause.instance_index().is_some() {
+            return false;
+        }
+
+        self.template.is_none_or(|template| state.is_instance_of(job, template))
             && can_see_job(self.scope, state, job)
             && is_selected(state, self.selector.as_ref(), job)
     }
@@ -84,12 +87,12 @@ impl Cursor {
         if token.is_empty() {
             return Some(Cursor::START);
         }
+
         let mut parts = token.split('/');
-        let cursor = Cursor {
-            detailed: RunHandle(parts.next()?.parse().ok()?),
-            summaries: (Timestamp(parts.next()?.parse().ok()?), parts.next()?.parse().ok()?),
-        };
-        Some(cursor)
+        let detailed = RunHandle(parts.next()?.parse().ok()?);
+        let created = Timestamp(parts.next()?.parse().ok()?);
+        let id = parts.next()?.parse().ok()?;
+        Some(Cursor { detailed, summaries: (created, id) })
     }
 
     /// Excludes the summaries of runs created after `created`, so that a run is not listed twice if it is
@@ -117,17 +120,20 @@ pub(in crate::api) fn runs<'a>(
     let mut detailed = detailed(state, filter, from.summaries.0, from.detailed).peekable();
     let mut summaries = summaries(state, filter, from.summaries).peekable();
     let mut cursor = from;
+
     std::iter::from_fn(move || {
         let newest_is_detailed = match (detailed.peek(), summaries.peek()) {
             (Some((_, created)), Some((older, _))) => created >= older,
             (newest, _) => newest.is_some(),
         };
+
         if newest_is_detailed {
             let (handle, created) = detailed.next()?;
             let here = Cursor { detailed: RunHandle(handle.0 + 1), ..cursor.not_after(created) };
             cursor.detailed = handle;
             return Some((FoundRun::Detailed(handle), here));
         }
+
         let (created, id) = summaries.next()?;
         let here = cursor.not_after(created);
         cursor.summaries = (created, id);
@@ -150,6 +156,7 @@ fn detailed<'a>(
         }
         None => Box::new(state.tables().runs().below(below).filter(|(_, run)| !run.compacting)),
     };
+
     let runs = runs.filter(|(_, run)| {
         let (status, ended) = match &run.state {
             RunState::Waiting(_) => (RunStatus::Waiting, None),
@@ -176,6 +183,7 @@ fn summaries<'a>(
         }
         None => Box::new(state.index().summaries_by_age().range(..below).rev().copied()),
     };
+
     all.filter(|(created, _)| *created <= filter.until).filter(|(_, id)| {
         let summary = state.tables().summaries().get(id).expect("an indexed summary exists");
         filter.matches(status_of_result(&summary.reason), Some(summary.ended))
@@ -211,22 +219,22 @@ pub(in crate::api) fn find_run_by_prefix(
             state.tables().summaries().get(&id).expect("the summary was just looked up").job
         }
     };
+
     let detailed = state.index().run_ids().range(ids.range()).map(|(_, handle)| FoundRun::Detailed(*handle));
     let compacted = state.tables().summaries().range(ids.range()).map(|(id, _)| FoundRun::Summary(*id));
     let mut found = detailed.chain(compacted).filter(|run| can_see_job(scope, state, job(*run)));
-    match (found.next(), found.next()) {
-        (Some(run), None) => {
-            tracing::Span::current().record("run", tracing::field::display(run.id(state)));
-            Ok(run)
-        }
-        (None, _) => Err(missing_from(state, ErrorCode::UnknownRun, format!("run `{prefix}` not found"))),
-        (Some(one), Some(other)) => {
-            let id = |run: FoundRun| run.id(state).to_string();
-            let shown: Vec<String> =
-                [one, other].into_iter().chain(found.by_ref().take(MATCHES_SHOWN - 2)).map(id).collect();
-            let more = if found.next().is_some() { " and others" } else { "" };
-            let message = format!("run ID prefix `{prefix}` is ambiguous: {}{more}", shown.join(", "));
-            Err(error_status(ErrorCode::AmbiguousRun, message))
-        }
-    }
+
+    let Some(first) = found.next() else {
+        return Err(missing_from(state, ErrorCode::UnknownRun, format!("run `{prefix}` not found")));
+    };
+    let Some(second) = found.next() else {
+        tracing::Span::current().record("run", tracing::field::display(first.id(state)));
+        return Ok(first);
+    };
+
+    let shown = [first, second].into_iter().chain(found.by_ref().take(MATCHES_SHOWN - 2));
+    let shown: Vec<String> = shown.map(|run| run.id(state).to_string()).collect();
+    let more = if found.next().is_some() { " and others" } else { "" };
+    let message = format!("run ID prefix `{prefix}` is ambiguous: {}{more}", shown.join(", "));
+    Err(error_status(ErrorCode::AmbiguousRun, message))
 }

@@ -61,8 +61,12 @@ impl Selection {
     }
 
     fn includes_job(&self, state: &State, job: JobHandle) -> bool {
-        self.job.is_none_or(|wanted| wanted == job || state.is_instance_of(job, wanted))
-            && (can_see_job(&self.scope, state, job) || self.is_in_subtree(state, state.job(job).tenant))
+        let is_selected = self.job.is_none_or(|wanted| wanted == job || state.is_instance_of(job, wanted));
+        if !is_selected {
+            return false;
+        }
+
+        can_see_job(&self.scope, state, job) || self.is_in_subtree(state, state.job(job).tenant)
     }
 
     fn is_in_subtree(&self, state: &State, tenant: TenantHandle) -> bool {
@@ -74,6 +78,7 @@ impl Selection {
         if self.run.is_some_and(|wanted| wanted != id) {
             return false;
         }
+
         let detailed = state.run_with_id(id).map(|handle| state.run(handle).job);
         let job = detailed.or_else(|| state.tables().summaries().get(&id).map(|summary| summary.job));
         job.is_some_and(|job| self.includes_job(state, job))
@@ -84,6 +89,7 @@ impl Selection {
         let active = state.index().active_runs().iter();
         let selected = active.filter(|(job, run)| handles.contains(run) && self.includes_job(state, *job));
         let mut runs: Vec<RunHandle> = selected.map(|(_, run)| *run).collect();
+
         runs.sort_unstable();
         runs.iter().copied().take(RUN_BATCH_MAX).collect()
     }
@@ -152,6 +158,7 @@ impl InitialSnapshot {
     fn next_run(&mut self, state: &State, selection: &Selection) -> Option<RunHandle> {
         if self.runs.is_empty() && !self.rest.is_empty() {
             self.runs = selection.active(state, &self.rest);
+            // Only a full batch can be followed by more runs.
             let last = self.runs.get(RUN_BATCH_MAX - 1);
             self.rest.start = last.map_or(self.rest.end, |last| RunHandle(last.0 + 1));
         }
@@ -166,21 +173,24 @@ impl Watch {
             if let Some(message) = self.queue.pop_front().or_else(|| self.next_initial()) {
                 return Some(message);
             }
+
             let view = self.views.latest();
             let more = self.enqueue_events(&view);
-            if !more && self.queue.is_empty() && self.initial.is_none() {
-                // An erasure can remove a run before its last event is rendered.
-                if let Some(run) = self.selection.run
-                    && view.state.run_with_id(run).is_none()
-                    && view.state.tables().summaries().get(&run).is_none()
-                {
-                    return None;
-                }
+            if more || !self.queue.is_empty() || self.initial.is_some() {
+                continue;
+            }
 
-                match timeout(MARK_INTERVAL, self.views.changed()).await {
-                    Ok(changed) => drop(changed?),
-                    Err(_) => return self.seen.map(|seen| Message::Mark(v1::Mark { as_of: Some(id(seen)) })),
-                }
+            // An erasure can remove a run before its last event is rendered.
+            if let Some(run) = self.selection.run
+                && view.state.run_with_id(run).is_none()
+                && view.state.tables().summaries().get(&run).is_none()
+            {
+                return None;
+            }
+
+            match timeout(MARK_INTERVAL, self.views.changed()).await {
+                Ok(changed) => drop(changed?),
+                Err(_) => return self.seen.map(mark),
             }
         }
     }
@@ -196,17 +206,20 @@ impl Watch {
             self.start_snapshot(view);
             return true;
         };
+
         let with_tasks = self.selection.with_tasks;
         let mut taken = 0;
         let mut last = seen;
         for recorded in events.take(EVENT_BATCH_MAX) {
-            (taken, last) = (taken + 1, recorded.id);
+            taken += 1;
+            last = recorded.id;
             if let Some((run, event)) = render::run_event(&view.state, recorded, with_tasks)
                 && self.selection.includes(&view.state, run)
             {
                 self.queue.push_back(Message::Event(event));
             }
         }
+
         let more = taken == EVENT_BATCH_MAX;
         self.seen = Some(if more { last } else { view.last_event().max(seen) });
         more
@@ -217,15 +230,19 @@ impl Watch {
         let state = &view.state;
         let as_of = view.last_event();
         self.seen = Some(as_of);
+
         let Some(run) = self.selection.run else {
             let rest = RunHandle(0)..RunHandle(state.tables().header.next.run);
             self.initial = Some(InitialSnapshot { as_of, runs: VecDeque::new(), rest });
             return;
         };
-        let detailed = state.run_with_id(run).map(|handle| render::run_with_steps(state, handle));
-        let old = || state.tables().summaries().get(&run).map(|record| render::summary(state, run, record));
-        self.queue.extend(detailed.or_else(old).map(|run| snapshot(as_of, run)));
-        self.queue.push_back(Message::Mark(v1::Mark { as_of: Some(id(as_of)) }));
+
+        if let Some(handle) = state.run_with_id(run) {
+            self.queue.push_back(snapshot(as_of, render::run_with_steps(state, handle)));
+        } else if let Some(record) = state.tables().summaries().get(&run) {
+            self.queue.push_back(snapshot(as_of, render::summary(state, run, record)));
+        }
+        self.queue.push_back(mark(as_of));
     }
 
     fn next_initial(&mut self) -> Option<Message> {
@@ -233,6 +250,7 @@ impl Watch {
         let as_of = initial.as_of;
         let view = self.views.latest();
         let state = &view.state;
+
         // Skip runs that no longer exist. The client learns of their removal from the events that follow.
         let exists =
             |run: &RunHandle| state.tables().runs().get(*run).is_some_and(|record| !record.compacting);
@@ -241,13 +259,18 @@ impl Watch {
                 return Some(snapshot(as_of, render::run_with_steps(state, run)));
             }
         }
+
         self.initial = None;
-        Some(Message::Mark(v1::Mark { as_of: Some(id(as_of)) }))
+        Some(mark(as_of))
     }
 }
 
 fn snapshot(as_of: EventId, run: v1::RunView) -> Message {
     Message::Snapshot(v1::RunSnapshot { as_of: Some(id(as_of)), run: Some(run) })
+}
+
+fn mark(as_of: EventId) -> Message {
+    Message::Mark(v1::Mark { as_of: Some(id(as_of)) })
 }
 
 fn id(event: EventId) -> v1::EventId {

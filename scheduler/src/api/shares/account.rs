@@ -154,6 +154,7 @@ impl Accounts {
         if caller.role == Role::Operator {
             return Account { pools: [Arc::clone(&self.operators)].into(), threads: None };
         }
+
         let threads = Some(Arc::clone(&self.threads));
         if matches!(caller.role, Role::Node | Role::Server) {
             return Account { pools: [self.of_machine(&caller.subject)].into(), threads };
@@ -161,6 +162,7 @@ impl Accounts {
         let Some(tenant) = caller.scope.top().and_then(|name| state.tenant_named(name)) else {
             return Account { pools: [Arc::clone(&self.cluster_wide)].into(), threads };
         };
+
         let quotas = &state.index().quotas;
         let depths = (0..quotas.path(tenant).count()).rev();
         let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
@@ -175,9 +177,12 @@ impl Accounts {
         if let Some(pool) = machines.get(subject) {
             return Arc::clone(pool);
         }
+
+        // Removing idle pools only at these sizes spreads the cost of the scan.
         if machines.len().is_power_of_two() {
             machines.retain(|_, pool| Arc::strong_count(pool) > 1 || pool.is_used());
         }
+
         let pool = Pool::new(Slot::machine_share);
         machines.insert(subject.to_owned(), Arc::clone(&pool));
         pool
@@ -205,21 +210,13 @@ impl Account {
     /// # Errors
     /// Fails with a retry delay if they are in use.
     pub(super) fn take(&self, slot: Slot, count: usize) -> Result<Permit, Status> {
-        let slots = self.pools.iter().map(|pool| {
+        let mut slots = Vec::new();
+        for pool in self.pools.iter() {
             let count = u32::try_from(count.min(pool.sizes[slot as usize])).unwrap_or(u32::MAX);
-            Arc::clone(&pool.slots[slot as usize]).try_acquire_many_owned(count)
-        });
-        let full = |_| {
-            let message = format!(
-                "cannot serve the request: its tenant or node has too many {}; retry later",
-                slot.describe()
-            );
-            to_status(&ErrorDetail {
-                retry_after: Some(time::duration(RETRY_AFTER_MS)),
-                ..detail(ErrorCode::Overloaded, message)
-            })
-        };
-        Ok(Permit { _slots: slots.collect::<Result<_, _>>().map_err(full)? })
+            let semaphore = Arc::clone(&pool.slots[slot as usize]);
+            slots.push(semaphore.try_acquire_many_owned(count).map_err(|_| overloaded(slot))?);
+        }
+        Ok(Permit { _slots: slots })
     }
 
     /// Returns a charge for decoded requests, which holds their slots until it is dropped.
@@ -247,6 +244,14 @@ impl Account {
         let top = self.pools.last().expect("an account has a pool");
         top.paid_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the error for a caller that has used up its slots of one kind.
+fn overloaded(slot: Slot) -> Status {
+    let message =
+        format!("cannot serve the request: its tenant or node has too many {}; retry later", slot.describe());
+    let retry_after = Some(time::duration(RETRY_AFTER_MS));
+    to_status(&ErrorDetail { retry_after, ..detail(ErrorCode::Overloaded, message) })
 }
 
 #[cfg(test)]
@@ -282,7 +287,8 @@ pub(super) mod tests {
                 |account: &Account| std::iter::from_fn(|| account.take(slot, 1).ok()).collect::<Vec<_>>();
             let taken = [&a, &b, &evil].map(take_all);
             let share = slot.share();
-            assert_eq!(taken.each_ref().map(Vec::len), [share * 3 / 4, share - share * 3 / 4, 0], "{slot:?}");
+            let child_share = share * 3 / 4;
+            assert_eq!(taken.each_ref().map(Vec::len), [child_share, share - child_share, 0], "{slot:?}");
             assert!(good.take(slot, share).is_ok() && operator.take(slot, share).is_ok(), "{slot:?}");
             drop(taken);
             assert!(evil.take(slot, share).is_ok(), "{slot:?}");

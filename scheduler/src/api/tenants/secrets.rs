@@ -29,8 +29,8 @@ fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
     let uses = jobs_of(state, owner, "").filter(|job| !state.is_template(*job)).filter(|job| {
         let spec = state.spec(state.job(*job).spec);
         let rules = spec.notify.as_ref().unwrap_or(&state.tenant(owner).notify);
-        rules.iter().any(|rule| name.strip_prefix(CHANNEL_PREFIX) == Some(&rule.channel))
-            || spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
+        let is_channel = rules.iter().any(|rule| name.strip_prefix(CHANNEL_PREFIX) == Some(&rule.channel));
+        is_channel || spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
     });
     uses.map(|job| state.job(job).name.clone()).take(USERS_MAX).collect()
 }
@@ -44,28 +44,29 @@ async fn store_secret(
     if value.is_empty() || value.len() > VALUE_BYTES_MAX || value.contains('\0') {
         return Err(invalid("value", "must be 1 to 65536 bytes, with no NUL bytes"));
     }
+
     if let Some(channel) = name.strip_prefix(CHANNEL_PREFIX) {
         check_tenant_channel(channel, &value, admitted.may(Action::Operate))
             .map_err(|reason| error_status(ErrorCode::Invalid, reason))?;
     }
-    let vault = admitted.server.vault.as_ref().ok_or_else(|| {
+
+    let Some(vault) = &admitted.server.vault else {
         let message = "cannot store secrets: this cluster was started without TLS certificates; see \
              docs/guides/access-control.md to add them";
-        error_status(ErrorCode::Membership, message)
-    })?;
+        return Err(error_status(ErrorCode::Membership, message));
+    };
     let sealed = vault.encrypt(&tenant, &name, &value, &request_key);
+
+    // The state machine cannot decrypt a connection, so the command carries what it has to know.
     let store = facts::changed_store(vault, &tenant, &name, &sealed);
     let is_database = name.starts_with(CONNECTION_PREFIX) && {
         let settings = vault.settings(&tenant, &name, &sealed);
         settings.get("kind").and_then(|kind| Store::from_scheme(kind)).is_some_and(Store::is_database)
     };
 
-    let (index, _) = admitted
-        .write(
-            parse_idempotency_key(&request_key)?,
-            Command::SetSecret { tenant, name, ciphertext: sealed, store, is_database },
-        )
-        .await?;
+    let command = Command::SetSecret { tenant, name, ciphertext: sealed, store, is_database };
+    let (index, _) = admitted.write(parse_idempotency_key(&request_key)?, command).await?;
+
     Ok(Response::new(v1::SetSecretReply { index }))
 }
 
@@ -77,6 +78,7 @@ fn connection_kind(name: &str, store: Store) -> v1::ConnectionKind {
         settings: settings.into_iter().map(str::to_owned).collect(),
         secret: auth.secret().unwrap_or_default().to_owned(),
     });
+
     v1::ConnectionKind {
         name: name.to_owned(),
         description: store.description().to_owned(),
@@ -105,6 +107,7 @@ impl Secrets for Api {
             let message = format!("a connection name must have {}", NameKind::Object.rule());
             return Err(error_status(ErrorCode::Invalid, message));
         }
+
         let value = connection::to_text(&settings, &secret, &client_key)
             .map_err(|error| error_status(ErrorCode::Invalid, error.message))?;
         let name = format!("{CONNECTION_PREFIX}{name}");
@@ -131,6 +134,7 @@ impl Secrets for Api {
     ) -> Result<Response<v1::ListSecretsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
+
         let secrets = view.state.tables().secrets().iter().map(|((tenant, name), secret)| {
             (view.state.tenant(*tenant).name.as_str(), name.as_str(), secret)
         });
@@ -170,6 +174,7 @@ impl Secrets for Api {
             );
             return Err(error_status(ErrorCode::JobBusy, message));
         }
+
         let command = Command::DeleteSecret { tenant: request.tenant, name: request.name };
         let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
         Ok(Response::new(v1::DeleteSecretReply { index }))

@@ -11,11 +11,12 @@ use super::values::{SecretMatcher, VALUES_BYTES_MAX, charged_bytes};
 /// The total size of the values in a top-level tenant's matchers above which its streams get no new one.
 pub(super) const TENANT_BYTES_MAX: usize = VALUES_BYTES_MAX;
 
-/// By top-level tenant.
+/// The matchers of each top-level tenant. A matcher is freed when the last mask that uses it is dropped.
 #[derive(Default)]
 pub(super) struct Matchers(Mutex<BTreeMap<TenantHandle, Vec<Entry>>>);
 
 struct Entry {
+    /// A hash of the values, by which masks find a matcher to share.
     digest: Digest,
     bytes: usize,
     matcher: Weak<OnceLock<SecretMatcher>>,
@@ -45,11 +46,13 @@ impl Matchers {
                 break;
             }
         }
+
         let matcher = if kept.is_empty() {
             Arc::default()
         } else {
             self.find_or_add(tenant, hash.finish(), bytes, bytes_max)?
         };
+
         // Building is slow, so it happens outside the lock that all tenants share.
         matcher.get_or_init(|| SecretMatcher::new(kept.into_iter()));
         Some(matcher)
@@ -65,13 +68,17 @@ impl Matchers {
         let mut tenants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entries = tenants.entry(tenant).or_default();
         entries.retain(|entry| entry.matcher.strong_count() > 0);
+
         let known = entries.iter().find(|entry| entry.digest.as_ref() == digest.as_ref());
         if let Some(matcher) = known.and_then(|entry| entry.matcher.upgrade()) {
             return Some(matcher);
         }
-        if entries.iter().map(|entry| entry.bytes).sum::<usize>() + bytes > bytes_max {
+
+        let used_bytes: usize = entries.iter().map(|entry| entry.bytes).sum();
+        if used_bytes + bytes > bytes_max {
             return None;
         }
+
         let matcher = Arc::new(OnceLock::new());
         entries.push(Entry { digest, bytes, matcher: Arc::downgrade(&matcher) });
         Some(matcher)

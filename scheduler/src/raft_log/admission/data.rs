@@ -7,7 +7,7 @@ use berth_state::State;
 use berth_types::code::Code;
 use berth_types::command::ResolvedData;
 use berth_types::command::reply::Rejection;
-use berth_types::id::{DatasetHandle, JobHandle};
+use berth_types::id::{DatasetHandle, JobHandle, TenantHandle};
 use berth_types::job_spec::{Input, JobSpec};
 use berth_types::name::pluralize;
 
@@ -23,16 +23,15 @@ pub(crate) fn violations(
         (None, Some(_)) => "events",
         (None, None) => return Vec::new(),
     };
+
     match dry_run::simulate_apply(state, spec, resolved) {
         Ok(after) => {
             let mut found = unlinked(&after, spec).unwrap_or_default();
             found.extend(lost_readers(state, &after, spec));
             found.extend(lost_windows(state, &after, spec));
-            found.extend(
-                shared_locations(spec)
-                    .chain(schedule_mismatch(&after, spec))
-                    .chain(events_with_windows(spec)),
-            );
+            found.extend(shared_locations(spec));
+            found.extend(schedule_mismatch(&after, spec));
+            found.extend(events_with_windows(spec));
             found
         }
         Err(Rejection::Invalid(message)) => {
@@ -50,6 +49,7 @@ fn unlinked(state: &State, spec: &JobSpec) -> Option<Vec<FieldViolation>> {
     let dataset = dataset_of(state, spec)?;
     let inputs = spec.data.as_ref()?.inputs.iter().zip(&state.current_revision(dataset).reads);
     let external = inputs.enumerate().filter(|(_, (_, read))| read.producers.is_empty());
+
     let found = external.filter_map(|(index, (input, read))| {
         let producer =
             state.producers_at(tenant, &read.address).find(|other| state.dataset(*other).tenant != tenant);
@@ -67,6 +67,7 @@ fn unlinked(state: &State, spec: &JobSpec) -> Option<Vec<FieldViolation>> {
                 input.from, spec.tenant
             ),
         };
+
         let message =
             format!("`{}` is not linked to a producer, so it is treated as an external input", input.uri);
         Some(violation(format!("inputs[{index}]"), Code::NotVisible, message, &help, Severity::Warning))
@@ -81,21 +82,20 @@ fn lost_readers(before: &State, after: &State, spec: &JobSpec) -> Option<FieldVi
         dataset_of(state, spec)
             .is_some_and(|own| state.current_revision(reader).producers().any(|producer| producer == own))
     };
-    let readers = before
-        .tables()
-        .datasets()
-        .iter()
-        .filter(|(_, dataset)| dataset.job.is_some())
-        .map(|(reader, _)| *reader);
+    let datasets = before.tables().datasets().iter();
+    let readers = datasets.filter(|(_, dataset)| dataset.job.is_some()).map(|(reader, _)| *reader);
     let lost: Vec<String> = readers
         .filter(|reader| reads(before, *reader) && !reads(after, *reader))
         .take(10)
         .map(|reader| before.dataset_name(reader))
         .collect();
+    if lost.is_empty() {
+        return None;
+    }
+
     let message = format!("{} would no longer be linked to this job", lost.join(", "));
-    (!lost.is_empty()).then(|| {
-        warning("outputs", message, "their inputs are treated as external until those jobs are updated too")
-    })
+    let help = "their inputs are treated as external until those jobs are updated too";
+    Some(warning("outputs", message, help))
 }
 
 /// Warns if the new spec gives the job another dataset, so that the windows it has materialized no longer count.
@@ -127,6 +127,45 @@ pub(crate) fn lost_events(state: &State, job: JobHandle, spec: &JobSpec) -> Opti
     Some(warning("name", message, help))
 }
 
+/// Warns if applying `spec` to the job discards the record of files that are still in the watched location.
+pub(super) fn forgotten_files(state: &State, job: JobHandle, spec: &JobSpec) -> Option<FieldViolation> {
+    let seen = count_seen_files(state, job);
+    if seen == 0 || spec.events.is_some() {
+        return None;
+    }
+
+    let message = format!("without `events`, the job forgets the {} that it has seen", pluralize(seen, "file"));
+    let help = "they trigger again if you add `events` back; to suspend the trigger, use `berth job pause`";
+    Some(warning("name", message, help))
+}
+
+/// Warns if `spec` starts to do the same work on the same files as another job, as it does after a rename.
+pub(super) fn repeated_files(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<FieldViolation> {
+    let location = spec.events.as_ref()?.files.as_ref()?;
+    if state.job_named(tenant, &spec.name).is_some_and(|job| state.event_queue(job).is_some()) {
+        return None;
+    }
+
+    let does_same_work = |job: JobHandle| {
+        let other = state.spec(state.job(job).spec);
+        let watched = other.events.as_ref().and_then(|events| events.files.as_ref());
+        watched == Some(location) && other.tasks == spec.tasks && other.params == spec.params
+    };
+    let queues = state.tables().event_queues().range((tenant, JobHandle(0))..);
+    let mut jobs = queues.map_while(|(&(owner, job), _)| (owner == tenant).then_some(job));
+    let original = jobs.find(|job| count_seen_files(state, *job) > 0 && does_same_work(*job))?;
+
+    let files = pluralize(count_seen_files(state, original), "file");
+    let name = &state.job(original).name;
+    let message = format!("this job runs the tasks of job `{name}` again for the {files} which that job has seen");
+    let help = "seen files are recorded per job name; keep the name, or move the processed files away first";
+    Some(warning("events", message, help))
+}
+
+fn count_seen_files(state: &State, job: JobHandle) -> usize {
+    state.tables().known_files().get(&job).map_or(0, |files| files.len())
+}
+
 fn shared_locations(spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
     let outputs =
         spec.data.iter().flat_map(|data| data.outputs.iter().map(|output| (data.size, &output.uri)));
@@ -146,6 +185,7 @@ fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
     let is_shared =
         |input: &&Input| input.lookback > 0 || input.uri.size().is_some_and(|own| own > data.size);
     let uri = &data.inputs.iter().find(is_shared)?.uri;
+
     let message = format!(
         "`{uri}` resolves to the same location for several time windows, but an event rebuilds only \
             the first of them"
@@ -157,11 +197,14 @@ fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
 /// twice.
 fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     const SAMPLES: usize = 40;
+
     let mut budget = SearchBudget::default();
     let when = &spec.schedule.as_ref()?.when;
-    let plan =
-        budget.compile(when, state.schedule_owner(state.tenant_named(&spec.tenant)?, &spec.name, when))?;
+    let tenant = state.tenant_named(&spec.tenant)?;
+    let plan = budget.compile(when, state.schedule_owner(tenant, &spec.name, when))?;
     let grid = state.grid(dataset_of(state, spec)?);
+
+    // Consecutive runs should materialize consecutive windows.
     let first = budget.next_after(&plan, state.time());
     let times = std::iter::successors(first, |at| budget.next_after(&plan, *at)).take(SAMPLES);
     let numbers: Vec<u32> = times.map(|at| grid.before(at)).collect();
@@ -171,6 +214,7 @@ fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     } else {
         (pair[0] + 1, "never materializes")
     };
+
     let name = grid.name(&(number..number + 1));
     let size = grid.size.as_str();
     let help = format!(
@@ -181,7 +225,9 @@ fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
 }
 
 fn dataset_of(state: &State, spec: &JobSpec) -> Option<DatasetHandle> {
-    state.dataset_of(state.job_named(state.tenant_named(&spec.tenant)?, &spec.name)?)
+    let tenant = state.tenant_named(&spec.tenant)?;
+    let job = state.job_named(tenant, &spec.name)?;
+    state.dataset_of(job)
 }
 
 fn warning(path: &str, message: String, help: &str) -> FieldViolation {
@@ -190,9 +236,55 @@ fn warning(path: &str, message: String, help: &str) -> FieldViolation {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use berth_state::testing::lake::{DAYS, HOURS, Lake, data_job, with_data};
+    use berth_state::testing::{Cluster, Fixture, submit};
+    use berth_types::fixtures::{test_job, test_task};
+    use berth_types::job_spec::Events;
+    use berth_types::job_spec::template::Template;
+    use berth_types::time::Millis;
 
     use super::*;
+
+    fn watcher(name: &str, location: &str, task: &str) -> JobSpec {
+        let events = Events {
+            names: Vec::new(),
+            files: Some(Template::literal(location)),
+            queue: None,
+            every: Millis::from_secs(1),
+            quiet: Millis(0),
+            max_wait: Millis::from_secs(300),
+            max: 100,
+        };
+        let job = test_job(name, vec![test_task(task, &[])]);
+        JobSpec { events: Some(events), params: vec![Events::param()], ..job }
+    }
+
+    #[test]
+    fn warns_only_if_seen_files_would_trigger_again() {
+        let original = watcher("load", "/in/", "t");
+        let without_events = JobSpec { events: None, ..original.clone() };
+        let renamed = watcher("ingest", "/in/", "t");
+
+        let mut cluster = Cluster::new();
+        cluster.execute(submit(original.clone(), None));
+        let tenant = cluster.state.tenant_named("default").unwrap();
+        let job = cluster.state.job_named(tenant, "load").unwrap();
+        assert!(forgotten_files(&cluster.state, job, &without_events).is_none());
+        assert!(repeated_files(&cluster.state, tenant, &renamed).is_none());
+
+        let mut tables = cluster.state.tables().clone();
+        Fixture(&mut tables).known_files().insert(job, Arc::new(vec![1, 2]));
+        let state = State::from_tables(tables);
+        assert!(forgotten_files(&state, job, &without_events).unwrap().message.contains("2 files"));
+        assert!(repeated_files(&state, tenant, &renamed).unwrap().message.contains("`load`"));
+
+        assert!(forgotten_files(&state, job, &original).is_none());
+        for spec in [original, watcher("ingest", "/other/", "t"), watcher("archive", "/in/", "pack")] {
+            assert!(repeated_files(&state, tenant, &spec).is_none(), "{}", spec.name);
+        }
+    }
 
     #[test]
     fn warns_only_if_materialized_windows_stop_counting() {

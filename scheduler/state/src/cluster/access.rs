@@ -37,6 +37,7 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
             "token name `{ROOT}` is reserved for the superuser on a server's host"
         )));
     }
+
     let tenant = token_tenant(cx, &spec.tenant)?;
     spec.role.check_scope(tenant.is_some()).map_err(Rejection::Invalid)?;
     if spec.role != Role::Node && spec.join != JoinTerms::default() {
@@ -45,6 +46,7 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
     check_binding(cx, spec.join.binding.as_ref())?;
     check_within_parent(cx, &spec, tenant)?;
     let expires = token_expiry(cx, &spec)?;
+
     remove_expired_tokens(cx);
     if cx.state.token_named(tenant, &spec.name).is_some() {
         return Err(Rejection::InUse(format!(
@@ -56,6 +58,7 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
     if cx.state.tables.tokens().get(&spec.hash).is_some() {
         return Err(Rejection::Invalid("another token already has the same secret value".into()));
     }
+
     let token = Token {
         name: spec.name,
         role: spec.role,
@@ -69,6 +72,7 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
         user: spec.user.clone(),
     };
     tables::tokens::insert(cx.state, spec.hash, token);
+
     if let Some(user) = &spec.user {
         revoke_oldest_sign_in(cx, user, spec.hash);
     }
@@ -94,6 +98,7 @@ fn check_room_for_token(cx: &Change<'_>, tenant: Option<TenantHandle>) -> Result
     if let Some(tenant) = tenant {
         return store::check_share(cx.state, tenant, SharedResource::Tokens, 1);
     }
+
     let all = cx.state.tables.tokens().len() as u64;
     if all.saturating_sub(cx.state.index.ledger.tokens.total()) >= CLUSTER_TOKENS_MAX {
         return Err(Rejection::Full { what: "cluster-wide tokens".into(), limit: CLUSTER_TOKENS_MAX });
@@ -105,10 +110,14 @@ fn check_room_for_token(cx: &Change<'_>, tenant: Option<TenantHandle>) -> Result
 fn token_expiry(cx: &Change<'_>, spec: &TokenSpec) -> Result<Option<Timestamp>, Rejection> {
     let requested = spec.lifetime.map(|lifetime| cx.now + lifetime);
     let Some(parent) = spec.parent else { return Ok(requested) };
+
     let parent = cx.state.tables.tokens().get(&parent);
-    let parent = parent.filter(|parent| parent.expires.is_none_or(|at| at > cx.now)).ok_or_else(|| {
-        Rejection::Invalid("cannot create the token: your own token has expired or was revoked".into())
-    })?;
+    let Some(parent) = parent.filter(|parent| parent.expires.is_none_or(|at| at > cx.now)) else {
+        return Err(Rejection::Invalid(
+            "cannot create the token: your own token has expired or was revoked".into(),
+        ));
+    };
+
     match (requested, parent.expires) {
         (Some(requested), Some(limit)) if requested > limit => Err(Rejection::Invalid(format!(
             "cannot create the token: it would outlive your own, which expires at {}; choose a shorter \
@@ -181,7 +190,10 @@ pub(crate) fn require_auth(cx: &mut Change<'_>) -> Reply {
 
 /// Resolves a token's tenant. An empty name means a cluster-wide token.
 fn token_tenant(cx: &Change<'_>, tenant: &str) -> Result<Option<TenantHandle>, Rejection> {
-    (!tenant.is_empty()).then(|| cx.state.resolve_tenant(tenant)).transpose()
+    if tenant.is_empty() {
+        return Ok(None);
+    }
+    cx.state.resolve_tenant(tenant).map(Some)
 }
 
 fn remove_expired_tokens(cx: &mut Change<'_>) {
@@ -205,11 +217,13 @@ pub(crate) fn set_secret(
              by `/`";
         return Err(Rejection::Invalid(rule.into()));
     }
+
     let secrets = cx.state.tables.secrets();
     let existing = secrets.get(&(tenant, name.clone()));
     let added = u64::from(existing.is_none());
     let charged = existing.map_or(0, Secret::memory);
     store::check_share(cx.state, tenant, SharedResource::Secrets, added)?;
+
     let version = existing.map_or(0, |secret| secret.version) + 1;
     let before =
         existing.into_iter().flat_map(|secret| iter::once(&secret.ciphertext).chain(&secret.previous));
@@ -223,7 +237,10 @@ pub(crate) fn set_secret(
         is_database,
     };
     store::check_share(cx.state, tenant, SharedResource::Memory, secret.memory().saturating_sub(charged))?;
-    if let Some((connection, store)) = name.strip_prefix(CONNECTION_PREFIX).zip(store) {
+
+    if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX)
+        && let Some(store) = store
+    {
         cx.atomically(|cx| hooks::set_store(cx, tenant, connection.to_owned(), store))?;
     }
     tables::secrets::insert(cx.state, (tenant, name), secret);
@@ -232,8 +249,10 @@ pub(crate) fn set_secret(
 
 pub(crate) fn delete_secret(cx: &mut Change<'_>, tenant: &str, name: String) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(tenant)?;
-    tables::secrets::remove(cx.state, &(tenant, name.clone()))
-        .ok_or_else(|| Rejection::UnknownSecret(name.clone()))?;
+    if tables::secrets::remove(cx.state, &(tenant, name.clone())).is_none() {
+        return Err(Rejection::UnknownSecret(name));
+    }
+
     if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) {
         hooks::forget_store(cx, tenant, connection);
     }
@@ -253,9 +272,11 @@ pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValu
     for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
         let Some(tenant) = cx.state.tenant_named(&tenant) else { continue };
         tables::secrets::update(cx.state, &(tenant, name), |secret| {
-            let all = iter::once(&mut secret.ciphertext).chain(&mut secret.previous);
-            all.filter(|old| hash::fingerprint(&**old) == replaces)
-                .for_each(|old| old.clone_from(&ciphertext));
+            for old in iter::once(&mut secret.ciphertext).chain(&mut secret.previous) {
+                if hash::fingerprint(&*old) == replaces {
+                    old.clone_from(&ciphertext);
+                }
+            }
         });
     }
     Reply::Done
@@ -266,6 +287,7 @@ pub(crate) fn record_audit_event(cx: &mut Change<'_>, audit_event: AuditEvent, f
     let kind = audit_event.kind;
     let tenant_id = cx.state.name_holder(&audit_event.tenant).map(|tenant| cx.state.tenant(tenant).id);
     let record = AuditRecord { at: cx.now, by: cx.actor.clone(), from, audit_event, tenant_id, payer };
+
     macro_rules! append {
         ($log:ident, $account:ident) => {{
             tables::$log::insert(cx.state, cx.entry.index, record);

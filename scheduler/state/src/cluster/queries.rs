@@ -5,7 +5,7 @@ use berth_types::command::{TenantInTree, TenantSpec};
 use berth_types::id::{NodeHandle, ResourceHandle, TenantHandle, TenantId, TokenHash};
 use berth_types::job_spec::JobSpec;
 use berth_types::model::{Node, NodeState, Tenant, Token};
-use berth_types::resources::Resources;
+use berth_types::resources::{CPU, MEMORY, Resources};
 
 use crate::store::Holder;
 use crate::{Index, State};
@@ -46,6 +46,11 @@ impl State {
 
     pub fn resource_name(&self, handle: ResourceHandle) -> &str {
         self.tables.resources().get(&handle).expect("a referenced resource exists")
+    }
+
+    /// Returns true for a standard resource, and for one that a node or job has used.
+    pub(crate) fn is_known_resource(&self, name: &str) -> bool {
+        [CPU, MEMORY].contains(&name) || self.index.resources().contains_key(name)
     }
 
     pub fn tenant_named(&self, name: &str) -> Option<TenantHandle> {

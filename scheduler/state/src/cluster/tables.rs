@@ -38,7 +38,7 @@ tables! {
         charge memory = |_, tenant| payer_of(tenant).map(|payer| (payer, tenant.memory()));
     },
     /// The number of the last erasure that each host has carried out.
-    400: confirmed_erasures: ColdTable<DataHost, u64>,
+    79: confirmed_erasures: ColdTable<DataHost, u64>,
     23: recent_usage: ColdTable<TenantHandle, RecentUsage>,
     /// The nodes. Wrapped in `Arc` because node records are large and every agent report modifies one.
     14: nodes: HotTable<NodeHandle, Arc<Node>> {
@@ -58,7 +58,7 @@ tables! {
     24: past_node_names: ColdTable<NodeHandle, String>,
     /// Deny list of agents that an operator has removed, by journal ID.
     18: removed: ColdTable<JournalId, RemovedNode>,
-    170: blobs: ColdTable<BlobKey, BlobRecord> {
+    63: blobs: ColdTable<BlobKey, BlobRecord> {
         /// The blobs without users, by the start of their lease.
         index pub(crate) unused_blobs: OrdSet<(Timestamp, BlobKey)> =
             |&key, blob| (blob.users == 0).then_some((blob.leased, key));
@@ -67,13 +67,13 @@ tables! {
         charge memory = |&(tenant, _), _| Some((tenant, RECORD_MEMORY));
     },
     /// The distinct files of each committed manifest, sorted.
-    171: manifests: ColdTable<BlobKey, Arc<Vec<Digest>>> {
+    64: manifests: ColdTable<BlobKey, Arc<Vec<Digest>>> {
         charge memory = |&(tenant, _), files| Some((tenant, manifest_memory(files)));
     },
-    172: blob_holds: ColdTable<(BlobHolder, BlobKey), ()> {
+    65: blob_holds: ColdTable<(BlobHolder, BlobKey), ()> {
         charge memory = |&(_, (tenant, _)), ()| Some((tenant, HOLD_MEMORY));
     },
-    70: tokens: ColdTable<TokenHash, Token> {
+    33: tokens: ColdTable<TokenHash, Token> {
         index pub(crate) token_names: OrdMap<(Option<TenantHandle>, String), TokenHash> =
             |&hash, token| Some(((token.tenant, token.name.clone()), hash));
         index pub(crate) token_expiries: OrdSet<(Timestamp, TokenHash)> =
@@ -86,28 +86,28 @@ tables! {
             |&hash, token| token.user.clone().map(|user| (user, token.created, hash));
         charge tokens = |_, token| token.tenant.map(|tenant| (tenant, 1));
     },
-    71: secrets: ColdTable<(TenantHandle, String), Secret> {
+    34: secrets: ColdTable<(TenantHandle, String), Secret> {
         charge secrets = |&(tenant, _), _| Some((tenant, 1));
         charge memory = |&(tenant, _), secret| Some((tenant, secret.memory()));
     },
     /// Audit events by log index, in one table per kind.
-    72: admin_audit_log: ColdTable<u64, AuditRecord> {
+    35: admin_audit_log: ColdTable<u64, AuditRecord> {
         charge admin_audit = |&index, record| Some((record.payer, index, record.memory()));
     },
-    73: job_audit_log: ColdTable<u64, AuditRecord> {
+    36: job_audit_log: ColdTable<u64, AuditRecord> {
         charge job_audit = |&index, record| Some((record.payer, index, record.memory()));
     },
-    74: run_audit_log: ColdTable<u64, AuditRecord> {
+    37: run_audit_log: ColdTable<u64, AuditRecord> {
         charge run_audit = |&index, record| Some((record.payer, index, record.memory()));
     },
-    77: rejection_audit_log: ColdTable<u64, AuditRecord> {
+    38: rejection_audit_log: ColdTable<u64, AuditRecord> {
         charge rejection_audit = |&index, record| Some((record.payer, index, record.memory()));
     },
     /// The certificate and binding of each node name.
-    79: identities: ColdTable<String, NodeIdentity>,
-    110: pools: ColdTable<String, Pool>,
+    39: identities: ColdTable<String, NodeIdentity>,
+    45: pools: ColdTable<String, Pool>,
     /// Instances requested by pools, by node name.
-    111: instances: ColdTable<String, Instance>,
+    46: instances: ColdTable<String, Instance>,
 
     joins {
         /// The number of classes, nodes, guarantees and daily usage records that refer to each resource name.

@@ -34,6 +34,7 @@ pub(crate) fn apply_tenants(
         tenants.push(tenant);
     }
 
+    // The remaining rules concern the whole tree, so apply the changes first and roll them back if a check fails.
     let before = cx.state.clone();
     let rebuilds = tenants.iter().any(|tenant| before.rebuilds_quota_tree(tenant));
     cx.atomically(|cx| {
@@ -45,6 +46,7 @@ pub(crate) fn apply_tenants(
                 delegation::check_guarantees(&before, cx.state, admin)?;
             }
         }
+
         checks::guarantees_fit_parents(cx.state, &changed)?;
         if !force {
             checks::limits_cover_usage(&before, cx.state, &changed)?;
@@ -62,17 +64,22 @@ fn set_tenants(
     // Register all names first, so that a child can be listed before its parent.
     let handles = tenants.iter().map(|tenant| find_or_add_tenant(cx, &tenant.spec.name));
     let handles: Vec<TenantHandle> = handles.collect::<Result<_, _>>()?;
-    for (handle, TenantInTree { spec, parent, policy: terms }) in handles.iter().zip(tenants) {
-        if spec.weight == 0 && terms.weight_thousandths == 0 {
+
+    for (handle, TenantInTree { spec, parent, policy }) in handles.iter().zip(tenants) {
+        if spec.weight == 0 && policy.weight_thousandths == 0 {
             return Err(Rejection::Invalid("tenant weight must be greater than 0".into()));
         }
         checks::name_has_a_known_prefix(cx.state, &spec.name)?;
         let parent = if parent.is_empty() { None } else { Some(cx.state.resolve_tenant(&parent)?) };
-        intern_resources(cx.state, &terms.guarantee);
+
+        intern_resources(cx.state, &policy.guarantee);
         release_guarantee(cx, *handle);
         tables::tenants::update(cx.state, handle, |tenant| {
-            (tenant.weight, tenant.limit, tenant.notify) = (spec.weight, spec.limit, spec.notify);
-            (tenant.parent, tenant.policy) = (parent, terms);
+            tenant.weight = spec.weight;
+            tenant.limit = spec.limit;
+            tenant.notify = spec.notify;
+            tenant.parent = parent;
+            tenant.policy = policy;
         });
         cx.emit(StateEvent::TenantApplied(*handle));
     }
@@ -139,11 +146,8 @@ pub(crate) fn count_grants(cx: &mut Change<'_>, tenant: TenantHandle, tasks: u64
 }
 
 pub(crate) fn add_default_tenant(state: &mut State) {
-    tables::tenants::insert(
-        state,
-        TenantHandle(0),
-        Tenant::new(TenantId::DEFAULT, DEFAULT_TENANT.to_owned()),
-    );
+    let tenant = Tenant::new(TenantId::DEFAULT, DEFAULT_TENANT.to_owned());
+    tables::tenants::insert(state, TenantHandle(0), tenant);
     state.tables.header.next.tenant = 1;
     state.index.rebuild_quotas(&state.tables);
 }
@@ -168,6 +172,7 @@ impl Index {
     pub(crate) fn rebuild_quotas(&mut self, tables: &Tables) {
         let quotas = QuotaTree::from_tables(tables, self.resources());
         let before = std::mem::replace(&mut self.quotas, quotas);
+
         for (tenant, account) in before.accounts().filter(|(_, account)| account.own.running > 0) {
             self.quotas.add_usage(tenant, &account.own);
         }

@@ -36,6 +36,7 @@ pub(super) fn datasets_near<'a>(
 ) -> impl Iterator<Item = (&'a str, DatasetHandle)> {
     let mut dirs = address.match_indices('/').map(|(at, _)| &address[..at]);
     let top = dirs.find(|dir| format::size(dir).is_some()).unwrap_or(address);
+
     let from = datasets.range((tenant, top.to_owned(), DatasetHandle(0))..);
     from.take_while(move |(owner, other, _)| *owner == tenant && other.starts_with(top))
         .map(|(_, other, dataset)| (other.as_str(), *dataset))
@@ -53,10 +54,10 @@ pub(super) fn resolve_revision(
     let owner = &state.tenant(tenant).name;
     let mut edges = 0;
     let mut omitted = None;
+
     let inputs = spec.data.iter().flat_map(|data| data.inputs.iter().map(|input| (data.size, input)));
     let reads = inputs.map(|(size, input)| {
         let address = address(state, tenant, job, spec, &input.uri);
-        let back = u64::from(input.lookback);
         let from = source_tenant(state, tenant, input).into_iter();
         let producers =
             from.flat_map(|from| producers_in(state, from, tenant, &address)).filter(|producer| {
@@ -64,13 +65,19 @@ pub(super) fn resolve_revision(
                 (producer.tenant, producer.name.as_str()) != (tenant, job)
             });
         let mut producers: Vec<DatasetHandle> = producers.collect();
-        let sizes = producers.iter().map(|producer| state.dataset(*producer).size);
-        edges +=
-            sizes.map(|other| (size.parts(other) * (back + 1)).max(other.parts(size) + back)).sum::<u64>();
+
+        let lookback = u64::from(input.lookback);
+        for producer in &producers {
+            let producer_size = state.dataset(*producer).size;
+            let inputs_per_window = size.parts(producer_size) * (lookback + 1);
+            let readers_per_input = producer_size.parts(size) + lookback;
+            edges += inputs_per_window.max(readers_per_input);
+        }
         if edges > EDGES_OF_WINDOW_MAX && !producers.is_empty() {
             producers.clear();
             omitted.get_or_insert_with(|| input.uri.clone());
         }
+
         DatasetInput {
             uri: input.uri.format(owner, job),
             address,
@@ -80,6 +87,7 @@ pub(super) fn resolve_revision(
         }
     });
     let reads = reads.collect();
+
     let writes = spec.data.iter().flat_map(|data| &data.outputs).map(|output| DatasetOutput {
         uri: output.uri.format(owner, job),
         address: address(state, tenant, job, spec, &output.uri),
@@ -101,6 +109,7 @@ pub(super) fn resolve_cost(
         let from = source_tenant(state, tenant, input)?;
         Some(datasets_near(&state.index.links().writers, from, &read.address).count())
     });
+
     let uris = revision.reads.len() + revision.writes.len();
     compared.sum::<usize>() + uris * (READS_PER_URI + spec.tasks.len())
 }
@@ -143,14 +152,22 @@ fn address(state: &State, tenant: TenantHandle, job: &str, spec: &JobSpec, uri: 
     let owner = &state.tenant(tenant).name;
     let format = uri.format(owner, job);
     let path = directory(&format);
+
     if let Some(connection) = uri.connection() {
         let store = state.tables.stores().get(&(tenant, connection.to_owned()));
-        let store = store.map_or_else(|| format!("{connection}@{owner}"), |store| store.replace('%', "%%"));
+        let store = match store {
+            // An address is a time format, in which `%` must be escaped.
+            Some(store) => store.replace('%', "%%"),
+            None => format!("{connection}@{owner}"),
+        };
         return path.replacen(&format!("://{connection}"), &format!("://{store}"), 1);
     }
-    let in_volume = spec.tasks.iter().flat_map(|task| &task.volumes).find_map(|volume| {
-        let rest = path.strip_prefix(volume.path.trim_end_matches('/'))?;
-        (rest.is_empty() || rest.starts_with('/')).then(|| format!("volume://{owner}/{}{rest}", volume.name))
-    });
-    in_volume.unwrap_or_else(|| path.to_owned())
+
+    for volume in spec.tasks.iter().flat_map(|task| &task.volumes) {
+        let Some(rest) = path.strip_prefix(volume.path.trim_end_matches('/')) else { continue };
+        if rest.is_empty() || rest.starts_with('/') {
+            return format!("volume://{owner}/{}{rest}", volume.name);
+        }
+    }
+    path.to_owned()
 }

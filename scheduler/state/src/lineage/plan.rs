@@ -43,11 +43,9 @@ impl RepairPlan {
                 "repair parallelism must be between 1 and {PARALLEL_MAX}"
             )));
         }
-        RepairPlan::from_windows(
-            state,
-            select_windows(state, &request.windows, request.only_stale, now)?,
-            request.scope,
-        )
+
+        let selected = select_windows(state, &request.windows, request.only_stale, now)?;
+        RepairPlan::from_windows(state, selected, request.scope)
     }
 
     /// Plans a repair of the `selected` windows and everything downstream. They must belong to a single
@@ -62,12 +60,17 @@ impl RepairPlan {
                 "none of the selected windows are stale; run `berth lineage` to list stale windows".into(),
             ));
         };
+
         // If the plan is too large, restrict it to the tenants in scope. Another tenant's large downstream
         // job must not prevent the data's owner from repairing it.
-        let (windows, is_complete) = match downstream_closure(state, &selected, TenantScope(None)) {
-            Err(_) if scope.0.is_some() => (downstream_closure(state, &selected, scope)?, false),
-            complete => (complete?, true),
+        let complete = downstream_closure(state, &selected, TenantScope(None));
+        let is_complete = complete.is_ok();
+        let windows = match complete {
+            Ok(windows) => windows,
+            Err(_) if scope.0.is_some() => downstream_closure(state, &selected, scope)?,
+            Err(rejection) => return Err(rejection),
         };
+
         Ok(RepairPlan {
             dataset: first.dataset,
             numbers: first.number..last.number + 1,
@@ -100,10 +103,11 @@ fn downstream_closure(
     scope: TenantScope,
 ) -> Result<BTreeMap<Window, Option<Window>>, Rejection> {
     let mut windows: BTreeMap<_, _> = selected.iter().map(|window| (*window, None)).collect();
-    let mut left = selected.to_vec();
+    let mut unvisited = selected.to_vec();
     let mut edges = 0;
     let mut readers: BTreeMap<DatasetHandle, Vec<RevisionId>> = BTreeMap::new();
-    while let Some(input) = left.pop() {
+
+    while let Some(input) = unvisited.pop() {
         let in_scope = readers.entry(input.dataset).or_insert_with(|| {
             let all = revisions_reading(state, input.dataset, RevisionId::FIRST);
             all.filter(|reader| is_in_scope(state, scope, reader.dataset)).collect()
@@ -115,10 +119,11 @@ fn downstream_closure(
             shorter time range"
             )));
         }
+
         for (window, _) in dependents_of_window(state, input, in_scope) {
             if let Entry::Vacant(entry) = windows.entry(window) {
                 entry.insert(Some(input));
-                left.push(window);
+                unvisited.push(window);
             }
         }
         check_count(windows.len())?;
@@ -128,12 +133,11 @@ fn downstream_closure(
 
 fn check_count(windows: usize) -> Result<(), Rejection> {
     if windows > WINDOWS_MAX {
-        Err(Rejection::Invalid(format!(
+        return Err(Rejection::Invalid(format!(
             "the selection affects more than {WINDOWS_MAX} windows; select a shorter time range"
-        )))
-    } else {
-        Ok(())
+        )));
     }
+    Ok(())
 }
 
 fn is_in_scope(state: &State, scope: TenantScope, dataset: DatasetHandle) -> bool {
@@ -145,6 +149,7 @@ pub(super) fn dataset_named(state: &State, tenant: &str, job: &str) -> Result<Da
     let handle = state.tenant_named(tenant).and_then(|tenant| state.job_named(tenant, job));
     let handle =
         handle.ok_or_else(|| Rejection::UnknownJob { tenant: tenant.to_owned(), job: job.to_owned() })?;
+
     state.dataset_of(handle).ok_or_else(|| {
         Rejection::Invalid(format!(
             "job `{job}` has no time windows; declare `inputs` and `outputs` in its spec"
@@ -161,6 +166,7 @@ pub(crate) fn select_windows(
 ) -> Result<Vec<Window>, Rejection> {
     let dataset = dataset_named(state, &selected.tenant, &selected.job)?;
     let grid = state.grid(dataset);
+
     let numbers = if only_stale && selected.text.is_empty() {
         Some(super::ALL_WINDOWS)
     } else {
@@ -169,9 +175,11 @@ pub(crate) fn select_windows(
     let message = "invalid time window: expected an hour in UTC (2026-03-01T05), a day (2026-03-01), a month \
             (2026-03), or a range (EARLIER..LATER)";
     let numbers = numbers.ok_or_else(|| Rejection::Invalid(message.into()))?;
+
     if only_stale {
         return Ok(state.stale_in(dataset, numbers).collect());
     }
+
     let past = numbers.start..numbers.end.min(grid.at(now));
     if past.is_empty() {
         return Err(Rejection::Invalid(format!("window {} has not ended yet", grid.name(&numbers))));

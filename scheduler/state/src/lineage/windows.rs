@@ -45,8 +45,11 @@ pub(crate) fn recheck_windows(cx: &mut Change<'_>, dataset: DatasetHandle, mut n
         if !cx.has_budget() {
             return cx.enqueue_work(WorkItem::Recheck { from: window, until: numbers.end });
         }
+
         cx.spend_on_reads(4);
-        if runs_for(cx.state, window).next().is_some() || rebuilds_of(cx.state, window).next().is_some() {
+        let is_pending =
+            runs_for(cx.state, window).next().is_some() || rebuilds_of(cx.state, window).next().is_some();
+        if is_pending {
             cx.enqueue_work(WorkItem::Check(window));
         }
         if rebuilds && cx.state.is_stale(window) {
@@ -82,8 +85,10 @@ fn visit_readers(
         if !cx.has_budget() {
             return Some(reader);
         }
+
         cx.spend_on_reads(cx.state.revision(reader.dataset, reader.number).reads.len());
         visit(cx, reader);
+
         from = match reader.number.checked_add(1) {
             Some(number) => RevisionId { number, ..reader },
             None => RevisionId { dataset: DatasetHandle(reader.dataset.0 + 1), number: 0 },
@@ -91,6 +96,7 @@ fn visit_readers(
     }
 }
 
+/// Marks as stale the windows that read `input` before it last changed, beginning with the revision `from`.
 pub(crate) fn mark_readers(cx: &mut Change<'_>, input: Window, from: RevisionId) {
     let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
         let readers = [reader];
@@ -102,6 +108,7 @@ pub(crate) fn mark_readers(cx: &mut Change<'_>, input: Window, from: RevisionId)
             mark_stale(cx, window, Stale { since: started, cause: StaleCause::Input(input) });
         }
     });
+
     if let Some(from) = rest {
         cx.enqueue_work(WorkItem::MarkReaders { window: input, from });
     }
@@ -128,11 +135,13 @@ fn mark_stale(cx: &mut Change<'_>, window: Window, stale: Stale) {
     }
 }
 
+/// Rechecks the windows that read `input`, beginning with the revision `from`. With `starts`, also triggers their runs.
 pub(crate) fn wake_readers(cx: &mut Change<'_>, input: Window, starts: bool, from: RevisionId) {
     // An input that a user marked as fresh, without a run producing it, does not trigger runs for missing
     // downstream windows.
     let has_run =
         materializations(cx.state, input).iter().any(|record| record.run != Materialization::ACCEPTED);
+
     let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
         let ranges: Vec<Range<u32>> =
             readers_of(cx.state, input, &[reader]).map(|(_, numbers, _)| numbers).collect();
@@ -146,6 +155,7 @@ pub(crate) fn wake_readers(cx: &mut Change<'_>, input: Window, starts: bool, fro
     if let Some(from) = rest {
         return cx.enqueue_work(WorkItem::Wake { window: input, starts, from });
     }
+
     if let Some(job) = cx.state.dataset(input.dataset).job {
         // These are the logical dates whose runs materialize the window.
         let Range { start, end } =
@@ -169,8 +179,10 @@ pub(crate) fn superseding_repair(cx: &Change<'_>, run: &Run) -> Option<u64> {
     rebuilds_of(cx.state, target.window).next().map(|(id, _)| id)
 }
 
+/// Re-evaluates the runs, repairs and tasks that wait for a window or for its inputs.
 pub(crate) fn check_window(cx: &mut Change<'_>, window: Window) {
     spend_on_inputs(cx, window);
+
     let runs: Vec<RunHandle> = runs_for(cx.state, window).collect();
     cx.spend_on_reads(runs.len());
     for handle in runs {
@@ -179,6 +191,7 @@ pub(crate) fn check_window(cx: &mut Change<'_>, window: Window) {
         }
         if cx.has_budget() { runs::admit(cx, handle) } else { cx.enqueue_work(WorkItem::Admit(handle)) }
     }
+
     check_rebuilds(cx, window);
     runs::wake_window_waiters(cx, window);
 }

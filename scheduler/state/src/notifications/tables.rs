@@ -12,7 +12,7 @@ tables! {
     owner: notifications;
 
     /// The outbox: pending and recently delivered notifications.
-    30: notifications: ColdTable<NotificationHandle, Arc<Notification>> {
+    26: notifications: ColdTable<NotificationHandle, Arc<Notification>> {
         /// Pending notifications sort last, by the time of their next delivery attempt.
         index pub notification_states: OrdSet<(NotificationState, NotificationHandle)> =
             |&handle, notification| Some((notification.state, handle));

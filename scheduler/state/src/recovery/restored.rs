@@ -31,12 +31,15 @@ impl State {
         let unfinished = self.restore().filter(Restore::is_frozen);
         tables::recovered::clear(&mut self);
         tables::latest_recovered::clear(&mut self);
+
         let header = &mut self.tables.header;
         let next = &mut header.next;
+        // If the backup is of a cluster that was itself still frozen, the gap begins where that restore's did.
         let (as_of, lost_from) = match unfinished {
             Some(earlier) => (earlier.as_of, earlier.lost_from),
             None => (header.time, AttemptHandle(next.attempt)),
         };
+
         next.attempt = (next.attempt + ATTEMPTS_PER_EPOCH).max(epoch * ATTEMPTS_PER_EPOCH);
         // Applications use revisions as fencing tokens.
         next.revision = (next.revision + ATTEMPTS_PER_EPOCH).max(epoch * ATTEMPTS_PER_EPOCH);
@@ -44,6 +47,7 @@ impl State {
         next.batch += u64::from(SMALL_ID_GAP);
         next.job += JOB_ID_GAP;
         next.user = next.user.wrapping_add(users / UID_GAP_DIVISOR) % users;
+
         let lost_until = AttemptHandle(next.attempt);
         header.restore = Some(Restore {
             as_of,
@@ -55,8 +59,10 @@ impl State {
             promotion: unfinished.and_then(|earlier| earlier.promotion),
         });
         header.cluster_epoch = epoch;
+
         services::end_restored_sessions(&mut self);
-        for node in Vec::from_iter(self.tables.nodes().iter().map(|(handle, _)| handle)) {
+        let nodes: Vec<_> = self.tables.nodes().iter().map(|(handle, _)| handle).collect();
+        for node in nodes {
             // The agent numbers its reports from the beginning again after a restore.
             cluster::record_reports(&mut self, node, 0);
             cluster::set_recovery_state(&mut self, node, RecoveryState::Missing);

@@ -13,18 +13,18 @@ tables! {
 
     /// Attempts that nodes reported after a restore and that the cluster has not adopted yet, each with its
     /// node. For each task, only the latest attempt in each retry of the run is stored.
-    80: recovered: ColdTable<AttemptHandle, (NodeHandle, Arc<RecoveredAttempt>)> {
+    40: recovered: ColdTable<AttemptHandle, (NodeHandle, Arc<RecoveredAttempt>)> {
         /// The size of what each node has reported, in bytes.
         index pub(crate) recovered_bytes: Counter<NodeHandle> =
             |_, (node, attempt)| Some((*node, attempt.memory()));
     },
     /// The latest attempt reported after a restore for each task, step and run. The key is a hash of the
     /// names that identify the task, step or run.
-    81: latest_recovered: ColdTable<u128, AttemptHandle>,
+    41: latest_recovered: ColdTable<u128, AttemptHandle>,
     /// Volume directories that exist on a node but not in the backup. The node leaves them in place.
-    82: unknown_volumes: ColdTable<NodeHandle, Arc<Vec<String>>> {
+    42: unknown_volumes: ColdTable<NodeHandle, Arc<Vec<String>>> {
         extend recovered_bytes = |&node, dirs| Some((node, unknown_volumes_memory(dirs)));
     },
     /// Log entries that an operator had the members skip, by index.
-    89: skipped_entries: ColdTable<u64, SkippedEntry>,
+    44: skipped_entries: ColdTable<u64, SkippedEntry>,
 }

@@ -24,17 +24,20 @@ pub(super) fn check_queue_limit(
 ) -> Result<(), Rejection> {
     let sizes = spec.count_params().map(|param| Ok((&param.name, param.array_size(Some(params))?)));
     let sizes: BTreeMap<_, _> = sizes.collect::<Result<_, _>>().map_err(Rejection::Invalid)?;
+
     for (owner, _) in cx.state.index.quotas.path(tenant) {
-        let Tenant { name, policy: terms, .. } = cx.state.tenant(owner);
-        let Some(limit) = terms.queued_max.map(u64::from) else { continue };
-        let first = spec.tasks.iter().filter(|task| task.after.is_empty()).map(|task| match &task.count {
+        let Tenant { name, policy, .. } = cx.state.tenant(owner);
+        let Some(limit) = policy.queued_max.map(u64::from) else { continue };
+
+        let initial_steps = spec.tasks.iter().filter(|task| task.after.is_empty());
+        let initial_sizes = initial_steps.map(|task| match &task.count {
             Count::Single | Count::LengthOf { .. } => 1,
             Count::Fixed(count) => u64::from(*count),
             Count::Each(values) => values.len() as u64,
             Count::Param(name) => sizes.get(name).map_or(0, |size| u64::from(*size)),
         });
         let queued = cx.state.queued_in_subtree(owner);
-        let more = first.sum::<u64>();
+        let more = initial_sizes.sum::<u64>();
         if queued + more > limit {
             let what = format!("tenant `{name}` has {queued} queued tasks, and the run would add {more}");
             return Err(Rejection::Full { what, limit });
@@ -66,7 +69,11 @@ pub(super) fn check_room_for_run(
     spec: Option<&JobSpec>,
 ) -> Result<(), Rejection> {
     store::check_share(state, tenant, SharedResource::Memory, 1)?;
-    let names = spec.filter(|spec| spec.has_run_services()).map_or(0, names_of_run);
+
+    let names = match spec {
+        Some(spec) if spec.has_run_services() => names_of_run(spec),
+        _ => 0,
+    };
     store::check_share(state, tenant, SharedResource::Names, names)?;
     check_finished_runs(state, tenant)
 }
@@ -83,16 +90,19 @@ pub(crate) fn check_finished_runs(state: &State, tenant: TenantHandle) -> Result
     let held = state.index.ledger.finished.held(tenant);
     let total = state.index.ledger.finished.held(top);
     let limit = state.retention().bytes.saturating_add(state.state_memory() / 16);
+
     let has_room = if tenant == top {
         total <= limit
     } else {
         // The runs that a sibling has in progress can take the total past the limit, so a part is always reserved.
         let reserved = limit / (2 * state.index.tenants().len() as u64);
-        held <= reserved.max(limit.saturating_sub(total).saturating_mul(store::CHILD_FACTOR))
+        let unused = limit.saturating_sub(total);
+        held <= reserved.max(unused.saturating_mul(store::CHILD_FACTOR))
     };
     if has_room {
         return Ok(());
     }
+
     let what = format!(
         "cannot start a run until older ones are compacted, within a minute: finished runs of tenant `{}` use \
              {held} bytes",
@@ -192,13 +202,10 @@ impl Index {
         let run = run(tables, handle);
         let tenant = job(tables, run.job).tenant;
         let details = Details::of(tables, run);
+
         if let Some(end) = RunEnd::of(run) {
-            self.ledger.finished.insert(
-                &self.quotas,
-                Some(tenant),
-                (end.failed, end.at, handle),
-                details.bytes,
-            );
+            let key = (end.failed, end.at, handle);
+            self.ledger.finished.insert(&self.quotas, Some(tenant), key, details.bytes);
             self.count_spec(tables, tenant, run.spec, |users| users.finished += 1);
         } else {
             self.charge(tenant, details.while_unfinished(run));
@@ -213,6 +220,7 @@ impl Index {
     pub(in crate::runs) fn refund_run(&mut self, tables: &Tables, handle: RunHandle) {
         let run = run(tables, handle);
         let tenant = job(tables, run.job).tenant;
+
         if let Some(end) = RunEnd::of(run) {
             self.ledger.finished.remove(&self.quotas, Some(tenant), &(end.failed, end.at, handle));
             self.count_spec(tables, tenant, run.spec, |users| users.finished -= 1);
@@ -225,6 +233,7 @@ impl Index {
         }
     }
 
+    /// Changes a tenant's references to a spec, and moves the spec's charge as [`SpecUsers`] describes.
     fn count_spec(
         &mut self,
         tables: &Tables,
@@ -239,12 +248,14 @@ impl Index {
         if after == SpecUsers::default() {
             self.runs.spec_users.remove(&(tenant, spec));
         }
+
         let record = tables.specs().get(spec).expect("a referenced spec exists");
         let retained =
             |users: SpecUsers| if users.active == 0 && users.finished > 0 { record.memory } else { 0 };
         if retained(before) != retained(after) {
             self.ledger.finished.reweigh(&self.quotas, Some(tenant), retained(before), retained(after));
         }
+
         let classes = || record.classes.iter().copied().collect::<BTreeSet<_>>();
         if before.active == 0 && after.active > 0 {
             self.charge(tenant, record.memory);
@@ -276,7 +287,9 @@ fn run_names(tables: &Tables, run: &Run) -> Option<u64> {
 
 fn calendar_user(tables: &Tables, handle: JobHandle) -> Option<(TenantHandle, String, JobHandle)> {
     let job = job(tables, handle);
-    Some((job.tenant, tables.specs().get(job.spec)?.spec.calendar()?.to_owned(), handle))
+    let spec = &tables.specs().get(job.spec)?.spec;
+    let calendar = spec.calendar()?;
+    Some((job.tenant, calendar.to_owned(), handle))
 }
 
 fn job(tables: &Tables, handle: JobHandle) -> &Job {

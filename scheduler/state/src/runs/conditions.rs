@@ -83,11 +83,10 @@ pub(crate) fn evaluate_each<'a>(
                 Verdict::Error(message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned())
             }
         };
+
+        let result = ConditionResult { step: handle, index, retries: run.times_retried(), verdict };
         // An evaluation that would exceed the limit is not carried out.
-        (
-            ConditionResult { step: handle, index, retries: run.times_retried(), verdict },
-            evaluation.cost.min(COST_MAX),
-        )
+        (result, evaluation.cost.min(COST_MAX))
     })
 }
 
@@ -105,6 +104,7 @@ impl Evaluation<'_> {
         let Some(condition) = &self.state.task_spec(self.step).flow.condition else { return Ok(true) };
         self.charge(PARSE_COST * condition.text().len() as u64)?;
         let expression = Expression::parse(condition.text())?;
+
         let values =
             expression.paths().iter().map(|path| self.value(Operand::of(path).map_err(Error::Evaluation)?));
         expression.evaluate(values.collect::<Result<_, _>>()?, &mut self.cost)
@@ -128,9 +128,10 @@ impl Evaluation<'_> {
             }
             Operand::Cause => Some(Value::String(self.run.cause.root().as_str().to_owned())),
             Operand::Date(DateField::Whole) => Some(Value::String(self.run_value(&Variable::RunDate)?)),
-            Operand::Date(field) => field
-                .number_in(&self.run_value(&Variable::RunDate)?)
-                .map(|number| Value::Int(number.cast_signed())),
+            Operand::Date(field) => {
+                let date = self.run_value(&Variable::RunDate)?;
+                field.number_in(&date).map(|number| Value::Int(number.cast_signed()))
+            }
         })
     }
 
@@ -143,7 +144,9 @@ impl Evaluation<'_> {
         let Some(param) = self.state.spec(self.run.spec).param(name) else {
             return Ok(None);
         };
-        let text = match (self.run.params.as_ref().and_then(|params| params.get(name)), &param.default) {
+
+        let given = self.run.params.as_ref().and_then(|params| params.get(name));
+        let text = match (given, &param.default) {
             (Some(text), _) => text.clone(),
             (None, None) => return Ok(None),
             (None, Some(default)) => default.render(|variable| {
@@ -152,8 +155,11 @@ impl Evaluation<'_> {
             })?,
         };
         self.charge(text.len() as u64)?;
+
+        if param.is_optional() {
+            return Ok(Some(Value::String(text)));
+        }
         Ok(match param.kind {
-            _ if param.is_optional() => Some(Value::String(text)),
             ParamKind::Text
             | ParamKind::Date
             | ParamKind::Timestamp
@@ -192,28 +198,33 @@ impl Evaluation<'_> {
         let Some(position) = record.resolve(self.state.task_spec(self.step), name) else { return Ok(None) };
         let source = self.state.step(self.run.step(position));
         let item = record.reads_own_item(self.step.position, position).then_some(self.index);
+
         Ok(match field {
-            TaskField::Is(expected) => {
-                let result_of = |step: &Step| step.result(self.state.task_spec(step));
-                let result = item.map_or(result_of(source), |index| self.state.item_result(source, index));
-                // A task has not succeeded unless its postconditions hold.
-                let result = match (
-                    result,
-                    item,
-                    deciding_step(self.state, self.run, &self.state.task_spec(source).name),
-                ) {
-                    (Some(StepResult::Succeeded), None, Some(check)) => {
-                        result_of(self.state.step(self.run.step(check)))
-                    }
-                    _ => result,
-                };
-                Some(Value::Bool(result == Some(expected)))
-            }
+            TaskField::Is(expected) => Some(Value::Bool(self.result(source, item) == Some(expected))),
             TaskField::Output(key) => {
                 self.output(source, item, key)?.map(|values| Value::String(values.join(" ")))
             }
             TaskField::Values(key) => self.output(source, item, key)?.map(Value::List),
         })
+    }
+
+    /// Returns the result of one item or of the whole step.
+    fn result(&self, source: &Step, item: Option<u32>) -> Option<StepResult> {
+        if let Some(index) = item {
+            return self.state.item_result(source, index);
+        }
+
+        let spec = self.state.task_spec(source);
+        let result = source.result(spec);
+
+        // A task has not succeeded unless its postconditions hold.
+        if result == Some(StepResult::Succeeded)
+            && let Some(position) = deciding_step(self.state, self.run, &spec.name)
+        {
+            let check = self.state.step(self.run.step(position));
+            return check.result(self.state.task_spec(check));
+        }
+        result
     }
 
     /// Returns the values of one item or of the whole step, or `None` if the key was not written.
@@ -229,7 +240,10 @@ impl Evaluation<'_> {
         let lists: Result<Vec<&[String]>, _> =
             segments.into_iter().map(|segment| output.inline(segment)).collect();
         let lists = lists.map_err(|error| Error::Evaluation(error.to_string()))?;
-        lists.iter().copied().flatten().try_for_each(|value| self.charge(VALUE_COST + value.len() as u64))?;
+
+        for value in lists.iter().copied().flatten() {
+            self.charge(VALUE_COST + value.len() as u64)?;
+        }
         Ok((!lists.is_empty()).then(|| lists.concat()))
     }
 }

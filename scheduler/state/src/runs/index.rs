@@ -39,27 +39,28 @@ impl Index {
     /// Fills the empty `joins` of this subsystem from the tables.
     pub(crate) fn derive_run_joins(&mut self, tables: &Tables) {
         for (handle, job) in tables.jobs().iter().filter(|(_, job)| !job.deleted) {
-            self.add_dependencies(
-                job.tenant,
-                handle,
-                &tables.specs().get(job.spec).expect("a job's spec exists").spec,
-            );
+            let spec = &tables.specs().get(job.spec).expect("a job's spec exists").spec;
+            self.add_dependencies(job.tenant, handle, spec);
             self.charge_job(tables, handle);
         }
         for class in tables.specs().iter().flat_map(|(_, spec)| spec.classes.iter()) {
             table::retain(&mut self.runs.class_users, *class);
         }
+
         for (handle, _) in tables.runs().iter().filter(|(_, run)| !run.compacting) {
             self.track_run(tables, handle);
             self.charge_run(tables, handle);
         }
+
         for (&(job, date), _) in tables.outcomes().iter() {
-            let is_old = Some(date) <= tables.jobs().get(job).and_then(|job| job.evicted_until);
+            let evicted_until = tables.jobs().get(job).and_then(|job| job.evicted_until);
+            let is_old = evicted_until.is_some_and(|until| date <= until);
             *self.runs.outcomes_of_job.entry((job, is_old)).or_default() += 1;
         }
         for (&((job, _), _), _) in tables.other_outcomes().iter() {
             *self.runs.other_outcomes_of_job.entry(job).or_default() += 1;
         }
+
         for (handle, step) in tables.steps().iter() {
             if self.needs_placement(tables, step) {
                 self.requeue(tables, handle);
@@ -77,23 +78,26 @@ impl Index {
         let key = (run.job, run.logical_date, handle);
         let is_waiting = matches!(run.state, RunState::Waiting(_));
         let was_waiting = self.waiting_runs().contains(&key);
+
         if is_waiting || was_waiting {
             set_membership(&mut self.runs.waiting_runs, key, is_waiting);
-            set_membership(
-                &mut self.runs.queued_runs,
-                queued_key(handle, run),
-                run.state == RunState::Waiting(RunWait::Queued),
-            );
-            let count = self.runs.waiting_counts.remove(&run.job).unwrap_or(0) + usize::from(is_waiting)
-                - usize::from(was_waiting);
-            self.runs.waiting_counts.extend((count > 0).then_some((run.job, count)));
+            let is_queued = run.state == RunState::Waiting(RunWait::Queued);
+            set_membership(&mut self.runs.queued_runs, queued_key(handle, run), is_queued);
+
+            let count_before = self.runs.waiting_counts.remove(&run.job).unwrap_or(0);
+            let count = count_before + usize::from(is_waiting) - usize::from(was_waiting);
+            if count > 0 {
+                self.runs.waiting_counts.insert(run.job, count);
+            }
         }
+
         self.track_run_spec(tables, handle);
     }
 
     /// Updates the indexes that depend on both the state and the spec of a run, after either has changed.
     pub(in crate::runs) fn track_run_spec(&mut self, tables: &Tables, handle: RunHandle) {
         self.runs.semaphores.track_run(tables, handle);
+
         let run = tables.runs().get(handle).expect("a tracked run exists");
         let has_services = matches!(run.state, RunState::Active | RunState::Cancelling { .. })
             && tables.specs().get(run.spec).is_some_and(|record| record.services.is_some());
@@ -111,6 +115,7 @@ impl Index {
         let class = tables.classes().get(&attempt.class).expect("an attempt's class exists");
         self.quotas.allocate(tenant, class.claim(), 1);
         self.runs.semaphores.track_attempt(tables, handle, attempt, true);
+
         let on_node = Arc::make_mut(self.runs.on_node.entry(attempt.node).or_default());
         on_node.attempts.insert(handle);
         on_node.used.add(&class.resources);
@@ -133,6 +138,7 @@ impl Index {
         if on_node.attempts.is_empty() {
             self.runs.on_node.remove(&attempt.node);
         }
+
         self.quotas.release(tenant, class.claim());
         self.runs.semaphores.track_attempt(tables, handle, attempt, false);
     }
@@ -142,6 +148,7 @@ impl Index {
         let step = tables.steps().get(handle).expect("a step that is requeued exists");
         let key = queue_key(tables, handle, step);
         let is_ready = self.needs_placement(tables, step);
+
         let run = tables.runs().get(step.run).expect("a step's run exists");
         let spec = &tables.specs().get(run.spec).expect("a run's spec exists").spec;
         let task = &spec.tasks[usize::from(step.position)];
@@ -267,8 +274,8 @@ impl Index {
         date: Timestamp,
         from: RunHandle,
     ) -> Option<(Timestamp, RunHandle)> {
-        let next = self.waiting_runs().get_next(&(job, date, from));
-        next.filter(|key| key.0 == job).map(|&(_, date, run)| (date, run))
+        let &(owner, date, run) = self.waiting_runs().get_next(&(job, date, from))?;
+        (owner == job).then_some((date, run))
     }
 
     /// Returns the job's runs in progress, oldest logical date first.
@@ -314,10 +321,13 @@ impl Index {
 
     fn needs_placement(&self, tables: &Tables, step: &Step) -> bool {
         let run = tables.runs().get(step.run).expect("a step's run exists");
-        let task = || {
-            &tables.specs().get(run.spec).expect("a run's spec exists").spec.tasks[usize::from(step.position)]
-        };
-        step.state == StepState::Open && run.allows(step, task().role) && step.placeable(task()) > 0
+        if step.state != StepState::Open {
+            return false;
+        }
+
+        let spec = &tables.specs().get(run.spec).expect("a run's spec exists").spec;
+        let task = &spec.tasks[usize::from(step.position)];
+        run.allows(step, task.role) && step.placeable(task) > 0
     }
 }
 

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use berth_types::id::{AttemptHandle, ResourceHandle, TenantHandle};
+use berth_types::injected_bugs::{Bug, is_injected};
 use berth_types::model::{Attempt, AttemptState, RecoveryState, USAGE_RETENTION_DAYS};
 use berth_types::resources::Resources;
 use berth_types::time::{Millis, Timestamp};
@@ -111,8 +112,12 @@ pub(super) fn end_of_lost_attempt(cx: &Change<'_>, handle: AttemptHandle) -> Tim
 pub(super) fn record_attempt(cx: &mut Change<'_>, handle: AttemptHandle, tenant: TenantHandle) {
     let now = cx.state.time();
     let attempt = cx.state.attempt(handle);
-    let span = Span::of(attempt, now);
     let resources = cx.state.class(attempt.class).resources.clone();
+
+    let mut span = Span::of(attempt, now);
+    if is_injected(Bug::UnmeteredStartup) {
+        span.start = attempt.started.unwrap_or(span.end);
+    }
 
     // Retention pauses after a clock jump. Also record the days around the jump, in case the clock is reset.
     let recent = first_retained_day(now)..day_of(now) + 1;

@@ -69,6 +69,7 @@ impl State {
             }
             JoinPolicy::Latest => false,
         };
+
         let history = self.tables.outcomes().range((upstream, Timestamp(0))..=(upstream, Timestamp::MAX));
         let (date, run, outcome) =
             history.rev().take(RECENT_DATES_MAX).find_map(|(&(_, date), outcome)| {
@@ -100,8 +101,11 @@ impl State {
     pub fn command_for_failed_values(&self, job: JobHandle, date: Timestamp) -> Option<String> {
         let outcome = self.tables.outcomes().get(&(job, date))?;
         let has_failed = matches!(status_of(self, Some(outcome)), DateStatus::Failed(_));
-        (has_failed && outcome.params_key != ParamsKey::DEFAULTS)
-            .then(|| run_command(&self.job(job).name, date, values_of(self, job, outcome)))
+        if !has_failed || outcome.params_key == ParamsKey::DEFAULTS {
+            return None;
+        }
+
+        Some(run_command(&self.job(job).name, date, values_of(self, job, outcome)))
     }
 
     /// Returns true if a backfill has nothing to do for a date. If only the job's downstream jobs lack a run, the backfill
@@ -111,11 +115,12 @@ impl State {
             let record = self.job(downstream);
             let after = self.spec(record.spec).after.as_ref();
             after.is_some_and(UpstreamJobs::joins_by_date)
-                && Some(date) > record.evicted_until
+                && record.evicted_until.is_none_or(|until| date > until)
                 && self.date_status(downstream, date) == DateStatus::Missing
         };
         let has_triggered =
             self.tables.outcomes().get(&(job, date)).is_none_or(|outcome| !outcome.no_downstream);
+
         is_current(self, job, date)
             && (no_downstream || has_triggered || !self.triggered_by(job).any(lacks_run))
     }
@@ -124,10 +129,12 @@ impl State {
     pub fn downstream_of(&self, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
         let job = self.job(job);
         let edges = self.index.downstream();
+
         // Every run asks several times, so copy the name only if the tenant has any dependencies.
         let has_edges = edges
             .get_next(&(job.tenant, String::new(), JobHandle(0)))
             .is_some_and(|edge| edge.0 == job.tenant);
+
         let key = |downstream| (job.tenant, job.name.clone(), JobHandle(downstream));
         let range = has_edges.then(|| edges.range(key(0)..=key(u64::MAX)));
         range.into_iter().flatten().map(|(_, _, downstream)| *downstream)
@@ -160,6 +167,7 @@ pub(crate) fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus 
     if outcome.succeeded {
         return DateStatus::Succeeded;
     }
+
     match state.run_with_id(id).map(|run| state.run(run)) {
         Some(Run { state: RunState::Ended { .. }, started: None, retries: None, .. }) => DateStatus::Missing,
         Some(Run { state: RunState::Ended { .. }, .. }) | None => DateStatus::Failed(id),
@@ -273,20 +281,24 @@ pub(super) fn has_succeeded(state: &State, outcome: &Outcome, tasks: &[String]) 
 
     let run = state.run_with_id(id).map(|run| state.run(run));
     tasks.iter().all(|task| {
-        outcome.succeeded_tasks.as_ref().map_or(outcome.succeeded, |names| names.binary_search(task).is_ok())
-            || run.is_some_and(|run| has_task_succeeded(state, run, task))
+        let is_recorded = match &outcome.succeeded_tasks {
+            Some(names) => names.binary_search(task).is_ok(),
+            None => outcome.succeeded,
+        };
+        is_recorded || run.is_some_and(|run| has_task_succeeded(state, run, task))
     })
 }
 
 /// Returns true if a task has succeeded and its postconditions hold. Part of an array may be tolerated failures.
 pub(crate) fn has_task_succeeded(state: &State, run: &Run, task: &str) -> bool {
-    [state.spec_record(run.spec).position_of(task), deciding_step(state, run, task)].into_iter().all(
-        |position| {
-            position.map(|position| state.step(run.step(position))).is_some_and(|step| {
-                step.state == StepState::Succeeded || (state.is_tolerated(step) && step.succeeded > 0)
-            })
-        },
-    )
+    let is_success = |position: u16| {
+        let step = state.step(run.step(position));
+        step.state == StepState::Succeeded || (state.is_tolerated(step) && step.succeeded > 0)
+    };
+
+    let own = state.spec_record(run.spec).position_of(task);
+    let deciding = deciding_step(state, run, task);
+    own.is_some_and(is_success) && deciding.is_some_and(is_success)
 }
 
 /// Returns the position of the step whose success completes a task: the check of its postconditions if it has
@@ -307,19 +319,23 @@ pub(crate) fn required_tasks(state: &State, job: JobHandle, downstream: JobHandl
 
 /// Computes [`Outcome::succeeded_tasks`] for a finished run, in sorted order.
 fn succeeded_tasks(state: &State, run: &Run, succeeded: bool) -> Option<Arc<Vec<String>>> {
-    let mut steps = run.step_handles().map(|step| state.step(step));
-    if succeeded
-        && steps
-            .all(|step| step.state == StepState::Succeeded || state.task_spec(step).role != TaskRole::Main)
-    {
+    // `None` stands for all tasks of a successful run, and for no task of a failed one.
+    let steps = run.step_handles().map(|step| state.step(step));
+    let mut unsuccessful = steps.filter(|step| step.state != StepState::Succeeded);
+    if succeeded && unsuccessful.all(|step| state.task_spec(step).role != TaskRole::Main) {
         return None;
     }
+
     let required = state.downstream_of(run.job).flat_map(|job| required_tasks(state, run.job, job));
     let mut names: BTreeSet<&String> = required.filter(|task| has_task_succeeded(state, run, task)).collect();
     if !store::has_memory(state, state.job(run.job).tenant) {
         names.clear();
     }
-    (succeeded || !names.is_empty()).then(|| Arc::new(names.into_iter().cloned().collect()))
+
+    if !succeeded && names.is_empty() {
+        return None;
+    }
+    Some(Arc::new(names.into_iter().cloned().collect()))
 }
 
 /// Returns the time window that a job materializes for a logical date, or `None` if it declares no data.
@@ -342,7 +358,11 @@ pub(crate) fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = J
     let mut visited = BTreeSet::new();
     let mut stack = vec![job];
     let ancestors = std::iter::from_fn(move || {
-        let handle = std::iter::from_fn(|| stack.pop()).find(|job| visited.insert(*job))?;
+        let mut handle = stack.pop()?;
+        while !visited.insert(handle) {
+            handle = stack.pop()?;
+        }
+
         let job = state.job(handle);
         let spec = state.spec(job.spec);
         if let (None, Some(after)) = (&spec.schedule, &spec.after) {
@@ -365,6 +385,7 @@ pub(crate) fn timezone_of(
     let record = state.job(job);
     let spec = state.spec(record.spec);
     let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
+
     let zone = match (&spec.schedule, of_data, fallback) {
         (Some(schedule), ..) => past_timezone(record, date).unwrap_or(&schedule.when.timezone),
         (None, Some(zone), _) => zone,
@@ -379,6 +400,7 @@ pub(crate) fn timezone_of(
             past_timezone(source, date).unwrap_or(&schedule.when.timezone)
         }
     };
+
     (!zone.is_empty()).then(|| Arc::new(zone.clone()))
 }
 

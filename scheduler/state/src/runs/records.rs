@@ -57,8 +57,10 @@ pub(crate) fn clear_alerts(cx: &mut Change<'_>, run: RunHandle) {
 /// attempt must get a higher one.
 pub(crate) fn renumber_attempt(cx: &mut Change<'_>, attempt: AttemptHandle, reported: u32) {
     let task = cx.state.attempt(attempt).task;
+    // The cap keeps an absurd report from making later attempt numbers overflow.
     let number = cx.state.task(task).attempts.max(reported.min(u32::MAX / 2));
     let is_service = cx.state.task_spec(cx.state.step_of_attempt(attempt)).service.is_some();
+
     tables::tasks::update(cx.state, task, |task| {
         task.attempts = number;
         // Nothing shows that a service's earlier attempts were consecutive crashes.
@@ -83,6 +85,7 @@ pub(crate) fn discard_attempt(cx: &mut Change<'_>, attempt: AttemptHandle) {
     let step = cx.state.task(cx.state.attempt(attempt).task).step;
     discard_attempt_image(cx, cx.state.step(step).run, attempt);
     delete_attempt(cx, attempt);
+
     tables::steps::update(cx.state, step, |step| step.attempts -= 1);
     cx.state.index.refund(cx.state.tenant_of_step(cx.state.step(step)), ATTEMPT_BYTES);
 }
@@ -112,30 +115,31 @@ pub(crate) fn set_target(cx: &mut Change<'_>, handle: RunHandle, target: TargetW
 pub(crate) fn assume_succeeded(cx: &mut Change<'_>, handle: StepHandle, downstream: &str) {
     let note = format!("result not recovered, but downstream task `{downstream}` had already started");
     let mark = Arc::new(Mark { by: "the restore".to_owned(), note, at: cx.now });
+
     let open: Vec<TaskHandle> = cx.state.index.open_tasks_of(cx.state.step(handle)).collect();
     cx.spend_saturating(open.len());
     for handle in open {
         let task = cx.state.task(handle);
         if cx.state.live_control_attempt(handle).is_some() {
-            end_control_task(cx, handle, EndReason::Succeeded)
+            end_control_task(cx, handle, EndReason::Succeeded);
         } else if task.state == TaskState::Live {
-            attempt_ended(
-                cx,
-                task.latest,
-                AttemptResult { at: cx.now, ..AttemptResult::from_reason(EndReason::Succeeded) },
-            )
+            let result = AttemptResult { at: cx.now, ..AttemptResult::from_reason(EndReason::Succeeded) };
+            attempt_ended(cx, task.latest, result);
         } else {
-            end_task(cx, handle, EndReason::Succeeded)
+            end_task(cx, handle, EndReason::Succeeded);
         }
     }
+
     if !cx.state.step(handle).is_ended() {
         tables::steps::update(cx.state, handle, |step| {
-            (step.failed, step.first_failure) = (step.size - step.succeeded - step.skipped, None);
+            step.failed = step.size - step.succeeded - step.skipped;
+            step.first_failure = None;
             step.blocked = 0;
             step.set_to_retry(0, 0);
         });
         close_step(cx, handle, StepState::Succeeded);
     }
+
     tables::steps::update(cx.state, handle, |step| step.mark = Some(mark));
 }
 
@@ -157,6 +161,7 @@ pub(crate) fn mark_outdated(
 ) {
     // The outcome outlasts the run's record. That of an unfinished run is updated when the run finishes.
     record_stale(cx, job, date, key, id);
+
     let Some(run) = cx.state.run_with_id(id) else { return };
     spend_on_steps(cx, run);
     let mut steps = cx.state.run(run).step_handles().map(|step| cx.state.step(step));
@@ -165,8 +170,10 @@ pub(crate) fn mark_outdated(
         RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => false,
         RunState::Ended { .. } => true,
     };
+
     tables::runs::update(cx.state, run, |run| {
-        (run.outdated, run.retry_pending) = (true, retries && !finished)
+        run.outdated = true;
+        run.retry_pending = retries && !finished;
     });
     if retries && finished {
         cx.enqueue_work(WorkItem::Retry(run));
@@ -181,6 +188,7 @@ pub(crate) fn update_schedule(cx: &mut Change<'_>, handle: JobHandle, change: im
         change(job);
         (before, job.due_at())
     });
+
     if let Some(at) = before {
         cx.disarm(at, Timer::Fire(handle));
     }

@@ -44,9 +44,13 @@ struct Users {
 
 impl Users {
     fn set_holding(&mut self, holder: Holder, permits: Option<u32>) {
-        self.held -= u64::from(self.holders.remove(&holder).unwrap_or(0));
-        self.held += u64::from(permits.unwrap_or(0));
-        self.holders.extend(permits.map(|permits| (holder, permits)));
+        if let Some(before) = self.holders.remove(&holder) {
+            self.held -= u64::from(before);
+        }
+        if let Some(permits) = permits {
+            self.held += u64::from(permits);
+            self.holders.insert(holder, permits);
+        }
     }
 }
 
@@ -63,6 +67,7 @@ impl SemaphoreIndex {
         let step = tables.steps().get(task.step).expect("a task's step exists");
         let (run, spec) = run_and_spec(tables, step.run);
         let permits = &spec.tasks[usize::from(step.position)].placement.semaphores;
+
         self.update(tables, run, permits, |users, count| {
             users.set_holding(Holder::Attempt(handle), is_live.then_some(count))
         });
@@ -77,10 +82,13 @@ impl SemaphoreIndex {
             RunState::Cancelling { .. } => run.started.is_some(),
             RunState::Waiting(_) | RunState::Ended { .. } => false,
         };
+
         self.update(tables, run, &spec.semaphores, |users, count| {
             users.set_holding(Holder::Run(handle), is_holder.then_some(count));
             users.queued_runs.remove(&position);
-            users.queued_runs.extend((run.state == RunState::Waiting(RunWait::Queued)).then_some(position));
+            if run.state == RunState::Waiting(RunWait::Queued) {
+                users.queued_runs.insert(position);
+            }
         });
     }
 
@@ -111,6 +119,7 @@ impl SemaphoreIndex {
             let key = (tables.jobs().get(run.job).expect("a run's job exists").tenant, name.clone());
             let users = Arc::make_mut(self.0.entry(key.clone()).or_default());
             change(users, *count);
+
             if users.holders.is_empty() && users.queued_runs.is_empty() {
                 self.0.remove(&key);
             }
@@ -161,6 +170,7 @@ impl State {
             self.index.semaphores().0.range((tenant, String::new())..).take_while(|(key, _)| key.0 == tenant);
         let mut waiters: BTreeMap<&str, u64> =
             users.map(|((_, name), users)| (name.as_str(), users.queued_runs.len() as u64)).collect();
+
         for step in self.queue_of(tenant).map(|key| self.step(key.step)) {
             for name in self.task_spec(step).placement.semaphores.keys() {
                 *waiters.entry(name).or_default() += u64::from(self.placeable(step));
@@ -189,7 +199,11 @@ impl State {
 
     /// Explains why the next task or gang of a queued step cannot get its permits. Returns `None` if it can.
     pub fn permit_wait_reason(&self, step: &Step) -> Option<WaitReason> {
-        let own = Some(&self.task_spec(step).placement.semaphores).filter(|own| !own.is_empty())?;
+        let own = &self.task_spec(step).placement.semaphores;
+        if own.is_empty() {
+            return None;
+        }
+
         let tenant = self.tenant_of_step(step);
         let shortages = |step| {
             shortages(self, tenant, &self.task_spec(step).placement.semaphores, self.placed_together(step))
@@ -197,16 +211,26 @@ impl State {
         if let Some(shortage) = shortages(step).next() {
             return Some(describe_shortage(self, tenant, shortage));
         }
+
+        // Enough permits are free, but a step that is ahead in the queue may be waiting to collect more of them.
         let key = self.queue_key(self.run(step.run).step(step.position))?;
-        self.queue_of(tenant).take_while(|other| **other < key).take(EXAMINED_STEPS_MAX).find_map(|other| {
-            let other = self.step(other.step);
-            let Shortage { name, needed } = shortages(other).find(|short| own.contains_key(short.name) && short.needed <= self.total_permits(tenant, short.name))?;
+        let keeps_permits = |short: &Shortage<'_>| {
+            own.contains_key(short.name) && short.needed <= self.total_permits(tenant, short.name)
+        };
+        for ahead in self.queue_of(tenant).take_while(|other| **other < key).take(EXAMINED_STEPS_MAX) {
+            let other = self.step(ahead.step);
+            let Some(Shortage { name, needed }) = shortages(other).find(keeps_permits) else { continue };
+
             let task = &self.task_spec(other).name;
             let run = self.run(other.run).id;
             let holders = list_holders(self, tenant, name);
-            let what = format!("the free permits of `{name}` are kept for task {task} of run {run}, which needs {needed}; the others are held by {holders}");
-            Some(WaitReason::Semaphore { what })
-        })
+            let what = format!(
+                "the free permits of `{name}` are kept for task {task} of run {run}, which needs {needed}; \
+                 the others are held by {holders}"
+            );
+            return Some(WaitReason::Semaphore { what });
+        }
+        None
     }
 }
 
@@ -248,8 +272,11 @@ fn list_holders(state: &State, tenant: TenantHandle, name: &str) -> String {
     };
     let mut listed: Vec<String> =
         state.semaphore_holders(tenant, name).take(LISTED_HOLDERS_MAX).map(describe).collect();
-    let others =
-        state.index.semaphores().users(tenant, name).map_or(0, |users| users.holders.len()) - listed.len();
-    listed.extend((others > 0).then(|| format!("and {others} more")));
+
+    let total = state.index.semaphores().users(tenant, name).map_or(0, |users| users.holders.len());
+    let others = total - listed.len();
+    if others > 0 {
+        listed.push(format!("and {others} more"));
+    }
     listed.join(", ")
 }

@@ -46,7 +46,7 @@ tables! {
         charge memory = |&(job, _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
     },
     /// The outcomes of a date for other parameters than those of its entry in `outcomes`, which stands for the date.
-    180: other_outcomes: ColdTable<((JobHandle, Timestamp), ParamsKey), Outcome> {
+    66: other_outcomes: ColdTable<((JobHandle, Timestamp), ParamsKey), Outcome> {
         /// Those that keep their date from being done, by whether they have succeeded and are only stale.
         index pub(crate) unsettled_outcomes: OrdSet<((JobHandle, Timestamp), bool, ParamsKey)> =
             |&(date, key), outcome| is_unsettled(outcome).then_some((date, outcome.succeeded, key));
@@ -134,13 +134,13 @@ tables! {
     22: tenant_days: ColdTable<(u64, TenantHandle), TenantDay>,
     /// What a tenant's finished attempts were allocated on each of seven days, in resource-milliseconds. It is keyed by
     /// weeks since the Unix epoch, and outlives the tenant.
-    29: usage_weeks: ColdTable<(u64, (TenantHandle, ResourceHandle)), Arc<Vec<u128>>> {
+    25: usage_weeks: ColdTable<(u64, (TenantHandle, ResourceHandle)), Arc<Vec<u128>>> {
         charge memory = |&(_, (tenant, _)), _| Some((tenant, USAGE_WEEK_BYTES));
     },
     /// Compact records for the array tasks of finished runs. These tasks are no longer in `tasks`.
-    50: done_tasks: HotTable<TaskHandle, DoneTask>,
+    28: done_tasks: HotTable<TaskHandle, DoneTask>,
     /// Persistent tenant directories that outlive runs, by name.
-    60: volumes: ColdTable<(TenantHandle, String), Volume> {
+    29: volumes: ColdTable<(TenantHandle, String), Volume> {
         /// The volumes that are on only one node.
         index pub(crate) local_volumes: OrdSet<(NodeHandle, TenantHandle, String)> =
             |(tenant, name), volume| match volume.files {
@@ -150,20 +150,20 @@ tables! {
         charge volumes = |&(tenant, _), _| Some((tenant, 1));
     },
     /// Node ports that are published for running containers.
-    61: published: ColdTable<AttemptHandle, Arc<Vec<PublishedPort>>>,
+    30: published: ColdTable<AttemptHandle, Arc<Vec<PublishedPort>>>,
     /// The stopping attempts that are to be killed without a grace period.
-    67: killed: ColdTable<AttemptHandle, ()>,
+    32: killed: ColdTable<AttemptHandle, ()>,
     /// The last progress report of each finished attempt.
-    64: progress: ColdTable<AttemptHandle, Arc<Progress>>,
+    31: progress: ColdTable<AttemptHandle, Arc<Progress>>,
     /// The versions that each job had before its current one, by number.
-    83: job_versions: ColdTable<(JobHandle, u64), JobVersion> {
+    43: job_versions: ColdTable<(JobHandle, u64), JobVersion> {
         charge memory = |&(job, _), version, state| Some((state.job(job).tenant, version.memory()));
     },
-    140: semaphores: ColdTable<(TenantHandle, String), Semaphore> {
+    60: semaphores: ColdTable<(TenantHandle, String), Semaphore> {
         charge memory = |&(tenant, _), semaphore| Some((tenant, semaphore.memory()));
     },
     /// The latest attempt of each control task that has started.
-    141: control_attempts: ColdTable<TaskHandle, Arc<ControlAttempt>> {
+    61: control_attempts: ColdTable<TaskHandle, Arc<ControlAttempt>> {
         /// The live `wait_for_run` tasks, keyed by the job and the logical date that they wait for.
         index pub awaited_dates: OrdSet<(JobHandle, Timestamp, TaskHandle)> =
             |&task, attempt| awaited_date(attempt).map(|(job, date)| (job, date, task));
@@ -172,9 +172,9 @@ tables! {
             |&task, attempt| awaited_child(attempt).map(|child| (child, task));
     },
     /// The digests of the images that each run has used. They count toward [`Run::output_memory`].
-    200: run_images: ColdTable<RunHandle, Arc<ImagePins>>,
+    67: run_images: ColdTable<RunHandle, Arc<ImagePins>>,
     /// The image of each container attempt, also once its task has been compacted. It is charged in the same way.
-    201: attempt_images: ColdTable<AttemptHandle, AttemptImage>,
+    68: attempt_images: ColdTable<AttemptHandle, AttemptImage>,
 
     joins {
         /// Downstream jobs, keyed by upstream job name.

@@ -28,15 +28,19 @@ pub(super) fn claim_volumes(
     if mounts.is_empty() {
         return Ok(());
     }
+
     let job = cx.state.run(step.run).job;
     let tenant = cx.state.job(job).tenant;
     let service = cx.state.service(job).map(|_| job);
+
     let mut claims = Vec::new();
     for (mount, name) in mounts.iter().zip(volume_names(cx.state, step)) {
         check_writer(cx, tenant, &name, mount, service.map(|job| cx.state.job(job).name.as_str()))?;
+
         let owner = if mount.is_exclusive() { service } else { None };
-        if owner.is_some()
-            && cx.state.volume(tenant, &name).is_some_and(|volume| volume.owner.is_none())
+        let takes_ownership =
+            owner.is_some() && cx.state.volume(tenant, &name).is_some_and(|volume| volume.owner.is_none());
+        if takes_ownership
             && let Some(Run { id: run, .. }) =
                 run_using_volume(cx, tenant, &name, node, VolumeMount::is_exclusive)
         {
@@ -46,8 +50,10 @@ pub(super) fn claim_volumes(
         }
         claims.push((name, owner));
     }
+
     let new = claims.iter().filter(|(name, _)| cx.state.volume(tenant, name).is_none());
     store::check_share(cx.state, tenant, SharedResource::Volumes, new.count() as u64)?;
+
     for (name, owner) in claims {
         let volume = cx.state.volume(tenant, &name).cloned().unwrap_or(Volume {
             files: FileLocation::Node(node),
@@ -71,10 +77,13 @@ fn check_writer(
     mount: &VolumeMount,
     service: Option<&str>,
 ) -> Result<(), Rejection> {
-    let owner = cx.state.volume(tenant, name).and_then(|volume| volume.owner).map(|job| cx.state.job(job));
-    let Some(owner) = owner.filter(|owner| mount.is_exclusive() && service != Some(&owner.name)) else {
+    let Some(owner) = cx.state.volume(tenant, name).and_then(|volume| volume.owner) else { return Ok(()) };
+    let owner = cx.state.job(owner);
+    let is_owner = service == Some(owner.name.as_str());
+    if is_owner || !mount.is_exclusive() {
         return Ok(());
-    };
+    }
+
     let keys = if owner.deleted { ", which was deleted, but whose keys are kept with it" } else { "" };
     Err(Rejection::InUse(format!(
         "cannot write to volume `{name}`: it belongs to service `{}`{keys}; use another volume, mount it with `:ro`, or \
@@ -88,13 +97,17 @@ pub(super) fn check_volumes(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpe
     let replicas = spec.service.as_ref().map_or(1, |service| service.replicas.max());
     let mounts = spec.tasks.iter().flat_map(|task| &task.volumes);
     let service = spec.service.as_ref().map(|_| spec.name.as_str());
+
     let mut new = BTreeSet::new();
     for mount in mounts {
         for name in (0..replicas).map(|index| mount.name_for(index)) {
             check_writer(cx, tenant, &name, mount, service)?;
-            new.extend(cx.state.volume(tenant, &name).is_none().then_some(name));
+            if cx.state.volume(tenant, &name).is_none() {
+                new.insert(name);
+            }
         }
     }
+
     store::check_share(cx.state, tenant, SharedResource::Volumes, new.len() as u64)
 }
 
@@ -114,9 +127,10 @@ pub(super) fn use_volumes(cx: &mut Change<'_>, handle: AttemptHandle) {
 pub(super) fn drop_unused_volumes(cx: &mut Change<'_>, handle: AttemptHandle) {
     let node = cx.state.attempt(handle).node;
     for key in volumes_of(cx, handle, |volume| !volume.used) {
-        let is_here =
-            cx.state.tables.volumes().get(&key).is_some_and(|v| v.files == FileLocation::Node(node));
-        if is_here && run_using_volume(cx, key.0, &key.1, node, |_| true).is_none() {
+        let (tenant, name) = &key;
+        let volume = cx.state.tables.volumes().get(&key);
+        let is_here = volume.is_some_and(|volume| volume.files == FileLocation::Node(node));
+        if is_here && run_using_volume(cx, *tenant, name, node, |_| true).is_none() {
             remove_volume(cx, &key, node);
         }
     }
@@ -132,6 +146,7 @@ fn volumes_of(
     if cx.state.task_spec(step).volumes.is_empty() {
         return Vec::new();
     }
+
     let tenant = cx.state.job(cx.state.run(step.run).job).tenant;
     let names = volume_names(cx.state, step).filter(|name| cx.state.volume(tenant, name).is_some_and(test));
     names.map(|name| (tenant, name)).collect()
@@ -169,6 +184,7 @@ pub(crate) fn delete_volume(cx: &mut Change<'_>, tenant: &str, name: &str) -> Re
                  cancel {run}`, or `berth service stop` if it belongs to a service"
         )));
     }
+
     remove_volume(cx, &(handle, name.to_owned()), node);
     Ok(Reply::Done)
 }
@@ -177,7 +193,11 @@ pub(crate) fn remove_volume(cx: &mut Change<'_>, key: &(TenantHandle, String), n
     let owner = cx.state.tables.volumes().get(key).and_then(|volume| volume.owner);
     tables::volumes::remove(cx.state, key);
     cx.emit(StateEvent::VolumeRemoved(node));
-    if let Some(owner) = owner.filter(|owner| cx.state.job(*owner).deleted) {
+
+    // A deleted service keeps its record and its keys until its last volume is gone.
+    if let Some(owner) = owner
+        && cx.state.job(owner).deleted
+    {
         hooks::release_service_data(cx, owner);
         purge_deleted_job(cx, owner);
     }
@@ -202,10 +222,9 @@ pub(crate) fn swap_volume_rank(
     rank: Option<u32>,
 ) -> Option<u32> {
     let job = cx.state.job(job);
-    let mount = cx.state.spec(job.spec).tasks[0]
-        .volumes
-        .iter()
-        .find(|mount| mount.is_indexed() && mount.is_exclusive())?;
+    let mounts = &cx.state.spec(job.spec).tasks[0].volumes;
+    let mount = mounts.iter().find(|mount| mount.is_indexed() && mount.is_exclusive())?;
+
     let key = (job.tenant, mount.name_for(index));
     cx.spend_on_reads(1);
     tables::volumes::update(cx.state, &key, |volume| std::mem::replace(&mut volume.rank, rank))?
@@ -222,6 +241,7 @@ pub(crate) fn check_volumes_on(cx: &Change<'_>, node: NodeHandle, name: &str) ->
     if names.is_empty() {
         return Ok(());
     }
+
     Err(Rejection::InUse(format!(
         "node `{name}` has volumes ({}); delete them with `berth volume delete`, or stop the agent and \
              discard them all with `berth node remove --dead {name}`",

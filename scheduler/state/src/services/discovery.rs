@@ -77,6 +77,7 @@ impl State {
         let services = self.tables.address_blocks().iter();
         let services =
             services.filter_map(|((tenant, name), blocks)| service_route(self, *tenant, name, blocks));
+
         let runs = self.index.runs_with_services().iter().map(|run| self.run(*run));
         let runs = runs.filter(|run| run.step_handles().any(|step| self.step(step).live > 0));
         services.chain(runs.flat_map(|run| run_routes(self, run)))
@@ -109,6 +110,7 @@ fn service_route<'a>(
         let step = state.step(state.run(run).first_step);
         attempts.extend(indexed_attempts(state, step).map(|(_, attempt)| (index, attempt)));
     }
+
     let instance_ips = (0..count).map_while(|index| block_address(blocks, FIRST_INSTANCE + index)).collect();
     let targets = route_targets(state, attempts);
     let ports = ports::merge(state, &Vec::from_iter(declared_specs(state, job)), &targets);
@@ -165,19 +167,24 @@ fn route_targets(state: &State, mut attempts: Vec<(u32, AttemptHandle)>) -> Vec<
     let node = |attempt| state.node(state.attempt(attempt).node);
     let is_stopping = |attempt| matches!(state.attempt(attempt).state, AttemptState::Stopping(_));
     attempts.retain(|(_, attempt)| node(*attempt).owns_name());
+    // The first attempt of each index gets its name, so prefer one that is on a ready node and is not stopping.
     attempts.sort_by_cached_key(|&(index, attempt)| {
         (index, node(attempt).state != NodeState::Ready, is_stopping(attempt), attempt)
     });
+
     let mut previous = None;
     let target = |(index, attempt): (u32, AttemptHandle)| {
         let ready = state.is_ready(attempt);
         let health = state.tables.health().get(&attempt);
         let has_started =
             health.is_some_and(|health| health.was_ready || state.attempt(attempt).started.is_some());
+        let is_first_of_index = previous != Some(index);
+        previous = Some(index);
+
         Target {
             attempt,
             node: state.attempt(attempt).node,
-            index: (previous.replace(index) != Some(index)).then_some(index),
+            index: is_first_of_index.then_some(index),
             ready,
             fallback: has_started && !ready && !is_stopping(attempt),
         }
@@ -191,21 +198,23 @@ fn declared_specs(state: &State, job: JobHandle) -> impl Iterator<Item = &JobSpe
     let mut running = BTreeMap::new();
     for (_, run, _) in state.instances_of(job) {
         let run = state.run(run);
-        *running.entry(run.spec).or_default() |=
-            task_of_instance(state, run).is_some_and(|task| state.is_ready(task.latest));
+        let is_ready = task_of_instance(state, run).is_some_and(|task| state.is_ready(task.latest));
+        *running.entry(run.spec).or_default() |= is_ready;
     }
+
     let stable = state.service(job).and_then(|service| service.stable).map(|stable| stable.spec);
     let declared = std::iter::once(state.job(job).spec).chain(stable).map(|spec| (spec, false));
     let mut versions: Vec<(SpecHandle, bool)> = declared.collect();
     for (spec, is_ready) in running {
-        match versions
+        let same_release = versions
             .iter_mut()
-            .find(|(other, _)| *other == spec || has_same_task(state.spec(*other), state.spec(spec)))
-        {
+            .find(|(other, _)| *other == spec || has_same_task(state.spec(*other), state.spec(spec)));
+        match same_release {
             Some((_, is_serving)) => *is_serving |= is_ready,
             None => versions.push((spec, is_ready)),
         }
     }
+
     versions.sort_by_key(|(spec, is_serving)| (!is_serving, Some(*spec) != stable));
     versions.into_iter().map(|(spec, _)| &**state.spec(spec))
 }
@@ -220,7 +229,9 @@ pub(crate) fn discovery(state: &State, step: &Step, index: u32) -> Option<Discov
         return Some(Discovery { run_scoped: true, name: instance_name(&task.name, index, address) });
     }
 
+    // A tenant without addresses has no services to discover.
     address_blocks_of(state, job.tenant).next()?;
+
     let name = run.cause.instance_index().and_then(|index| {
         let blocks = state.tables.address_blocks().get(&(job.tenant, job.name.clone()))?;
         instance_name(&job.name, index, block_address(blocks, FIRST_INSTANCE + index))
@@ -230,7 +241,8 @@ pub(crate) fn discovery(state: &State, step: &Step, index: u32) -> Option<Discov
 
 fn address_blocks_of(state: &State, tenant: TenantHandle) -> impl Iterator<Item = (&str, &[u16])> {
     let all = state.tables.address_blocks().range((tenant, String::new())..);
-    all.take_while(move |(key, _)| key.0 == tenant).map(|(key, blocks)| (key.1.as_str(), blocks.as_slice()))
+    all.take_while(move |((owner, _), _)| *owner == tenant)
+        .map(|((_, name), blocks)| (name.as_str(), blocks.as_slice()))
 }
 
 /// Rejects a spec whose names or published ports are taken, or whose names would get no addresses.
@@ -242,6 +254,7 @@ pub(crate) fn check_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -
             spec.name
         )));
     }
+
     let Some(service) = &spec.service else { return Ok(()) };
     let name = spec.name.as_str();
     // An instance's name is that of its service, a hyphen and digits. A colon sorts right after the digits.
@@ -257,6 +270,7 @@ pub(crate) fn check_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -
             name.max(other)
         )));
     }
+
     check_leader_names(state, tenant, spec)?;
     check_published_ports(state, tenant, spec)?;
     extended_blocks(state, tenant, name, service.replicas.max()).map(drop)
@@ -284,6 +298,7 @@ pub(crate) fn check_leader_lock(
     Ok(())
 }
 
+/// Rejects a clash between one service's name and the `-leader` or `-replicas` name of another.
 fn check_leader_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
     let service_named =
         |name: &str| state.job_named(tenant, name).filter(|job| state.service(*job).is_some());
@@ -295,6 +310,7 @@ fn check_leader_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Re
             "cannot give `{name}` a leader: service `{taken}` has a name that it needs; rename one of them"
         )));
     }
+
     if let Some((base, _)) = name.rsplit_once('-')
         && Leader::host_names(base).contains(name)
         && let Some(job) = service_named(base)
@@ -319,13 +335,17 @@ fn check_published_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) ->
     if wanted.is_empty() {
         return Ok(());
     }
+
     let mut owners: BTreeMap<(u16, TenantHandle), &str> = BTreeMap::new();
     for (handle, _) in state.tables.services().iter().filter(|(job, _)| Some(**job) != own) {
         let job = state.job(*handle);
-        let ports = declared_specs(state, *handle).flat_map(JobSpec::published_ports).map(|(_, port)| port);
-        owners
-            .extend(ports.filter(|port| wanted.contains(port)).map(|port| ((port, job.tenant), &*job.name)));
+        for (_, port) in declared_specs(state, *handle).flat_map(JobSpec::published_ports) {
+            if wanted.contains(&port) {
+                owners.insert((port, job.tenant), &job.name);
+            }
+        }
     }
+
     for ((port, other), service) in owners {
         let permission = Permission::port(Permission::PUBLISH_PORTS, port);
         let serves_other = |node: &Node| {
@@ -376,6 +396,7 @@ fn extended_blocks(
         let start = u16::try_from(hash::checksum(name).below(BLOCKS.into())).unwrap_or_default().max(1);
         blocks.extend((start..BLOCKS).chain(1..start).filter(is_free).take(missing));
     }
+
     if blocks.len() < needed {
         return Err(Rejection::Invalid(format!(
             "cannot allocate virtual IP addresses for `{name}`: the tenant has {HALF}, and its services keep one \
@@ -416,7 +437,9 @@ fn block_address(blocks: &[u16], position: u32) -> Option<VirtualIp> {
 }
 
 fn run_address(position: u32) -> Option<VirtualIp> {
-    Some(VirtualIp { host: HALF.checked_add(u16::try_from(position).ok()?)? })
+    let offset = u16::try_from(position).ok()?;
+    let host = HALF.checked_add(offset)?;
+    Some(VirtualIp { host })
 }
 
 /// Returns each step of a run with services, with the position of its first address.

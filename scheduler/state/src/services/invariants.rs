@@ -32,10 +32,8 @@ fn records_match(state: &State) -> Check {
 
     let runs = state.index.active_runs().iter().filter(|(job, _)| state.service(*job).is_some());
     let runs: BTreeSet<_> = runs.map(|(_, run)| (slot_of(state.run(*run)), *run)).collect();
-    let matches = runs
-        .iter()
-        .copied()
-        .eq(tables.service_instances().iter().map(|((slot, run), _)| (Some(*slot), *run)));
+    let instances = tables.service_instances().iter().map(|((slot, run), _)| (Some(*slot), *run));
+    let matches = runs.iter().copied().eq(instances);
     ensure("exactly the unfinished runs of services are instances", matches, || format!("{runs:?}"))?;
 
     for (&task, crashes) in tables.task_crashes().iter() {
@@ -80,14 +78,12 @@ fn indexes_are_unique(state: &State) -> Check {
         let counts = |run: &RunHandle| state.restore().is_none() || !is_draining(state, *run);
         let runs: Vec<_> =
             runs_of_index(state, job, index).filter(counts).map(|run| state.run(run)).collect();
+
         let started = || runs.iter().filter(|run| !matches!(run.state, RunState::Waiting(_)));
         let is_exclusive = started().any(|run| is_singleton(state.spec(run.spec)))
             || started().all(|run| state.spec(run.spec).tasks[0].writes_volume());
-        ensure(
-            "the indexes of a service are unique",
-            runs.len() <= 2 && (started().count() <= 1 || !is_exclusive),
-            || format!("{runs:?}"),
-        )?;
+        let is_unique = runs.len() <= 2 && (started().count() <= 1 || !is_exclusive);
+        ensure("the indexes of a service are unique", is_unique, || format!("{runs:?}"))?;
     }
     Ok(())
 }
@@ -97,12 +93,14 @@ fn idle_services_are_reconciled(state: &State) -> Check {
     if !state.tables.work_items().is_empty() || state.is_frozen() {
         return Ok(());
     }
+
     for (&job, service) in state.tables.services().iter() {
         if let Some(due) = service.due {
             let is_armed = state.tables.timers().get(&(due, Timer::Service(job))).is_some();
             ensure("a service's timer is armed", is_armed, || format!("{service:?}"))?;
             continue;
         }
+
         let is_pending = state
             .tables
             .timers()
@@ -130,32 +128,38 @@ pub(crate) fn disruptions_stay_within_budget(before: &State, after: &State) -> C
         if is_stopping(before) || is_stopping(after) {
             continue;
         }
+
         for (index, run, _) in after.instances_of(job).filter(|(index, ..)| wanted.contains(index)) {
             let is_interrupted = is_cancelled_while_ready(before, after, run)
                 && predecessor(before, run).is_none()
                 && successor(after, run).and_then(|successor| ready_attempt(after, successor)).is_none();
+            if !is_interrupted {
+                continue;
+            }
+
             let is_down = |index: &&u32| {
                 runs_of_index(after, job, **index).all(|run| ready_attempt(after, run).is_none())
             };
-            let is_allowed = || {
-                after.instances_of(job).any(|(other, new, record)| {
-                    other == index && new > run && record.replaces_ready_on.is_some()
-                }) && (!after.spec(after.run(run).spec).tasks[0].writes_volume()
-                    || wanted.iter().filter(is_down).count() <= limit)
-            };
-            ensure(
-                "a ready index is interrupted only within the budget",
-                !is_interrupted || is_allowed(),
-                || format!("{:?}", after.run(run)),
-            )?;
+            let is_replaced = after.instances_of(job).any(|(other, new, record)| {
+                other == index && new > run && record.replaces_ready_on.is_some()
+            });
+            let has_data = after.spec(after.run(run).spec).tasks[0].writes_volume();
+            let is_allowed = is_replaced && (!has_data || wanted.iter().filter(is_down).count() <= limit);
+            ensure("a ready index is interrupted only within the budget", is_allowed, || {
+                format!("{:?}", after.run(run))
+            })?;
         }
     }
     Ok(())
 }
 
 fn ready_attempt(state: &State, run: RunHandle) -> Option<AttemptHandle> {
-    let attempt =
-        task_of_instance(state, state.tables.runs().get(run).filter(|run| !run.compacting)?)?.latest;
+    let run = state.tables.runs().get(run)?;
+    if run.compacting {
+        return None;
+    }
+
+    let attempt = task_of_instance(state, run)?.latest;
     state.is_ready(attempt).then_some(attempt)
 }
 

@@ -94,6 +94,7 @@ impl State {
                     .to_owned(),
             )
         })?;
+
         if self.are_locks_suspended(job, now) {
             return Err(Rejection::LocksSuspended);
         }
@@ -112,8 +113,12 @@ impl State {
 
     /// Returns the service of which a live attempt is an instance.
     pub fn service_of_attempt(&self, attempt: AttemptHandle) -> Option<JobHandle> {
-        self.tables.attempts().get(attempt).filter(|attempt| attempt.is_live())?;
-        slot_of(self.run(self.step_of_attempt(attempt).run)).map(|(job, _)| job)
+        if !self.tables.attempts().get(attempt)?.is_live() {
+            return None;
+        }
+
+        let run = self.run(self.step_of_attempt(attempt).run);
+        slot_of(run).map(|(job, _)| job)
     }
 
     /// Returns a session, if this attempt has created it.
@@ -128,23 +133,25 @@ impl State {
     /// Returns the session with which an attempt holds its service's `leader.lock`, for which its node must fence it.
     pub fn leader_session(&self, job: JobHandle, attempt: AttemptHandle) -> Option<SessionId> {
         let leader = leader_spec(self, job)?;
-        self.kv_entry(job, &leader.lock)?.session.filter(|id| self.own_session(job, attempt, *id).is_some())
+        let holder = self.kv_entry(job, &leader.lock)?.session?;
+        let is_own = self.own_session(job, attempt, holder).is_some();
+        is_own.then_some(holder)
     }
 
     /// Reads one key.
     pub fn read_key(&self, job: JobHandle, key: &str) -> Result<Listing<'_>, Rejection> {
         check_key(key)?;
-        Ok(match self.tables.kv().get_key_value(&(job, key.to_owned())) {
-            Some(((_, key), entry)) => {
-                Listing { entries: vec![(key.as_str(), entry)], revision: entry.modified }
-            }
-            None => Listing { entries: Vec::new(), revision: last_deletion(self, job) },
-        })
+
+        let Some(((_, key), entry)) = self.tables.kv().get_key_value(&(job, key.to_owned())) else {
+            return Ok(Listing { entries: Vec::new(), revision: last_deletion(self, job) });
+        };
+        Ok(Listing { entries: vec![(key.as_str(), entry)], revision: entry.modified })
     }
 
     /// Reads all keys with a prefix.
     pub fn read_prefix(&self, job: JobHandle, prefix: &str) -> Result<Listing<'_>, Rejection> {
         check_prefix(prefix)?;
+
         let entries: Vec<_> = self.tables.keys_of(job, prefix).collect();
         let revision =
             entries.iter().map(|(_, entry)| entry.modified).fold(last_deletion(self, job), u64::max);
@@ -159,7 +166,8 @@ fn kv_revision(state: &State) -> u64 {
 
 /// Returns the live attempt that has locked a key.
 pub(super) fn lock_holder(state: &State, job: JobHandle, key: &str) -> Option<AttemptHandle> {
-    let attempt = state.tables.sessions().get(&(job, state.kv_entry(job, key)?.session?))?.attempt;
+    let session = state.kv_entry(job, key)?.session?;
+    let attempt = state.tables.sessions().get(&(job, session))?.attempt;
     state.tables.attempts().get(attempt)?.is_live().then_some(attempt)
 }
 
@@ -210,11 +218,10 @@ fn store_key(state: &mut State, job: JobHandle, key: String, entry: KvEntry) {
     let modified = next_revision(state);
     let added = entry_bytes(&key, &entry);
     let key = (job, key);
-    let (created, removed) = state
-        .tables
-        .kv()
-        .get(&key)
-        .map_or((modified, 0), |before| (before.created, entry_bytes(&key.1, before)));
+    let before = state.tables.kv().get(&key);
+    let created = before.map_or(modified, |before| before.created);
+    let removed = before.map_or(0, |before| entry_bytes(&key.1, before));
+
     tables::kv::insert(state, key, KvEntry { created, modified, ..entry });
     update_key_space(state, job, |space| {
         space.bytes = space.bytes + added - removed;
@@ -224,10 +231,12 @@ fn store_key(state: &mut State, job: JobHandle, key: String, entry: KvEntry) {
 
 fn delete_key(state: &mut State, job: JobHandle, key: &str) {
     let Some(entry) = tables::kv::remove(state, &(job, key.to_owned())) else { return };
+
     let revision = next_revision(state);
     update_key_space(state, job, |space| {
         space.bytes -= entry_bytes(key, &entry);
-        (space.modified, space.deleted) = (revision, revision);
+        space.modified = revision;
+        space.deleted = revision;
     });
 }
 
@@ -255,6 +264,7 @@ fn remove_sessions(state: &mut State, job: JobHandle, is_ending: impl Fn(Session
             None => delete_key(state, job, &key),
         }
     }
+
     let ending = state.tables.sessions_of(job).filter(|(id, session)| is_ending(*id, session));
     let ending: Vec<_> = ending.map(|(id, session)| (id, session_bytes(&session.options))).collect();
     for (id, bytes) in ending {
@@ -273,10 +283,12 @@ pub(crate) fn end_restored_sessions(state: &mut State) {
                 service.leadership.since = now.max(service.leadership.since + Millis(1));
             }
         });
+
         let revision = next_revision(state);
         update_key_space(state, job, |space| {
             // The restore has deleted the keys that were created after the backup.
-            (space.modified, space.deleted) = (revision, revision);
+            space.modified = revision;
+            space.deleted = revision;
             space.restored_ttl = space.longest_ttl;
         });
     }

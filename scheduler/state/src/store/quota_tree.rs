@@ -111,18 +111,23 @@ impl QuotaTree {
                 quotas.delete_tenant(*handle);
             }
         }
+
+        // Each tenant adds its totals to its parent's, so the deepest tenants go first.
         let mut children_first = tenants;
         children_first.sort_by_cached_key(|(handle, _)| Reverse(quotas.path(**handle).count()));
         for (handle, tenant) in children_first {
             let account = quotas.account_mut(*handle);
             account.has_limits = has_limits(tenant);
+
             let known = |(name, amount): (&String, &u64)| Some((*resources.get(name)?, *amount));
+            // So far, `tree.guarantee` is the sum over the children. The tenant's own jobs get the remainder.
             account.own.guarantee = tenant.policy.guarantee.iter().filter_map(known).collect();
             account.own.guarantee.saturating_sub(&account.tree.guarantee);
             account.tree.guarantee.add(&account.own.guarantee);
             for (resource, lent) in tenant.policy.lending_limit.iter().filter_map(known) {
                 account.unlendable.set(resource, account.tree.guarantee.get(resource).saturating_sub(lent));
             }
+
             let guarantee = account.tree.guarantee.clone();
             let withheld = account.withheld();
             match tenant.parent.map(|parent| quotas.account_mut(parent)) {
@@ -136,13 +141,17 @@ impl QuotaTree {
                 }
             }
         }
+
+        // Nothing is in use yet, so all unlendable capacity is idle.
         QuotaTree { unlendable: quotas.unlent.clone(), ..quotas }
     }
 
     /// Adds a tenant that has no guarantee.
     pub(crate) fn add_tenant(&mut self, tenant: TenantHandle, parent: Option<TenantHandle>) {
         self.accounts.insert(tenant.into(), Arc::new(Account { parent, ..Account::default() }));
-        self.children.extend(parent.map(|parent| (parent, tenant)));
+        if let Some(parent) = parent {
+            self.children.insert((parent, tenant));
+        }
     }
 
     /// Follows a change of a tenant's limits, or links a tenant that holds nothing yet to its parent.
@@ -150,7 +159,9 @@ impl QuotaTree {
         let account = self.account_mut(handle);
         account.parent = tenant.parent;
         account.has_limits = has_limits(tenant);
-        self.children.extend(tenant.parent.map(|parent| (parent, handle)));
+        if let Some(parent) = tenant.parent {
+            self.children.insert((parent, handle));
+        }
     }
 
     /// Follows the deletion of a tenant that has no guarantee. What it holds still counts toward its ancestors.
@@ -264,8 +275,12 @@ impl QuotaTree {
 
     /// Iterates over a tenant and then its descendants.
     pub fn subtree(&self, tenant: TenantHandle) -> impl Iterator<Item = TenantHandle> {
-        let mut next = vec![tenant];
-        std::iter::from_fn(move || next.pop().inspect(|tenant| next.extend(self.children(*tenant))))
+        let mut unvisited = vec![tenant];
+        std::iter::from_fn(move || {
+            let tenant = unvisited.pop()?;
+            unvisited.extend(self.children(tenant));
+            Some(tenant)
+        })
     }
 
     /// Returns true if a tenant is `top` or a descendant of it. `None` means the whole cluster.
@@ -300,6 +315,7 @@ impl QuotaTree {
         Arc::make_mut(self.accounts.get_mut(tenant.into()).expect("every tenant has an account"))
     }
 
+    /// Applies a change of usage to a tenant and its ancestors, and updates the capacity that each withholds.
     fn change(&mut self, tenant: TenantHandle, change: impl Fn(&mut Balance)) {
         // The idle capacity that the child account does not lend out, before and after the change.
         let mut before = Resources::NONE;
@@ -312,10 +328,14 @@ impl QuotaTree {
                 change(&mut account.own);
             }
             change(&mut account.tree);
+
             account.unlent.saturating_sub(&before);
             account.unlent.add(&after);
-            (before, after, next) = (withheld, account.withheld(), account.parent);
+            before = withheld;
+            after = account.withheld();
+            next = account.parent;
         }
+
         self.unlent.saturating_sub(&before);
         self.unlent.add(&after);
     }

@@ -10,14 +10,17 @@ pub(crate) type NextRecord<'a> = Box<dyn FnMut(&mut Writer) -> bool + 'a>;
 /// ```text
 /// owner: cluster;
 ///
-/// 170: blobs: ColdTable<BlobKey, BlobRecord> {
+/// 63: blobs: ColdTable<BlobKey, BlobRecord> {
 ///     index pub(crate) unused_blobs: OrdSet<BlobKey> = |&key, blob| (blob.users == 0).then_some(key);
 ///     charge blobs = |&(tenant, _), blob| Some((tenant, blob.size));
 /// },
 /// ```
 ///
-/// A table has a permanent number, under which its records are hashed and stored. Snapshots reserve 0 and 1. Anyone can
-/// read it with `state.tables.blobs()`, but only its owner can call `tables::blobs::{insert, update, remove}`.
+/// A table has a permanent number, under which its records are hashed and stored. Snapshots reserve 0 and 1, and a new
+/// table takes the number after the highest of all subsystems.
+///
+/// Anyone can read a table with `state.tables.blobs()`, but only its owner can call
+/// `tables::blobs::{insert, update, remove}`.
 ///
 /// Each closure returns the entries that one record contributes: to a new `index`, to another table's index with `extend`,
 /// or to an account of the ledger with `charge`. A write evaluates them before and after, and loading a snapshot

@@ -31,6 +31,7 @@ pub fn encode(tables: &Tables) -> impl Iterator<Item = Vec<u8>> + '_ {
     let header = once(HEADER, tables.header);
     let end = once(END, (tables.records(), tables.hash()));
     let mut parts = iter::once(header).chain(tables.writers()).chain(iter::once(end));
+
     let mut part = parts.next();
     let mut chunk = Writer::new(u32::MAX);
     iter::from_fn(move || {
@@ -39,10 +40,12 @@ pub fn encode(tables: &Tables) -> impl Iterator<Item = Vec<u8>> + '_ {
             if !write_next(&mut chunk) {
                 part = parts.next();
             } else if before > 0 && chunk.bytes.len() > CHUNK_BYTES_MAX {
+                // The last record did not fit, so it begins the next chunk.
                 let next = chunk.bytes.split_off(before);
                 return Some(mem::replace(&mut chunk.bytes, next));
             }
         }
+
         (!chunk.bytes.is_empty()).then(|| mem::take(&mut chunk.bytes))
     })
     .flat_map(split_if_large)
@@ -53,10 +56,13 @@ fn split_if_large(chunk: Vec<u8>) -> Vec<Vec<u8>> {
     if chunk.len() <= CHUNK_BYTES_MAX {
         return vec![chunk];
     }
+
     let mut announcement = Writer::new(u32::MAX);
     announcement.number(LARGE_RECORD);
     announcement.number(chunk.len().div_ceil(CHUNK_BYTES_MAX) as u64);
-    iter::once(announcement.bytes).chain(chunk.chunks(CHUNK_BYTES_MAX).map(<[u8]>::to_vec)).collect()
+
+    let pieces = chunk.chunks(CHUNK_BYTES_MAX).map(<[u8]>::to_vec);
+    iter::once(announcement.bytes).chain(pieces).collect()
 }
 
 /// Returns a record writer that writes the marker `number` and `value` once.
@@ -79,6 +85,7 @@ pub fn decode(chunks: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Tabl
     let mut tables = Tables::new();
     let mut records = 0u64;
     let mut has_header = false;
+
     while let Some(chunk) = chunks.next() {
         let mut from = Reader::new(chunk.as_ref());
         while !from.is_empty() {
@@ -98,9 +105,12 @@ pub fn decode(chunks: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Tabl
                 }
                 (true, LARGE_RECORD) => {
                     let mut bytes = Vec::new();
-                    for _ in 0..from.number()? {
-                        bytes.extend_from_slice(chunks.next().ok_or(Error::Truncated)?.as_ref());
+                    let pieces = from.number()?;
+                    for _ in 0..pieces {
+                        let piece = chunks.next().ok_or(Error::Truncated)?;
+                        bytes.extend_from_slice(piece.as_ref());
                     }
+
                     let mut record = Reader::new(&bytes);
                     tables.read_record(record.number()?, &mut record)?;
                     records += 1;
@@ -112,5 +122,6 @@ pub fn decode(chunks: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Tabl
             }
         }
     }
+
     Err(Error::Truncated)
 }

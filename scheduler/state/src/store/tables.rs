@@ -16,7 +16,7 @@ tables! {
         charge replies = |&key, request| Some((request.payer, (request.at, key), 1));
     },
     /// Each tenant's work queue.
-    126: work_items: ColdTable<(TenantHandle, WorkItem), ()> {
+    53: work_items: ColdTable<(TenantHandle, WorkItem), ()> {
         charge queued_requests =
             |(tenant, item), ()| item.creates_records().then(|| (*tenant, weight_of(item)));
     },

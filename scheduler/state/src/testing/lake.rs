@@ -32,6 +32,7 @@ pub fn data_job(name: &str, time: &str, inputs: &[(&str, &str)]) -> JobSpec {
     };
     let output =
         Output { readers: vec!["a".into(), "b".into()], ..Output::new(uri(&format!("/{name}"), time)) };
+
     let size = output.uri.size().unwrap();
     let inputs = inputs.iter().map(input).collect();
     let data = Data { size, timezone: String::new(), inputs, outputs: vec![output], rebuilds: false };
@@ -70,8 +71,11 @@ impl Lake {
                 notify: Vec::new(),
             }));
         }
+
         let mut lake = Lake { cluster, node, source: 0, contents: BTreeMap::new(), built: Vec::new() };
-        specs.into_iter().for_each(|spec| lake.apply(spec, &[]).unwrap());
+        for spec in specs {
+            lake.apply(spec, &[]).unwrap();
+        }
         lake
     }
 
@@ -80,6 +84,7 @@ impl Lake {
         let has_zone =
             spec.data.as_ref().is_some_and(|data| data.size >= Size::Day && !data.timezone.is_empty());
         let stores = stores.iter().map(|(name, store)| ((*name).to_owned(), (*store).to_owned())).collect();
+
         let Command::Submit(mut request) = submit(spec, None) else { unreachable!() };
         request.facts = Some(ResolvedData { offsets: if has_zone { berlin() } else { Vec::new() }, stores });
         match self.cluster.execute(Command::Submit(request)) {
@@ -90,14 +95,14 @@ impl Lake {
 
     /// Parses a selection of the form `TENANT/JOB WINDOWS`.
     pub fn windows(selection: &str) -> WindowSelector {
-        let ((tenant, job), text) =
-            selection.split_once(' ').map(|(job, text)| (job.split_once('/').unwrap(), text)).unwrap();
+        let (name, text) = selection.split_once(' ').unwrap();
+        let (tenant, job) = name.split_once('/').unwrap();
         WindowSelector { tenant: tenant.into(), job: job.into(), text: text.into() }
     }
 
     pub fn window(&self, selection: &str) -> Window {
-        lineage::select_windows(&self.cluster.state, &Lake::windows(selection), false, self.cluster.now)
-            .unwrap()[0]
+        let selector = Lake::windows(selection);
+        lineage::select_windows(&self.cluster.state, &selector, false, self.cluster.now).unwrap()[0]
     }
 
     pub fn request(selection: &str) -> RepairRequest {
@@ -131,6 +136,7 @@ impl Lake {
             unreachable!()
         };
         request.as_of = Some(self.cluster.state.grid(window.dataset).range(window.number).end);
+
         match self.cluster.execute(Command::Submit(request)) {
             Reply::Submitted { run: Some(id), .. } => self.cluster.state.run_with_id(id).unwrap(),
             other => panic!("{other:?}"),
@@ -148,11 +154,9 @@ impl Lake {
 
     /// Returns the contents that a window would have if it were materialized now.
     pub fn expected_contents(&self, window: Window) -> BTreeMap<Window, u64> {
-        let inputs = lineage::inputs_of(
-            &self.cluster.state,
-            window,
-            self.cluster.state.dataset(window.dataset).revision,
-        );
+        let state = &self.cluster.state;
+        let inputs = lineage::inputs_of(state, window, state.dataset(window.dataset).revision);
+
         let mut content = BTreeMap::new();
         for (source, version) in inputs.filter_map(|(input, _)| self.contents.get(&input)).flatten() {
             let oldest = content.entry(*source).or_insert(*version);
@@ -165,10 +169,15 @@ impl Lake {
         let window = self.cluster.state.run(run).target.as_ref().unwrap().window;
         if reason.is_success() {
             self.source += 1;
-            let content = Some(self.expected_contents(window)).filter(|content| !content.is_empty());
-            self.contents.insert(window, content.unwrap_or_else(|| [(window, self.source)].into()));
+            let mut content = self.expected_contents(window);
+            // A window without inputs reads the external source.
+            if content.is_empty() {
+                content.insert(window, self.source);
+            }
+            self.contents.insert(window, content);
             self.built.push(lineage::window_name(&self.cluster.state, window));
         }
+
         // With a small budget, the step opens in a later entry.
         if self.cluster.state.step(self.cluster.step(run, 0)).size == 0 {
             self.cluster.advance_all();
@@ -189,28 +198,17 @@ impl Lake {
     }
 
     pub fn stale(&self) -> Vec<String> {
-        self.cluster
-            .state
-            .tables
-            .stale()
-            .iter()
-            .map(|(window, _)| lineage::window_name(&self.cluster.state, *window))
-            .collect()
+        let state = &self.cluster.state;
+        state.tables.stale().iter().map(|(window, _)| lineage::window_name(state, *window)).collect()
     }
 
     /// Returns `TENANT/JOB TRIGGER` for each notification.
     pub fn notifications(&self) -> Vec<String> {
-        let notifications =
-            self.cluster.state.tables.notifications().iter().map(|(_, notification)| notification);
-        notifications
-            .map(|notification| {
-                format!(
-                    "{}/{} {}",
-                    notification.tenant,
-                    notification.job,
-                    notification.event.trigger().unwrap().as_str()
-                )
-            })
-            .collect()
+        let mut lines = Vec::new();
+        for (_, notification) in self.cluster.state.tables.notifications().iter() {
+            let trigger = notification.event.trigger().unwrap();
+            lines.push(format!("{}/{} {}", notification.tenant, notification.job, trigger.as_str()));
+        }
+        lines
     }
 }

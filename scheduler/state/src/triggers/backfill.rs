@@ -24,8 +24,9 @@ const DATES_PER_READ: usize = 4;
 pub(crate) fn backfill(cx: &mut Change<'_>, request: BackfillRequest) -> Result<Reply, Rejection> {
     let BackfillRequest { tenant, job, logical_dates, max_parallel, no_downstream, rerun } = request;
     let job = runs::resolve_job(cx, &tenant, &job)?;
-    let parallel = (1..=PARALLEL_MAX).contains(&max_parallel);
-    if logical_dates.is_empty() || logical_dates.len() > LOGICAL_DATES_MAX || !parallel {
+
+    let is_parallelism_valid = (1..=PARALLEL_MAX).contains(&max_parallel);
+    if logical_dates.is_empty() || logical_dates.len() > LOGICAL_DATES_MAX || !is_parallelism_valid {
         let message = format!(
             "a backfill requires 1 to {LOGICAL_DATES_MAX} logical dates and a parallelism of 1 to \
                  {PARALLEL_MAX}"
@@ -37,9 +38,11 @@ pub(crate) fn backfill(cx: &mut Change<'_>, request: BackfillRequest) -> Result<
             "a job with `depends_on_past` must be backfilled oldest date first".into(),
         ));
     }
+
     let dates = Arc::new(logical_dates.into_iter().map(|date| (date, DateState::Pending)).collect());
     let work = BatchWork::Backfill(Backfill { job, dates, round: 0, rerun, no_downstream });
-    Ok(Reply::BatchStarted { id: add_batch(cx, job, max_parallel, work)? })
+    let id = add_batch(cx, job, max_parallel, work)?;
+    Ok(Reply::BatchStarted { id })
 }
 
 /// Requests a run for the next date that needs one, if the backfill's limit allows it. Returns the backfill's
@@ -52,6 +55,7 @@ pub(super) fn advance_backfill(
 ) -> BatchState {
     let Backfill { job, round, rerun, no_downstream, .. } = *backfill;
     cx.spend_on_reads(backfill.dates.len() / DATES_PER_READ);
+
     let running = backfill.count(DateState::Running);
     if running == 0 && backfill.count(DateState::Pending) == 0 {
         return if backfill.count(DateState::Failed) == 0 {
@@ -60,6 +64,7 @@ pub(super) fn advance_backfill(
             BatchState::Failed
         };
     }
+
     let at_limit = if runs::depends_on_past(cx.state, job) {
         // Keep one more date waiting, so that no newer run gets in between. Runs for later dates do not count,
         // because they wait for the next one.
@@ -73,16 +78,20 @@ pub(super) fn advance_backfill(
     if batch.state == BatchState::Paused || is_full || backfill.count(DateState::Pending) == 0 {
         return batch.state;
     }
+
+    // Take the first pending date that needs a run, and skip those before it.
     let mut dates = Vec::clone(&backfill.dates);
     let mut next = None;
     for (date, state) in dates.iter_mut().filter(|(_, state)| *state == DateState::Pending) {
         if rerun || !cx.state.is_backfilled(job, *date, no_downstream) {
-            (next, *state) = (Some(*date), DateState::Running);
+            next = Some(*date);
+            *state = DateState::Running;
             break;
         }
         *state = DateState::Skipped;
     }
     update_backfill(cx, id, |backfill| backfill.dates = Arc::new(dates));
+
     if let Some(date) = next {
         let request = RunRequest::new(RunCause::Backfill { id, round }, date);
         runs::request_run(cx, job, RunRequest { no_downstream, ..request });
@@ -94,19 +103,26 @@ pub(super) fn advance_backfill(
 /// Updates the backfill that a run belongs to, if any, after the run has finished, or was retried or adopted.
 pub(crate) fn track_backfill_run(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
-    let (RunCause::Backfill { id, round }, date) = (run.cause, run.logical_date) else { return };
+    let RunCause::Backfill { id, round } = run.cause else { return };
+    let date = run.logical_date;
     let progress = match run.state {
         RunState::Ended { reason: EndReason::Succeeded, .. } => DateState::Succeeded,
         RunState::Ended { reason: EndReason::Skipped(_), .. } => DateState::Skipped,
         RunState::Ended { .. } => DateState::Failed,
         RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => DateState::Running,
     };
+
     update_backfill(cx, id, |backfill| {
         // An adopted run can be from a round that the backup lacks. Repeating that round would reuse the run's ID.
         backfill.round = backfill.round.max(round);
-        let dates = Arc::make_mut(&mut backfill.dates).iter_mut();
-        dates.filter(|(other, _)| *other == date).for_each(|(_, state)| *state = progress);
+        for (other, state) in Arc::make_mut(&mut backfill.dates) {
+            if *other == date {
+                *state = progress;
+            }
+        }
     });
+
+    // Reopen a finished backfill, so that its result is determined again.
     let state = cx.state.tables.batches().get(&id).map(|batch| batch.state);
     if let Some(BatchState::Succeeded | BatchState::Failed) = state {
         set_batch_state(cx, id, BatchState::Running);
@@ -117,10 +133,11 @@ pub(crate) fn track_backfill_run(cx: &mut Change<'_>, handle: RunHandle) {
 pub(super) fn requeue_failed_dates(cx: &mut Change<'_>, id: u64) {
     update_backfill(cx, id, |backfill| {
         backfill.round = backfill.round.wrapping_add(1);
-        let dates = Arc::make_mut(&mut backfill.dates).iter_mut();
-        dates
-            .filter(|(_, state)| *state == DateState::Failed)
-            .for_each(|(_, state)| *state = DateState::Pending);
+        for (_, state) in Arc::make_mut(&mut backfill.dates) {
+            if *state == DateState::Failed {
+                *state = DateState::Pending;
+            }
+        }
     });
 }
 
@@ -129,7 +146,9 @@ pub(crate) fn stop_backfills(cx: &mut Change<'_>, job: JobHandle) {
     let is_own =
         |batch: &Batch| batch.ended.is_none() && batch.backfill().is_some_and(|backfill| backfill.job == job);
     let batches = cx.state.tables.batches().iter();
-    for id in batches.filter(|(_, batch)| is_own(batch)).map(|(id, _)| *id).collect::<Vec<_>>() {
+    let ids: Vec<u64> = batches.filter(|(_, batch)| is_own(batch)).map(|(id, _)| *id).collect();
+
+    for id in ids {
         set_batch_state(cx, id, BatchState::Cancelled);
     }
 }
@@ -138,6 +157,7 @@ fn update_backfill(cx: &mut Change<'_>, id: u64, change: impl FnOnce(&mut Backfi
     let backfill = cx.state.tables.batches().get(&id).and_then(Batch::backfill);
     // The whole record is hashed again.
     cx.spend_on_reads(backfill.map_or(0, |backfill| backfill.dates.len() / DATES_PER_READ));
+
     tables::batches::update(cx.state, &id, |batch| {
         if let BatchWork::Backfill(backfill) = &mut batch.work {
             change(backfill);

@@ -49,16 +49,19 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
     let no_downstream = run.no_downstream;
     let ad_hoc = runs::is_ad_hoc(cx.state, run);
     let is_variant = runs::is_dated_variant(cx.state, run);
+
     wake_downstream(cx, job, logical_date..=logical_date);
     if no_downstream {
         return;
     }
+
     let downstream_jobs: Vec<JobHandle> = cx.state.triggered_by(job).collect();
     for downstream in downstream_jobs {
         let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
         let Some(after) = &spec.after else { continue };
         let tasks = after.tasks_of(&cx.state.job(job).name);
         cx.spend_on_reads(after.jobs.len() + tasks.len());
+
         match (after.on, after.join) {
             // The run that succeeded in this one's place may have been told not to trigger downstream jobs.
             (UpstreamResult::Succeeded, JoinPolicy::SameRun)
@@ -68,7 +71,7 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
                 start_join(cx, after, join);
             }
             _ if matches!(reason, EndReason::Skipped(_)) => {}
-            // A variant must not skip its date as a whole.
+            // A run with other parameters than the defaults must not cause its whole date to be skipped.
             (UpstreamResult::Succeeded, _) if is_variant && !(reason.is_success() && tasks.is_empty()) => {}
             // The success of tasks was passed on at once, unless the dependency was added since.
             (_, JoinPolicy::SameRun) if !tasks.is_empty() => {
@@ -97,22 +100,26 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
 pub(crate) fn trigger_task_dependents(cx: &mut Change<'_>, step: StepHandle) {
     let Step { run: handle, position, .. } = *cx.state.step(step);
     let Run { job, logical_date, no_downstream, .. } = *cx.state.run(handle);
+
     let mut is_required = false;
     for downstream in cx.state.downstream_of(job).collect::<Vec<_>>() {
         cx.spend_on_reads(1 + runs::required_tasks(cx.state, job, downstream).len());
         let run = cx.state.run(handle);
         let tasks = runs::required_tasks(cx.state, job, downstream);
-        if tasks.iter().any(|task| runs::deciding_step(cx.state, run, task) == Some(position))
-            && tasks.iter().all(|task| runs::has_task_succeeded(cx.state, run, task))
-        {
-            is_required = true;
-            let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
-            let is_triggered = !no_downstream && !cx.state.job(downstream).draft;
-            if is_triggered && let Some(after) = &spec.after {
-                pass_success(cx, downstream, after, handle);
-            }
+        let depends_on_step =
+            tasks.iter().any(|task| runs::deciding_step(cx.state, run, task) == Some(position));
+        if !depends_on_step || !tasks.iter().all(|task| runs::has_task_succeeded(cx.state, run, task)) {
+            continue;
+        }
+        is_required = true;
+
+        let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
+        let is_triggered = !no_downstream && !cx.state.job(downstream).draft;
+        if is_triggered && let Some(after) = &spec.after {
+            pass_success(cx, downstream, after, handle);
         }
     }
+
     if is_required {
         wake_downstream(cx, job, logical_date..=logical_date);
     }
@@ -123,6 +130,7 @@ fn pass_success(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstr
     let run = cx.state.run(upstream);
     let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
     let date = run.logical_date;
+
     match after.join {
         // The result of a variant says nothing about its date.
         JoinPolicy::Window if runs::is_dated_variant(cx.state, run) => {}
@@ -144,8 +152,9 @@ pub(crate) fn wake_downstream(cx: &mut Change<'_>, job: JobHandle, dates: RangeI
     let (first, last) = dates.into_inner();
     for downstream in cx.state.downstream_of(job).collect::<Vec<_>>() {
         let after = cx.state.spec(cx.state.job(downstream).spec).after.as_ref();
-        let until =
-            if after.is_some_and(|after| after.join == JoinPolicy::SameRun) { last } else { Timestamp::MAX };
+        let needs_same_date = after.is_some_and(|after| after.join == JoinPolicy::SameRun);
+        let until = if needs_same_date { last } else { Timestamp::MAX };
+
         cx.spend_on_reads(1);
         runs::wake_runs(cx, downstream, first..=until, |run| {
             run.state == RunState::Waiting(RunWait::Runs)
@@ -170,11 +179,14 @@ pub(crate) fn revoke_unused_successes(
                 && tasks.iter().filter_map(|task| runs::deciding_step(state, run, task)).any(&is_rerun)
         }
     };
+
     for downstream in state.downstream_of(run.job).filter(is_undone).collect::<Vec<_>>() {
         let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
-        let Some(after) = spec.after.as_ref().filter(|after| after.join == JoinPolicy::Latest) else {
+        let Some(after) = &spec.after else { continue };
+        if after.join != JoinPolicy::Latest {
             continue;
-        };
+        }
+
         let Some(key) = join_key(cx, downstream, after, handle) else { continue };
         let bit = bit_of(cx, after, handle);
         tables::joins::update(cx.state, &(downstream, key), |join| join.succeeded &= !bit);
@@ -194,9 +206,11 @@ fn join_key(
 
     let run = cx.state.run(upstream);
     let key = runs::latest_join_key(cx.state, job, after, run);
-    // Such a run uses up no other success, and settles no date.
+
+    // An ad hoc run of the only upstream job uses up no other success, and settles no date.
     let is_isolated = run.ad_hoc && after.jobs.len() == 1;
-    (is_isolated || key == runs::params_key(cx.state, run) || !runs::is_variant(cx.state, run)).then_some(key)
+    let counts = is_isolated || key == runs::params_key(cx.state, run) || !runs::is_variant(cx.state, run);
+    counts.then_some(key)
 }
 
 /// Returns the bit that stands for a run's job in a bitmask of upstream jobs.
@@ -230,6 +244,7 @@ fn start_join(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
     let DateJoin { upstream, job, logical_date, ad_hoc, is_new } = join;
     let has_one_combination =
         after.jobs.len() == 1 || cx.state.spec(cx.state.job(job).spec).params.is_empty();
+
     if has_one_combination || cx.has_budget() {
         join_same_date(cx, after, join);
     } else if store::is_queue_full(cx, cx.state.job(job).tenant) {
@@ -308,19 +323,24 @@ fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
 fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
     let Some(key) = join_key(cx, job, after, upstream) else { return };
     let mut join = tables::joins::remove(cx.state, &(job, key)).unwrap_or_default();
+
     let run = cx.state.run(upstream);
     if join.succeeded == 0 || run.logical_date >= join.logical_date {
-        (join.logical_date, join.timezone) = (run.logical_date, run.timezone.clone());
+        join.logical_date = run.logical_date;
+        join.timezone = run.timezone.clone();
         join.ad_hoc = runs::is_ad_hoc(cx.state, run);
     }
     join.succeeded |= bit_of(cx, after, upstream);
-    if (join.succeeded.count_ones() as usize) < after.jobs.len() {
+
+    let succeeded_jobs = join.succeeded.count_ones() as usize;
+    if succeeded_jobs < after.jobs.len() {
         tables::joins::insert(cx.state, (job, key), join);
         if key != ParamsKey::DEFAULTS {
             limit_open_joins(cx, job);
         }
         return;
     }
+
     let logical_date = join.logical_date;
     let timezone = join.timezone;
     let request = request_after(cx.state, job, upstream);
@@ -346,6 +366,7 @@ fn request_downstream(cx: &mut Change<'_>, request: DownstreamRequest) {
     if hooks::downstream_run_recovered(cx, job, logical_date) {
         return;
     }
+
     if store::is_queue_full(cx, cx.state.job(job).tenant) {
         skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Full);
     } else {
@@ -362,6 +383,7 @@ pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamReq
     if runs::check_run_capacity(cx, job).is_err() {
         return skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Full);
     }
+
     let timezone = if request.inherits_timezone {
         Timezone::Inherited(request.timezone.clone())
     } else {
@@ -370,6 +392,7 @@ pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamReq
     let Some(params) = runs::inherited_params(cx, request) else {
         return skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Full);
     };
+
     let moved_to = cx.state.tables.runs().get(upstream).and_then(|run| run.moved_start());
     let request =
         RunRequest { params, moved_to, ad_hoc, ..RunRequest::new(RunCause::After(root), logical_date) };
@@ -380,16 +403,19 @@ pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamReq
 fn run_for_date(state: &State, job: JobHandle, date: Timestamp, key: ParamsKey) -> Option<RunId> {
     let outcome = runs::outcome_for(state, job, date, key)?;
     let OutcomeKind::Run(id) = outcome.kind else { return None };
-    matches!(runs::status_of(state, Some(outcome)), DateStatus::Succeeded | DateStatus::Unfinished(_))
-        .then_some(id)
+
+    let status = runs::status_of(state, Some(outcome));
+    let may_succeed = matches!(status, DateStatus::Succeeded | DateStatus::Unfinished(_));
+    may_succeed.then_some(id)
 }
 
-/// Finds the run of `job` whose interval contains an upstream job's logical date, and returns it after its own date.
+/// Returns the logical date and ID of the run of `job` whose interval contains an upstream job's logical date.
 fn run_of_interval(cx: &Change<'_>, job: JobHandle, date: Timestamp) -> Option<(Timestamp, RunId)> {
     let ((_, own_date), outcome) =
         cx.state.tables.outcomes().range((job, date)..=(job, Timestamp::MAX)).next()?;
     let OutcomeKind::Run(id) = outcome.kind else { return None };
-    let interval = cx.state.run(cx.state.run_with_id(id)?).interval.as_ref()?;
+    let run = cx.state.run_with_id(id)?;
+    let interval = cx.state.run(run).interval.as_ref()?;
     (interval.from < date).then_some((*own_date, id))
 }
 
@@ -422,9 +448,11 @@ pub(crate) fn skip_downstream_jobs(cx: &mut Change<'_>, job: JobHandle, logical_
     if cx.state.tables.jobs().get(job).is_none() {
         return;
     }
+
     let downstream_jobs: Vec<JobHandle> = cx.state.triggered_by(job).collect();
     cx.spend_on_reads(downstream_jobs.len());
     let ad_hoc = cx.state.tables.outcomes().get(&(job, logical_date)).is_some_and(|outcome| outcome.ad_hoc);
+
     for downstream in downstream_jobs {
         let after = cx.state.spec(cx.state.job(downstream).spec).after.as_ref();
         if after.is_some_and(UpstreamJobs::joins_by_date) {
@@ -452,6 +480,7 @@ pub(crate) fn remap_join(
         return;
     }
 
+    // Successes are bits, indexed by position in `after.jobs`. Pair each unchanged dependency's old and new position.
     let mut moves = Vec::new();
     for (position, name) in new.jobs.iter().enumerate() {
         let Some(before) = old.jobs.iter().position(|other| other == name) else { continue };
@@ -473,6 +502,7 @@ fn take_joins(cx: &mut Change<'_>, job: JobHandle) -> Vec<(ParamsKey, LatestJoin
     let joins = cx.state.tables.joins().range((job, ParamsKey::DEFAULTS)..=(job, ParamsKey::MAX));
     let joins = Vec::from_iter(joins.map(|(&(_, key), join)| (key, join.clone())));
     cx.spend_saturating(joins.len());
+
     for (key, _) in &joins {
         tables::joins::remove(cx.state, &(job, *key));
     }

@@ -46,13 +46,17 @@ pub fn fires(state: &State, calendar: &mut dyn Calendar, now: Timestamp, max: us
     let mut fires = Vec::new();
     let mut left = max.min(TRANSITIONS_MAX);
     let mut evaluated = 0;
+
     for turn in turns {
         if left == 0 || evaluated >= OVERDRAFTS_MAX * EVALUATIONS_MAX {
             break;
         }
+
         let evaluations = (EVALUATIONS_MAX / turn.parts).max(TENANT_EVALUATIONS_MIN);
         let mut evaluator = Evaluator::new(calendar, now, evaluations);
         let own = fires_of(state, &mut evaluator, &turn.items, now, left.div_ceil(turn.parts_left));
+
+        // A fire without decisions still moves a cursor, so it counts as one.
         left = left.saturating_sub(own.iter().map(|fire| fire.decisions.len().max(1)).sum());
         evaluated += evaluator.spent().min(EVALUATIONS_MAX);
         fires.extend(own);
@@ -80,6 +84,7 @@ fn fires_of(
                 left -= 1;
             }
         }
+
         if left == 0 || evaluator.is_exhausted() {
             break;
         }
@@ -96,7 +101,7 @@ struct Turn<T> {
     items: Vec<T>,
     /// The tenant gets one in this many parts of the whole.
     parts: usize,
-    /// The same for what the earlier turns have left.
+    /// The tenant gets one in this many parts of what the earlier turns have left.
     parts_left: usize,
 }
 
@@ -108,9 +113,12 @@ fn shortest_first<T: Copy>(
     owner_of: impl Fn(T) -> Option<TenantHandle>,
 ) -> Vec<Turn<T>> {
     let mut trees: BTreeMap<TenantHandle, BTreeMap<TenantHandle, Vec<T>>> = BTreeMap::new();
-    for (tenant, item) in items.take(SCANNED_MAX).filter_map(|item| Some((owner_of(item)?, item))) {
-        trees.entry(state.index.quotas.top(tenant)).or_default().entry(tenant).or_default().push(item);
+    for item in items.take(SCANNED_MAX) {
+        let Some(tenant) = owner_of(item) else { continue };
+        let tree = trees.entry(state.index.quotas.top(tenant)).or_default();
+        tree.entry(tenant).or_default().push(item);
     }
+
     let mut trees: Vec<Vec<Vec<T>>> = trees.into_values().map(|tree| tree.into_values().collect()).collect();
     trees.sort_by_cached_key(|tree| (tree.len(), tree.iter().map(Vec::len).sum::<usize>()));
 
@@ -166,7 +174,8 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         | Timer::CompactArray { step, .. } => owner_of_step(step),
         Timer::Retry(task) | Timer::ControlTimeout(task) => owner_of_step(tables.tasks().get(task)?.step),
         Timer::Health(attempt) => {
-            owner_of_step(tables.tasks().get(tables.attempts().get(attempt)?.task)?.step)
+            let task = tables.attempts().get(attempt)?.task;
+            owner_of_step(tables.tasks().get(task)?.step)
         }
         Timer::ExpireRun(id) => state.owner_of_job(tables.summaries().get(&id)?.job),
         Timer::RetryInstances(tenant) | Timer::StopTenant { tenant, .. } | Timer::EraseTenant(tenant) => {
@@ -201,10 +210,12 @@ fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + 
 fn timers_due(state: &State, now: Timestamp) -> impl Iterator<Item = Timer> + '_ {
     let timers = state.tables().timers();
     // The leader asks after every message, and usually nothing is due.
-    let all = timers.first_key().filter(|(at, _)| *at <= now).map(|_| timers.iter());
+    let is_any_due = timers.first_key().is_some_and(|(at, _)| *at <= now);
+    let all = is_any_due.then(|| timers.iter());
     all.into_iter().flatten().take_while(move |((at, _), ())| *at <= now).map(|((_, timer), ())| *timer)
 }
 
+/// Makes up to `max` decisions for a job's current schedule. Returns `None` if there is nothing to propose.
 fn fire(
     state: &State,
     evaluator: &mut Evaluator<'_>,
@@ -218,10 +229,14 @@ fn fire(
     if !evaluator.supports(&schedule.when, owner) {
         return None;
     }
+
     let (decisions, next) = evaluator.decide(schedule, owner, cursor, job.updated, max);
-    let has_changes = !decisions.is_empty() || next != cursor.next;
+    if decisions.is_empty() && next == cursor.next {
+        return None;
+    }
+
     let fire = Fire { job: handle, generation: cursor.generation, expected: cursor.last, decisions, next };
-    has_changes.then(|| end_skip_before_runs(state, evaluator, &schedule.when, owner, fire))
+    Some(end_skip_before_runs(state, evaluator, &schedule.when, owner, fire))
 }
 
 /// Shortens a range of skipped times so that it ends at a time without a run, and leaves the rest to the next command.
@@ -238,14 +253,16 @@ fn end_skip_before_runs(
     let job = fire.job;
     let has_run =
         |at: Timestamp| has_fired(state, job, at) || state.date_status(job, at) != DateStatus::Missing;
-    let first = fire.decisions.first().copied();
-    let Some(range) = first.filter(|first| first.count > 1 && has_run(first.logical_date)) else {
+    let Some(range) = fire.decisions.first().copied() else { return fire };
+    if range.count <= 1 || !has_run(range.logical_date) {
         return fire;
-    };
+    }
+
     let times = successors(Some(fire.expected), |at| evaluator.next(when, owner, *at)).skip(1);
     let Some((count, last)) = (1..range.count).zip(times).filter(|(_, at)| !has_run(*at)).last() else {
         return fire;
     };
+
     let decision = FireDecision { skip: range.skip, count, ..evaluator.run_for(when, owner, last) };
     let next = evaluator.next(when, owner, last).map(|at| evaluator.run_for(when, owner, at).due());
     Fire { decisions: vec![decision], next, ..fire }
@@ -266,8 +283,10 @@ fn fire_superseded(
     let decision = skipped.map(|(logical_date, count)| {
         let runs = count == 1 && logical_date + MISFIRE_GRACE >= now;
         let moved_to = evaluator.run_for(when, owner, logical_date).moved_to;
-        FireDecision { logical_date, skip: (!runs).then_some(SkipReason::Superseded), count, moved_to }
+        let skip = if runs { None } else { Some(SkipReason::Superseded) };
+        FireDecision { logical_date, skip, count, moved_to }
     });
+
     Fire {
         job,
         generation: *generation,

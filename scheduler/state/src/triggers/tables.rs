@@ -19,11 +19,11 @@ tables! {
             (key != ParamsKey::DEFAULTS).then(|| (state.job(job).tenant, join.memory()));
     },
     /// Backfills and repairs, by ID.
-    40: batches: ColdTable<u64, Batch> {
+    27: batches: ColdTable<u64, Batch> {
         index pub(crate) batches_by_tenant: OrdSet<(TenantHandle, u64)> = |&id, batch| Some((batch.tenant, id));
     },
-    130: event_queues: ColdTable<(TenantHandle, JobHandle), EventQueue>,
-    131: trigger_events: ColdTable<(JobHandle, u64), TriggerEvent> {
+    56: event_queues: ColdTable<(TenantHandle, JobHandle), EventQueue>,
+    57: trigger_events: ColdTable<(JobHandle, u64), TriggerEvent> {
         /// The job, name and ID of each event, to detect duplicates. File events have no name and are left to
         /// `known_files`, because a deleted file may reappear.
         index pub(crate) event_ids: OrdSet<(JobHandle, String, String)> =
@@ -31,12 +31,12 @@ tables! {
         charge memory = |&(job, _), event, state| Some((state.job(job).tenant, event.memory()));
     },
     /// Files that a job's poller has seen, as sorted hashes of URI and version.
-    132: known_files: ColdTable<JobHandle, Arc<Vec<u64>>>,
+    58: known_files: ColdTable<JobHandle, Arc<Vec<u64>>>,
     /// What a job's queue poller reported together with its latest events. Only the poller interprets it.
-    133: poller_checkpoints: ColdTable<JobHandle, Arc<String>> {
+    59: poller_checkpoints: ColdTable<JobHandle, Arc<String>> {
         charge memory = |&job, text, state| Some((state.job(job).tenant, checkpoint_memory(text)));
     },
-    150: calendars: ColdTable<(TenantHandle, String), Digested<BusinessCalendar>> {
+    62: calendars: ColdTable<(TenantHandle, String), Digested<BusinessCalendar>> {
         charge memory = |&(tenant, _), calendar| Some((tenant, calendar.memory()));
     },
 }

@@ -59,14 +59,19 @@ pub(crate) async fn follow(
             "too many topics: the limit is {TOPICS_MAX} per connection; close some browser tabs"
         )));
     }
+
     let permits = Arc::new(Semaphore::new(CONCURRENT_READS_MAX));
     let topics = subscription.topics.into_iter().map(|(name, target)| {
         topic_updates(&caller.client, &target, &permits).map(move |result| {
-            let mut line = result.map_or_else(ApiError::into_json, |data| Value::from_iter([("data", data)]));
+            let mut line = match result {
+                Ok(data) => Value::from_iter([("data", data)]),
+                Err(error) => error.into_json(),
+            };
             line["topic"] = name.as_str().into();
             line
         })
     });
+
     let heartbeats = stream::repeat(()).then(|()| sleep(HEARTBEAT)).map(|()| json!({}));
     let lines = stream::select(stream::select_all(topics), heartbeats);
     Ok(response::lines(lines.take_until(caller.wait_for_sign_out())))
@@ -77,27 +82,29 @@ fn topic_updates(
     target: &str,
     permits: &Arc<Semaphore>,
 ) -> BoxStream<'static, Result<Value, ApiError>> {
-    match Call::for_topic(target) {
-        Err(error) => stream::iter([Err(error)]).boxed(),
-        Ok(call) => match call.route.reply {
-            Reply::Message => {
-                let topic = Topic {
-                    client: client.clone(),
-                    call: Arc::new(call),
-                    late: None,
-                    permits: Arc::clone(permits),
-                    last: None,
-                    pause: Duration::ZERO,
-                };
-                stream::unfold(topic, |mut topic| async { Some((topic.changed().await, topic)) }).boxed()
-            }
-            Reply::Log => logs::read_resuming(client.clone(), &call).then(throttle).boxed(),
-            Reply::Targets | Reply::Metrics => {
-                stream::iter([Err(ApiError::invalid("this path is for Prometheus and cannot be a topic"))])
-                    .boxed()
-            }
-            Reply::Token | Reply::Files => unreachable!("these routes use POST"),
-        },
+    let call = match Call::for_topic(target) {
+        Ok(call) => call,
+        Err(error) => return stream::iter([Err(error)]).boxed(),
+    };
+
+    match call.route.reply {
+        Reply::Message => {
+            let topic = Topic {
+                client: client.clone(),
+                call: Arc::new(call),
+                late: None,
+                permits: Arc::clone(permits),
+                last: None,
+                pause: Duration::ZERO,
+            };
+            stream::unfold(topic, |mut topic| async { Some((topic.changed().await, topic)) }).boxed()
+        }
+        Reply::Log => logs::read_resuming(client.clone(), &call).then(throttle).boxed(),
+        Reply::Targets | Reply::Metrics => {
+            let error = ApiError::invalid("this path is for Prometheus and cannot be a topic");
+            stream::iter([Err(error)]).boxed()
+        }
+        Reply::Token | Reply::Files => unreachable!("these routes use POST"),
     }
 }
 
@@ -109,10 +116,12 @@ type Read = BoxFuture<'static, (Result<Value, ApiError>, Duration)>;
 struct Topic {
     client: Client,
     call: Arc<Call>,
+    /// A read that has exceeded [`LATE_AFTER`]. The next poll continues it.
     late: Option<Read>,
     permits: Arc<Semaphore>,
     /// Hash of the last response sent.
     last: Option<u64>,
+    /// The delay before the next read.
     pause: Duration,
 }
 
@@ -139,6 +148,7 @@ impl Topic {
                 "timed out waiting for the cluster; run `berth operator doctor` to diagnose the problem";
             return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
         };
+
         self.pause = (latency * POLL_INTERVAL_FACTOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         result
     }
@@ -146,6 +156,7 @@ impl Topic {
     async fn start_read(&mut self) -> Read {
         sleep(self.pause).await;
         let permit = Arc::clone(&self.permits).acquire_owned().await;
+
         let client = self.client.clone();
         let call = Arc::clone(&self.call);
         Box::pin(async move {

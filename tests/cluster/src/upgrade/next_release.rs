@@ -10,11 +10,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use berth_types::encoding::level;
 
 use crate::harness::programs;
-use additions::ADDITIONS;
+use additions::{ADDITIONS, NUMBERED_ENTRIES, NumberedEntry};
 
 /// The feature level that the binary supports.
 pub(crate) const LEVEL: u32 = level::MAX_SUPPORTED + 1;
@@ -31,14 +31,14 @@ pub(crate) fn program() -> PathBuf {
 
 fn build() -> Result<PathBuf> {
     let source = Path::new(env!("CARGO_TARGET_TMPDIR")).join(NAME);
-    copy(programs::repository(), &source, &edits())?;
+    copy(programs::repository(), &source, &edits()?)?;
     let mut build = programs::build(&source);
     build.args(["--offline", "--bin", NAME]);
     ensure!(build.status()?.success(), "the additions do not compile in {}", source.display());
     Ok(programs::output_dir().join(NAME))
 }
 
-fn edits() -> Vec<Edit> {
+fn edits() -> Result<Vec<Edit>> {
     let version = format!("[workspace.package]\nversion = \"{}", env!("CARGO_PKG_VERSION"));
     let api_requirement = format!("path = \"proto/api\", version = \"{}", env!("CARGO_PKG_VERSION"));
     let constant = |level| format!("pub const MAX_SUPPORTED: u32 = {level};");
@@ -50,12 +50,35 @@ fn edits() -> Vec<Edit> {
         ("cli/Cargo.toml", "default-run = \"berth\"".to_owned(), String::new()),
         ("lib/types/src/encoding/level.rs", constant(level::MAX_SUPPORTED), constant(LEVEL)),
     ];
-    let added = ADDITIONS.iter().map(|&(file, anchor, text)| {
-        let text = text.replace("NEXT", &LEVEL.to_string());
-        (file, anchor.replace('^', ""), anchor.replace('^', &text))
-    });
-    let all = release.into_iter().chain(added);
-    all.map(|(file, old, new)| (programs::repository().join(file), old, new)).collect()
+
+    let mut all = Vec::from(release);
+    for entry in NUMBERED_ENTRIES {
+        let source = fs::read_to_string(programs::repository().join(entry.file))?;
+        let (old, new) = extend_list(&source, entry).with_context(|| {
+            format!("{} no longer contains {:?}; update next_release/additions.rs", entry.file, entry.opening)
+        })?;
+        all.push((entry.file, old, new));
+    }
+    for &(file, anchor, code) in ADDITIONS {
+        all.push((file, anchor.replace('^', ""), anchor.replace('^', code)));
+    }
+
+    Ok(all.into_iter().map(|(file, old, new)| (programs::repository().join(file), old, new)).collect())
+}
+
+/// Finds the entry's list in `source`, and returns its text without and with the entry.
+fn extend_list(source: &str, entry: &NumberedEntry) -> Option<(String, String)> {
+    let start = source.find(entry.opening)?;
+    let (list, rest) = source[start..].split_once(entry.closing)?;
+
+    // Retired numbers follow the closing brace, on the same line.
+    let lines = list.lines().chain(rest.lines().next());
+    let without_comments = lines.filter_map(|line| line.split("//").next());
+    let words = without_comments.flat_map(|line| line.split([' ', ':', ';', ',', '[', ']']));
+    let next_free = words.filter_map(|word| word.parse::<u32>().ok()).max()? + 1;
+
+    let code = entry.code.replace("NUMBER", &next_free.to_string()).replace("LEVEL", &LEVEL.to_string());
+    Some((list.to_owned(), format!("{list}{code}")))
 }
 
 /// Copies a directory, applying `edits`. Files that are already up to date are not touched, so that Cargo
@@ -105,7 +128,7 @@ fn edited(path: &Path, edits: &[Edit]) -> Result<Vec<u8>> {
 
 #[test]
 fn every_anchor_exists() {
-    let edits = edits();
+    let edits = edits().unwrap();
     for (file, ..) in &edits {
         edited(file, &edits).unwrap();
     }

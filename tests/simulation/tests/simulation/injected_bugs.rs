@@ -138,6 +138,28 @@ fn late_fence_lets_a_leader_outlive_its_lock() {
     });
 }
 
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn unmetered_startup_reports_the_wrong_usage() {
+    assert_detected(Case {
+        bug: Some(Bug::UnmeteredStartup),
+        scenario: Scenario::Transient,
+        seed: 1,
+        symptom: "but the attempts add up to",
+    });
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn overlooked_attempts_outlive_a_confirmed_erasure() {
+    assert_detected(Case {
+        bug: Some(Bug::UnerasedAttempts),
+        scenario: Scenario::Erasure,
+        seed: 1,
+        symptom: "has confirmed an erasure, but keeps",
+    });
+}
+
 /// This bug needs no recorded seed, because about two seeds in three find it.
 #[test]
 fn thawing_without_confirmation_runs_a_task_twice_at_once() {

@@ -1,6 +1,6 @@
 //! `berth operator join-token`
 
-use berth_client::api::{MemberRole, Role};
+use berth_client::api::{MemberRole, NodeBinding, Role};
 use berth_client::{Client, IdempotencyKey, JoinTerms, TokenOptions};
 use clap::{Args, ValueEnum};
 use serde_json::json;
@@ -39,6 +39,7 @@ impl CreateJoinToken {
         let CreateJoinToken { role, expires, node, binding } = self;
         let name_flag = node.as_ref().map(|node| format!(" --name {node}")).unwrap_or_default();
         let binding = (!binding.is_empty()).then(|| binding.into_binding());
+        let access = describe_access(role, node.as_deref(), binding.as_ref());
         let options = TokenOptions {
             tenant: String::new(),
             name: format!("join-{}", &IdempotencyKey::random().to_string()[24..]),
@@ -63,8 +64,47 @@ impl CreateJoinToken {
                  reachable from other hosts",
             );
         }
+        session.output.info(&format!("a host with this token {access}"));
         session.output.info(&format!("run this on the new host within {}:", expires.millis()));
         let json = || json!({ "join": join_token.text(), "command": command });
         session.output.data(|| format!("{command}\n"), json)
+    }
+}
+
+/// Describes whose data a host can obtain by joining.
+fn describe_access(role: JoinRole, node: Option<&str>, binding: Option<&NodeBinding>) -> String {
+    if role == JoinRole::Server {
+        return "receives the state and the secrets of the whole cluster".to_owned();
+    }
+
+    let tenants = match (binding, node) {
+        (Some(binding), _) if !binding.tenants.is_empty() => {
+            format!("these tenants and their descendants: {}", binding.tenants.join(", "))
+        }
+        (None, Some(node)) => format!("any tenant, unless node `{node}` is already bound to some"),
+        _ => "any tenant; --tenants limits that".to_owned(),
+    };
+    format!("can receive the tasks and secrets of {tenants}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn says_whose_secrets_the_host_can_receive() {
+        let pool = NodeBinding { pool: "edge".into(), ..NodeBinding::default() };
+        let tenant = NodeBinding { tenants: vec!["acme".into()], ..NodeBinding::default() };
+
+        for (role, node, binding, expected) in [
+            (JoinRole::Server, None, None, "whole cluster"),
+            (JoinRole::Agent, None, None, "any tenant;"),
+            (JoinRole::Agent, Some("n1"), None, "unless node `n1`"),
+            (JoinRole::Agent, Some("n1"), Some(&pool), "any tenant;"),
+            (JoinRole::Agent, None, Some(&tenant), "descendants: acme"),
+        ] {
+            let text = describe_access(role, node, binding);
+            assert!(text.contains(expected), "{text}");
+        }
     }
 }

@@ -150,6 +150,14 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
         "\nCertificates, node bindings and secrets are also as of this state. Repeat any later \
          `berth node revoke` or `berth node bind`, and any change to a secret or connection.\n",
     );
+    text.push_str(
+        "\nJobs with `events` have forgotten the files, offsets and event IDs that they saw after this state, so \
+         those can start a second run. Later events that had not started a run must be sent again.\n",
+    );
+    text.push_str(
+        "\nNodes report only the attempts that they retain, by default up to 50,000 from the last 7 days. Other \
+         work since this state can run again.\n",
+    );
     text
 }
 
@@ -219,6 +227,7 @@ mod tests {
             let plan = PlanResumeReply { waiting: true, diverged_jobs: vec![job], ..Default::default() };
             let text = render(&plan);
             assert!(text.contains("or repair") && text.contains("berth node revoke"), "{text}");
+            assert!(text.contains("`events`") && text.contains("that they retain"), "{text}");
         }
 
         assert!(!render(&PlanResumeReply::default()).contains("revoke"));

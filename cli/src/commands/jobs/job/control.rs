@@ -38,6 +38,7 @@ impl Selection {
             let (tenant, name) = split_qualified(name, &self.tenant);
             return Ok(vec![(tenant.to_owned(), name.to_owned())]);
         }
+
         let mut jobs: Vec<JobView> =
             client.jobs_matching(Some(&self.tenant), self.selector.as_deref()).collect().await?;
         jobs.retain(|job| job.enabled);
@@ -45,6 +46,7 @@ impl Selection {
             let message = format!("no job of tenant {} matches the selector", self.tenant);
             return Err(Failure::new(Exit::NotFound, None, message).help("`berth job list` shows the labels"));
         }
+
         Ok(jobs.into_iter().map(|job| (job.tenant, job.name)).collect())
     }
 
@@ -67,11 +69,15 @@ impl Selection {
                 Err(error) => failures.push(Failure::from(error)),
             }
         }
+
         if !failures.is_empty() {
-            text.lines().for_each(|line| session.output.info(line));
+            for line in text.lines() {
+                session.output.info(line);
+            }
             let message = format!("cannot change {} of {total} jobs", failures.len());
             return Err(Failure::several(failures, total, message));
         }
+
         let json = if self.name.is_some() { documents.remove(0) } else { json!({ "jobs": documents }) };
         session.output.data(|| text, || json)
     }
@@ -101,9 +107,11 @@ pub(crate) struct History {
 pub(crate) async fn pause(session: &Session, Pause { jobs, note, until }: Pause) -> Result<Exit, Failure> {
     let client = session.client()?;
     let until_ms = until.map(|until| until.0);
+
     let mut results = Vec::new();
     for (tenant, name) in jobs.find(&client).await? {
-        // Otherwise, `--until` would resume a job that someone has paused for another reason.
+        // A selector never shortens a pause, because `--until` would then resume a job that someone has paused for
+        // another reason.
         if jobs.selector.is_some()
             && let Some(pause) = client.job(&tenant, &name, 0).await?.pause
             && pause.until.map_or(u64::MAX, time::timestamp_ms) >= until_ms.unwrap_or(u64::MAX)
@@ -113,34 +121,42 @@ pub(crate) async fn pause(session: &Session, Pause { jobs, note, until }: Pause)
             results.push(Ok((format!("{tenant}/{name}: already paused; unchanged\n"), json)));
             continue;
         }
+
         let end = match until_ms {
             Some(until) => format!("until {}", units::timestamp(until)),
             None => format!("until `berth job resume {tenant}/{name}`"),
         };
         let text = format!("{tenant}/{name}: paused {end}; active runs continue\n");
         let json = json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": until_ms });
-        results.push(client.pause_job(&tenant, &name, &note, until_ms).await.map(|()| (text, json)));
+        let paused = client.pause_job(&tenant, &name, &note, until_ms).await;
+        results.push(paused.map(|()| (text, json)));
     }
+
     jobs.report(session, results)
 }
 
 pub(crate) async fn resume(session: &Session, jobs: &Selection) -> Result<Exit, Failure> {
     let client = session.client()?;
+
     let mut results = Vec::new();
     for (tenant, name) in jobs.find(&client).await? {
         if client.job(&tenant, &name, 0).await.is_ok_and(|job| job.triggers_inactive) {
             session.output.warn(&format!("{tenant}/{name}: {}", view::TRIGGERS_INACTIVE));
         }
+
         let text = format!("{tenant}/{name}: resumed\n");
         let json = json!({ "tenant": tenant, "job": name, "paused": false });
-        results.push(client.resume_job(&tenant, &name).await.map(|()| (text, json)));
+        let resumed = client.resume_job(&tenant, &name).await;
+        results.push(resumed.map(|()| (text, json)));
     }
+
     jobs.report(session, results)
 }
 
 pub(crate) async fn delete(session: &Session, job: &JobArg) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     session.client()?.delete_job(tenant, name).await?;
+
     let text =
         format!("{tenant}/{name}: deleted; `berth run list --job {tenant}/{name}` still shows its runs\n");
     session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "deleted": true }))
@@ -149,6 +165,7 @@ pub(crate) async fn delete(session: &Session, job: &JobArg) -> Result<Exit, Fail
 pub(crate) async fn history(session: &Session, History { job, lines }: History) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     let job = session.client()?.job_with_history(tenant, name, 0, lines).await?;
+
     let json = || json!({ "tenant": tenant, "job": name, "outcomes": json::render_all(&job.outcomes) });
     session.output.data(|| view::outcomes(&job), json)
 }

@@ -40,25 +40,25 @@ impl Cancel {
         let runs = if self.selector.is_some() {
             let tenant = Some(self.runs.tenant().to_owned());
             let selector = self.selector.clone();
+            let filter = RunFilter { tenant, selector, active_only: true, ..RunFilter::default() };
+
             // The newest come first, so a queued run is cancelled before an older one makes room for it.
-            client
-                .runs(RunFilter { tenant, selector, active_only: true, ..RunFilter::default() })
-                .collect()
-                .await?
+            client.runs(filter).collect().await?
         } else {
             self.runs.find(client).await?
         };
         if runs.is_empty() {
-            session
-                .output
-                .info(&format!("no unfinished run of tenant {} matches the selector", self.runs.tenant()));
+            let tenant = self.runs.tenant();
+            session.output.info(&format!("no unfinished run of tenant {tenant} matches the selector"));
         }
+
         let options = berth_client::Cancel { skip_finally: self.skip_finally, force: self.force };
         let mut results = Vec::new();
         super::check_key(&runs, self.key)?;
         for run in &runs {
             results.push(cancel(session, client, run, options, self.key, runs.len() > 1).await?);
         }
+
         let text = || runs.iter().map(|run| format!("{}\n", run.id)).collect();
         let json =
             || if self.selector.is_some() { json!({ "runs": results }) } else { super::document(results) };
@@ -76,15 +76,18 @@ async fn cancel(
 ) -> Result<Value, Failure> {
     let id = client.cancel_with_key(&run.id, options, key).await?;
     let short = labels::short_id(&id);
+
     // Ignore a failure to fetch the run, because the cancellation has already been applied.
-    let now = client.run(&id).await.ok();
-    let end = now.as_ref().filter(|run| is_finished(run)).map(labels::run);
+    let updated = client.run(&id).await.ok();
+    let end = updated.as_ref().filter(|run| is_finished(run)).map(labels::run);
     let message = match &end {
         Some(end) if is_finished(run) => format!("already finished: {end}"),
         Some(end) => format!("finished: {end}"),
         None => format!("cancellation requested; to wait for it: berth run wait {short}"),
     };
-    session.output.info(&if is_one_of_several { format!("{short}: {message}") } else { message });
+
+    let line = if is_one_of_several { format!("{short}: {message}") } else { message };
+    session.output.info(&line);
     Ok(json!({ "run": id, "result": end }))
 }
 
@@ -118,6 +121,7 @@ impl Mark {
         let run = self.run.find(client).await?.id;
         let task = with_index(client, &run, &self.task).await?;
         let id = client.mark_task(&run, &task, succeeded, &self.note, self.key).await?;
+
         let next = match self.result {
             MarkResult::Succeeded => {
                 "marked; to see which of its downstream tasks can now run: berth run show"
@@ -160,12 +164,14 @@ impl Retry {
         for task in &self.from {
             from.push(with_index(client, run, task).await?);
         }
+
         let retry = berth_client::Retry { from, current: self.current, downstream: self.downstream };
         Ok(client.retry_with_key(run, retry, self.key).await?)
     }
 
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let runs = self.runs.find(client).await?;
+
         let mut replies = Vec::new();
         let mut failures = Vec::new();
         super::check_key(&runs, self.key)?;
@@ -175,6 +181,7 @@ impl Retry {
                 Err(failure) => failures.push(failure),
             }
         }
+
         let mut documents = Vec::new();
         let ids: Vec<String> = replies.iter().map(|reply| reply.run.clone()).collect();
         for RetryRunReply { run: id, warnings, .. } in &replies {
@@ -192,21 +199,28 @@ impl Retry {
             let wait_reason = wait_reason.as_ref().map(crate::json::render);
             documents.push(json!({ "run": id, "wait": wait_reason, "warnings": warnings }));
         }
+
         if !failures.is_empty() {
             let message = format!("cannot retry {} of {} runs", failures.len(), runs.len());
             return Err(Failure::several(failures, runs.len(), message));
         }
+
         if !self.wait {
             let text = || ids.iter().map(|id| format!("{id}\n")).collect();
             return session.output.data(text, || super::document(documents));
         }
+
         let deadline = self.timeout.map(|timeout| Instant::now() + timeout.get());
-        let mut worst = Exit::Ok;
+        let mut overall = Exit::Ok;
         for id in &ids {
             let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let exit = Box::pin(wait(session, client, id, timeout, &[])).await?;
-            worst = if worst == Exit::Ok { exit } else { worst };
+
+            // The first run that does not succeed decides the exit code.
+            if overall == Exit::Ok {
+                overall = exit;
+            }
         }
-        Ok(worst)
+        Ok(overall)
     }
 }

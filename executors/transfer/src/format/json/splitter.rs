@@ -105,6 +105,8 @@ impl<R: BufRead> Splitter<R> {
     fn read_line(&mut self) -> io::Result<bool> {
         self.line = self.next_line;
         self.next_line += 1;
+
+        // One byte more than the limit reveals a record that is too large.
         let limit = (self.max_record_bytes as u64).saturating_add(1);
         self.from.by_ref().take(limit).read_until(b'\n', &mut self.raw)?;
         self.check_size()?;
@@ -113,20 +115,25 @@ impl<R: BufRead> Splitter<R> {
 
     /// Reads up to the brace that closes the next object.
     fn read_object(&mut self) -> io::Result<bool> {
-        if self.skip_white_space()?.ok_or_else(truncated)? != b'{' {
+        let first = self.skip_white_space()?.ok_or_else(truncated)?;
+        if first != b'{' {
             return Err(invalid_data("expected an object".to_owned()));
         }
+
         let mut nesting = Nesting::default();
         loop {
             let input = self.from.fill_buf()?;
             if input.is_empty() {
                 return Err(truncated());
             }
+
             let end = input.iter().position(|byte| nesting.closes(*byte));
             let count = end.map_or(input.len(), |end| end + 1);
-            self.next_line += input[..count].iter().filter(|byte| **byte == b'\n').count() as u64;
-            self.raw.extend_from_slice(&input[..count]);
+            let chunk = &input[..count];
+            self.next_line += chunk.iter().filter(|byte| **byte == b'\n').count() as u64;
+            self.raw.extend_from_slice(chunk);
             self.from.consume(count);
+
             self.check_size()?;
             if end.is_some() {
                 return Ok(true);
@@ -138,6 +145,7 @@ impl<R: BufRead> Splitter<R> {
         if self.raw.len() <= self.max_record_bytes {
             return Ok(());
         }
+
         let limit = self.max_record_bytes;
         Err(invalid_data(format!("the record has more than {limit} bytes; increase the task's memory")))
     }

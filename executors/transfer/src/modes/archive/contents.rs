@@ -95,12 +95,18 @@ impl Contents {
     ) -> Result<u64, Error> {
         let offset = self.data_size;
         let mut hasher = blake3::Hasher::new();
-        while let count @ 1.. = from.read(&mut self.buffer).map_err(corrupt)? {
+        loop {
+            let count = from.read(&mut self.buffer).map_err(corrupt)?;
+            if count == 0 {
+                break;
+            }
+
             self.charge(count as u64)?;
             hasher.update(&self.buffer[..count]);
             self.data.write_all(&self.buffer[..count]).map_err(|error| temp_error(&error))?;
             self.data_size += count as u64;
         }
+
         let size = self.data_size - offset;
         let mut digest = [0; 16];
         hasher.finalize_xof().fill(&mut digest);
@@ -116,11 +122,13 @@ impl Contents {
         else {
             return Err(entry_error(name, "is a hard link to a file that is not in the archive"));
         };
+
         let content = content.clone();
         let attributes = *attributes;
         if let Content::File { size, .. } = content {
             self.charge(size)?;
         }
+
         let reason = format!("it is a separate copy of {} rather than a hard link", display(target));
         self.report.altered(display(name), reason);
         self.add(name, attributes, content)
@@ -150,14 +158,16 @@ impl Contents {
             }
             Content::Symlink(_) | Content::Special(_) => {}
         }
+
         for (slash, _) in path.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
-            if !matches!(self.members.get(&path[..slash]), Some(Member { content: Content::Directory, .. })) {
-                self.insert(
-                    &path[..slash],
-                    Member { content: Content::Directory, attributes: Attributes::default() },
-                )?;
+            let ancestor = &path[..slash];
+            let is_known = matches!(self.members.get(ancestor), Some(Member { content: Content::Directory, .. }));
+            if !is_known {
+                let directory = Member { content: Content::Directory, attributes: Attributes::default() };
+                self.insert(ancestor, directory)?;
             }
         }
+
         self.insert(&path, Member { content, attributes })
     }
 
@@ -166,15 +176,16 @@ impl Contents {
         let memory_left = self.memory_left.checked_sub((ENTRY_OVERHEAD + path.len() + target_bytes) as u64);
         self.memory_left =
             memory_left.ok_or_else(|| rejected("it has too many entries; increase the task's memory"))?;
+
         let is_dir = matches!(member.content, Content::Directory);
-        match self.members.insert(path.into(), member).map(|old| matches!(old.content, Content::Directory)) {
-            Some(was_dir) if was_dir != is_dir => {
-                return Err(entry_error(path, "is both a directory and a file or link"));
-            }
-            Some(false) => {
-                self.report.skipped(display(path), "a later entry of the archive has the same name")
-            }
-            Some(true) | None => {}
+        let Some(replaced) = self.members.insert(path.into(), member) else { return Ok(()) };
+
+        let was_dir = matches!(replaced.content, Content::Directory);
+        if was_dir != is_dir {
+            return Err(entry_error(path, "is both a directory and a file or link"));
+        }
+        if !is_dir {
+            self.report.skipped(display(path), "a later entry of the archive has the same name");
         }
         Ok(())
     }
@@ -192,7 +203,10 @@ impl Source for Contents {
     fn list(&self, _: Prune) -> Entries<'_> {
         Box::new(self.members.iter().map(|(path, Member { content, attributes })| {
             let mut path = path.to_vec();
-            path.extend(matches!(content, Content::Directory).then_some(b'/'));
+            if matches!(content, Content::Directory) {
+                path.push(b'/');
+            }
+
             let mut entry = Entry { mode: attributes.mode, modified: attributes.modified, ..Entry::at(path) };
             match content {
                 Content::File { size, digest, .. } => {
@@ -219,6 +233,7 @@ impl Source for Contents {
         else {
             return Ok(None);
         };
+
         let read = self.data.read_exact_at(buffer, start + offset);
         read.map(Some).map_err(|error| Error::from_disk("read the extracted files", &error))
     }
@@ -243,6 +258,7 @@ fn normalize(name: &[u8]) -> Result<Vec<u8>, Error> {
     if name.starts_with(b"/") || components(name).any(|part| part == b"..") {
         return Err(entry_error(name, "is a path outside the destination"));
     }
+
     Ok(components(name).collect::<Vec<_>>().join(&b'/'))
 }
 

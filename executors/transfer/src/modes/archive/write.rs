@@ -47,6 +47,7 @@ impl ArchiveFormat<'_> {
             (".gz", ArchiveFormat::Single(name)),
             (".zst", ArchiveFormat::Single(name)),
         ];
+
         let found = formats.into_iter().find(|(extension, _)| name.ends_with(extension));
         found.map(|(_, format)| format).ok_or_else(|| {
             Error::invalid(format!(
@@ -58,8 +59,10 @@ impl ArchiveFormat<'_> {
 
     /// Archives the temporary directory `dir`, and reports what the format cannot hold.
     pub(super) fn write(self, dir: &Path, mut to: impl Write + Seek, report: &Report) -> Result<(), Error> {
-        let tree =
-            Tree { dir, entries: sort::sorted(Source::list(&Files::dir(dir), Prune::default()))?, report };
+        let files = Files::dir(dir);
+        let entries = sort::sorted(Source::list(&files, Prune::default()))?;
+        let tree = Tree { dir, entries, report };
+
         let written = match self {
             ArchiveFormat::Zip => tree.zip(&mut to),
             ArchiveFormat::Tar => tree.tar(&mut to),
@@ -75,6 +78,7 @@ impl ArchiveFormat<'_> {
             }),
             ArchiveFormat::Single(name) => tree.single(name, &mut to),
         };
+
         written
             .and_then(Write::flush)
             .map_err(|error| error.downcast().unwrap_or_else(|error| temp_error(&error)))
@@ -90,16 +94,18 @@ struct Tree<'a> {
 
 impl Tree<'_> {
     fn next(&mut self) -> io::Result<Option<Entry>> {
-        let entry = self.entries.next().transpose().map_err(io::Error::other)?;
-        match entry.as_ref().map(|entry| (&entry.kind, entry.path_bytes())) {
-            Some((EntryKind::Unreadable { reason }, _)) => return Err(io::Error::other(rejected(reason))),
-            // A read-only directory could not be deleted afterwards.
-            Some((EntryKind::Directory, name)) => {
-                fs::set_permissions(self.dir.join(path(name)), Permissions::from_mode(0o700))?
-            }
-            _ => {}
+        let Some(entry) = self.entries.next() else { return Ok(None) };
+        let entry = entry.map_err(io::Error::other)?;
+
+        if let EntryKind::Unreadable { reason } = &entry.kind {
+            return Err(io::Error::other(rejected(reason)));
         }
-        Ok(entry)
+        if entry.kind == EntryKind::Directory {
+            // A read-only directory could not be deleted afterwards.
+            let dir = self.dir.join(path(entry.path_bytes()));
+            fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+        }
+        Ok(Some(entry))
     }
 
     fn open(&self, entry: &Entry) -> io::Result<File> {
@@ -116,11 +122,14 @@ impl Tree<'_> {
     }
 
     fn single<W: Write>(mut self, name: &str, mut to: W) -> io::Result<W> {
-        let (Some(only), None) = (self.next()?.filter(Entry::is_file), self.next()?) else {
+        let first_file = self.next()?.filter(Entry::is_file);
+        let second_entry = self.next()?;
+        let (Some(only), None) = (first_file, second_entry) else {
             let why =
                 format!("cannot pack `{name}`: it can only hold a single file; use .tar.gz or .tar.zst");
             return Err(io::Error::other(Error::invalid(why)));
         };
+
         io::copy(&mut compression::compress(name, self.open(&only)?)?, &mut to)?;
         Ok(to)
     }
@@ -135,6 +144,7 @@ impl Tree<'_> {
             header.set_mtime(self.seconds(&entry, i64::MAX).unsigned_abs());
             header.set_uid(0);
             header.set_gid(0);
+
             if let EntryKind::Symlink { target } = &entry.kind {
                 header.set_entry_type(EntryType::Symlink);
                 // `append_link` would normalize a target that fits in the header.
@@ -163,16 +173,19 @@ impl Tree<'_> {
                 );
                 continue;
             };
+
             let mode = entry.mode.unwrap_or(DEFAULT_MODE);
             if mode > 0o777 {
                 self.report.altered(&entry.path, "its setuid, setgid or sticky bit was not kept; use tar");
             }
+
             let seconds = self.seconds(&entry, u32::MAX.into());
             let options = SimpleFileOptions::default()
                 .unix_permissions(mode)
                 .large_file(entry.size > u64::from(u32::MAX / 2))
                 .last_modified_time(dos_time(seconds).unwrap_or_default())
                 .with_extended_timestamp(u32::try_from(seconds).ok(), None, None)?;
+
             if entry.is_dir() {
                 archive.add_directory(&entry.path, options)?;
             } else if entry.is_file() {

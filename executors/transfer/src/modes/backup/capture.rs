@@ -131,9 +131,15 @@ impl<'a> Capture<'a> {
         let mut cursor = Cursor::new(previous);
         let jobs = selection.flat_map(|entry| {
             let jobs = entry.and_then(|entry| Ok(self.jobs(cursor.seek(&entry)?, entry)));
-            let (jobs, error) = jobs.map_or_else(|error| (None, Some(error)), |jobs| (Some(jobs), None));
+
+            // An entry yields either its jobs or one error.
+            let (jobs, error) = match jobs {
+                Ok(jobs) => (Some(jobs), None),
+                Err(error) => (None, Some(error)),
+            };
             jobs.into_iter().flatten().map(Ok).chain(error.map(Err))
         });
+
         let mut tally = Tally::default();
         let mut current = Reading::default();
         let consume = |output| match output {
@@ -143,18 +149,23 @@ impl<'a> Capture<'a> {
                 if number + 1 < read_count(&file) {
                     return Ok(());
                 }
+
                 let record = self.settle(Arc::unwrap_or_clone(file), std::mem::take(&mut current))?;
-                record.map_or(Ok(()), |record| self.write(record, true, writer, &mut tally))
+                let Some(record) = record else { return Ok(()) };
+                self.write(record, true, writer, &mut tally)
             }
         };
+
         let workers = if self.source.is_sequential() { 1 } else { super::workers(&self.spec.options) };
         map_in_order(workers, jobs, |job| self.work(job), consume)?;
         Ok(tally)
     }
 
+    /// Returns the jobs that capture `entry`. `earlier` is its record in the previous generation.
     fn jobs(&self, earlier: Option<Record>, entry: Entry) -> Box<dyn Iterator<Item = Job>> {
         let known =
             |record, is_new| Box::new(std::iter::once(Job::Known { record: Box::new(record), is_new }));
+
         // Reading back relies on no version, so it also reads the whole source.
         let trusts_version = self.spec.options.verify != Verify::ReadBack || entry.size == 0;
         match earlier.filter(|earlier| trusts_version && is_unchanged(&entry, earlier, self.pieces)) {
@@ -181,6 +192,7 @@ impl<'a> Capture<'a> {
                         Err(error) => *record = unreadable(&record.entry, reason_of(error)?),
                     }
                 }
+
                 self.counts.done_bytes.fetch_add(record.entry.size, Relaxed);
                 Ok(Output::Known { record, is_new })
             }
@@ -196,9 +208,11 @@ impl<'a> Capture<'a> {
     fn store_piece(&self, file: &Entry, number: u64, tolerated: &Drift) -> Result<Reading, Error> {
         let mut buffer = buffer_of(Piece::length(file.size, number));
         self.rate_limiter.acquire(buffer.len() as u64)?;
-        let mut reading = self.read(file, number, &mut buffer).or_else(|error| {
-            reason_of(error).map(|reason| Reading { drift: Drift::Unreadable(reason), ..Reading::default() })
-        })?;
+        let mut reading = match self.read(file, number, &mut buffer) {
+            Ok(reading) => reading,
+            Err(error) => Reading { drift: Drift::Unreadable(reason_of(error)?), ..Reading::default() },
+        };
+
         if reading.drift > *tolerated {
             reading.drift = reading.drift.max(Drift::Changed);
         } else if !buffer.is_empty() {
@@ -216,16 +230,19 @@ impl<'a> Capture<'a> {
             let properties = if number == 0 { self.source.properties(file)? } else { None };
             (self.source.read(file, offset, buffer)?.is_some(), properties)
         };
+
         let drift = if is_read {
             Drift::None
         } else {
             let current = self.source.read_current(file, offset, buffer)?;
-            match current.filter(|current| !current.is_replaced && current.length == buffer.len() as u64) {
+            match current {
+                Some(current) if current.is_replaced || current.length != buffer.len() as u64 => Drift::Changed,
                 Some(current) if current.size > file.size => Drift::Grown,
                 Some(_) => Drift::Modified,
                 None => Drift::Changed,
             }
         };
+
         Ok(Reading { digests: Vec::new(), drift, properties: properties.map(Box::new) })
     }
 
@@ -242,12 +259,14 @@ impl<'a> Capture<'a> {
                 }
                 Err(error) => return Ok(Some(unreadable(&file, reason_of(error)?))),
             };
-            reading =
-                self.reread(&file, if rereads < MAX_REREADS { &Drift::Grown } else { &Drift::Modified })?;
+
+            let tolerated = if rereads < MAX_REREADS { Drift::Grown } else { Drift::Modified };
+            reading = self.reread(&file, &tolerated)?;
         }
         if reading.drift == Drift::Changed {
             reading = self.read_at_once(&mut file)?;
         }
+
         match reading.drift {
             Drift::None if rereads == 0 => {}
             Drift::None => self.report_change(&file, "its newer content was stored"),
@@ -262,6 +281,8 @@ impl<'a> Capture<'a> {
             }
             Drift::Unreadable(reason) => return Ok(Some(unreadable(&file, reason))),
         }
+
+        // Without a version, the next backup reads the file again.
         if reading.drift != Drift::None || self.is_racy(&file) {
             file.version.clear();
         }
@@ -293,7 +314,9 @@ impl<'a> Capture<'a> {
             Ok(Some(current)) if current.length < PIECE_SIZE => {
                 file.size = current.length;
                 buffer.truncate(usize::try_from(current.length).expect("a piece fits in memory"));
-                reading.digests.extend((file.size > 0).then(|| self.pieces.store(&buffer)).transpose()?);
+                if file.size > 0 {
+                    reading.digests.push(self.pieces.store(&buffer)?);
+                }
                 Drift::Modified
             }
             Ok(_) => Drift::Changed,
@@ -325,6 +348,7 @@ impl<'a> Capture<'a> {
         if let EntryKind::Unreadable { reason } = &entry.kind {
             tally.unreadable.add(reason.clone());
         }
+
         if is_counted(entry) {
             let is_new =
                 is_new && (entry.size == 0 || !record.pieces().all(|piece| self.pieces.contains(piece)));
@@ -332,6 +356,7 @@ impl<'a> Capture<'a> {
             self.counts.skipped_files.fetch_add(u64::from(!is_new), Relaxed);
             self.counts.done_files.fetch_add(1, Relaxed);
         }
+
         writer.push(record)
     }
 }
@@ -345,6 +370,7 @@ pub(super) fn report_omission(report: &Report, entry: &Entry) {
         EntryKind::Unreadable { reason } => report.skipped(&entry.path, reason),
         EntryKind::File | EntryKind::Directory | EntryKind::Symlink { .. } => {}
     }
+
     if !entry.properties.unsupported.is_empty() {
         let lost = entry.properties.unsupported.join(", ");
         report.altered(&entry.path, format_args!("a backup does not keep its {lost}"));

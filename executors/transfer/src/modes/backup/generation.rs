@@ -65,9 +65,9 @@ pub(super) fn sort(generations: &mut [Generation]) {
     });
 }
 
-/// Returns a generation that is known to be from another source than `source`.
-pub(super) fn find_foreign<'a>(generations: &'a [Generation], source: &str) -> Option<&'a Generation> {
-    generations.iter().rfind(|generation| !generation.is_damaged && generation.trailer.source != source)
+/// Returns a generation that is known to be from another source than `own`.
+fn find_foreign<'a>(generations: &'a [Generation], own: &Trailer) -> Option<&'a Generation> {
+    generations.iter().rfind(|generation| !generation.is_damaged && !generation.trailer.has_same_source(own))
 }
 
 /// The value of the `restore` option.
@@ -136,8 +136,8 @@ impl Selector {
         }
 
         let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
-        if is_ambiguous && let Some(other) = find_foreign(generations, &selected.trailer.source) {
-            caveats.push(format!("generation {} is from another source; restore it by its name", other.name));
+        if is_ambiguous && let Some(other) = find_foreign(generations, &selected.trailer) {
+            caveats.push(format!("generation {} is from another source or host; restore it by its name", other.name));
         }
         caveats
     }
@@ -196,9 +196,9 @@ pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str)
     let Some(own) = generations.iter().find(|generation| generation.name == own) else { return Vec::new() };
 
     // The source of a damaged generation is unknown, so it expires only if no other source uses this location.
-    let is_shared = find_foreign(generations, &own.trailer.source).is_some();
+    let is_shared = find_foreign(generations, &own.trailer).is_some();
     let has_own_source =
-        |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.source == own.trailer.source };
+        |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.has_same_source(&own.trailer) };
 
     let mut kept_runs = HashSet::new();
     let mut expired = Vec::new();

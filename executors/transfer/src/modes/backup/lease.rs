@@ -66,8 +66,10 @@ impl Lease {
         let name = format!("{}{}.{}.{}", purpose.prefix(), host(), std::process::id(), super::random_id());
         let lease = &Lease { directory: repository.leases(), name, renewed: Mutex::new(Timestamp::now()) };
         lease.directory.touch(&lease.name, None)?;
+
         let (stop, stopped) = sync_channel::<()>(0);
         thread::scope(|scope| {
+            // Dropping the sender ends the renewals, before the scope waits for their thread.
             let _stop = stop;
             scope.spawn(move || {
                 while stopped.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -90,6 +92,7 @@ impl Lease {
         let heartbeat = format!("{}{HEARTBEAT_SUFFIX}", self.name);
         let existing = self.files()?.into_iter().find(|file| file.path == heartbeat);
         self.directory.touch(&heartbeat, existing.as_ref())?;
+
         self.ensure_unbroken()?;
         *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = now;
         Ok(())
@@ -97,7 +100,8 @@ impl Lease {
 
     /// Asks the store whether the lease has been held without interruption.
     pub(super) fn ensure_unbroken(&self) -> Result<(), Error> {
-        if self.files()?.iter().any(|file| file.path == self.name) { Ok(()) } else { Err(lost()) }
+        let exists = self.files()?.iter().any(|file| file.path == self.name);
+        if exists { Ok(()) } else { Err(lost()) }
     }
 
     /// Checks, without a request, that nobody may break the lease for some time yet.
@@ -112,12 +116,15 @@ impl Lease {
         let renewed = |name: &str| {
             files.iter().filter(|file| lease_of(file) == name).filter_map(|file| file.modified).max()
         };
+
         // Both times are by the store's clock, so the holders' clocks need not agree.
         let now = renewed(&self.name).ok_or_else(lost)?;
+
         let mut has_other_holder = false;
         for file in files.iter().filter(|file| file.path.starts_with(purpose.prefix())) {
             let name = lease_of(file);
-            if has_exited(name) || renewed(name).is_some_and(|time| now.duration_since(time) > EXPIRY) {
+            let has_expired = || renewed(name).is_some_and(|time| now.duration_since(time) > EXPIRY);
+            if has_exited(name) || has_expired() {
                 self.directory.remove(file)?;
             } else {
                 has_other_holder = true;
@@ -139,10 +146,12 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         // A lease that cannot be deleted expires.
-        let files = self
-            .files()
-            .inspect_err(|error| tracing::debug!(kind = ?error.kind, "cannot list the backup's leases"));
-        for file in files.unwrap_or_default().iter().filter(|file| lease_of(file) == self.name) {
+        let files = self.files().unwrap_or_else(|error| {
+            tracing::debug!(kind = ?error.kind, "cannot list the backup's leases");
+            Vec::new()
+        });
+
+        for file in files.iter().filter(|file| lease_of(file) == self.name) {
             if let Err(error) = self.directory.remove(file) {
                 tracing::debug!(kind = ?error.kind, "cannot delete the backup's lease");
             }

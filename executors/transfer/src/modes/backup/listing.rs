@@ -18,26 +18,34 @@ use crate::task::progress::Counts;
 pub(super) fn select(spec: &TransferSpec, source: &dyn Source, counts: &Counts) -> Result<Selection, Error> {
     let filter = Filter::new(&spec.options)?;
     location::ensure_separate(spec, &filter.prune())?;
+
+    // With `allow_empty`, a source that does not exist counts as empty.
     let mut listed = source.list(filter.prune()).peekable();
     listed.next_if(|first| {
         spec.options.allow_empty && matches!(first, Err(Error { kind: Kind::NotFound, .. }))
     });
+
     let mut sorter = Sorter::default();
     let mut is_empty = true;
     for entry in listed {
         let entry = entry?;
         // An object store may have a marker for the listed directory itself.
-        if (entry.is_dir() && !entry.path.is_empty()) || (!entry.is_dir() && filter.matches(&entry)?) {
-            is_empty &= entry.is_dir() || matches!(entry.kind, EntryKind::Special { .. });
-            counts.files.fetch_add(is_counted(&entry).into(), Relaxed);
-            counts.bytes.fetch_add(entry.size, Relaxed);
-            sorter.push(&entry)?;
+        let is_kept = if entry.is_dir() { !entry.path.is_empty() } else { filter.matches(&entry)? };
+        if !is_kept {
+            continue;
         }
+
+        is_empty &= entry.is_dir() || matches!(entry.kind, EntryKind::Special { .. });
+        counts.files.fetch_add(is_counted(&entry).into(), Relaxed);
+        counts.bytes.fetch_add(entry.size, Relaxed);
+        sorter.push(&entry)?;
     }
+
     counts.is_listed.store(true, Relaxed);
     if is_empty {
         accept_empty(spec)?;
     }
+
     Ok(Selection {
         sorted: sorter.finish()?,
         filter,
@@ -52,6 +60,7 @@ pub(super) fn accept_empty(spec: &TransferSpec) -> Result<(), Error> {
     if spec.options.allow_empty {
         return Ok(());
     }
+
     let cause = "it has no files, so the older generations were kept";
     let remedy = "check the name and the mount, or set `allow_empty` (`--allow-empty`)";
     Err(Error::new(
@@ -82,10 +91,12 @@ impl Selection {
         while self.ready.is_empty() {
             let Some(entry) = self.sorted.next().transpose()? else { break };
             let path = entry.path_bytes();
+
             // A path is listed twice if its directory changes while it is read.
             if self.last_path.replace(path.to_vec()).is_some_and(|last| last == path) {
                 continue;
             }
+
             self.parents.retain(|dir| path.starts_with(dir.path_bytes()));
             if entry.is_dir() && !self.filter.matches(&entry)? {
                 self.parents.push(entry);

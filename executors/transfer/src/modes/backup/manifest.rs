@@ -58,10 +58,17 @@ pub struct Trailer {
 }
 
 impl Trailer {
+    /// Returns `true` if both backups read the same location. A path on two hosts' own disks is two sources.
+    pub(super) fn has_same_source(&self, other: &Trailer) -> bool {
+        let hosts_differ = self.host.is_some() && other.host.is_some() && self.host != other.host;
+        self.source == other.source && !hosts_differ
+    }
+
     /// Parses the last line of `end`, and returns it with its length in bytes.
     pub(super) fn parse(end: &[u8]) -> Option<(Trailer, u64)> {
         let line = end.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n').next()?;
-        Some((serde_json::from_slice(line).ok()?, line.len() as u64 + 1))
+        let trailer = serde_json::from_slice(line).ok()?;
+        Some((trailer, line.len() as u64 + 1))
     }
 }
 
@@ -155,6 +162,7 @@ impl Line {
                 LineKind::Unreadable
             }
         };
+
         let path = escape(entry.path_bytes());
         let mtime_ns = entry.modified.map(Timestamp::as_nanosecond);
         let Entry { size, mode, owner, version, properties, .. } = entry;
@@ -165,9 +173,11 @@ impl Line {
     fn into_record(self) -> Option<Record> {
         let Line { kind, path, size, pieces, target, note, mode, owner, mtime_ns, version, properties } =
             self;
-        if size.div_ceil(PIECE_SIZE) != pieces.len() as u64 || (size > 0 && kind != LineKind::File) {
+        let has_all_pieces = size.div_ceil(PIECE_SIZE) == pieces.len() as u64;
+        if !has_all_pieces || (size > 0 && kind != LineKind::File) {
             return None;
         }
+
         let kind = match kind {
             LineKind::File => EntryKind::File,
             LineKind::Directory => EntryKind::Directory,
@@ -175,9 +185,11 @@ impl Line {
             LineKind::Special => EntryKind::Special { description: note },
             LineKind::Unreadable => EntryKind::Unreadable { reason: note },
         };
+
         let range = Timestamp::MIN.as_nanosecond()..=Timestamp::MAX.as_nanosecond();
         let modified =
             mtime_ns.filter(|ns| range.contains(ns)).and_then(|ns| Timestamp::from_nanosecond(ns).ok());
+
         let named = Entry::at(percent_decode_str(&path).collect());
         let entry = Entry { kind, size, version, modified, mode, owner, properties, ..named };
         Some(Record { entry, digests: pieces })
@@ -211,12 +223,14 @@ impl Writer {
             EntryKind::Directory | EntryKind::Special { .. } => {}
         }
         self.trailer.bytes += record.entry.size;
+
         let line = Line::new(record);
         let text = json_line(&line)?;
         if text.len() as u64 > MAX_RECORD_LEN {
             let message = format!("cannot back up {}: it is larger than 7 TiB; exclude it", line.path);
             return Err(Error::new(Kind::Rejected, message));
         }
+
         self.write(&text)
     }
 
@@ -229,7 +243,9 @@ impl Writer {
     pub(super) fn finish(mut self, name: &str) -> Result<Manifest, Error> {
         let finished_ms = Timestamp::now().as_millisecond();
         let trailer = Trailer { sha256: self.digest.finish().into(), finished_ms, ..self.trailer };
-        self.file.write_all(&json_line(&trailer)?).and_then(|()| self.file.flush()).map_err(temp_error)?;
+        self.file.write_all(&json_line(&trailer)?).map_err(temp_error)?;
+        self.file.flush().map_err(temp_error)?;
+
         Ok(Manifest { name: name.to_owned(), trailer, dir: self.dir, length: self.length })
     }
 }
@@ -259,6 +275,7 @@ impl Manifest {
         read(size - buffer.len() as u64, &mut buffer)?;
         let (trailer, trailer_len) =
             Trailer::parse(&buffer).ok_or_else(|| damaged(name, "it has no trailer"))?;
+
         let (dir, mut file) = create().map_err(temp_error)?;
         let mut digest = Context::new(&SHA256);
         let mut offset = 0;
@@ -269,13 +286,16 @@ impl Manifest {
             if offset == 0 && !buffer.starts_with(HEADER) {
                 return Err(damaged(name, "it has no header that this release knows"));
             }
+
             digest.update(&buffer);
             file.write_all(&buffer).map_err(temp_error)?;
             offset += buffer.len() as u64;
         }
+
         if length == 0 || Digest::from(digest.finish()) != trailer.sha256 {
             return Err(damaged(name, "it does not match its checksum"));
         }
+
         Ok(Manifest { name: name.to_owned(), trailer, dir, length })
     }
 
@@ -290,6 +310,8 @@ impl Manifest {
             file.seek(io::SeekFrom::Start(HEADER.len() as u64))?;
             Ok(BufReader::new(file.take(self.length - HEADER.len() as u64)))
         };
+
+        // Each step takes the reader and puts it back only on success, so an error ends the iteration.
         let mut state = Some(open().map_err(temp_error));
         let mut last_path = None;
         std::iter::from_fn(move || {
@@ -308,15 +330,20 @@ impl Manifest {
         last_path: &mut Option<Vec<u8>>,
     ) -> Result<Option<Record>, Error> {
         let mut text = Vec::new();
-        if reader.take(MAX_RECORD_LEN).read_until(b'\n', &mut text).map_err(temp_error)? == 0 {
+        let length = reader.take(MAX_RECORD_LEN).read_until(b'\n', &mut text).map_err(temp_error)?;
+        if length == 0 {
             return Ok(None);
         }
+
         let line: Line = serde_json::from_slice(&text).map_err(|error| damaged(&self.name, error))?;
         let record = line.into_record().ok_or_else(|| damaged(&self.name, "a file has the wrong size"))?;
+
         let path = record.entry.path_bytes();
-        if last_path.replace(path.to_vec()).is_some_and(|last| *last >= *path) {
+        let previous_path = last_path.replace(path.to_vec());
+        if previous_path.is_some_and(|previous| *previous >= *path) {
             return Err(damaged(&self.name, "its paths are not sorted"));
         }
+
         Ok(Some(record))
     }
 }

@@ -37,10 +37,12 @@ impl Snapshot {
         let repository = Repository::open(spec, &spec.from)?;
         let generations = repository.generations()?;
         let generation = selector.select(&generations, &spec.from)?;
+
         for caveat in selector.caveats(&generations, generation) {
             spec.report.warn(format_args!("{caveat}"));
         }
         progress::note(&format!("from generation {}", generation.name));
+
         Ok(Snapshot {
             location: repository.location().to_owned(),
             opened: Timestamp::now(),
@@ -70,10 +72,12 @@ impl Snapshot {
         if !Store::of(&spec.to).is_some_and(Store::has_files) {
             return Ok(());
         }
+
         let filter = Filter::new(&spec.options)?;
         let sink = location::open(spec)?.sink;
         let mut cursor = Cursor::new(Some(&self.manifest));
         let mut losses = ["owner", "mode", "modification time"].map(Loss::new);
+
         for found in sort::sorted(sink.list(filter.prune()))? {
             let found = found?;
             let Some(Record { entry, .. }) = cursor.seek(&found)? else { continue };
@@ -86,6 +90,7 @@ impl Snapshot {
                 time.check(&entry.path, entry.mode.and(entry.modified), found.modified);
             }
         }
+
         for Loss { attribute, count, first } in losses {
             let subject = if count > 1 { format!("{first} and {} more", count - 1) } else { first };
             let reason = format!("the original {attribute} was not restored");
@@ -114,24 +119,29 @@ impl Loss {
     }
 
     fn check<T: PartialEq>(&mut self, path: &str, expected: Option<T>, found: Option<T>) {
-        if expected.is_some() && expected != found {
-            self.count += 1;
-            if self.count == 1 {
-                path.clone_into(&mut self.first);
-            }
+        if expected.is_none() || expected == found {
+            return;
         }
+
+        if self.count == 0 {
+            path.clone_into(&mut self.first);
+        }
+        self.count += 1;
     }
 }
 
+/// Converts a record to the entry that a [`Snapshot`] lists.
 fn entry_of(Record { mut entry, digests }: Record) -> Entry {
     if let EntryKind::Unreadable { reason } = &mut entry.kind {
         *reason = format!("{} is not in this incomplete generation: {reason}", entry.path);
     }
+
     // An object store accepts such a name, but a server or proxy may resolve it.
     if entry.path_bytes().split(|byte| *byte == b'/').any(|name| name == b"..") {
         let reason = format!("cannot restore {}: its path contains `..`; exclude it", entry.path);
         entry.kind = EntryKind::Unreadable { reason };
     }
+
     let modified = entry.modified.map(|time| time.to_string());
     let properties = entry.clone().without_tier().properties;
     let attributes = serde_json::json!([entry.mode, entry.owner, modified, properties]);
@@ -168,15 +178,17 @@ impl Source for Snapshot {
             }
             _ => error,
         };
+
         while !buffer.is_empty() {
             if offset >= file.size {
                 return Ok(None);
             }
 
             let Some(piece) = piece_of(file, offset / PIECE_SIZE) else { return Ok(None) };
-            let [start, length] = [offset % PIECE_SIZE, piece.length]
-                .map(|bytes| usize::try_from(bytes).expect("a piece fits in memory"));
+            let start = usize::try_from(offset % PIECE_SIZE).expect("a piece fits in memory");
+            let length = usize::try_from(piece.length).expect("a piece fits in memory");
             let (part, rest) = buffer.split_at_mut(buffer.len().min(length - start));
+
             if part.len() == length {
                 self.pieces.read(piece.digest, part).map_err(failed)?;
             } else {
@@ -185,7 +197,9 @@ impl Source for Snapshot {
                 self.pieces.read(piece.digest, &mut whole).map_err(failed)?;
                 part.copy_from_slice(&whole[start..start + part.len()]);
             }
-            (offset, buffer) = (offset + part.len() as u64, rest);
+
+            offset += part.len() as u64;
+            buffer = rest;
         }
         Ok(Some(()))
     }

@@ -42,12 +42,12 @@ pub(super) fn select<'a>(
         let end = super::logical_date().and_then(|date| date.checked_add(1.millisecond()).ok());
         return end.map_or(Selector::Latest, Selector::DatedBefore).select(generations, &spec.to);
     };
-    generations.iter().rfind(|generation| generation.trailer.sha256.to_string() == *data_version).ok_or_else(
-        || {
-            let cause = "the generation of that run has been deleted or damaged; verify a later run";
-            Error::new(Kind::NotFound, format!("cannot verify the backup in {}: {cause}", spec.to))
-        },
-    )
+
+    let found = generations.iter().rfind(|generation| generation.trailer.sha256.to_string() == *data_version);
+    found.ok_or_else(|| {
+        let cause = "the generation of that run has been deleted or damaged; verify a later run";
+        Error::new(Kind::NotFound, format!("cannot verify the backup in {}: {cause}", spec.to))
+    })
 }
 
 /// Checks the objects that a manifest names. An object that several files share is read once.
@@ -60,6 +60,8 @@ pub(super) fn check_objects(
     let mut faults = Faults::default();
     let mut is_seen = vec![false; pieces.count()];
     let rate_limiter = RateLimiter::new(spec.options.rate);
+
+    // A piece that is not listed with the right size is always read, to get the error that describes its fault.
     let mut needs_check = |piece: &Piece| match pieces.index_of(piece.digest) {
         Some(index) if pieces.contains(*piece) => {
             depth == Depth::Content && !std::mem::replace(&mut is_seen[index], true)
@@ -73,6 +75,7 @@ pub(super) fn check_objects(
         }
         Err(error) => vec![Err(error)],
     });
+
     let read = |(path, piece): (String, Piece)| {
         rate_limiter.acquire(piece.length)?;
         match pieces.read(piece.digest, &mut buffer_of(piece.length)) {
@@ -83,6 +86,7 @@ pub(super) fn check_objects(
             read => read.map(|()| None),
         }
     };
+
     map_in_order(super::workers(&spec.options), jobs, read, |fault| {
         if let Some((message, piece)) = fault {
             faults.files.add(message);
@@ -104,6 +108,7 @@ pub(super) fn compare_source(
     let mut differences = Rejections::default();
     let rate_limiter = RateLimiter::new(spec.options.rate);
     let pairs = selection.map(|entry| entry.and_then(|entry| Ok((cursor.seek(&entry)?, entry))));
+
     let compare = |(record, entry): (Option<Record>, Entry)| {
         let difference = match (&entry.kind, record) {
             (EntryKind::Special { .. }, _) => {
@@ -116,8 +121,11 @@ pub(super) fn compare_source(
         };
         Ok(difference.map(|difference| format!("{}: {difference}", entry.path)))
     };
+
     map_in_order(super::workers(&spec.options), pairs, compare, |difference| {
-        difference.into_iter().for_each(|difference| differences.add(difference));
+        if let Some(difference) = difference {
+            differences.add(difference);
+        }
         Ok(())
     })?;
     Ok(differences)
@@ -133,15 +141,20 @@ fn difference(
     if (&entry.kind, entry.size) != (&stored.kind, stored.size) {
         return Ok(Some("its type, size or target differs"));
     }
+
     for (number, piece) in (0..).zip(record.pieces()) {
         shutdown::check()?;
         rate_limiter.acquire(piece.length)?;
+
         let mut buffer = buffer_of(piece.length);
-        if source.read(entry, number * PIECE_SIZE, &mut buffer)?.is_none()
-            || Digest::of(&buffer) != piece.digest
-        {
+        let is_read = source.read(entry, number * PIECE_SIZE, &mut buffer)?.is_some();
+        if !is_read || Digest::of(&buffer) != piece.digest {
             return Ok(Some("its content differs"));
         }
     }
-    Ok(((entry.mode, entry.owner) != (stored.mode, stored.owner)).then_some("its mode or owner differs"))
+
+    if entry.mode != stored.mode || entry.owner != stored.owner {
+        return Ok(Some("its mode or owner differs"));
+    }
+    Ok(None)
 }

@@ -29,10 +29,12 @@ pub(super) fn to_file(
     let mut source = RowSource::new(spec, Input::open(spec, None, &[], false, None)?, &[])?;
     source.report_omissions(None, &Layout::Missing)?;
     let expected = source.expected_rows()?;
+
     let format = Format::of(name).unwrap_or(Format::Csv);
     let dir = temp_dir()?;
     let path = dir.path().join(file_name(spec, format.extension()));
     let mut file = BufWriter::new(File::create(&path).map_err(temp_error)?);
+
     let columns = source.columns().to_vec();
     let mut records = 0;
     source.with_text(|from| {
@@ -41,6 +43,7 @@ pub(super) fn to_file(
         copy_stream(compression::compress(name, text).map_err(Error::from_read)?, &mut file)
     })?;
     file.flush().map_err(temp_error)?;
+
     // The first record is the header.
     let rows = records.saturating_sub(1);
     source.check_rows(expected, rows)?;
@@ -50,10 +53,12 @@ pub(super) fn to_file(
         let written = ExportedRows::open(spec, format, &columns, written)?;
         verify::ensure_match(spec, &verify::compare_export(&mut source, written)?, 0)?;
     }
+
     source.transformer.report();
     // This releases the snapshot.
     drop(source);
     spec.report.ensure_exact()?;
+
     let summary = next(&with_source(spec, &path))?;
     Ok(Summary { rows: Some(rows), ..summary })
 }
@@ -66,12 +71,15 @@ pub(super) fn to_parquet(
     let dir = temp_dir()?;
     let path = dir.path().join(file_name(spec, "parquet"));
     let Summary { rows, rejected_rows, .. } = parquet::write(spec, &path)?;
-    Ok(Summary { rows, rejected_rows, ..next(&with_source(spec, &path))? })
+    let summary = next(&with_source(spec, &path))?;
+    Ok(Summary { rows, rejected_rows, ..summary })
 }
 
 /// Returns the name under which the table is copied into a directory.
 fn file_name(spec: &TransferSpec, extension: &str) -> String {
-    let mut parts = spec.from.trim_end_matches('/').rsplit('/').next().unwrap_or_default().split('.');
+    let last_segment = spec.from.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let mut parts = last_segment.split('.');
+
     // A table's name follows its schema, and a file's name precedes its extensions.
     let table = if location::is_table(&spec.from) { parts.next_back() } else { parts.next() };
     let table = table.filter(|name| !name.is_empty()).unwrap_or("table");
@@ -110,6 +118,7 @@ struct RecordCounter<'a, R> {
 impl<R: Read> Read for RecordCounter<'_, R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(into)?;
+        // A line break inside quotes belongs to a value. A doubled quote toggles the state twice.
         for byte in &into[..count] {
             self.is_quoted ^= *byte == b'"';
             *self.records += u64::from(*byte == b'\n' && !self.is_quoted);

@@ -57,6 +57,7 @@ impl Directory {
                 (format!("{}/", spec.to.trim_end_matches('/')), format!("{topic}.{extension}"))
             }
         };
+
         let dot = compression::inner_name(&name).unwrap_or(&name).rfind('.').ok_or_else(|| {
             Error::invalid(format!(
                 "cannot tell the format of {}; end it in a slash, or in an extension",
@@ -65,6 +66,7 @@ impl Directory {
         })?;
         let stem = name[..dot].to_owned();
         let extension = name[dot..].to_owned();
+
         let mut directory = Directory { location, stem, extension, newest: None, is_unfinished: false };
         directory.find_newest(spec)?;
         Ok(directory)
@@ -73,14 +75,17 @@ impl Directory {
     fn find_newest(&mut self, spec: &TransferSpec) -> Result<(), Error> {
         let mut newest = None;
         for entry in empty_if_missing(open(spec, self.positions())?.list(Prune::default())) {
-            newest = newest.max(entry?.path.strip_suffix(".json").and_then(|number| number.parse().ok()));
+            let number = entry?.path.strip_suffix(".json").and_then(|digits| digits.parse().ok());
+            newest = newest.max(number);
         }
         let Some(number) = newest else { return Ok(()) };
+
         let claim = self.read_claim(spec, number)?;
         if claim.source != spec.from {
             let cause = format!("it has the records of {}; choose another name", claim.source);
             return Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)));
         }
+
         self.is_unfinished = claim.has_rows && find(&*open(spec, self.data_file(number))?)?.is_none();
         self.newest = Some((number, claim));
         Ok(())
@@ -109,7 +114,8 @@ impl Directory {
 
     /// Writes the next data file, or the unfinished one. `batch` is the source of `spec`.
     pub(super) fn write(&self, spec: &TransferSpec, batch: &Batch) -> Result<Summary, Error> {
-        let number = self.newest.as_ref().map_or(0, |(number, _)| *number) + u64::from(!self.is_unfinished);
+        let newest = self.newest.as_ref().map_or(0, |(number, _)| *number);
+        let number = if self.is_unfinished { newest } else { newest + 1 };
         if self.is_unfinished && !batch.is_last() {
             let cause = "its records no longer fit in one batch; run the transfer again";
             return Err(Error::new(
@@ -117,39 +123,39 @@ impl Directory {
                 format!("cannot write {}: {cause}", self.data_file(number)),
             ));
         }
+
         let claim = || if self.is_unfinished { Ok(()) } else { self.claim(spec, number, batch) };
         if !batch.has_rows() && !self.is_unfinished {
-            return claim().map(|()| Summary::default());
+            claim()?;
+            return Ok(Summary::default());
         }
+
         rows::export(&TransferSpec { to: self.data_file(number), ..spec.clone() }, |local| {
             claim()?;
             // If another transfer was faster, its file has the same records, perhaps in another order.
             let options = Options { replace: false, ..local.options.clone() };
-            copy::files(
-                &TransferSpec { options, report: Report::default(), ..local.clone() },
-                &Counts::default(),
-            )
+            let upload = TransferSpec { options, report: Report::default(), ..local.clone() };
+            copy::files(&upload, &Counts::default())
         })
     }
 
     /// Creates a position file, unless another transfer has created it for other records.
     fn claim(&self, spec: &TransferSpec, number: u64, batch: &Batch) -> Result<(), Error> {
-        let source = spec.from.clone();
-        let start = batch.start.clone();
-        let end = batch.end().to_owned();
         let claim = Claim {
-            source,
-            start,
-            end,
+            source: spec.from.clone(),
+            start: batch.start.clone(),
+            end: batch.end().to_owned(),
             has_rows: batch.has_rows(),
             settings: rows::transform::settings(spec)?,
         };
+
         let text = serde_json::to_vec(&claim).map_err(|error| Error::invalid(error.to_string()))?;
         let entry = Entry { size: text.len() as u64, ..Entry::at(position_name(number).into_bytes()) };
         location::directory_sink(spec, &self.positions())?.put(&entry, &text, None)?;
         if self.read_claim(spec, number)? == claim {
             return Ok(());
         }
+
         let cause = "another transfer has written the next file; run them one after the other";
         Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)))
     }
@@ -162,6 +168,7 @@ impl Directory {
                 format!("cannot read {location}: {cause}; restore it, or write to a new directory"),
             )
         };
+
         let file = open(spec, location.clone())?;
         let entry = find(&*file)?.ok_or_else(|| damaged(&"it is missing"))?;
         serde_json::from_reader(store::reader(&*file, entry)).map_err(|error| {

@@ -46,11 +46,12 @@ impl Hdfs {
             let remedy = "use hdfs://CONNECTION/PATH without `//`, `.`, `..` and `:` in PATH";
             return Err(Error::invalid(format!("cannot use hdfs://{name}/{path}: {remedy}")));
         }
+
         let (dir, file) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
         Ok(Hdfs {
             client: Client::new(name, connection, options)?,
             dir: format!("/{dir}"),
-            only: Some(file.to_owned()).filter(|file| !file.is_empty()),
+            only: if file.is_empty() { None } else { Some(file.to_owned()) },
         })
     }
 
@@ -66,6 +67,7 @@ impl Hdfs {
             let cause = "HDFS does not allow `:` in names; rename or exclude it";
             return Err(Error::new(Kind::Rejected, format!("cannot write `{}`: {cause}", entry.path)));
         }
+
         Ok(format!("{}{}", self.dir, entry.path.trim_end_matches('/')))
     }
 
@@ -98,10 +100,12 @@ impl Hdfs {
         if let Some(time) = time_ms(source) {
             self.client.run(&Operation::put("SETTIMES", partial).with("modificationtime", time))?;
         }
+
         let written = self.status(partial)?;
         if written.length != source.size {
             return Ok(WriteOutcome::Changed);
         }
+
         self.client.rename(partial, path, replaces)?;
         Ok(WriteOutcome::Done { version: Some(written.version(path)) })
     }
@@ -135,12 +139,15 @@ impl Source for Hdfs {
         let path = format!("{}{}", self.dir, entry.path);
         self.client.retry(|| {
             let read = self.client.read_once(&path, offset, buffer);
+
             // A read has no preconditions, so neither its data nor its error counts if the file has changed.
             let current = unless(Kind::NotFound, Status::fetch(&self.client, &path))?;
             let is_same = |now: Status| now.length == entry.size && now.version(&path) == entry.version;
-            let Some(has_more) = current.is_some_and(is_same).then_some(read).transpose()? else {
+            if !current.is_some_and(is_same) {
                 return Ok(None);
-            };
+            }
+            let has_more = read?;
+
             // The NameNode learns the length of a file's last block only when the writer closes it.
             if has_more && offset + buffer.len() as u64 == entry.size {
                 let remedy = "exclude it, or close it with `hdfs debug recoverLease` if its writer has died";
@@ -179,15 +186,18 @@ impl Sink for Hdfs {
             #[serde(rename = "XAttrs")]
             all: Vec<Attribute>,
         }
+
         #[derive(Deserialize)]
         struct Attribute {
             name: String,
             value: Option<String>,
         }
+
         // Asking for one attribute by name is an error if the file lacks it.
         let path = self.path(existing)?;
         let operation = Operation::get("GETXATTRS", &path).with("encoding", "TEXT");
         let found = self.client.retry(|| self.client.fetch_once::<Attributes>(&operation));
+
         let is_origin = |one: &Attribute| one.name == ORIGIN && one.value == Some(quoted_origin(source));
         Ok(unless(Kind::NotFound, found)?.is_some_and(|found| found.all.iter().any(is_origin)))
     }
@@ -209,8 +219,9 @@ impl Sink for Hdfs {
         // Transfers from different sources write different files, so their data cannot mix.
         let identity = format!("{name}/{}", source.fingerprint());
         let partial = format!("{dir}/{}", walk::partial_name(identity.as_bytes(), PARTIAL_SUFFIX));
-        let published = (self.client.write(&partial, bytes, source.remote_mode()))
-            .and_then(|()| self.publish(&partial, &path, source, existing.is_some()));
+
+        let written = self.client.write(&partial, bytes, source.remote_mode());
+        let published = written.and_then(|()| self.publish(&partial, &path, source, existing.is_some()));
         if published.as_ref().is_err_and(|error| error.kind != Kind::Unavailable)
             && let Err(error) = self.delete_partial(&partial)
         {
@@ -237,6 +248,7 @@ impl Sink for Hdfs {
         if walk::is_partial_file(existing) {
             return self.delete_partial(&path);
         }
+
         // A directory that is not empty is a conflict.
         unless(Kind::Conflict, self.client.run(&Operation::delete(&path))).map(drop)
     }

@@ -113,6 +113,7 @@ impl Files {
         let found = if side == Side::Source { fs::metadata(&path) } else { fs::symlink_metadata(&path) };
         let entry = found.and_then(|found| self.entry(b"", name.as_bytes(), &found, side));
         let entry = entry.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error))?;
+
         match &entry.kind {
             EntryKind::Directory => {
                 Err(Error::invalid(format!("{name} is a directory; use `{name}/` to copy its contents")))
@@ -162,6 +163,7 @@ impl Files {
             owner: Some(Owner { uid: found.uid(), gid: found.gid() }),
             ..walk::child(dir, name, kind_of(found, path)?)
         };
+
         if entry.is_file() {
             entry.size = found.len();
             if side == Side::Destination {
@@ -199,18 +201,20 @@ impl Files {
     ) -> Result<Option<T>, Error> {
         let path = self.path(entry.path_bytes());
         version::settle(entry);
+
         // Opening must not block if the file has been replaced by a FIFO.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let result =
-            rustix::fs::open(&path, flags, Mode::empty()).map_err(io::Error::from).and_then(|file| {
-                let file = File::from(file);
-                let value = read(&file);
-                // What was read is valid only if the file has not changed since it was listed.
-                let found = file.metadata()?;
-                let is_same =
-                    found.len() == entry.size && (self.is_staged || version::of(&found) == entry.version);
-                is_same.then_some(value).transpose()
-            });
+        let opened = rustix::fs::open(&path, flags, Mode::empty()).map_err(io::Error::from);
+        let result = opened.and_then(|file| {
+            let file = File::from(file);
+            let value = read(&file);
+
+            // What was read is valid only if the file has not changed since it was listed.
+            let found = file.metadata()?;
+            let is_same = found.len() == entry.size && (self.is_staged || version::of(&found) == entry.version);
+            if is_same { value.map(Some) } else { Ok(None) }
+        });
+
         match result {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             Err(error) if self.only.is_none() || error.raw_os_error().is_none() => {
@@ -240,10 +244,12 @@ fn properties_of(file: &File) -> Properties {
     let mut names = [0; 1024];
     let names = match rustix::fs::flistxattr(file, &mut names[..]) {
         Ok(length) => &names[..length],
+        // The names do not fit in the buffer, so assume that there are extended attributes.
         Err(Errno::RANGE) => b"user.",
         Err(_) => &[][..],
     };
     let names = || names.split(|byte| *byte == 0).filter(|name| *name != version::ATTRIBUTE.as_bytes());
+
     let kinds = [
         ("user.", "extended attributes"),
         ("system.posix_acl", "ACL"),
@@ -253,6 +259,7 @@ fn properties_of(file: &File) -> Properties {
         kinds.into_iter().filter(|(prefix, _)| names().any(|name| name.starts_with(prefix.as_bytes())));
     let links =
         file.metadata().is_ok_and(|found| found.is_file() && found.nlink() > 1).then_some("hard links");
+
     let unsupported = present.map(|(_, kind)| kind).chain(links).map(str::to_owned).collect();
     Properties { unsupported, ..Properties::default() }
 }
@@ -336,10 +343,12 @@ impl Sink for Files {
         if source.file_mode().is_some() && self.ignores_modes.load(Relaxed) {
             losses.push(Loss::Other("mode".to_owned()));
         }
+
         if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
             let uid = rustix::process::geteuid().as_raw();
             let gid = rustix::process::getegid().as_raw();
-            if !source.owner.is_some_and(|owner| uid == 0 || owner == Owner { uid, gid }) {
+            let keeps_owner = source.owner.is_some_and(|owner| uid == 0 || owner == Owner { uid, gid });
+            if !keeps_owner {
                 losses.push(Loss::Other("setuid or setgid bit".to_owned()));
             }
         }
@@ -356,14 +365,12 @@ impl Sink for Files {
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
         let target = self.create_target(source)?;
         let path = self.path(source.path_bytes());
-        match PartialFile::open(self, target, source, part)
-            .map_err(|error| target::write_error(&path, &error))?
-        {
-            Some(partial) => Ok(Box::new(partial)),
-            None => {
-                Err(Error::new(Kind::Conflict, format!("another transfer is writing {}", path.display())))
-            }
-        }
+
+        let opened = PartialFile::open(self, target, source, part);
+        let Some(partial) = opened.map_err(|error| target::write_error(&path, &error))? else {
+            return Err(Error::new(Kind::Conflict, format!("another transfer is writing {}", path.display())));
+        };
+        Ok(Box::new(partial))
     }
 
     fn create(&self, source: &Entry) -> Result<(), Error> {
@@ -381,6 +388,7 @@ impl Sink for Files {
             Err(Error { kind: Kind::NotFound | Kind::Rejected, .. }) => return Ok(()),
             target => target?,
         };
+
         match target.finish_dir(source) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
             finished => finished.map_err(|error| target.error(&error)),
@@ -392,6 +400,7 @@ impl Sink for Files {
             Err(Error { kind: Kind::NotFound, .. }) => return Ok(()),
             target => target?,
         };
+
         let path = || self.path(existing.path_bytes());
         target
             .remove(existing)
@@ -399,12 +408,9 @@ impl Sink for Files {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        match File::open(&self.dir) {
-            Ok(dir) => rustix::fs::syncfs(&dir)
-                .map_err(|error| Error::from_disk("sync the file system", &error.into())),
-            // If the directory cannot be opened, nothing was written to it.
-            Err(_) => Ok(()),
-        }
+        // If the directory cannot be opened, nothing was written to it.
+        let Ok(dir) = File::open(&self.dir) else { return Ok(()) };
+        rustix::fs::syncfs(&dir).map_err(|error| Error::from_disk("sync the file system", &error.into()))
     }
 }
 

@@ -73,7 +73,7 @@ impl Sftp {
         Ok(Sftp {
             server: Server::new(connection_name, connection, options)?,
             dir: dir.to_owned(),
-            only: Some(name).filter(|name| !name.is_empty()).map(str::to_owned),
+            only: if name.is_empty() { None } else { Some(name.to_owned()) },
             real_path: OnceLock::new(),
             known_dirs: Mutex::default(),
             time_support: OnceLock::new(),
@@ -99,6 +99,7 @@ impl Sftp {
                 format!("cannot change {} over SFTP: the name is not valid UTF-8; rename it", entry.path);
             return Err(Error::new(Kind::Rejected, message));
         }
+
         Ok(format!("{}{}", self.dir, entry.path.trim_end_matches('/')))
     }
 
@@ -116,21 +117,29 @@ impl Sftp {
 
     /// Resolves the symlinks in [`Sftp::base`], so that files get new versions when a symlink is switched.
     fn resolve_base(&self) -> Result<(), Error> {
-        if self.real_path.get().is_none() {
-            let base = Some(self.base()).filter(|base| !base.is_empty()).unwrap_or_else(|| ".".to_owned());
-            // A destination may not exist yet, and some servers do not resolve paths.
-            let resolved = self.server.run(|session| session.real_path(&base))?.unwrap_or(base);
-            let separator = if self.only.is_none() { "/" } else { "" };
-            self.real_path.get_or_init(|| format!("{}{separator}", resolved.trim_end_matches('/')));
+        if self.real_path.get().is_some() {
+            return Ok(());
         }
+
+        let mut base = self.base();
+        if base.is_empty() {
+            base.push('.');
+        }
+
+        // A destination may not exist yet, and some servers do not resolve paths.
+        let resolved = self.server.run(|session| session.real_path(&base))?.unwrap_or(base);
+        let separator = if self.only.is_none() { "/" } else { "" };
+        self.real_path.get_or_init(|| format!("{}{separator}", resolved.trim_end_matches('/')));
         Ok(())
     }
 
     /// Returns the [version](Entry::version) of the file at `path`.
     fn version(&self, path: &str, found: &session::Attributes) -> String {
-        let resolved = self.real_path.get().zip(path.strip_prefix(&self.base()));
-        self.server
-            .version(&resolved.map_or_else(|| path.to_owned(), |(base, rest)| format!("{base}{rest}")), found)
+        let resolved = match (self.real_path.get(), path.strip_prefix(&self.base())) {
+            (Some(base), Some(rest)) => format!("{base}{rest}"),
+            _ => path.to_owned(),
+        };
+        self.server.version(&resolved, found)
     }
 
     fn known_dirs(&self) -> MutexGuard<'_, HashSet<String>> {
@@ -143,11 +152,13 @@ impl Sftp {
         if dir.is_empty() || self.known_dirs().contains(dir) {
             return Ok(());
         }
+
         // Allow symlinks in the base path, since the user specified it explicitly.
         let is_user_specified = dir.len() < self.dir.len();
         if !is_user_specified {
             self.create_dir_all(parent(dir), None)?;
         }
+
         let symlinks = if is_user_specified { Symlinks::Follow } else { Symlinks::NoFollow };
         let stat = || self.server.run(|session| session.stat(dir, symlinks));
         let found = match stat()? {
@@ -163,6 +174,7 @@ impl Sftp {
             }
             found => found,
         };
+
         match found {
             Ok(found) if found.is_dir() => {}
             Ok(_) => {
@@ -171,6 +183,7 @@ impl Sftp {
             }
             Err(status) => return Err(self.server.status_error("create directory", dir, &status)),
         }
+
         let mut known_dirs = self.known_dirs();
         if known_dirs.len() >= DIR_CACHE_CAPACITY {
             known_dirs.clear();
@@ -187,6 +200,7 @@ impl Sftp {
         if !self.may_write {
             return Ok(TimeSupport::Both);
         }
+
         let probe = hidden_sibling(path, "probe", PARTIAL_SUFFIX);
         let found = self.server.run(|session| {
             session.open_file(&probe, OpenMode::Truncate { mode: None })?.finish(TimeSupport::PROBE)?;
@@ -194,6 +208,7 @@ impl Sftp {
             session.remove(&probe)?;
             found
         })?;
+
         let found = found.map_err(|status| self.write_error(path, &status))?;
         Ok(*self.time_support.get_or_init(|| TimeSupport::from_probe(&found)))
     }
@@ -227,8 +242,8 @@ impl Sftp {
 
     /// Converts the status of a failed write into an error that explains the cause.
     fn write_error(&self, path: &str, status: &Status) -> Error {
-        let is_dir = self.server.run(|session| session.stat(path, Symlinks::NoFollow));
-        match is_dir {
+        let existing = self.server.run(|session| session.stat(path, Symlinks::NoFollow));
+        match existing {
             Ok(Ok(found)) if found.is_dir() => {
                 let why =
                     format!("cannot write {path}: the source has a file and a directory with the same name");
@@ -259,10 +274,12 @@ impl Source for Sftp {
             if !file.read(offset, buffer)? {
                 return Ok(None);
             }
+
             // The data that was read is valid only if the file has not changed in the meantime.
             let found = file.stat()?;
             let modified = expected.modified.map(|time| time.as_second());
-            Ok((modified == Some(found.modified.into()) && found.size == expected.size).then_some(()))
+            let is_unchanged = modified == Some(found.modified.into()) && found.size == expected.size;
+            Ok(is_unchanged.then_some(()))
         })
     }
 
@@ -317,6 +334,7 @@ impl Sink for Sftp {
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
         let path = self.resolve(source)?;
         let partial = hidden_sibling(&path, &source.fingerprint(), PARTIAL_SUFFIX);
+
         let written = self.server.run(|session| {
             let file = session.open_file(&partial, OpenMode::Truncate { mode: source.remote_mode() })?;
             file.write(0, bytes)?;
@@ -329,6 +347,7 @@ impl Sink for Sftp {
             }
             self.commit(session, &partial, &path)
         })?;
+
         written.map_err(|status| {
             // The partial file may never have been created, and the error of the write matters more.
             let _ = self.server.run(|session| session.remove(&partial));
@@ -353,10 +372,10 @@ impl Sink for Sftp {
         let path = self.remote_path(existing)?;
         let is_dir = existing.path.ends_with('/');
         self.known_dirs().remove(&path);
-        match self
-            .server
-            .run(|session| if is_dir { session.remove_dir(&path) } else { session.remove(&path) })?
-        {
+
+        let removed =
+            self.server.run(|session| if is_dir { session.remove_dir(&path) } else { session.remove(&path) })?;
+        match removed {
             // Version 3 has no status for a directory that is not empty.
             Err(status) if is_dir && status.code == StatusCode::Failure => Ok(()),
             Err(status) if !status.is_not_found() => Err(self.server.status_error("delete", &path, &status)),

@@ -57,6 +57,7 @@ impl Web {
             let cause = "it has no file name, and directories cannot be listed over HTTP";
             return Err(Error::invalid(format!("cannot read {}: {cause}", client.name())));
         }
+
         let report = spec.report.clone();
         let rate_limiter = RateLimiter::new(spec.options.rate);
         Ok(Web { client, name: name.to_owned(), report, rate_limiter, opened: Mutex::default() })
@@ -72,12 +73,14 @@ impl Web {
         loop {
             let mut download = Download::start(&self.client)?;
             let head = download.head.clone();
+
             // The engine checks the MD5 only of files that it copies in parts.
             let size = head.length.filter(|size| head.checksum.is_none() || *size > PART_SIZE);
             if let Some((size, version)) = size.zip(self.client.version(&head)) {
                 let entry = self.entry(&head, size, version);
                 return Ok(Opened { entry, content: Content::Streamed(Box::new(download)) });
             }
+
             match self.save(&mut download)? {
                 Saving::Done(opened) => return Ok(*opened),
                 Saving::Corrupted if mismatches + 1 == MAX_CORRUPTION_ATTEMPTS => {
@@ -99,20 +102,24 @@ impl Web {
         let mut verifier = download.head.checksum.map(Checksum::verifier);
         let mut chunk = vec![0; CHUNK_SIZE];
         let mut size = 0;
+
         loop {
             let Some(count) = download.read(&self.client, size, &mut chunk)? else {
                 return Ok(Saving::Interrupted);
             };
             self.rate_limiter.acquire(count as u64)?;
+
             file.write_all(&chunk[..count]).map_err(failed)?;
             digest.update(&chunk[..count]);
             verifier = verifier.map(|verifier| verifier.update(&chunk[..count]));
+
             size += count as u64;
             progress::bytes(size, download.head.length);
             if count < CHUNK_SIZE {
                 break;
             }
         }
+
         match verifier.map(|verifier| verifier.matches()) {
             Some(false) => return Ok(Saving::Corrupted),
             None if !download.head.is_delimited => self.report.warn(format_args!(
@@ -121,6 +128,7 @@ impl Web {
             )),
             Some(true) | None => {}
         }
+
         let entry = self.entry(&download.head, size, digest.finalize().to_string());
         Ok(Saving::Done(Box::new(Opened { entry, content: Content::Saved(file) })))
     }
@@ -157,16 +165,21 @@ impl Source for Web {
     fn list(&self, _: Prune) -> Entries<'_> {
         Box::new(std::iter::once_with(|| {
             let mut opened = self.opened();
-            let current = opened.take().map_or_else(|| self.open(), Ok)?;
+            let current = match opened.take() {
+                Some(current) => current,
+                None => self.open()?,
+            };
             Ok(opened.insert(current).entry.clone())
         }))
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let mut opened = self.opened();
-        let Some(current) = opened.as_mut().filter(|opened| opened.entry.version == entry.version) else {
+        let Some(current) = opened.as_mut() else { return Ok(None) };
+        if current.entry.version != entry.version {
             return Ok(None);
-        };
+        }
+
         match &mut current.content {
             Content::Saved(file) => file
                 .read_exact_at(buffer, offset)

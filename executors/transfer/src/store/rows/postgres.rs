@@ -105,8 +105,10 @@ impl Postgres {
                 "the URL {display_name} does not name a table; use pg://{name}/SCHEMA.TABLE"
             )));
         }
+
         let mut client = connect(connection, &display_name)?;
         client.batch_execute(SESSION_SETTINGS).map_err(|error| convert_error(&display_name, &error))?;
+
         let query = query.map(|query| query.trim().trim_end_matches(';').to_owned());
         let mut opened = Postgres {
             client,
@@ -122,7 +124,8 @@ impl Postgres {
             after_reload: None,
             display_name,
         };
-        opened.switch_to(table).map(|()| opened)
+        opened.switch_to(table)?;
+        Ok(opened)
     }
 
     /// Returns the quoted, qualified name of a table in the same schema.
@@ -141,7 +144,11 @@ impl Postgres {
 
     /// Returns the relation, followed by the `WHERE` clause of the selected split.
     fn rows(&self) -> String {
-        self.relation() + &self.split.as_ref().map(|split| format!(" WHERE {split}")).unwrap_or_default()
+        let relation = self.relation();
+        match &self.split {
+            Some(split) => format!("{relation} WHERE {split}"),
+            None => relation,
+        }
     }
 
     /// Returns the relation, followed by the `WHERE` clause of an export.
@@ -157,6 +164,7 @@ impl Postgres {
         if self.query_count("SELECT count(*) WHERE current_setting('TimeZone') IN ('UTC', 'Etc/UTC')")? == 1 {
             return Ok("*".to_owned());
         }
+
         let select = |column: &Column| {
             let name = quoted(&column.name);
             if !matches!(column.kind, column::Kind::TimestampTz(_)) {
@@ -165,7 +173,8 @@ impl Postgres {
             let text = format!("({name} AT TIME ZONE 'UTC')::text || '+00'");
             format!("replace(replace({text}, ' BC+00', '+00 BC'), 'infinity+00', 'infinity') AS {name}")
         };
-        Ok(self.columns()?.unwrap_or_default().iter().map(select).collect::<Vec<_>>().join(", "))
+        let columns = self.columns()?.unwrap_or_default();
+        Ok(columns.iter().map(select).collect::<Vec<_>>().join(", "))
     }
 
     fn failed(&self, error: &postgres::Error) -> Error {
@@ -190,11 +199,8 @@ impl Postgres {
     /// Returns `true` if a table exists, and the account can read and delete its rows.
     fn can_maintain(&mut self, table: &str) -> Result<bool, Error> {
         let privilege = |name| format!("has_table_privilege(to_regclass({}), '{name}')", literal(table));
-        Ok(self.query_count(&format!(
-            "SELECT count(*) WHERE {} AND {}",
-            privilege("SELECT"),
-            privilege("DELETE")
-        ))? > 0)
+        let query = format!("SELECT count(*) WHERE {} AND {}", privilege("SELECT"), privilege("DELETE"));
+        Ok(self.query_count(&query)? > 0)
     }
 
     /// Runs a `COPY TO` statement, and returns the number of rows.
@@ -202,15 +208,20 @@ impl Postgres {
         let display_name = &self.display_name;
         let mut stream =
             self.client.copy_out(statement).map_err(|error| convert_error(display_name, &error))?;
+
         let mut messages = 0_u64;
-        while let message @ [_, ..] =
-            stream.fill_buf().map_err(|error| convert_io_error(display_name, error))?
-        {
+        loop {
+            let message = stream.fill_buf().map_err(|error| convert_io_error(display_name, error))?;
+            if message.is_empty() {
+                break;
+            }
+
             to.write_all(message).map_err(|error| Error::from_disk("write the rows", &error))?;
             let length = message.len();
             stream.consume(length);
             messages += 1;
         }
+
         // The protocol has one message per row, and one for the CSV header or the binary trailer.
         Ok(messages.saturating_sub(1))
     }
@@ -259,7 +270,10 @@ impl Table for Postgres {
 
     fn configure(&mut self, settings: ReadSettings) -> Result<(), Error> {
         self.reads_children = !settings.excludes_children;
-        if settings.accepts_row_security { self.execute("SET row_security = on") } else { Ok(()) }
+        if settings.accepts_row_security {
+            self.execute("SET row_security = on")?;
+        }
+        Ok(())
     }
 
     fn omissions(&mut self) -> Result<Vec<Omission>, Error> {
@@ -271,18 +285,19 @@ impl Table for Postgres {
                 Some("oid[]") => format!("unnest({name})"),
                 _ => continue,
             };
+
             let references = format!("SELECT {references} FROM {}", self.relation());
-            if self.query_count(&format!(
-                "SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN ({references})"
-            ))? > 0
-            {
+            let query = format!("SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN ({references})");
+            if self.query_count(&query)? > 0 {
                 let reason = "only their OIDs are copied; read them with `lo_get` in a `query`";
                 omissions.push(Omission::of_column(&column.name, "the large objects", reason));
             }
         }
+
         if self.query.is_some() {
             return Ok(omissions);
         }
+
         for child in catalog::children(&mut self.client, &self.name).map_err(|error| self.failed(&error))? {
             if self.reads_children && !child.own_columns.is_empty() {
                 let subject =
@@ -294,6 +309,7 @@ impl Table for Postgres {
                 omissions.push(Omission::data(format!("the child table {}", child.name), reason));
             }
         }
+
         omissions.extend(sql::constraints(self)?);
         Ok(omissions)
     }
@@ -301,6 +317,7 @@ impl Table for Postgres {
     fn begin_snapshot(&mut self) -> Result<Clock, Error> {
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
         self.execute(begin)?;
+
         // The snapshot is gone if the transaction that exported it has ended.
         if let Some(name) = self.shared_snapshot.take()
             && self.execute(&format!("SET TRANSACTION SNAPSHOT {}", literal(&name))).is_err()
@@ -308,10 +325,12 @@ impl Table for Postgres {
             self.execute("ROLLBACK")?;
             self.execute(begin)?;
         }
+
         let mut micros = |time: &str| {
             let query = format!("SELECT (extract(epoch FROM {time}) * 1000000)::bigint");
             self.query_count(&query).map(u64::cast_signed)
         };
+        // If the clocks go back within the next hour, use the earlier local time already.
         let local = "least(localtimestamp, (now() + interval '1 hour')::timestamp - interval '1 hour')";
         Ok(Clock { utc_micros: micros("now()")?, local_micros: micros(local)? })
     }
@@ -393,6 +412,7 @@ fn convert_error(display_name: &str, error: &postgres::Error) -> Error {
     let Some(db_error) = error.as_db_error() else {
         return Error::new(Kind::Unavailable, format!("cannot reach {display_name}: {}", causes(error)));
     };
+
     let code = db_error.code().code();
     let kind = match code.get(..2).unwrap_or_default() {
         "28" => Kind::AccessDenied,
@@ -403,9 +423,11 @@ fn convert_error(display_name: &str, error: &postgres::Error) -> Error {
         "22" | "23" => Kind::Rejected,
         // The server has closed a connection that was idle in a transaction.
         _ if code == "25P03" => Kind::Unavailable,
+        // Lack of resources, operator intervention, a rollback, a lost connection, or an object that is in use.
         "53" | "57" | "40" | "08" | "55" => Kind::Unavailable,
         _ => Kind::Invalid,
     };
+
     let context = db_error.where_().map(|context| format!(" ({context})")).unwrap_or_default();
     let detail = match code {
         // The detail of a unique violation names the key.

@@ -30,19 +30,29 @@ impl Moment {
     /// Parses `YYYY-MM-DD`, optionally followed by a time and an offset.
     pub(crate) fn parse(text: &str) -> Option<Moment> {
         let (date, rest) = text.trim_ascii().split_at_checked(10)?;
-        let (year, rest_of_date) = date.split_once('-').filter(|(year, _)| year.len() == 4)?;
-        let (month, day) = rest_of_date.split_once('-').filter(|(month, _)| month.len() == 2)?;
+        let (year, rest_of_date) = date.split_once('-')?;
+        let (month, day) = rest_of_date.split_once('-')?;
+        if year.len() != 4 || month.len() != 2 {
+            return None;
+        }
+
         let date = Date::new(digits(year)?, digits(month)?, digits(day)?).ok()?;
         let midnight = date.to_datetime(Time::midnight()).duration_since(EPOCH).as_nanos();
         if rest.is_empty() {
             return Some(Moment { local: midnight, offset: None });
         }
+
         let rest = rest.strip_prefix([' ', 'T'])?;
         let (clock, offset) = match rest.find(['+', '-', 'Z', ' ']) {
             Some(at) => (&rest[..at], Some(parse_offset(rest[at..].trim_start())?)),
             None => (rest, None),
         };
-        Some(Moment { local: midnight + parse_clock(clock).filter(|clock| *clock <= DAY)?, offset })
+        let time_of_day = parse_clock(clock)?;
+        if time_of_day > DAY {
+            return None;
+        }
+
+        Some(Moment { local: midnight + time_of_day, offset })
     }
 
     /// Parses text in a `strptime` format.
@@ -52,6 +62,7 @@ impl Moment {
         if fields.year().is_some_and(|year| year < 1000 && !text.contains(&format!("{year:04}"))) {
             return None;
         }
+
         match fields.to_datetime() {
             Ok(time) => Some(Moment {
                 local: time.duration_since(EPOCH).as_nanos(),
@@ -80,16 +91,21 @@ impl Moment {
     /// Interprets the time as local time in `zone`, and returns it in UTC. When the clocks change, a time that
     /// is repeated or skipped has the offset from before the change.
     pub(super) fn to_utc(self, zone: &TimeZone) -> i128 {
-        let (AmbiguousOffset::Unambiguous { offset }
-        | AmbiguousOffset::Gap { before: offset, .. }
-        | AmbiguousOffset::Fold { before: offset, .. }) =
-            zone.to_ambiguous_timestamp(civil(self.local).unwrap_or(DateTime::MAX)).offset();
+        let time = civil(self.local).unwrap_or(DateTime::MAX);
+        let offset = match zone.to_ambiguous_timestamp(time).offset() {
+            AmbiguousOffset::Unambiguous { offset } => offset,
+            AmbiguousOffset::Gap { before, .. } | AmbiguousOffset::Fold { before, .. } => before,
+        };
         self.local - i128::from(offset.seconds()) * SECOND
     }
 }
 
+/// Parses a number that consists of digits only. `str::parse` would also accept a sign.
 fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// Parses `Z`, `UTC`, `+02`, `+0230`, `+02:30` or `+02:30:15` into seconds.
@@ -97,6 +113,7 @@ fn parse_offset(text: &str) -> Option<i32> {
     if ["Z", "UTC"].contains(&text) {
         return Some(0);
     }
+
     let number = text.strip_prefix(['+', '-'])?.replace(':', "");
     let part = |at: usize| if number.len() == at { Some(0) } else { digits::<i32>(number.get(at..at + 2)?) };
     let seconds = match number.len() {
@@ -113,14 +130,15 @@ pub(super) fn parse_clock(text: &str) -> Option<i128> {
     let (hours, rest) = text.split_once(':')?;
     let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
     let (seconds, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
+
     let sixtieths = |text| digits::<u8>(text).filter(|number| *number < 60).map(i128::from);
     let seconds = i128::from(digits::<u16>(hours)?) * 3600 + sixtieths(minutes)? * 60 + sixtieths(seconds)?;
+
     let fraction = fraction.trim_end_matches('0');
-    let nanos = match fraction.len() {
+    let nanos = match u8::try_from(fraction.len()).ok()? {
         0 => 0,
-        length => {
-            digits::<i128>(fraction)?.checked_mul(unit(u8::try_from(length).ok().filter(|n| *n <= 9)?))?
-        }
+        length @ 1..=9 => digits::<i128>(fraction)?.checked_mul(unit(length))?,
+        _ => return None,
     };
     Some(sign * (seconds * SECOND + nanos))
 }
@@ -164,20 +182,31 @@ pub(super) fn format_clock(nanos: i128) -> String {
     let hours = seconds / 3600;
     let minutes = seconds / 60 % 60;
     let seconds = seconds % 60;
+
     let text = format!("{sign}{hours:02}:{minutes:02}:{seconds:02}.{:09}", nanos.abs() % SECOND);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 /// Returns `true` for MySQL's dates with a zero month or day.
 pub(super) fn is_zero_date(text: &str) -> bool {
-    matches!(text.get(4..10), Some(rest) if rest.starts_with("-00-") || rest.starts_with('-') && rest.ends_with("-00"))
+    let Some(month_and_day) = text.get(4..10) else { return false };
+
+    let has_zero_month = month_and_day.starts_with("-00-");
+    let has_zero_day = month_and_day.starts_with('-') && month_and_day.ends_with("-00");
+    has_zero_month || has_zero_day
 }
 
 /// Parses the time and offset of one of PostgreSQL's dates before the year 1 or after 9999.
 pub(super) fn parse_distant(text: &str) -> Option<Moment> {
     let (text, is_bc) = text.strip_suffix(" BC").map_or((text, false), |text| (text, true));
     let (year, rest) = text.split_once('-')?;
-    digits::<u32>(year).filter(|number| year.len() >= 4 && (is_bc || *number > 9999))?;
+    let number = digits::<u32>(year)?;
+    let is_distant = is_bc || number > 9999;
+    if year.len() < 4 || !is_distant {
+        return None;
+    }
+
+    // Substitute a leap year, in which every day exists.
     Moment::parse(&format!("2000-{rest}"))
 }
 

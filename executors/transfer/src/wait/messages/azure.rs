@@ -31,9 +31,13 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
     let (connection, name) = Connection::of_location(dir, location)?;
     let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, ..Options::default() };
     let queue = AzQueue::open(location, &connection, name, &options)?;
+
     let reported: Vec<Receipt> = poller.state().unwrap_or_default();
-    let mut accepted = reported.iter().filter(|receipt| !poller.rejected.contains(&receipt.id));
-    accepted.try_for_each(|receipt| queue.delete(receipt))?;
+    for receipt in &reported {
+        if !poller.rejected.contains(&receipt.id) {
+            queue.delete(receipt)?;
+        }
+    }
     poller.checkpoint = None;
 
     let mut batch = Batch { events: Vec::new(), state: Vec::new() };
@@ -48,6 +52,7 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
             } else {
                 data_of(&message.text, poller.is_base64, &connection)
             };
+
             match data {
                 Ok(data) => {
                     bytes += data.len() + OVERHEAD_BYTES;
@@ -62,6 +67,7 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
                 }
             }
         }
+
         // Report at once, before another request can fail.
         if !poisoned.is_empty() {
             let count = poisoned.count();
@@ -70,6 +76,7 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
                 "moved {count} messages to {location}-poison:\n  {examples}"
             )));
         }
+
         if is_drained || bytes > REPORT_BYTES_MAX {
             break;
         }
@@ -86,13 +93,15 @@ fn data_of(text: &str, is_base64: bool, connection: &Connection) -> Result<Strin
         text.to_owned()
     };
     let data = text.replace(['\n', '\r', '\t'], " ");
+
     if data.is_empty() || data.len() > DATA_BYTES_MAX {
-        Err(format!("has {} bytes, but an event has 1 to {DATA_BYTES_MAX}", data.len()))
-    } else if data.contains(char::is_control) {
-        Err("contains a control character".to_owned())
-    } else if connection.appears_in(&data) {
-        Err("contains a setting or the secret of the connection".to_owned())
-    } else {
-        Ok(data)
+        return Err(format!("has {} bytes, but an event has 1 to {DATA_BYTES_MAX}", data.len()));
     }
+    if data.contains(char::is_control) {
+        return Err("contains a control character".to_owned());
+    }
+    if connection.appears_in(&data) {
+        return Err("contains a setting or the secret of the connection".to_owned());
+    }
+    Ok(data)
 }

@@ -118,6 +118,44 @@ fn same_path_on_another_node_causes_a_warning() -> Result<()> {
 }
 
 #[test]
+fn each_node_expires_only_the_generations_of_its_own_disk() -> Result<()> {
+    for (from, kept, is_ambiguous) in [("$DIR/s/", "1 3", true), ("pipe:cat s/a", "3", false)] {
+        let workspace = source("")?;
+        for (node, content) in [("n1", "1"), ("n2", "22"), ("n2", "3")] {
+            workspace.write("s/a", content)?;
+            let mut command = workspace.command(&format!("from {from}\nto bk/\ngenerations 1"))?;
+            Run::of(command.env("BERTH_NODE", node))?.expect(exit::OK, "")?;
+        }
+        ensure!(objects(&workspace)? == kept, "{from}");
+
+        let restore = workspace.run(RESTORE)?.expect(exit::OK, "")?;
+        ensure!(restore.stderr.contains("another source or host") == is_ambiguous, "{from}: {restore:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn array_restores_one_generation_although_a_backup_finishes_meanwhile() -> Result<()> {
+    for is_named in [false, true] {
+        let workspace = source("for n in $(seq 20); do echo old > $n; done")?;
+        let backup = workspace.run(BACKUP)?.expect(exit::OK, "")?;
+        let selector = if is_named { backup.output("generation") } else { "latest" };
+        let restore =
+            |index: u32| workspace.run(&format!("from bk/\nto out/\nrestore {selector}\nshare {index}/2"));
+
+        let first = restore(0)?.expect(exit::OK, "")?;
+        let is_split = workspace.sh("ls out | wc -l")?.trim() != "20";
+        ensure!(is_split == is_named && first.stderr.contains("has no effect") != is_named, "{first:?}");
+
+        workspace.sh("cp -r s expected; for file in s/*; do echo newer > $file; done")?;
+        workspace.run(BACKUP)?.expect(exit::OK, "")?;
+        restore(1)?.expect(exit::OK, "")?;
+        workspace.sh("diff -r expected out")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn simultaneous_backups_do_not_collide() -> Result<()> {
     let workspace = source("for n in $(seq 50); do echo $n > $n; done")?;
     Paused::start(&workspace, "bk", &[BACKUP; 3])?.finish(exit::OK)?;

@@ -72,6 +72,7 @@ fn runs_statements_once_and_atomically() -> Result<()> {
         rolls_back_on_error(&database)?;
         if !database.is_postgres() {
             reports_changes_that_outlive_the_rollback(&database)?;
+            warns_if_a_retry_may_repeat_changes(&database)?;
         }
         cancels_the_statement_when_stopped(&database)?;
         applies_once_despite_kills(&database)?;
@@ -126,6 +127,19 @@ fn reports_changes_that_outlive_the_rollback(database: &Database<'_>) -> Result<
             .query(&format!("DROP TABLE IF EXISTS visits; CREATE TABLE visits (id int) ENGINE = {engine}"))?;
         database.run(engine, &statements)?.expect(code, text)?;
         ensure!(database.query("SELECT count(*) FROM visits")? == rows);
+    }
+    Ok(())
+}
+
+fn warns_if_a_retry_may_repeat_changes(database: &Database<'_>) -> Result<()> {
+    for (engine, attempt, warns) in [("MyISAM", "1", false), ("MyISAM", "2", true), ("InnoDB", "2", false)] {
+        database
+            .query(&format!("DROP TABLE IF EXISTS visits; CREATE TABLE visits (id int) ENGINE = {engine}"))?;
+        let mut task = database.task(&format!("{engine}-{attempt}"), true, &["INSERT INTO visits VALUES (1)"])?;
+
+        let run = Run::of(task.env("BERTH_ATTEMPT", attempt))?.expect(exit::OK, "")?;
+        ensure!(run.stderr.contains("may have made the same changes") == warns, "{engine}: {run:?}");
+        ensure!(database.query("SELECT count(*) FROM visits")? == "1");
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ struct Before {
     size: u32,
 }
 
-digest!(Before { 1: name, 3: size });
+digest!(Before { 1: name, 2: size });
 
 /// The same record in a later release, with fields reordered, renamed and added.
 #[derive(Default)]
@@ -25,7 +25,7 @@ struct After {
     inner: Inner,
 }
 
-digest!(After { 1: name, 2: parts, 3: length, 4: limit, 5: inner, 6: color });
+digest!(After { 1: name, 2: length, 3: parts, 4: limit, 5: inner, 6: color });
 
 #[derive(Default)]
 struct Inner {
@@ -126,9 +126,25 @@ fn mix_has_avalanche_effect() {
 }
 
 #[test]
-fn detects_non_ascending_numbers() {
-    assert!(is_ascending(&[1, 2, 9]));
-    assert!(!is_ascending(&[1, 1]));
-    assert!(!is_ascending(&[2, 1]));
-    assert!(!is_ascending(&[0, 0]));
+fn each_number_is_either_used_or_retired() {
+    assert!(is_consecutive(1, &[1, 2, 3], &[]));
+    assert!(is_consecutive(1, &[2, 4], &[1, 3, 5]));
+
+    assert!(!is_consecutive(1, &[1, 3], &[]), "a gap");
+    assert!(!is_consecutive(1, &[1], &[3]), "a gap before a retired number");
+    assert!(!is_consecutive(1, &[1, 2], &[2]), "a reused number");
+    assert!(!is_consecutive(1, &[1, 1], &[]), "a repeated number");
+    assert!(!is_consecutive(1, &[2, 1], &[]), "descending numbers");
+}
+
+#[test]
+#[should_panic(expected = "field numbers must count up from 1")]
+fn fields_cannot_start_at_zero() {
+    check_fields(&[0, 1], &[]);
+}
+
+#[test]
+#[should_panic(expected = "variant numbers must count up from 0 or 1")]
+fn variants_cannot_start_at_two() {
+    check_variants(&[2, 3], &[]);
 }

@@ -14,9 +14,12 @@ macro_rules! sampled {
     (enum $name:ident { $(
         $number:literal: $variant:ident
         $(($inner:ident))?
-        $({ $($field_number:literal: $field:ident $(since $field_level:literal)?),+ $(,)? })?
+        $(
+            { $($field_number:literal: $field:ident $(since $field_level:literal)?),+ $(,)? }
+            $(retired [$($retired_field:literal),+])?
+        )?
         $(since $level:literal)?
-    ),+ $(,)? }) => {
+    ),+ $(,)? } $(retired [$($retired:literal),+])?) => {
         impl $crate::encoding::stored::sampled::Sampled for $name {
             fn sample(from: &mut $crate::encoding::stored::sampled::Random) -> Self {
                 let numbers: &[u64] = &[$($number),+];
@@ -31,7 +34,10 @@ macro_rules! sampled {
             }
         }
     };
-    ($name:ident { $($number:literal: $field:ident $(since $level:literal)?),+ $(,)? }) => {
+    (
+        $name:ident { $($number:literal: $field:ident $(since $level:literal)?),+ $(,)? }
+        $(retired [$($retired:literal),+])?
+    ) => {
         impl $crate::encoding::stored::sampled::Sampled for $name {
             fn sample(from: &mut $crate::encoding::stored::sampled::Random) -> Self {
                 $(let $field = $crate::encoding::stored::sampled::Sampled::sample(from);)+

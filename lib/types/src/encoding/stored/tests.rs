@@ -16,7 +16,7 @@ struct Before {
     kind: Kind,
 }
 
-canonical!(Before { 1: name, 3: size, 4: kind });
+canonical!(Before { 1: name, 2: size, 3: kind });
 
 /// The same record in a later release.
 #[derive(Debug, PartialEq)]
@@ -29,7 +29,7 @@ struct After {
     inner: Inner,
 }
 
-canonical!(After { 1: name, 2: parts, 3: size, 4: kind, 5: color since 2, 60: inner since 3 });
+canonical!(After { 1: name, 2: size, 3: kind, 4: parts, 5: color since 2, 6: inner since 3 });
 
 #[derive(Debug, PartialEq, Clone, Copy)]
 enum Kind {
@@ -79,7 +79,7 @@ fn after() -> After {
 #[test]
 fn encoding_matches_documented_format() {
     let bytes = write(&before(), 1);
-    assert_eq!(bytes, [0b1101, 4, b'q', b'u', b'a', b'y', 0xac, 0x02, 2]);
+    assert_eq!(bytes, [0b111, 4, b'q', b'u', b'a', b'y', 0xac, 0x02, 2]);
     assert_eq!(write(&vec![Some(Kind::Round), None], 1), [2, 1, 1, 0]);
     assert_eq!(write(&Inner { id: 0, weight: None }, 1), [0], "a default encodes as zero");
 }
@@ -97,6 +97,46 @@ fn rejects_unknown_fields_and_variants() {
     assert_eq!(read::<Kind>(&[3]), Err(Error::Unknown { of: "Kind", number: 3 }));
     // Decoding fails if a field is absent and its type has no default.
     assert_eq!(read::<Before>(&[0]), Err(Error::Unknown { of: "Kind", number: 0 }));
+}
+
+#[test]
+fn rejects_retired_numbers_only_if_they_are_present() {
+    #[derive(Debug, PartialEq)]
+    struct Trimmed {
+        name: String,
+        kind: Kind,
+    }
+    canonical!(Trimmed { 1: name, 3: kind } retired [2, 4]);
+
+    let without_size = write(&Before { size: 0, ..before() }, 1);
+    assert_eq!(read(&without_size), Ok(Trimmed { name: "quay".into(), kind: Kind::Square }));
+    assert_eq!(read::<Trimmed>(&write(&before(), 1)), Err(Error::Unknown { of: "Trimmed", number: 2 }));
+
+    #[derive(Debug, PartialEq)]
+    enum Shade {
+        Mixed { red: u8 },
+    }
+    canonical!(enum Shade { 1: Mixed { 1: red } retired [2] } retired [0]);
+
+    let shade = |color: Color| read::<Shade>(&write(&color, u32::MAX));
+    assert_eq!(shade(Color::Mixed { red: 7, green: 0 }), Ok(Shade::Mixed { red: 7 }));
+    assert_eq!(shade(Color::Mixed { red: 7, green: 8 }), Err(Error::Unknown { of: "Mixed", number: 2 }));
+    assert_eq!(shade(Color::Plain(Kind2(0))), Err(Error::Unknown { of: "Shade", number: 0 }));
+}
+
+/// The state machine bases decisions on encoded sizes, so two releases must agree on them.
+#[test]
+fn unused_field_does_not_widen_bitmap() {
+    #[derive(Debug, PartialEq)]
+    struct Wide {
+        first: u8,
+        eighth: u8,
+    }
+    canonical!(Wide { 1: first, 8: eighth } retired [2, 3, 4, 5, 6, 7]);
+
+    assert_eq!(write(&Wide { first: 0, eighth: 0 }, 1), [0]);
+    assert_eq!(write(&Wide { first: 5, eighth: 0 }, 1), [0x01, 5]);
+    assert_eq!(write(&Wide { first: 5, eighth: 6 }, 1), [0x81, 0x01, 5, 6]);
 }
 
 #[test]

@@ -19,6 +19,8 @@ use crate::resources::{CPU, MEMORY, RESOURCES_MAX};
 const ENV_NAME_MAX: usize = 256;
 /// The maximum number of fields of `task.value` that a task uses. Each lookup parses the value.
 const ITEM_FIELDS_MAX: usize = 64;
+/// The minimum memory limit. No process can start with less, and a smaller number was probably meant as megabytes.
+const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     // Has no `..`, so that a new field does not compile until someone has decided on its rules.
@@ -231,7 +233,17 @@ fn check_resources(task: &TaskSpec) -> Checked {
 
     in_range("resources.memory_max", task.memory_max, limits::BYTES)?;
     let covers_request = task.memory_max.is_none_or(|max| Some(&max) >= task.resources.get(MEMORY));
-    ensure("resources.memory_max", covers_request, "must not be less than `memory`")
+    ensure("resources.memory_max", covers_request, "must not be less than `memory`")?;
+
+    let (field, limit) = match task.memory_max {
+        Some(limit) => ("resources.memory_max", limit),
+        None => ("resources.memory", task.resources[MEMORY]),
+    };
+    ensure(
+        field,
+        limit >= MEMORY_BYTES_MIN,
+        format_args!("must be at least {MEMORY_BYTES_MIN} bytes (1Mi), but is {limit} bytes"),
+    )
 }
 
 fn check_env(env: &[(String, Template)]) -> Checked {

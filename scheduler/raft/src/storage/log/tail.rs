@@ -16,7 +16,7 @@ use crate::membership::Membership;
 pub struct Tail {
     start: EntryId,
     entries: VecDeque<Entry>,
-    first: RaftState,
+    initial_state: RaftState,
     snapshot: Option<SnapshotMetadata>,
     /// Set when raft-rs requested a snapshot and none was recent enough.
     snapshot_requested: Cell<bool>,
@@ -32,8 +32,13 @@ struct SnapshotMetadata {
 impl Tail {
     /// Creates a log whose first entry follows `start`.
     pub fn new(start: EntryId, entries: Vec<Entry>, hard_state: HardState, membership: &Membership) -> Self {
-        let first = RaftState::new(hard_state, membership.conf_state());
-        Self { start, entries: entries.into(), first, snapshot: None, snapshot_requested: Cell::new(false) }
+        Self {
+            start,
+            entries: entries.into(),
+            initial_state: RaftState::new(hard_state, membership.conf_state()),
+            snapshot: None,
+            snapshot_requested: Cell::new(false),
+        }
     }
 
     /// The entry before the first entry of the log.
@@ -56,6 +61,7 @@ impl Tail {
             self.start.index,
             self.last()
         );
+
         while self.last() >= first.index {
             self.entries.pop_back().expect("the log is not empty");
         }
@@ -89,6 +95,8 @@ impl Tail {
     /// Drops entries up to `covered`, except those that `policy` retains for lagging followers. `slowest` is
     /// the match index of the slowest follower. Returns the last dropped entry, if any.
     pub fn compact(&mut self, covered: u64, slowest: u64, policy: &SnapshotPolicy) -> Option<EntryId> {
+        // Walk back from the newest covered entry until enough is retained. `behind` counts the entries that even the
+        // slowest follower already has.
         let mut behind: u64 = 0;
         let mut behind_bytes: u64 = 0;
         let mut retained_bytes: u64 = 0;
@@ -106,9 +114,11 @@ impl Tail {
                 break;
             }
         }
+
         if cut.index <= self.start.index {
             return None;
         }
+
         while self.start.index < cut.index {
             let dropped = self.entries.pop_front().expect("the compaction point is inside the log");
             self.start = EntryId { term: dropped.term, index: dropped.index };
@@ -133,7 +143,7 @@ impl Tail {
 
 impl Storage for Tail {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(self.first.clone())
+        Ok(self.initial_state.clone())
     }
 
     fn entries(
@@ -151,16 +161,19 @@ impl Storage for Tail {
             "requested entries up to {high}, but the log ends at {}",
             self.last()
         );
+
         let limit = max_size.into().unwrap_or(u64::MAX);
         let mut total_bytes = 0u64;
         let mut entries = Vec::new();
         for entry in self.entries.range(self.position(low)..self.position(high)) {
             total_bytes = total_bytes.saturating_add(entry_bytes(entry));
+            // raft-rs expects at least one entry, whatever the limit.
             if total_bytes > limit && !entries.is_empty() {
                 break;
             }
             entries.push(entry.clone());
         }
+
         Ok(entries)
     }
 
@@ -171,6 +184,7 @@ impl Storage for Tail {
         if index < self.start.index {
             return Err(StorageError::Compacted.into());
         }
+
         match self.entries.get(self.position(index)) {
             Some(entry) => Ok(entry.term),
             None => Err(StorageError::Unavailable.into()),
@@ -190,13 +204,14 @@ impl Storage for Tail {
         // the log begins would be useless.
         let usable = self.snapshot.as_ref().filter(|newest| {
             let members = &newest.conf_state;
-            newest.entry.index >= request_index.max(self.start.index)
-                && (members.voters.contains(&to) || members.learners.contains(&to))
+            let is_recent = newest.entry.index >= request_index.max(self.start.index);
+            is_recent && (members.voters.contains(&to) || members.learners.contains(&to))
         });
         let Some(newest) = usable else {
             self.snapshot_requested.set(true);
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         };
+
         let mut snapshot = Snapshot::default();
         snapshot.set_data(newest.manifest.clone());
         let metadata = snapshot.mut_metadata();

@@ -49,12 +49,15 @@ impl SnapshotStore {
             return Err(Error::NotFound { index });
         }
         drop(complete);
+
         self.read_chunk(index, number)?.ok_or(Error::NotFound { index })
     }
 
     /// Restores the state. Verifies each chunk's checksum, the hash of all chunks and the state hash.
     pub fn restore<M: StateMachine>(&self, manifest: &Manifest) -> Result<M, Error> {
         M::check_level(manifest.header.feature_level)?;
+
+        // The state machine takes plain chunks, so a read error ends the iterator and is returned afterward.
         let index = manifest.header.entry.index;
         let mut hasher = blake3::Hasher::new();
         let mut failure = None;
@@ -70,22 +73,25 @@ impl SnapshotStore {
                 }
             }
         });
+
         let machine = M::restore(&mut chunks);
         // Drain the remaining chunks: the state machine may stop reading early, but the hash covers all of
         // them.
         while chunks.next().is_some() {}
+
         if let Some(error) = failure {
             return Err(error);
         }
         let machine = machine?;
+
         if hasher.finalize().as_bytes() != &manifest.blake3 {
             return Err(Error::corrupt(format!("hash mismatch in the snapshot at index {index}")));
         }
         if machine.state_hash() != manifest.header.state_hash {
-            return Err(Error::corrupt(format!(
-                "state hash mismatch after restoring the snapshot at index {index}"
-            )));
+            let message = format!("state hash mismatch after restoring the snapshot at index {index}");
+            return Err(Error::corrupt(message));
         }
+
         Ok(machine)
     }
 
@@ -96,6 +102,7 @@ impl SnapshotStore {
         let Some(record) = table.get((index, number)).map_err(|error| Error::new(OPERATION, error))? else {
             return Ok(None);
         };
+
         let chunk = StoredChunk::decode(record.value()).filter(StoredChunk::is_valid).ok_or_else(|| {
             Error::corrupt(format!("checksum mismatch in chunk {number} of the snapshot at index {index}"))
         })?;
@@ -108,9 +115,10 @@ impl SnapshotStore {
         number: u32,
         hasher: &mut blake3::Hasher,
     ) -> Result<Vec<u8>, Error> {
-        let stored = self.read_chunk(index, number)?.ok_or_else(|| {
-            Error::corrupt(format!("chunk {number} of the snapshot at index {index} is missing"))
-        })?;
+        let Some(stored) = self.read_chunk(index, number)? else {
+            return Err(Error::corrupt(format!("chunk {number} of the snapshot at index {index} is missing")));
+        };
+
         hasher.update(&stored.bytes);
         zstd::bulk::decompress(&stored.bytes, CHUNK_BYTES_MAX).map_err(Error::Compression)
     }

@@ -21,6 +21,7 @@ pub(crate) fn set_blob_space(cx: &mut Change<'_>, bytes: u64) -> Result<Reply, R
     if bytes < BLOB_SPACE_MIN {
         return Err(Rejection::Invalid("the blob space must be at least 1Mi".into()));
     }
+
     cx.state.tables.header.blob_space = Some(bytes);
     Ok(Reply::Done)
 }
@@ -29,6 +30,7 @@ pub(crate) fn set_blob_space(cx: &mut Change<'_>, bytes: u64) -> Result<Reply, R
 pub(crate) fn reserve_blobs(cx: &mut Change<'_>, tenant: &str, blobs: &[Blob]) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(tenant)?;
     check_count(blobs.len())?;
+
     let mut new = BTreeMap::new();
     let mut known = Vec::new();
     for &Blob { digest, size } in blobs {
@@ -43,9 +45,11 @@ pub(crate) fn reserve_blobs(cx: &mut Change<'_>, tenant: &str, blobs: &[Blob]) -
             return Err(Rejection::Invalid(format!("cannot reserve blob {digest}: its size is not {size}")));
         }
     }
+
     let bytes = new.values().map(|size| disk_bytes(*size)).sum();
     store::check_share(cx.state, tenant, SharedResource::Blobs, bytes)?;
     store::check_share(cx.state, tenant, SharedResource::Memory, RECORD_MEMORY * new.len() as u64)?;
+
     let leased = cx.now;
     let created_index = cx.entry.index;
     for digest in known {
@@ -55,19 +59,24 @@ pub(crate) fn reserve_blobs(cx: &mut Change<'_>, tenant: &str, blobs: &[Blob]) -
         let record = BlobRecord { size, created_index, committed: false, leased, users: 0 };
         tables::blobs::insert(cx.state, (tenant, digest), record);
     }
+
     cx.spend_saturating(blobs.len());
     Ok(Reply::Done)
 }
 
+/// Marks reserved blobs as stored, and records the manifest or run that refers to them.
 pub(crate) fn commit_blobs(cx: &mut Change<'_>, commit: CommitBlobs) -> Result<Reply, Rejection> {
     let CommitBlobs { tenant, digests, confirmed_index, manifest, run } = commit;
     let tenant = cx.state.resolve_tenant(&tenant)?;
     let tables = &cx.state.tables;
     check_count(digests.len())?;
+
     let digests: BTreeSet<Digest> = digests.into_iter().chain(manifest).collect();
     for digest in &digests {
-        if tables.blobs().get(&(tenant, *digest)).is_none_or(|record| record.created_index > confirmed_index)
-        {
+        // A reservation that is newer than the confirmation may have replaced one whose content was deleted.
+        let record = tables.blobs().get(&(tenant, *digest));
+        let is_confirmed = record.is_some_and(|record| record.created_index <= confirmed_index);
+        if !is_confirmed {
             let message = format!("cannot commit blob {digest}: its reservation has expired; send it again");
             return Err(Rejection::Invalid(message));
         }
@@ -75,11 +84,12 @@ pub(crate) fn commit_blobs(cx: &mut Change<'_>, commit: CommitBlobs) -> Result<R
     if run.is_some_and(|run| tables.runs().get(run).is_none_or(|run| run.compacting)) {
         return Err(Rejection::Invalid("cannot commit the blobs: their run no longer exists".into()));
     }
+
     let new_manifest = manifest.filter(|digest| tables.manifests().get(&(tenant, *digest)).is_none());
     let files: Vec<Digest> = digests.iter().copied().filter(|digest| Some(*digest) != manifest).collect();
-    let memory = new_manifest.map_or(0, |_| manifest_memory(&files))
-        + run.map_or(0, |_| HOLD_MEMORY * digests.len() as u64);
-    store::check_share(cx.state, tenant, SharedResource::Memory, memory)?;
+    let manifest_bytes = if new_manifest.is_some() { manifest_memory(&files) } else { 0 };
+    let hold_bytes = if run.is_some() { HOLD_MEMORY * digests.len() as u64 } else { 0 };
+    store::check_share(cx.state, tenant, SharedResource::Memory, manifest_bytes + hold_bytes)?;
 
     cx.spend_saturating(digests.len());
     for digest in digests {
@@ -92,6 +102,7 @@ pub(crate) fn commit_blobs(cx: &mut Change<'_>, commit: CommitBlobs) -> Result<R
             hold_blob(cx.state, BlobHolder::Run(run), (tenant, digest));
         }
     }
+
     if let Some(manifest) = new_manifest {
         tables::manifests::insert(cx.state, (tenant, manifest), Arc::new(files));
     }
@@ -120,12 +131,13 @@ pub(crate) fn erase_blob(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
 
 fn remove_blob(cx: &mut Change<'_>, key: BlobKey) {
     tables::blobs::remove(cx.state, &key).expect("an indexed blob exists");
-    if let Some(files) = tables::manifests::remove(cx.state, &key) {
-        for file in files.iter() {
-            tables::blobs::update(cx.state, &(key.0, *file), |record| record.users -= 1);
-        }
-        cx.spend_saturating(files.len());
+    let Some(files) = tables::manifests::remove(cx.state, &key) else { return };
+
+    let (tenant, _) = key;
+    for file in files.iter() {
+        tables::blobs::update(cx.state, &(tenant, *file), |record| record.users -= 1);
     }
+    cx.spend_saturating(files.len());
 }
 
 /// Bounds the cost of a command, which is not split over several entries.

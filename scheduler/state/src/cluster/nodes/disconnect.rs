@@ -37,6 +37,7 @@ pub(crate) fn lose_node(
     if node.epoch != epoch {
         return Err(Rejection::StaleEpoch);
     }
+
     if node.state == NodeState::Ready {
         set_node_state(cx, handle, NodeState::Lost { at: cx.now });
         evacuate(cx, handle);
@@ -57,6 +58,7 @@ pub(crate) fn abandon_expired_attempts(
     if node.epoch != epoch || node.disconnected_since().is_none() {
         return Err(Rejection::StaleEpoch);
     }
+
     hooks::abandon_attempts(cx, handle, Some(disconnected_for));
     retire(cx, handle);
     Ok(Reply::Done)
@@ -80,6 +82,7 @@ pub(crate) fn evacuate(cx: &mut Change<'_>, handle: NodeHandle) {
         }
         NodeState::Lost { .. } | NodeState::Replaced { .. } => Some(Millis(0)),
     };
+
     let done = hooks::abandon_attempts(cx, handle, disconnected_for);
     if !done {
         return cx.arm(cx.now, Timer::Evacuate(handle));
@@ -98,6 +101,7 @@ fn retire(cx: &mut Change<'_>, handle: NodeHandle) {
     if node.owns_name() || cx.state.index.attempts_on(handle).next().is_some() {
         return;
     }
+
     let lost = format!("the run's files were stored only on node {}, which is gone", node.name);
     let reason = EndReason::StartFailed(lost.into());
     let runs: Vec<RunHandle> = cx.state.index.runs_on(handle).collect();
@@ -106,6 +110,7 @@ fn retire(cx: &mut Change<'_>, handle: NodeHandle) {
             return cx.arm(cx.now, Timer::Evacuate(handle));
         }
     }
+
     delete_node(cx, handle);
 }
 
@@ -129,6 +134,7 @@ pub(in crate::cluster) fn discard_node(cx: &mut Change<'_>, handle: NodeHandle) 
     if cx.state.index.attempts_on(handle).next().is_none() && !cx.state.has_files(handle) {
         return delete_node(cx, handle);
     }
+
     set_node_state(cx, handle, NodeState::Dead);
     evacuate(cx, handle);
 }
@@ -139,6 +145,7 @@ pub(in crate::cluster) fn delete_node(cx: &mut Change<'_>, handle: NodeHandle) {
     if let Some(at) = node.drain.as_ref().and_then(|drain| drain.deadline) {
         cx.disarm(at, Timer::DrainDeadline(handle));
     }
+
     tables::nodes::remove(cx.state, handle);
     keep_name(cx, handle, node.name.clone());
     forget_confirmations(cx.state, handle);
@@ -169,11 +176,19 @@ pub(crate) fn set_maintenance(cx: &mut Change<'_>, duration: Option<Millis>) -> 
             MaintenanceWindow::LENGTH_MAX
         )));
     }
+
     let until = cx.now + duration.unwrap_or_default();
-    let before = cx.state.tables.header.maintenance.filter(|window| window.announced > cx.now);
-    let announced = before.map_or(until, |window| window.announced.max(until));
-    let begun = before.map_or(cx.now, |window| window.started);
-    cx.state.tables.header.maintenance = Some(MaintenanceWindow { until, announced, started: begun });
+    let mut window = MaintenanceWindow { until, announced: until, started: cx.now };
+
+    // Changing a window before its announced end keeps its start, and never moves the announced end earlier.
+    if let Some(current) = cx.state.tables.header.maintenance
+        && current.announced > cx.now
+    {
+        window.announced = current.announced.max(until);
+        window.started = current.started;
+    }
+
+    cx.state.tables.header.maintenance = Some(window);
     Ok(Reply::Done)
 }
 
@@ -183,6 +198,7 @@ pub(crate) fn set_stop_after(cx: &mut Change<'_>, seconds: u32) -> Result<Reply,
     if Millis::from_secs(seconds.into()) < STOP_AFTER_MIN {
         return Err(Rejection::Invalid(format!("the disconnect timeout must be at least {STOP_AFTER_MIN}")));
     }
+
     cx.state.tables.header.stop_after_s = seconds;
     Ok(Reply::Done)
 }

@@ -61,6 +61,7 @@ fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, R
                  node's certificate with a token from `berth operator join-token agent --node {name}`"
         )));
     }
+
     let has_left = cx.state.identity(name).is_some_and(|identity| identity.has_left);
     let sets_binding = if join.may_replace { has_left || join.binding.is_some() } else { !is_retry };
     if sets_binding {
@@ -69,6 +70,7 @@ fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, R
     if join.may_replace {
         allow_journals(cx, name);
     }
+
     let serial = CertificateSerial { join: hooks::allocate_attempt_handle(cx).0, renewals: 0 };
     let certificate = Some(NodeCertificate { serial, expires: join.expires, authority: join.authority });
     update_identity(cx, name, |identity| {
@@ -91,13 +93,16 @@ fn confirm(
     if cx.state.certificate_status(name, certificate.serial) != CertificateStatus::Valid {
         return Err(Rejection::NodeRemoved(name.to_owned()));
     }
+
     let recorded = cx.state.identity(name).and_then(|identity| identity.certificate);
     // The binding from the backup stays, unless the certificate comes from a later join and has its own.
     if binding.is_some() && recorded.is_none_or(|recorded| recorded.serial.join < certificate.serial.join) {
         update_identity(cx, name, |identity| identity.binding = binding);
     }
+
     update_identity(cx, name, |identity| {
-        (identity.certificate, identity.renewing) = (Some(certificate), false)
+        identity.certificate = Some(certificate);
+        identity.renewing = false;
     });
     Ok(())
 }
@@ -125,10 +130,16 @@ fn bind(cx: &mut Change<'_>, name: &str, binding: Option<NodeBinding>) -> Result
         return Ok(());
     }
     check_no_excluded_attempts(cx, name, binding.as_ref())?;
+
     cx.atomically(|cx| {
         update_identity(cx, name, |identity| identity.binding = binding);
-        let node = cx.state.node_named(name).map(|node| cx.state.node(node));
-        let Some(node) = node.filter(|node| node.state == NodeState::Ready) else { return Ok(()) };
+
+        let Some(handle) = cx.state.node_named(name) else { return Ok(()) };
+        let node = cx.state.node(handle);
+        if node.state != NodeState::Ready {
+            return Ok(());
+        }
+
         let facts = NodeFacts { tenants: BTreeSet::new(), ..NodeFacts::clone(&node.facts) };
         register_node(cx, Registration { name: name.to_owned(), journal: node.journal, facts }).map(drop)
     })
@@ -140,7 +151,9 @@ fn check_no_excluded_attempts(
     binding: Option<&NodeBinding>,
 ) -> Result<(), Rejection> {
     let state = &*cx.state;
-    let Some((node, binding)) = state.node_named(name).zip(binding) else { return Ok(()) };
+    let Some(node) = state.node_named(name) else { return Ok(()) };
+    let Some(binding) = binding else { return Ok(()) };
+
     let bound = NodeFacts { tenants: binding.tenants.clone(), ..NodeFacts::default() };
     let mut tenants =
         state.index.attempts_on(node).map(|attempt| state.tenant_of_step(state.step_of_attempt(attempt)));
@@ -157,6 +170,7 @@ fn check_no_excluded_attempts(
 fn revoke_and_cordon(cx: &mut Change<'_>, name: &str) -> Result<(), Rejection> {
     check_has_certificate(cx, name)?;
     revoke_certificate(cx, name);
+
     // The node stays ready until its lease expires, and must not be assigned tasks meanwhile.
     if cx.state.node_named(name).is_some_and(|node| cx.state.node(node).drain.is_none()) {
         drain_node(cx, name, Some(DrainRequest { stop_after: None, force: false }))?;
@@ -173,8 +187,8 @@ fn begin_leave(cx: &mut Change<'_>, name: &str, request: DrainRequest) -> Result
 
     // Until its deadline, the drain would let tasks onto a node that an operator has closed to them.
     let is_cordoned = current.is_some_and(|drain| drain.cordon);
-    if is_cordoned && request.stop_after != Some(Millis(0)) && cx.state.runs_held_by(handle).next().is_some()
-    {
+    let stops_at_once = request.stop_after == Some(Millis(0));
+    if is_cordoned && !stops_at_once && cx.state.runs_held_by(handle).next().is_some() {
         return Err(Rejection::InUse(format!(
             "cannot finish the runs on node `{name}`: it is cordoned; ask an operator to drain it, or give them up with \
              `--deadline 0s`"
@@ -204,19 +218,26 @@ fn leave(cx: &mut Change<'_>, name: &str) -> Result<(), Rejection> {
 }
 
 fn check_has_certificate(cx: &Change<'_>, name: &str) -> Result<(), Rejection> {
-    match (cx.state.identity(name).and_then(|identity| identity.certificate), cx.state.node_named(name)) {
-        (Some(_), _) => Ok(()),
-        (None, None) => Err(Rejection::UnknownNode(name.to_owned())),
-        (None, Some(_)) => Err(Rejection::Invalid(format!(
-            "node `{name}` has no certificate, because its agent never joined; drain and remove it instead"
-        ))),
+    if cx.state.identity(name).is_some_and(|identity| identity.certificate.is_some()) {
+        return Ok(());
     }
+    if cx.state.node_named(name).is_none() {
+        return Err(Rejection::UnknownNode(name.to_owned()));
+    }
+
+    Err(Rejection::Invalid(format!(
+        "node `{name}` has no certificate, because its agent never joined; drain and remove it instead"
+    )))
 }
 
 /// Revokes the certificate of a node name. Returns false if it has no valid one.
 pub(in crate::cluster) fn revoke_certificate(cx: &mut Change<'_>, name: &str) -> bool {
     let revoke = |identity: &mut NodeIdentity| {
-        identity.certificate.is_some() && !std::mem::replace(&mut identity.revoked, true)
+        if identity.certificate.is_none() || identity.revoked {
+            return false;
+        }
+        identity.revoked = true;
+        true
     };
     tables::identities::update(cx.state, &name.to_owned(), revoke).unwrap_or(false)
 }
@@ -235,6 +256,7 @@ fn update_identity(cx: &mut Change<'_>, name: &str, change: impl FnOnce(&mut Nod
     if existing.is_none() && cx.state.tables.identities().len() as u64 >= limit {
         evict_identities(cx);
     }
+
     let mut identity = existing.unwrap_or_default();
     change(&mut identity);
     tables::identities::insert(cx.state, name.to_owned(), identity);
@@ -251,6 +273,7 @@ fn evict_identities(cx: &mut Change<'_>) {
         .map(|(name, identity)| (!identity.revoked, identity.certificate.map(|own| own.serial), name))
         .collect();
     unused.sort_unstable();
+
     let names: Vec<String> =
         unused.into_iter().take(EVICTED_AT_ONCE).map(|(_, _, name)| name.clone()).collect();
     for name in names {

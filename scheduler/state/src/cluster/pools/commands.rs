@@ -20,6 +20,7 @@ use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
 use berth_types::time::Timestamp;
 
 use super::came_up_unhealthy;
+use crate::State;
 use crate::cluster::nodes::disconnect::discard_node;
 use crate::cluster::nodes::drain_node;
 use crate::cluster::nodes::identity::{forget_identity, revoke_certificate};
@@ -40,6 +41,8 @@ pub(crate) fn apply_pool(
         return Err(Rejection::Full { what: "pools per cluster".into(), limit: POOLS_MAX as u64 });
     }
 
+    check_masked_resources(cx.state, update, mask)?;
+
     let spec = before.cloned().unwrap_or_else(|| PoolSpec::new(&update.name)).with_update(update, mask);
     let has_max = mask.covers("scaling.max") || before.is_some_and(|pool| pool.scaling.is_some());
     match &spec.scaling {
@@ -47,13 +50,27 @@ pub(crate) fn apply_pool(
         None => check_no_instances(cx, &spec.name)?,
     }
 
-    tables::pools::insert(
-        cx.state,
-        spec.name.clone(),
-        Pool { spec, applied: cx.now, observed: None, failure: None },
-    );
+    let pool = Pool { spec, applied: cx.now, observed: None, failure: None };
+    tables::pools::insert(cx.state, pool.spec.name.clone(), pool);
     cx.emit(StateEvent::PoolApplied);
     Ok(Reply::Done)
+}
+
+/// Rejects a path that would only clear a resource that nothing has, because it is usually a typo.
+fn check_masked_resources(state: &State, update: &PoolSpec, mask: &UpdateMask) -> Result<(), Rejection> {
+    let current = state.pool(&update.name).and_then(|pool| pool.spec.scaling.as_ref());
+
+    for name in mask.below("scaling.shape") {
+        let is_in_shape =
+            update.scaling.iter().chain(current).any(|scaling| scaling.shape.resources.contains_key(name));
+        if !is_in_shape && !state.is_known_resource(name) {
+            return Err(Rejection::Invalid(format!(
+                "pool.scaling.shape.{name}: neither the pool nor any node has this resource; give it an \
+                 amount, or correct the path in `update_mask`"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the rules that depend on the settings that an update has kept.
@@ -87,6 +104,7 @@ pub(crate) fn delete_pool(cx: &mut Change<'_>, name: String) -> Result<Reply, Re
     if tables::pools::remove(cx.state, &name).is_none() {
         return Err(Rejection::UnknownPool(name));
     }
+
     prune_instances(cx, &name, 0);
     cx.emit(StateEvent::PoolApplied);
     Ok(Reply::Done)
@@ -134,6 +152,7 @@ fn grow(cx: &mut Change<'_>, pool: &str, expected_size: u32, count: u32, reason:
     if cx.state.pool_size(pool) != expected_size {
         return;
     }
+
     let instance = Instance {
         pool: pool.to_owned(),
         provider: scaling.provider.clone(),
@@ -144,7 +163,9 @@ fn grow(cx: &mut Change<'_>, pool: &str, expected_size: u32, count: u32, reason:
         reason: reason.to_owned(),
         error: None,
     };
-    for number in expected_size..expected_size.saturating_add(count).min(scaling.max) {
+
+    let new_size = expected_size.saturating_add(count).min(scaling.max);
+    for number in expected_size..new_size {
         // Derive the name from a hash. A counter would reuse names after a restore, or across clusters
         // that share a provider.
         let suffix = hash::checksum(&(cx.now, (cx.entry.index, number))).below(1 << 32);
@@ -166,15 +187,14 @@ fn release(cx: &mut Change<'_>, name: &str, reason: String) {
     let has_delivered = has_delivered_since(cx, &instance);
     let now = cx.now;
     tables::pools::update(cx.state, &instance.pool, |pool| {
-        let is_late = pool
-            .spec
-            .scaling
-            .as_ref()
-            .is_some_and(|scaling| now.since(instance.requested) >= scaling.start_timeout);
-        if instance.state.is_pending() && is_late && !has_delivered && pool.applied <= instance.requested {
+        let Some(scaling) = &pool.spec.scaling else { return };
+        let is_late = now.since(instance.requested) >= scaling.start_timeout;
+        let has_current_settings = pool.applied <= instance.requested;
+        if instance.state.is_pending() && is_late && !has_delivered && has_current_settings {
             record_failure(pool, &instance, PoolFailureCause::NoNode, now);
         }
     });
+
     begin_removal(cx, name, reason);
 }
 
@@ -190,8 +210,9 @@ fn has_delivered_since(cx: &Change<'_>, instance: &Instance) -> bool {
 }
 
 fn record_failure(pool: &mut Pool, instance: &Instance, cause: PoolFailureCause, now: Timestamp) {
-    let repeats = match pool.failure.as_ref().filter(|last| discriminant(&last.cause) == discriminant(&cause))
-    {
+    let same_cause = pool.failure.as_ref().filter(|last| discriminant(&last.cause) == discriminant(&cause));
+    let repeats = match same_cause {
+        // Instances that were requested before the last failure are part of it, and do not repeat it.
         Some(last) if instance.requested <= last.at => return,
         Some(last) => last.repeats.saturating_add(1),
         None => 0,
@@ -202,6 +223,7 @@ fn record_failure(pool: &mut Pool, instance: &Instance, cause: PoolFailureCause,
 fn begin_removal(cx: &mut Change<'_>, name: &str, reason: String) {
     set_instance_state(cx, name, InstanceState::Terminating);
     update_instance(cx, name, |instance| instance.reason = reason);
+
     if cx.state.node_named(name).is_some_and(|node| cx.state.node(node).drain.is_none()) {
         drain_node(cx, name, Some(DrainRequest { stop_after: None, force: false })).expect("the node exists");
     }
@@ -212,12 +234,14 @@ fn handle_provider_response(cx: &mut Change<'_>, name: &str, call: ProviderCall,
     if let ProviderResponse::Failed(reason) = response {
         return update_instance(cx, name, |instance| instance.error = Some(reason));
     }
+
     // Keep the error of an instance that never registered, because it explains the failure.
     if call == ProviderCall::Add
         || cx.state.instance(name).is_some_and(|instance| instance.registered.is_some())
     {
         update_instance(cx, name, |instance| instance.error = None);
     }
+
     let is_off = response == ProviderResponse::Off;
     let is_lost = |node| cx.state.node(node).state != NodeState::Ready;
     match call {
@@ -228,11 +252,8 @@ fn handle_provider_response(cx: &mut Change<'_>, name: &str, call: ProviderCall,
         // response is outdated.
         ProviderCall::Status if is_off && cx.state.node_named(name).is_some_and(is_lost) => {
             abandon_instance(cx, name);
-            begin_removal(
-                cx,
-                name,
-                "the node was lost and the provider reported its instance as powered off".to_owned(),
-            );
+            let reason = "the node was lost and the provider reported its instance as powered off";
+            begin_removal(cx, name, reason.to_owned());
         }
         ProviderCall::Remove if is_off && state == InstanceState::Terminating => {
             abandon_instance(cx, name);
@@ -257,22 +278,24 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
     let now = cx.now;
     let Some(instance) = cx.state.instance(&name).cloned() else { return };
     update_instance(cx, &name, |instance| instance.registered = instance.registered.or(Some(now)));
+
     match instance.state {
         InstanceState::Requested | InstanceState::Starting | InstanceState::Up => {
             set_instance_state(cx, &name, InstanceState::Up);
             update_instance(cx, &name, |instance| instance.error = None);
         }
         InstanceState::Terminating => begin_removal(cx, &name, instance.reason.clone()),
-        InstanceState::Off => begin_removal(
-            cx,
-            &name,
-            "the node registered after the provider reported its instance as powered off".to_owned(),
-        ),
+        InstanceState::Off => {
+            let reason = "the node registered after the provider reported its instance as powered off";
+            begin_removal(cx, &name, reason.to_owned());
+        }
     }
+
     let facts = NodeFacts::clone(&cx.state.node(node).facts);
     let is_healthy = facts.unhealthy.is_none();
     let fails_pool = !is_healthy && !has_delivered_since(cx, &instance);
     tables::pools::update(cx.state, &instance.pool, |pool| {
+        // An instance from before the pool's last change says nothing about its current settings.
         if instance.requested < pool.applied {
             return;
         }
@@ -312,6 +335,7 @@ fn prune_instances(cx: &mut Change<'_>, pool: &str, retained: usize) {
     let off = cx.state.pool_instances(pool).filter(|(_, instance)| instance.state == InstanceState::Off);
     let mut off: Vec<_> = off.map(|(name, instance)| (instance.since, name.clone())).collect();
     off.sort_unstable();
+
     for (_, name) in off.iter().rev().skip(retained) {
         tables::instances::remove(cx.state, name);
         forget_identity(cx, name);
@@ -322,7 +346,8 @@ fn set_instance_state(cx: &mut Change<'_>, name: &str, state: InstanceState) {
     let now = cx.now;
     update_instance(cx, name, |instance| {
         if instance.state != state {
-            (instance.state, instance.since) = (state, now);
+            instance.state = state;
+            instance.since = now;
         }
     });
 }

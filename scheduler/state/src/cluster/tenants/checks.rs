@@ -7,7 +7,7 @@ use berth_types::id::{ResourceHandle, TenantHandle};
 use berth_types::model::Tenant;
 use berth_types::name::NameKind;
 use berth_types::resources;
-use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
+use berth_types::resources::RESOURCES_MAX;
 
 use super::deletion::keys_of;
 use crate::State;
@@ -38,11 +38,7 @@ pub(super) fn resources_are_known(
 ) -> Result<(), Rejection> {
     let before = state.tenant_in_tree(&tenant.spec.name);
     for ((field, amounts), (_, earlier)) in tenant.amounts().into_iter().zip(before.amounts()) {
-        let is_known = |name: &str| {
-            [CPU, MEMORY].contains(&name)
-                || earlier.contains_key(name)
-                || state.index.resources().contains_key(name)
-        };
+        let is_known = |name: &str| earlier.contains_key(name) || state.is_known_resource(name);
 
         // A resource that the update clears appears only in the mask.
         let mut names = amounts.keys().map(String::as_str).chain(mask.below(field));

@@ -99,6 +99,14 @@ fn a_pool_is_checked_after_merging() {
     accept(&mut cluster, update(None, &["policy"]));
     assert_eq!(cluster.state.pool("p").unwrap().spec.scaling, Some(Scaling { min: 3, ..scaling }));
 
+    // A pool can add and remove a resource that no node has.
+    let mut with_gpu = Scaling::default();
+    with_gpu.shape.resources.insert("gpu".to_owned(), 1_000);
+    reject(&mut cluster, update(Some(with_gpu.clone()), &["scaling.shape.gpus"]), "scaling.shape.gpus");
+    accept(&mut cluster, update(Some(with_gpu), &["scaling.shape.gpu"]));
+    reject(&mut cluster, update(None, &["scaling.shape.gpus"]), "scaling.shape.gpus");
+    accept(&mut cluster, update(None, &["scaling.shape.gpu"]));
+
     accept(&mut cluster, update(None, &["scaling"]));
     let expected = PoolSpec { name: "p".into(), packing: Packing::Spread, scaling: None };
     assert_eq!(cluster.state.pool("p").unwrap().spec, expected);

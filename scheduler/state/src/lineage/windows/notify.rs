@@ -26,11 +26,13 @@ pub(super) fn notify_stale(cx: &mut Change<'_>, window: Window) {
     let has_failed =
         cx.state.tables.stale().get(&window).is_some_and(|stale| stale.cause == StaleCause::Failed);
     let is_rebuilt = auto_rebuilds(cx, window.dataset) && !has_failed && !has_lost_input(cx.state, window);
-    let recently_notified = || {
-        cx.state.dataset(window.dataset).notified + STALE_NOTIFY_INTERVAL > cx.now
-            && cx.state.stale_in(window.dataset, ALL_WINDOWS).nth(1).is_some()
-    };
-    if !is_rebuilt && rebuilds_of(cx.state, window).next().is_none() && !recently_notified() {
+    if is_rebuilt || rebuilds_of(cx.state, window).next().is_some() {
+        return;
+    }
+
+    let recently_notified = cx.state.dataset(window.dataset).notified + STALE_NOTIFY_INTERVAL > cx.now
+        && cx.state.stale_in(window.dataset, ALL_WINDOWS).nth(1).is_some();
+    if !recently_notified {
         notify_stale_dataset(cx, window);
     }
 }
@@ -53,40 +55,29 @@ fn first_unfinished(cx: &Change<'_>, id: u64, dataset: DatasetHandle) -> Option<
 
 fn notify_rebuilds_done(cx: &mut Change<'_>, id: u64, dataset: DatasetHandle) {
     let done = || rebuilds_of_dataset(cx.state, id, RebuildState::Done, dataset);
-    let ends = done().next().zip(done().next_back());
-    if let Some((first, last)) = ends {
-        notify_rebuilt(cx, dataset, &(first.number..last.number + 1));
-    }
+    let Some(first) = done().next() else { return };
+    let Some(last) = done().next_back() else { return };
+
+    notify_rebuilt(cx, dataset, &(first.number..last.number + 1));
 }
 
 fn notify_stale_dataset(cx: &mut Change<'_>, window: Window) {
     let dataset = window.dataset;
     let now = cx.now;
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.notified = now);
+
     let name = cx.state.grid(dataset).name(&window.numbers());
     let reason = cx.state.stale_reason(window).unwrap_or_default();
     let command = format!("berth repair {} --stale --dry-run", cx.state.dataset_name(dataset));
-    notify_data(
-        cx,
-        dataset,
-        &window.numbers(),
-        NotificationTrigger::Stale,
-        format!("has stale windows, such as {name}: {reason}"),
-        command,
-    );
+    let message = format!("has stale windows, such as {name}: {reason}");
+    notify_data(cx, dataset, &window.numbers(), NotificationTrigger::Stale, message, command);
 }
 
 pub(super) fn notify_rebuilt(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: &Range<u32>) {
     let name = cx.state.grid(dataset).name(numbers);
     let command = format!("berth lineage {} --window {name}", cx.state.dataset_name(dataset));
-    notify_data(
-        cx,
-        dataset,
-        numbers,
-        NotificationTrigger::Rebuilt,
-        format!("has new data for {name}"),
-        command,
-    );
+    let message = format!("has new data for {name}");
+    notify_data(cx, dataset, numbers, NotificationTrigger::Rebuilt, message, command);
 }
 
 pub(crate) fn notify_repair_ended(cx: &mut Change<'_>, id: u64, state: BatchState, repair: &Repair) {
@@ -95,10 +86,14 @@ pub(crate) fn notify_repair_ended(cx: &mut Change<'_>, id: u64, state: BatchStat
     let unfinished: BTreeSet<DatasetHandle> = open.map(|(window, _)| window.dataset).collect();
     for dataset in unfinished {
         notify_rebuilds_done(cx, id, dataset);
-        let left = first_unfinished(cx, id, dataset)
-            .filter(|window| dataset != repair.dataset && cx.state.is_stale(*window));
-        left.into_iter().for_each(|window| notify_stale_dataset(cx, window));
+        if let Some(window) = first_unfinished(cx, id, dataset)
+            && dataset != repair.dataset
+            && cx.state.is_stale(window)
+        {
+            notify_stale_dataset(cx, window);
+        }
     }
+
     let count = |state| rebuilds_in(cx.state, id, state).count();
     let word = state.as_str();
     let done = count(RebuildState::Done);
@@ -109,14 +104,9 @@ pub(crate) fn notify_repair_ended(cx: &mut Change<'_>, id: u64, state: BatchStat
         "finished repair {id} ({word}): {done} of {all} windows rebuilt, {failed} failed, \
              {left} more left stale"
     );
-    notify_data(
-        cx,
-        repair.dataset,
-        &(repair.from..repair.until),
-        NotificationTrigger::RepairEnded,
-        message,
-        format!("berth batch show {id}"),
-    );
+    let command = format!("berth batch show {id}");
+    let numbers = repair.from..repair.until;
+    notify_data(cx, repair.dataset, &numbers, NotificationTrigger::RepairEnded, message, command);
 }
 
 fn notify_data(
@@ -131,16 +121,7 @@ fn notify_data(
     let Range { start: from, end: until } = cx.state.grid(dataset).range_of(numbers);
     let outputs =
         cx.state.current_revision(dataset).writes.iter().map(|write| to_template(&write.uri)).collect();
-    notifications::notify(
-        cx,
-        job,
-        &NotificationEvent::Data(Arc::new(DatasetEvent {
-            trigger,
-            from,
-            until,
-            outputs,
-            description: message,
-            command,
-        })),
-    );
+
+    let event = DatasetEvent { trigger, from, until, outputs, description: message, command };
+    notifications::notify(cx, job, &NotificationEvent::Data(Arc::new(event)));
 }

@@ -16,7 +16,7 @@ use crate::store::Change;
 
 /// Number of materialization records retained for each time window of a dataset.
 const RECORDS_PER_WINDOW_MAX: usize = 8;
-/// Maximum number of pages evicted for one write. So many of the smallest pages outweigh the largest write.
+/// Maximum number of pages evicted for one write. Even if they are small, they free more than the largest write takes.
 const EVICTIONS_MAX: usize = 16;
 
 /// Marks time windows as fresh without running their job. The data is unchanged, so nothing becomes
@@ -28,12 +28,14 @@ pub(crate) fn accept(cx: &mut Change<'_>, selection: &WindowSelector) -> Result<
     if let Some((run, _)) = windows.iter().find_map(|window| writer_of(cx.state, *window)) {
         return Err(Rejection::RunNotFinished(run.id));
     }
+
     let now = store::unique_timestamp(cx);
     for &window in &windows {
-        let starts = tables::stale::remove(cx.state, &window).is_some();
+        let was_stale = tables::stale::remove(cx.state, &window).is_some();
         cx.enqueue_work(WorkItem::Check(window));
-        wake_readers_later(cx, window, starts);
+        wake_readers_later(cx, window, was_stale);
     }
+
     for page in windows.chunk_by(|one, other| one.page() == other.page()) {
         let revision = cx.state.dataset(page[0].dataset).revision;
         let run = Materialization::ACCEPTED;
@@ -56,27 +58,28 @@ pub(super) fn record_materialization(cx: &mut Change<'_>, window: Window, record
     record_in_page(cx, window, [record]);
 }
 
+/// Adds records to the page that contains `window`. A page is sorted by slot, and then from oldest to newest.
 fn record_in_page(cx: &mut Change<'_>, window: Window, records: impl IntoIterator<Item = Materialization>) {
     evict_pages(cx);
-    let mut page = cx
-        .state
-        .tables
-        .materializations()
-        .get(&window.page())
-        .map(|page| Vec::clone(page))
-        .unwrap_or_default();
+
+    let stored = cx.state.tables.materializations().get(&window.page());
+    let mut page = stored.map(|page| Vec::clone(page)).unwrap_or_default();
     if page.is_empty() {
         tables::datasets::update(cx.state, &window.dataset, |dataset| dataset.pages += 1);
     }
+
     for record in records {
         let end = page.partition_point(|other| other.slot <= record.slot);
         page.insert(end, record);
-        if let Some(oldest) =
-            end.checked_sub(RECORDS_PER_WINDOW_MAX).filter(|oldest| page[*oldest].slot == record.slot)
+
+        // If the record this far back is of the same window, that window has one too many.
+        if let Some(oldest) = end.checked_sub(RECORDS_PER_WINDOW_MAX)
+            && page[oldest].slot == record.slot
         {
             page.remove(oldest);
         }
     }
+
     page.shrink_to_fit();
     tables::materializations::insert(cx.state, window.page(), Arc::new(page));
 }
@@ -89,6 +92,7 @@ fn evict_pages(cx: &mut Change<'_>) {
         let Some((any, _)) = state.index.ledger.pages.victim(store::materialization_capacity(state)) else {
             return;
         };
+
         let datasets = datasets_of(state, state.dataset(any).tenant);
         let largest = datasets.max_by_key(|dataset| state.dataset(*dataset).pages).unwrap_or(any);
         let Some((&(dataset, page), _)) = state.tables.materializations().range((largest, 0)..).next() else {
@@ -101,9 +105,10 @@ fn evict_pages(cx: &mut Change<'_>) {
 pub(super) fn delete_page(cx: &mut Change<'_>, dataset: DatasetHandle, page: u32) {
     tables::materializations::remove(cx.state, &(dataset, page));
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.pages -= 1);
-    for window in
-        (page * WINDOWS_PER_PAGE..(page + 1) * WINDOWS_PER_PAGE).map(|number| Window { dataset, number })
-    {
+
+    let first = page * WINDOWS_PER_PAGE;
+    for number in first..first + WINDOWS_PER_PAGE {
+        let window = Window { dataset, number };
         if tables::stale::remove(cx.state, &window).is_some() {
             wake_readers_later(cx, window, false);
         }

@@ -23,7 +23,9 @@ use crate::{store, triggers};
 pub(crate) fn repair(cx: &mut Change<'_>, request: &RepairRequest) -> Result<Reply, Rejection> {
     let plan = RepairPlan::new(cx.state, request, cx.now)?;
     let id = add_repair(cx, &plan, request.scope, request.max_parallel)?;
-    mark_plan(cx, &plan, (!request.only_stale).then_some(StaleCause::Repair(id)));
+
+    let selected_cause = if request.only_stale { None } else { Some(StaleCause::Repair(id)) };
+    mark_plan(cx, &plan, selected_cause);
     Ok(Reply::BatchStarted { id })
 }
 
@@ -35,12 +37,13 @@ pub(crate) fn repair_after(
     scope: TenantScope,
 ) -> Result<(), Rejection> {
     let run = cx.state.run(handle);
-    let Some((window, run)) = run.target.as_ref().map(|target| (target.window, run.id)) else {
-        return Ok(());
-    };
+    let Some(target) = &run.target else { return Ok(()) };
+    let window = target.window;
+    let run_id = run.id;
+
     let plan = RepairPlan::from_windows(cx.state, vec![window], scope)?;
     let id = add_repair(cx, &plan, scope, PARALLEL_DEFAULT)?;
-    set_rebuild(cx, id, window, RebuildState::Running, Some(run));
+    set_rebuild(cx, id, window, RebuildState::Running, Some(run_id));
     mark_plan(cx, &plan, None);
     Ok(())
 }
@@ -53,8 +56,8 @@ pub(crate) fn requeue_failed_windows(cx: &mut Change<'_>, id: u64) {
 
 /// Releases the unfinished windows of a cancelled repair.
 pub(crate) fn abandon_rebuilds(cx: &mut Change<'_>, id: u64) {
-    for (window, state) in cx.state.rebuilds(id).filter(|(_, state)| !state.is_finished()).collect::<Vec<_>>()
-    {
+    let unfinished: Vec<_> = cx.state.rebuilds(id).filter(|(_, state)| !state.is_finished()).collect();
+    for (window, state) in unfinished {
         if state == RebuildState::Running {
             set_rebuild(cx, id, window, RebuildState::Waiting, None);
         }
@@ -70,22 +73,32 @@ pub(super) fn check_rebuilds(cx: &mut Change<'_>, window: Window) {
     let rebuilds: Vec<(u64, Rebuild)> = rebuilds_of(cx.state, window).collect();
     for (id, Rebuild { state, run }) in rebuilds {
         spend_on_inputs(cx, window);
+
         let is_active = runs_for(cx.state, window).any(|active| Some(cx.state.run(active).id) == run);
         let has_failed = run.is_some_and(|run| {
             materializations(cx.state, window).iter().all(|record| record.run != run)
                 || cx.state.run_result(run).is_some_and(|reason| !reason.is_success())
         });
-        let next = match cx.state.blocker_of_new_run(window) {
-            _ if is_active => RebuildState::Running,
-            _ if is_fresh(cx.state, window) => RebuildState::Done,
-            _ if cx.state.dataset(window.dataset).job.is_none() => RebuildState::LeftStale,
-            _ if window.dataset != repair_by_id(cx, id).dataset && has_lost_input(cx.state, window) => {
-                RebuildState::LeftStale
-            }
-            _ if has_failed => RebuildState::Failed,
-            Some(_) => RebuildState::Waiting,
-            None => RebuildState::Ready,
+
+        let is_blocked = cx.state.blocker_of_new_run(window).is_some();
+        let cannot_be_rebuilt = || {
+            cx.state.dataset(window.dataset).job.is_none()
+                || (window.dataset != repair_by_id(cx, id).dataset && has_lost_input(cx.state, window))
         };
+        let next = if is_active {
+            RebuildState::Running
+        } else if is_fresh(cx.state, window) {
+            RebuildState::Done
+        } else if cannot_be_rebuilt() {
+            RebuildState::LeftStale
+        } else if has_failed {
+            RebuildState::Failed
+        } else if is_blocked {
+            RebuildState::Waiting
+        } else {
+            RebuildState::Ready
+        };
+
         if next != state {
             set_rebuild(cx, id, window, next, run);
             notify_rebuild_state(cx, id, window, next);
@@ -98,18 +111,27 @@ pub(super) fn check_rebuilds(cx: &mut Change<'_>, window: Window) {
 pub(crate) fn advance_repair(cx: &mut Change<'_>, id: u64, repair: &Batch) -> BatchState {
     let running = rebuilds_in(cx.state, id, RebuildState::Running).count();
     cx.spend_on_reads(running);
-    let first = |state| rebuilds_in(cx.state, id, state).next();
-    match first(RebuildState::Ready) {
-        _ if cx.state.rebuilds(id).all(|(_, state)| state.is_finished()) => BatchState::Succeeded,
-        _ if repair.state == BatchState::Paused => BatchState::Paused,
-        Some(window) if running < repair.max_parallel as usize => {
-            rebuild(cx, id, window);
-            BatchState::Running
-        }
-        _ if running > 0 => BatchState::Running,
-        _ if first(RebuildState::Failed).is_some() => BatchState::Failed,
-        _ => BatchState::Waiting,
+
+    if cx.state.rebuilds(id).all(|(_, state)| state.is_finished()) {
+        return BatchState::Succeeded;
     }
+    if repair.state == BatchState::Paused {
+        return BatchState::Paused;
+    }
+
+    let ready = rebuilds_in(cx.state, id, RebuildState::Ready).next();
+    if let Some(window) = ready
+        && running < repair.max_parallel as usize
+    {
+        rebuild(cx, id, window);
+        return BatchState::Running;
+    }
+    if running > 0 {
+        return BatchState::Running;
+    }
+
+    let has_failures = rebuilds_in(cx.state, id, RebuildState::Failed).next().is_some();
+    if has_failures { BatchState::Failed } else { BatchState::Waiting }
 }
 
 fn rebuild(cx: &mut Change<'_>, id: u64, window: Window) {
@@ -123,6 +145,7 @@ fn rebuild(cx: &mut Change<'_>, id: u64, window: Window) {
         let run = run_window(cx, window, |at| RunCause::Repair { id, at });
         set_rebuild(cx, id, window, RebuildState::Running, Some(run));
     }
+
     cx.enqueue_work(WorkItem::Batch(id));
 }
 
@@ -138,6 +161,7 @@ fn add_repair(
     })?;
     let repair = Repair { dataset, from: numbers.start, until: numbers.end, scope };
     let id = triggers::add_batch(cx, job, max_parallel, BatchWork::Repair(repair))?;
+
     let rebuilds: Vec<(Window, RebuildState)> = plan.rebuilds(cx.state, scope).collect();
     for (window, state) in rebuilds {
         set_rebuild(cx, id, window, state, None);
@@ -163,12 +187,8 @@ fn mark_plan(cx: &mut Change<'_>, plan: &RepairPlan, selected_cause: Option<Stal
 }
 
 fn repair_by_id<'a>(cx: &'a Change<'_>, id: u64) -> &'a Repair {
-    cx.state
-        .tables
-        .batches()
-        .get(&id)
-        .and_then(Batch::repair)
-        .expect("a repair exists as long as its rebuilds do")
+    let batch = cx.state.tables.batches().get(&id);
+    batch.and_then(Batch::repair).expect("a repair exists as long as its rebuilds do")
 }
 
 fn set_rebuild(cx: &mut Change<'_>, id: u64, window: Window, state: RebuildState, run: Option<RunId>) {

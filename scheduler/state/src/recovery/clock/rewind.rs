@@ -17,13 +17,16 @@ use crate::{State, Tables, cluster, lineage, notifications, runs, services, stor
 
 pub(super) fn rewind(cx: &mut Change<'_>, to: Timestamp) {
     let shift = Shift { to, by: cx.now.since(to) };
+
     // Usage and timers go first, because they are mapped by the old timestamps in other records.
     metering::rewind_usage(cx.state, shift);
     rewind_timers(cx, shift);
+
     let jobs: Vec<JobHandle> = cx.state.tables.jobs().iter().map(|(handle, _)| handle).collect();
     for job in jobs {
         runs::rewind_job(cx, job, shift);
     }
+
     rewind_header(&mut cx.state.tables, shift);
     store::rewind_replies(cx, shift);
     cluster::rewind_cluster(cx, shift);
@@ -33,6 +36,7 @@ pub(super) fn rewind(cx: &mut Change<'_>, to: Timestamp) {
     lineage::rewind_lineage(cx, shift);
     services::rewind_services(cx, shift);
     rewind_skipped_entries(cx, shift);
+
     cx.state.rebuild_index();
     runs::rearm_run_timeouts(cx, to);
 }
@@ -41,11 +45,15 @@ fn rewind_timers(cx: &mut Change<'_>, shift: Shift) {
     let timers = cx.state.tables.timers().iter();
     let mapped = timers.map(|(&(at, timer), ())| (timer, at, rewound_timer(cx.state, at, timer, shift)));
     let moved: Vec<_> = mapped.filter(|(_, before, after)| Some(*before) != *after).collect();
+
+    // Disarm all timers first, because one may move to the time that another has had.
     for &(timer, before, _) in &moved {
         cx.disarm(before, timer);
     }
     for (timer, _, after) in moved {
-        after.into_iter().for_each(|at| cx.arm(at, timer));
+        if let Some(at) = after {
+            cx.arm(at, timer);
+        }
     }
 }
 
@@ -55,16 +63,20 @@ fn rewound_timer(state: &State, at: Timestamp, timer: Timer, shift: Shift) -> Op
     Some(match timer {
         Timer::Fire(_) | Timer::Resume(_) | Timer::Missing { .. } => at,
         Timer::Timeout(run) => {
+            // Only the run's own timeout counts from its start. The cleanup timeouts of steps use this timer too.
             let run = tables.runs().get(run).filter(|run| runs::times_out_at(state, run) == Some(at));
-            run.and_then(|run| run.started)
-                .map_or(shift.deadline(at), |started| shift.counted_from(started, at))
+            match run.and_then(|run| run.started) {
+                Some(started) => shift.counted_from(started, at),
+                None => shift.deadline(at),
+            }
         }
         Timer::QueueTimeout(run) => shift.counted_from(tables.runs().get(run)?.created, at),
         Timer::ControlTimeout(task) => shift.counted_from(state.control_attempt(task)?.started, at),
-        Timer::Deadline(run) => match tables.runs().get(run)? {
-            run if run.cause.root() == RootCause::Schedule => at,
-            run => shift.counted_from(run.created, at),
-        },
+        Timer::Deadline(run) => {
+            let run = tables.runs().get(run)?;
+            let is_scheduled = run.cause.root() == RootCause::Schedule;
+            if is_scheduled { at } else { shift.counted_from(run.created, at) }
+        }
         Timer::ExpireRun(id) => shift.event(tables.summaries().get(&id)?.ended) + SUMMARY_RETENTION,
         Timer::ExpireRequest(key) => shift.event(tables.requests().get(&key)?.at) + REPLY_RETENTION,
         // It is armed again at the end of the command.
@@ -99,6 +111,7 @@ fn rewind_header(tables: &mut Tables, shift: Shift) {
     let header = &mut tables.header;
     header.clock.rewound = header.clock.rewound + shift.by;
     header.ad_hoc_date = header.ad_hoc_date.min(shift.to);
+
     if let Some(series) = &mut header.backups {
         series.newest = series.newest.map(|at| shift.event(at));
     }

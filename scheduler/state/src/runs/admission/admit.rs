@@ -48,8 +48,10 @@ pub(crate) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp
 /// Starts, skips or parks a waiting run.
 pub(crate) fn admit(cx: &mut Change<'_>, handle: RunHandle) {
     let job = cx.state.run(handle).job;
+
     // Queued runs start in order, so this run must not overtake them.
-    act_on_admission(cx, handle, !cx.state.index.has_queued_runs(job));
+    let is_next = !cx.state.index.has_queued_runs(job);
+    act_on_admission(cx, handle, is_next);
     dispatch_later(cx, job);
 }
 
@@ -59,6 +61,7 @@ pub(crate) fn readmit(cx: &mut Change<'_>, handle: RunHandle) {
     let Some(run) = cx.state.tables.runs().get(handle) else { return };
     let RunState::Waiting(_) = &run.state else { return };
     let job = run.job;
+
     act_on_admission(cx, handle, false);
     dispatch_later(cx, job);
 }
@@ -77,15 +80,18 @@ pub(crate) fn dispatch_queue(cx: &mut Change<'_>, job: JobHandle) -> bool {
     false
 }
 
+/// Evaluates a waiting run's admission and applies the result. `is_next` means that no queued run is ahead of it.
 fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, is_next: bool) {
     switch_to_latest_version(cx, handle);
     adopt_latest_semaphores(cx, handle);
+
     let run = cx.state.run(handle);
     let job = run.job;
     let was_queued = cx.state.index.is_queued(handle, run);
     // A run that `job stop` is about to cancel must not start first.
     let is_stopping = cx.state.job(job).stopping.as_ref().is_some_and(|stopping| handle < stopping.until);
     let may_start = (is_next || run.is_forced_start()) && !is_stopping;
+
     let admission = cx.state.admission(run);
     cx.spend_on_reads(admission_cost(cx.state, run));
     match admission {
@@ -126,8 +132,9 @@ pub(in crate::runs) fn wake_siblings(cx: &mut Change<'_>, finished: RunHandle) {
     let Run { job, logical_date, cause, .. } = *cx.state.run(finished);
     let dates = if cause.batch().is_some() { ALL_DATES } else { logical_date..=logical_date };
     wake_runs(cx, job, dates, |run| {
-        run.logical_date == logical_date
-            || (run.state == RunState::Waiting(RunWait::Runs) && run.cause.batch() == cause.batch())
+        let waits_in_same_batch =
+            run.state == RunState::Waiting(RunWait::Runs) && run.cause.batch() == cause.batch();
+        run.logical_date == logical_date || waits_in_same_batch
     });
 }
 
@@ -136,6 +143,7 @@ pub(in crate::runs) fn wake_successors(cx: &mut Change<'_>, job: JobHandle, date
     if !depends_on_past(cx.state, job) {
         return;
     }
+
     let mut reads = 0;
     let later = cx.state.index.waiting_runs_of(job, date + Millis(1)..=Timestamp::MAX);
     let next = later
@@ -144,12 +152,13 @@ pub(in crate::runs) fn wake_successors(cx: &mut Change<'_>, job: JobHandle, date
         .find(|run| !is_ad_hoc(cx.state, run))
         .map(|run| run.logical_date);
     cx.spend_on_reads(reads);
-    if let Some(next) = next {
-        // Each set of inherited parameters has its own next date.
-        let spec = cx.state.spec(cx.state.job(job).spec);
-        let last = if spec.after.is_some() && !spec.params.is_empty() { Timestamp::MAX } else { next };
-        wake_runs(cx, job, next..=last, |run| run.state == RunState::Waiting(RunWait::Runs));
-    }
+    let Some(next) = next else { return };
+
+    // Each set of inherited parameters has its own next date.
+    let spec = cx.state.spec(cx.state.job(job).spec);
+    let may_inherit_params = spec.after.is_some() && !spec.params.is_empty();
+    let last = if may_inherit_params { Timestamp::MAX } else { next };
+    wake_runs(cx, job, next..=last, |run| run.state == RunState::Waiting(RunWait::Runs));
 }
 
 /// Enqueues some of a job's waiting runs for readmission.
@@ -173,10 +182,13 @@ pub(crate) fn wake_runs_from(
 ) {
     let (first, until) = dates.into_inner();
     let mut next = cx.state.index.next_waiting_run(job, first, from);
-    while let Some((date, run)) = next.filter(|(date, _)| *date <= until) {
+    while let Some((date, run)) = next
+        && date <= until
+    {
         if !cx.has_budget() {
             return cx.enqueue_work(WorkItem::WakeRuns { job, date, from: run, until });
         }
+
         cx.spend_on_reads(1);
         if is_affected(cx.state.run(run)) {
             cx.enqueue_work(WorkItem::Admit(run));
@@ -200,21 +212,26 @@ pub(crate) fn apply_overlap_policy(
     run: RunHandle,
 ) -> Result<(), SkipReason> {
     let spec = cx.state.spec(cx.state.job(job).spec);
-    let Some((schedule, limit)) = spec.schedule.as_ref().zip(spec.run_limit()) else { return Ok(()) };
+    let Some(schedule) = &spec.schedule else { return Ok(()) };
+    let Some(limit) = spec.run_limit() else { return Ok(()) };
+
     let overlap = schedule.overlap;
     let allowed = match overlap {
         Overlap::AllowAll | Overlap::BufferAll => return Ok(()),
         Overlap::Skip | Overlap::CancelOther => limit.runs as usize,
         Overlap::BufferOne => limit.runs as usize + 1,
     };
+
     cx.spend_on_reads(busy_cost(cx.state, job));
     let earlier = || running_outside_batches(cx.state, job).chain(cx.state.index.queued_runs_of(job, false));
-    if earlier().nth(allowed - 1).is_none() {
+    let has_free_slot = earlier().nth(allowed - 1).is_none();
+    if has_free_slot {
         return Ok(());
     }
     if overlap != Overlap::CancelOther {
         return Err(SkipReason::Overlap);
     }
+
     hooks::observe_cancellation(cx, job);
     cancel_runs(cx, job, existing_runs(cx), CancelCause::NewerRun(run), None);
     Ok(())
@@ -224,6 +241,7 @@ pub(crate) fn apply_overlap_policy(
 pub(crate) fn end_jitter(cx: &mut Change<'_>, handle: RunHandle) {
     let Some(run) = cx.state.tables.runs().get(handle) else { return };
     let RunState::Waiting(RunWait::Until(_)) = &run.state else { return };
+
     let job = run.job;
     match apply_overlap_policy(cx, job, handle) {
         Ok(()) => {
@@ -235,16 +253,17 @@ pub(crate) fn end_jitter(cx: &mut Change<'_>, handle: RunHandle) {
     }
 }
 
+/// Stores the intervals that the leader has computed. A run that has changed since then is left alone.
 pub(crate) fn set_intervals(cx: &mut Change<'_>, intervals: Vec<RunInterval>) -> Reply {
     for RunInterval { run, version, interval } in intervals {
-        let record = cx.state.tables.runs().get(run);
-        if record
-            .is_some_and(|run| run.state == RunState::Waiting(RunWait::Interval) && run.version == version)
-        {
-            set_interval(cx, run, Some(interval));
-            park(cx, run, RunWait::Runs);
-            cx.enqueue_work(WorkItem::Admit(run));
+        let Some(record) = cx.state.tables.runs().get(run) else { continue };
+        if record.state != RunState::Waiting(RunWait::Interval) || record.version != version {
+            continue;
         }
+
+        set_interval(cx, run, Some(interval));
+        park(cx, run, RunWait::Runs);
+        cx.enqueue_work(WorkItem::Admit(run));
     }
     Reply::Done
 }
@@ -254,6 +273,7 @@ fn set_interval(cx: &mut Change<'_>, handle: RunHandle, interval: Option<Interva
     let run = cx.state.run(handle);
     let tenant = cx.state.job(run.job).tenant;
     let before = memory(run.interval.as_deref());
+
     cx.state.index.refund(tenant, before);
     cx.state.index.charge(tenant, memory(interval.as_ref()));
     tables::runs::update(cx.state, handle, |run| run.interval = interval.map(Arc::new));
@@ -267,6 +287,7 @@ fn park(cx: &mut Change<'_>, handle: RunHandle, wait: RunWait) {
         // A run that was just created or retried is not in its job's queues yet.
         cx.state.index.track_run(&cx.state.tables, handle);
     }
+
     if let RunWait::Until(at) = wait {
         cx.arm(at, Timer::Start(handle));
     }
@@ -276,6 +297,7 @@ fn park(cx: &mut Change<'_>, handle: RunHandle, wait: RunWait) {
 pub(in crate::runs) fn set_run_state(cx: &mut Change<'_>, handle: RunHandle, state: RunState) {
     let before = tables::runs::update(cx.state, handle, |run| run.state.transition_to(state));
     cx.state.index.track_run(&cx.state.tables, handle);
+
     if let RunState::Waiting(RunWait::Until(at)) = before {
         cx.disarm(at, Timer::Start(handle));
     }
@@ -299,21 +321,25 @@ pub(crate) fn start_run(cx: &mut Change<'_>, handle: RunHandle) {
         let interval = Interval { from, ..Interval::default() };
         set_interval(cx, handle, Some(interval));
     }
+
     spend_on_steps(cx, handle);
     arm_run_timeout(cx, handle);
     hooks::begin_window(cx, handle);
+
     // A run whose result was only marked executes nothing, so it does not displace another run's success.
     if cx.state.run(handle).steps_open > 0 {
         record_run(cx, handle, false);
     }
+
     // The tasks that a retry keeps may be all that a downstream run needs.
     if let Run { job, logical_date, retries: Some(_), .. } = *cx.state.run(handle) {
         hooks::wake_downstream(cx, job, logical_date..=logical_date);
     }
+
     start_steps(cx, handle);
 }
 
-/// Has the steps of a run evaluated that wait for no other step, and resumes those that a retry has reopened.
+/// Queues the steps that wait for no other step for evaluation, and resumes those that a retry has reopened.
 pub(in crate::runs) fn start_steps(cx: &mut Change<'_>, handle: RunHandle) {
     // `to_open` is a stack, so push in reverse to open the first steps first.
     cx.state.run(handle).step_handles().rev().for_each(|step| start_step(cx, step));
@@ -321,8 +347,11 @@ pub(in crate::runs) fn start_steps(cx: &mut Change<'_>, handle: RunHandle) {
 
 fn start_step(cx: &mut Change<'_>, handle: StepHandle) {
     let step = cx.state.step(handle);
+    if !cx.state.may_run(step) || step.was_ready {
+        return;
+    }
+
     match step.state {
-        _ if !cx.state.may_run(step) || step.was_ready => {}
         StepState::Waiting if step.waits_for == 0 || !cx.state.task_spec(step).flow.after_each.is_empty() => {
             cx.to_open.push(handle)
         }
@@ -338,9 +367,11 @@ fn adopt_latest_semaphores(cx: &mut Change<'_>, handle: RunHandle) {
     if own == latest {
         return;
     }
+
     cx.spend_on_reads(cx.state.spec(own).tasks.len() + cx.state.spec(latest).tasks.len());
     let Some(spec) = cx.state.spec(own).with_semaphores_of(cx.state.spec(latest)) else { return };
     cx.spend_saturating(spec.tasks.len());
+
     cx.state.index.runs.semaphores.dequeue_run(&cx.state.tables, handle);
     recharge_run(cx, handle, |cx| {
         let spec = intern_spec(cx.state, &Arc::new(spec));
@@ -359,24 +390,35 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
     if run.version == version || run.pinned || run.retries.is_some() {
         return;
     }
+
     let run = run.clone();
     let latest = Arc::clone(cx.state.spec(spec));
     let target = hooks::target_window_for(cx, run.job, &latest, run.logical_date);
     let params = run.params.as_deref().cloned().unwrap_or_default();
-    if target.map(|target| target.window) != run.target.as_ref().map(|target| target.window)
-        || job_spec::params_error(&latest.params, &params).is_some()
-        || ParamsKey::of(&latest, Some(&params)) != ParamsKey::of(cx.state.spec(run.spec), Some(&params))
-        || (latest.tasks.len() > usize::from(run.steps)
-            && !store::has_memory(cx.state, cx.state.job(run.job).tenant))
-    {
+    let changes_window =
+        target.map(|target| target.window) != run.target.as_ref().map(|target| target.window);
+    if changes_window || job_spec::params_error(&latest.params, &params).is_some() {
         return;
     }
+
+    let new_key = ParamsKey::of(&latest, Some(&params));
+    let old_key = ParamsKey::of(cx.state.spec(run.spec), Some(&params));
+    if new_key != old_key {
+        return;
+    }
+
+    let adds_tasks = latest.tasks.len() > usize::from(run.steps);
+    if adds_tasks && !store::has_memory(cx.state, cx.state.job(run.job).tenant) {
+        return;
+    }
+
     // An unchanged deadline keeps its timer, so that it does not notify a second time.
     let moves_deadline = cx.state.spec(run.spec).deadline != latest.deadline;
     disarm_timeouts(cx, handle);
     if moves_deadline {
         hooks::disarm_deadline(cx, handle);
     }
+
     cx.spend_saturating(run.steps.into());
     cx.state.index.runs.semaphores.dequeue_run(&cx.state.tables, handle);
     recharge_run(cx, handle, |cx| {
@@ -386,11 +428,16 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
         release_spec(cx.state, run.spec);
         let timezone = timezone_for(cx, run.job, run.logical_date, Timezone::Inherited(run.timezone));
         tables::runs::update(cx.state, handle, |run| {
-            (run.spec, run.version, run.timezone) = (spec, version, timezone);
-            (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);
+            run.spec = spec;
+            run.version = version;
+            run.timezone = timezone;
+            run.first_step = first_step;
+            run.steps = steps;
+            run.steps_open = steps;
             run.target = target.map(Arc::new);
         });
     });
+
     cx.state.index.track_run_spec(&cx.state.tables, handle);
     set_interval(cx, handle, None);
     arm_queue_timeout(cx, handle);

@@ -40,8 +40,9 @@ impl LaunchContext<'_> {
         });
 
         let mut files = self.transfer_dir(&document, transfer.connections())?;
-        let secret = |name| FileSource::SecretText(vec![Part::Secret(name)]);
-        files.extend(transfer.mask_key().map(|name| file("mask_key", secret(name))));
+        if let Some(name) = transfer.mask_key() {
+            files.push(file("mask_key", FileSource::SecretText(vec![Part::Secret(name)])));
+        }
         Ok(files)
     }
 
@@ -77,6 +78,7 @@ impl LaunchContext<'_> {
                 self.add_condition(&mut rendered, condition, subject)?;
             }
         }
+
         self.transfer_dir(&Document::Wait(rendered), wait.connections())
     }
 
@@ -126,9 +128,11 @@ impl LaunchContext<'_> {
                 Piece::Variable(_) => text.map(document::Piece::Value),
             }
         };
+
         let mut statements = Vec::new();
         for statement in &sql.statements {
-            statements.push(statement.pieces().iter().map(render).collect::<Result<Vec<_>, Error>>()?);
+            let pieces: Vec<_> = statement.pieces().iter().map(render).collect::<Result<_, Error>>()?;
+            statements.push(pieces);
         }
 
         let document = Document::Sql(document::Sql {
@@ -151,6 +155,7 @@ impl LaunchContext<'_> {
                 if !template.has_secret() {
                     return self.render_as(template, syntax).map(Value::Text);
                 }
+
                 let path = format!("remote/{}", secret_files.len());
                 secret_files.push(file(&path, self.render_file(template, syntax)?));
                 Ok(RemoteText::Secret { file: path }.into())
@@ -204,6 +209,7 @@ impl LaunchContext<'_> {
             if *reason == JOB_FAILED || job == Some(RemoteJobState::Cancelled) {
                 break;
             }
+
             first = earlier.number;
             // A lost node reports nothing, so assume that its attempt got as far as submitting the job.
             let is_unreported =
@@ -220,6 +226,7 @@ impl LaunchContext<'_> {
         self.attempt.into_iter().chain(self.all_attempts().skip(1).take_while(is_same_work))
     }
 
+    /// Iterates over this attempt and all of its predecessors, newest first.
     fn all_attempts(&self) -> impl Iterator<Item = &Attempt> {
         std::iter::successors(self.attempt, |attempt| {
             self.state.tables().attempts().get(attempt.previous.get()?)

@@ -29,6 +29,7 @@ pub(super) fn resolve(
         let reason = EndReason::StartFailed(format!("cannot wait for job `{}`: {cause}", awaited.job).into());
         Some(ControlInput::Failed(reason.truncate_text(REASON_TEXT_MAX)))
     };
+
     let given = match &input {
         ControlInput::Date(date) => DayOrTime::Time(*date),
         ControlInput::Message(text) => match DayOrTime::parse(text) {
@@ -37,12 +38,14 @@ pub(super) fn resolve(
         },
         ControlInput::Params(_) | ControlInput::Delay | ControlInput::Failed(_) => return Some(input),
     };
+
     let Some(job) = state.job_named(state.tenant_of_step(step), &awaited.job) else {
         return fail("it does not exist; register it with `berth job apply`");
     };
     if let Err(rejection) = check_runnable(state, job) {
         return fail(&rejection.to_string());
     }
+
     let run = state.run(step.run);
     let timetable = Timetable::of(state, job);
     let mut calendar = LimitedCalendar::for_run(calendar);
@@ -55,9 +58,11 @@ pub(super) fn resolve(
         if run.ad_hoc && matches!(given, DayOrTime::Time(_)) && follows_own_date(awaited) {
             return fail("it has no scheduled times, and this run has no date; set `date`, or use `--as-of`");
         }
+
         let start = *span.start();
         timetable.times(&mut calendar, span, 1).pop().unwrap_or(start)
     } else {
+        // Wait for the latest scheduled time that is not after the given day or time.
         let until = *span.end() + Millis(1);
         let Some(time) = timetable.last_before(&mut calendar, until) else {
             return fail(&format!("no scheduled time was found before {}", until.rfc3339()));
@@ -72,7 +77,9 @@ pub(super) fn resolve(
     if job == run.job && date == run.logical_date {
         return fail("a run cannot wait for its own date");
     }
-    if state.date_status(job, date) == DateStatus::Missing && Some(date) <= state.job(job).evicted_until {
+
+    let may_be_evicted = state.job(job).evicted_until.is_some_and(|until| date <= until);
+    if state.date_status(job, date) == DateStatus::Missing && may_be_evicted {
         return fail(&format!(
             "{} is no longer in its history; check it, and mark this task",
             date.rfc3339()
@@ -95,11 +102,13 @@ pub(super) fn describe(state: &State, job: JobHandle, date: Timestamp) -> String
     let Some(record) = state.tables.jobs().get(job).filter(|job| !job.deleted) else {
         return "the job that it waits for was deleted; cancel this run".to_owned();
     };
+
     let name = &record.name;
     let time = date.rfc3339();
     let blocker = window_of(state, job, date).and_then(|window| hooks::window_blocker(state, window));
     let values = state.tables.outcomes().get(&(job, date)).and_then(|outcome| values_of(state, job, outcome));
     let rerun = format!("`{}`", run_command(name, date, values));
+
     let status = match state.date_status(job, date) {
         DateStatus::Succeeded => match blocker {
             Some(blocker) => format!("has succeeded, but {}", blocker.describe(state)),

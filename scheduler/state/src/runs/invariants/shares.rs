@@ -7,22 +7,31 @@ use crate::store::{Check, ensure};
 /// Checks that usage never grows beyond a tenant's limit or a node's capacity. Either may be lowered below
 /// current usage, but usage must then not grow any further.
 pub(super) fn usage_grows_only_within_limits(before: &State, after: &State) -> Check {
+    tenants_grow_within_limits(before, after)?;
+    nodes_grow_within_capacity(before, after)
+}
+
+fn tenants_grow_within_limits(before: &State, after: &State) -> Check {
     let quotas = &after.index.quotas;
     for (tenant, was) in before.index.quotas.accounts() {
         let is = &quotas.account(tenant).own;
         for (owner, account) in quotas.path(tenant) {
-            for (resource, _) in
-                is.used.iter().filter(|&(resource, amount)| amount > was.own.used.get(resource))
-            {
+            let grown = is.used.iter().filter(|&(resource, amount)| amount > was.own.used.get(resource));
+            for (resource, _) in grown {
                 let limit = Quota::of(after, owner).limit(after.resource_name(resource));
                 let fits = limit.is_none_or(|(limit, _)| account.tree.used.get(resource) <= limit);
                 ensure("a tenant stays within its limit", fits, || format!("{account:?} {limit:?}"))?;
             }
+
             let limit = after.tenant(owner).policy.running_max.map_or(u64::MAX, u64::from);
             let fits = is.running <= was.own.running || account.tree.running <= limit;
             ensure("a tenant stays within its limit", fits, || format!("{account:?} {limit} tasks"))?;
         }
     }
+    Ok(())
+}
+
+fn nodes_grow_within_capacity(before: &State, after: &State) -> Check {
     for (handle, node) in after.tables.nodes().iter() {
         let was = before.index.used_on(handle);
         let is = after.index.used_on(handle);
@@ -42,16 +51,14 @@ pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Che
     let stopped = after.index.stopping().iter().filter(|attempt| !before.index.stopping().contains(*attempt));
     let victims = stopped.filter(|attempt| after.tables.preemptions().get(attempt).is_some());
     let steps: Vec<_> = victims.map(|attempt| after.step_of_attempt(*attempt)).collect();
+
     for tenant in steps.iter().map(|step| after.tenant_of_step(step)) {
         let left = after.quotas_after_stops().account(tenant).own.clone();
         let mut lost = steps.iter().filter(|step| after.tenant_of_step(step) == tenant);
         let borrowed = lost.any(|step| {
             let together = if after.task_spec(step).placement.gang { step.live } else { 1 };
-            after
-                .request_of(step)
-                .times(together)
-                .iter()
-                .any(|(resource, amount)| amount > left.unused(resource))
+            let preempted = after.request_of(step).times(together);
+            preempted.iter().any(|(resource, amount)| amount > left.unused(resource))
         });
         ensure("only tenants above their guarantee are preempted", borrowed, || {
             format!("{tenant:?} {left:?}")
@@ -61,12 +68,12 @@ pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Che
 }
 
 pub(super) fn only_waiting_tasks_keep_capacity(state: &State) -> Check {
-    state.tables.kept_capacity().iter().try_for_each(|(handle, nodes)| {
+    for (handle, nodes) in state.tables.kept_capacity().iter() {
         let step = state.tables.steps().get(*handle).filter(|step| !step.is_ended());
         // A step has no size until it opens.
         let waiting = step.map_or(0, |step| step.size.max(1) - step.live);
-        ensure("only waiting tasks keep capacity", (1..=waiting as usize).contains(&nodes.len()), || {
-            format!("{handle:?} {nodes:?} {step:?}")
-        })
-    })
+        let is_needed = (1..=waiting as usize).contains(&nodes.len());
+        ensure("only waiting tasks keep capacity", is_needed, || format!("{handle:?} {nodes:?} {step:?}"))?;
+    }
+    Ok(())
 }

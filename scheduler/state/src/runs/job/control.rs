@@ -26,8 +26,8 @@ use crate::runs::templates::instances::{
 use crate::store::Change;
 
 /// Pauses a job, or resumes a paused or stopped one if `pause` is `None`.
-/// Runs in progress continue, and waiting runs do not
-/// start. Scheduled times that fall within the pause are not run.
+///
+/// During a pause, runs in progress continue, waiting runs do not start, and scheduled times are not run.
 pub(crate) fn pause_job(
     cx: &mut Change<'_>,
     tenant: &str,
@@ -40,6 +40,7 @@ pub(crate) fn pause_job(
             "cannot pause or resume a service; use `berth service stop` and `apply`".into(),
         ));
     }
+
     match pause {
         Some(PauseRequest { until: Some(until), .. }) if until <= cx.now => Err(Rejection::Invalid(format!(
             "cannot pause until {}: that time is in the past",
@@ -60,15 +61,14 @@ pub(crate) fn pause_job(
     }
 }
 
-pub(in crate::runs) fn suspend(
-    cx: &mut Change<'_>,
-    handle: JobHandle,
-    PauseRequest { note, until }: PauseRequest,
-) {
+/// Starts a pause, or replaces the current one while keeping its start time.
+pub(in crate::runs) fn suspend(cx: &mut Change<'_>, handle: JobHandle, request: PauseRequest) {
+    let PauseRequest { note, until } = request;
     let since = cx.state.job(handle).pause.as_ref().map_or(cx.now, |earlier| earlier.since);
     disarm_resume_timer(cx, handle);
     let schedule = cx.state.spec(cx.state.job(handle).spec).schedule.clone();
     hooks::end_schedule(cx, handle, schedule.as_ref());
+
     let by = cx.actor.clone();
     tables::jobs::update(cx.state, handle, |job| {
         job.pause = Some(Arc::new(Pause { by, note, since, until }));
@@ -76,6 +76,7 @@ pub(in crate::runs) fn suspend(
     if let Some(until) = until {
         cx.arm(until, Timer::Resume(handle));
     }
+
     hooks::wake_downstream(cx, handle, ALL_DATES);
     sync_instances_later(cx, handle);
     cx.emit(StateEvent::JobPaused(handle));
@@ -95,6 +96,7 @@ pub(in crate::runs) fn resume_job(cx: &mut Change<'_>, handle: JobHandle, from: 
     if cx.state.tables.jobs().get(handle).is_none_or(|job| job.pause.is_none()) {
         return;
     }
+
     disarm_resume_timer(cx, handle);
     tables::jobs::update(cx.state, handle, |job| job.pause = None);
     hooks::pause_ended(cx, handle, from);
@@ -122,7 +124,9 @@ pub(crate) fn delete_job(cx: &mut Change<'_>, tenant: &str, name: &str) -> Resul
             "cannot delete service `{name}`: it still has instances; run `berth service stop {name}` first"
         )));
     }
-    delete_idle_job(cx, handle).map(|()| Reply::Done)
+
+    delete_idle_job(cx, handle)?;
+    Ok(Reply::Done)
 }
 
 pub(in crate::runs) fn delete_idle_job(cx: &mut Change<'_>, handle: JobHandle) -> Result<(), Rejection> {
@@ -135,6 +139,7 @@ pub(in crate::runs) fn delete_idle_job(cx: &mut Change<'_>, handle: JobHandle) -
     }
     check_no_downstream_jobs(cx, handle)?;
     check_not_called(cx.state, handle)?;
+
     hooks::deleting_job(cx, handle);
     sync_instances_later(cx, handle);
     remove_job(cx, handle);
@@ -148,16 +153,19 @@ pub(crate) fn remove_job(cx: &mut Change<'_>, handle: JobHandle) {
     let tenant = job.tenant;
     hooks::end_schedule(cx, handle, schedule.as_ref());
     update_schedule(cx, handle, |job| job.superseded.clear());
+
     cx.state.index.refund_job(&cx.state.tables, handle);
     tables::jobs::update(cx.state, handle, |job| {
         job.enabled = false;
         job.deleted = true;
         job.pause = None;
     });
+
     let spec = Arc::clone(cx.state.spec(cx.state.job(handle).spec));
     cx.state.index.remove_dependencies(tenant, handle, &spec);
     hooks::job_deleted(cx, handle);
     cx.emit(StateEvent::JobDeleted(handle));
+
     shrink_deleted_job(cx, handle);
     purge_deleted_job(cx, handle);
 }
@@ -166,10 +174,12 @@ pub(crate) fn remove_job(cx: &mut Change<'_>, handle: JobHandle) {
 fn shrink_deleted_job(cx: &mut Change<'_>, handle: JobHandle) {
     delete_versions(cx, handle);
     delete_outcomes(cx, handle);
+
     // Only a poller is deleted while it has runs, and its spec is small.
     if cx.state.index.active_runs_of(handle).next().is_some() {
         return;
     }
+
     let before = cx.state.job(handle).spec;
     let empty = JobSpec {
         tenancy: Tenancy::Own,
@@ -186,7 +196,10 @@ fn shrink_deleted_job(cx: &mut Change<'_>, handle: JobHandle) {
         ..JobSpec::clone(cx.state.spec(before))
     };
     let spec = replace_spec(cx, before, &Arc::new(empty));
-    tables::jobs::update(cx.state, handle, |job| (job.spec, job.past_schedules) = (spec, Vec::new()));
+    tables::jobs::update(cx.state, handle, |job| {
+        job.spec = spec;
+        job.past_schedules = Vec::new();
+    });
 }
 
 fn delete_outcomes(cx: &mut Change<'_>, handle: JobHandle) {
@@ -196,6 +209,7 @@ fn delete_outcomes(cx: &mut Change<'_>, handle: JobHandle) {
     for key in &keys {
         tables::outcomes::remove(cx.state, key);
     }
+
     for is_old in [false, true] {
         cx.state.index.runs.outcomes_of_job.remove(&(handle, is_old));
     }
@@ -204,15 +218,20 @@ fn delete_outcomes(cx: &mut Change<'_>, handle: JobHandle) {
 
 /// Removes the record of a deleted job once nothing references it.
 pub(crate) fn purge_deleted_job(cx: &mut Change<'_>, handle: JobHandle) {
-    let Some(job) = cx.state.tables.jobs().get(handle).filter(|job| job.deleted) else { return };
-    let index = &cx.state.index;
-    if index.runs_of(handle).next().is_some()
-        || index.compacting_runs_of(handle).next().is_some()
-        || index.summaries_of(handle).next().is_some()
-        || cx.state.tables.key_spaces().get(&handle).is_some()
-    {
+    let Some(job) = cx.state.tables.jobs().get(handle) else { return };
+    if !job.deleted {
         return;
     }
+
+    let index = &cx.state.index;
+    let is_referenced = index.runs_of(handle).next().is_some()
+        || index.compacting_runs_of(handle).next().is_some()
+        || index.summaries_of(handle).next().is_some()
+        || cx.state.tables.key_spaces().get(&handle).is_some();
+    if is_referenced {
+        return;
+    }
+
     let spec = job.spec;
     delete_outcomes(cx, handle);
     tables::jobs::remove(cx.state, handle);

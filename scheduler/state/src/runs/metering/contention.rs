@@ -46,7 +46,8 @@ pub(super) fn count_idle_reservations(state: &mut State, duration: Millis) {
 /// Returns the charges for one reservation of each tenant, because only one at a time withholds capacity.
 fn idle_charges(state: &State) -> BTreeMap<TenantHandle, Vec<(Party, Resources)>> {
     let mut charges = BTreeMap::new();
-    if state.waiting_tenants(TenantHandle(0)).nth(1).is_none() {
+    let has_rivals = state.waiting_tenants(TenantHandle(0)).nth(1).is_some();
+    if !has_rivals {
         return charges;
     }
 
@@ -54,6 +55,7 @@ fn idle_charges(state: &State) -> BTreeMap<TenantHandle, Vec<(Party, Resources)>
     let is_large = |amounts: &Resources| {
         amounts.iter().any(|(resource, amount)| amount > Resources::get(&capacity, resource) / IDLE_PARTS)
     };
+
     for (step, reservation) in state.reservations() {
         let step = state.step(step);
         let tenant = state.tenant_of_step(step);
@@ -98,6 +100,7 @@ struct IdleCapacity {
 impl IdleCapacity {
     fn of(state: &State, reservation: &Reservation, request: &Resources) -> IdleCapacity {
         let mut idle = IdleCapacity::default();
+        // A reservation lists a node once for each task that it would place there.
         for tasks in reservation.nodes.chunk_by(NodeHandle::eq) {
             let Some(node) = state.tables.nodes().get(tasks[0]) else { continue };
             let mut free = node.capacity.clone();
@@ -143,12 +146,12 @@ fn parties_to_charge(
     let later = state.waiting_tenants(TenantHandle(tenant.0 + 1));
     let earlier = state.waiting_tenants(TenantHandle(0)).take_while(|rival| *rival < tenant);
     for rival in later.chain(earlier).take(RIVALS_EXAMINED) {
-        if quotas.side(tenant, rival).count() > parties.len()
-            && state.may_run_on(rival, node)
-            && state.contending_steps(rival).any(&mut could_run)
-        {
+        let charges_more = quotas.side(tenant, rival).count() > parties.len();
+        if charges_more && state.may_run_on(rival, node) && state.contending_steps(rival).any(&mut could_run) {
             parties = quotas.side(tenant, rival).collect();
         }
+
+        // Once the whole tree is charged, no other rival can add to that.
         if parties.last() == Some(&Party::Tree(quotas.top(tenant))) {
             break;
         }

@@ -50,9 +50,9 @@ impl<'a> Arguments<'a> {
     /// Returns true if each of these parameters has the same value in both runs, or its default in both.
     fn agrees_with(self, other: Arguments<'_>, names: &[&String]) -> bool {
         names.iter().all(|name| {
-            let (Some(own), Some(theirs)) = (self.spec.param(name), other.spec.param(name)) else {
-                return true;
-            };
+            let Some(own) = self.spec.param(name) else { return true };
+            let Some(theirs) = other.spec.param(name) else { return true };
+
             let are_defaults = self.given.and_then(|given| own.override_in(given)).is_none()
                 && other.given.and_then(|given| theirs.override_in(given)).is_none();
             are_defaults || own.constant_value(self.given) == theirs.constant_value(other.given)
@@ -114,6 +114,8 @@ pub(crate) fn join_by_date(
 
         let names = shared_params(state, spec, upstream);
         *reads += spec.params.len();
+
+        // The trigger's own job, or one that shares no parameters, adds no combinations. It only has to be ready.
         if names.is_empty() || upstream == trigger.job {
             let own = if names.is_empty() {
                 None
@@ -121,7 +123,9 @@ pub(crate) fn join_by_date(
                 outcome_for(state, upstream, date, params_key(state, trigger))
             };
             if !is_ready(own.or(main)) {
-                joins.iter_mut().for_each(|join| join.joined.is_ready = false);
+                for join in &mut joins {
+                    join.joined.is_ready = false;
+                }
                 // Without parameters, the remaining jobs cannot change which run this is.
                 if spec.params.is_empty() {
                     break;
@@ -130,6 +134,7 @@ pub(crate) fn join_by_date(
             continue;
         }
 
+        // Extend each combination with every outcome of this job that agrees with it.
         for mut join in std::mem::take(&mut joins) {
             let wanted = Wanted { names: &names, given: Some(&join.joined.values), members: &join.members };
             let outcomes = matching_outcomes(state, upstream, date, &wanted, reads);
@@ -140,12 +145,14 @@ pub(crate) fn join_by_date(
                 extended.joined.partners.push((upstream, outcome.params_key));
                 extended.joined.is_ready &= is_ready(Some(outcome));
                 extended.members.push(member);
+
                 *reads += 1 + extended.joined.values.len() + value_reads(Some(&extended.joined.values));
                 if *reads > JOIN_READS_MAX {
                     return None;
                 }
                 joins.push(extended);
             }
+
             if *reads > JOIN_READS_MAX {
                 return None;
             }

@@ -31,43 +31,46 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
     let run = cx.state.run(handle);
     let variant = is_dated_variant(cx.state, run);
     let stands_for_date = !run.ad_hoc && !variant;
-    if stands_for_date || is_downstream || cx.state.downstream_of(run.job).next().is_some() {
-        let succeeded_tasks = match run.state {
-            RunState::Ended { ref reason, .. } if !matches!(reason, EndReason::Skipped(_)) => {
-                succeeded_tasks(cx.state, run, succeeded)
-            }
-            _ => None,
-        };
-        let id = run.id;
-        let job = run.job;
-        let logical_date = run.logical_date;
-        let Run { outdated: stale, no_downstream, .. } = *run;
-        let key = params_key(cx.state, run);
-        let ad_hoc = is_ad_hoc(cx.state, run);
-        let has_failed = !succeeded && matches!(run.state, RunState::Ended { .. });
-        let params = if has_failed && !ad_hoc && key != ParamsKey::DEFAULTS {
-            let values = run.params.clone();
-            cx.spend_on_reads(value_reads(values.as_deref()));
-            values
-        } else if succeeded || succeeded_tasks.is_some() {
-            params_for_joins(cx, handle)
-        } else {
-            None
-        };
-        let outcome = Outcome {
-            succeeded,
-            succeeded_tasks,
-            params,
-            stale,
-            no_downstream,
-            params_key: key,
-            ad_hoc,
-            variant,
-            ..Outcome::new(OutcomeKind::Run(id))
-        };
-        record_outcome(cx, job, logical_date, outcome);
-        wake_date_waiter(cx, job, logical_date);
+    let is_needed = stands_for_date || is_downstream || cx.state.downstream_of(run.job).next().is_some();
+    if !is_needed {
+        return;
     }
+
+    let succeeded_tasks = match run.state {
+        RunState::Ended { ref reason, .. } if !matches!(reason, EndReason::Skipped(_)) => {
+            succeeded_tasks(cx.state, run, succeeded)
+        }
+        _ => None,
+    };
+    let Run { id, job, logical_date, outdated: stale, no_downstream, .. } = *run;
+    let key = params_key(cx.state, run);
+    let ad_hoc = is_ad_hoc(cx.state, run);
+
+    // A failure keeps its values so that users can be told how to repeat the run. A success keeps them for joins.
+    let has_failed = !succeeded && matches!(run.state, RunState::Ended { .. });
+    let params = if has_failed && !ad_hoc && key != ParamsKey::DEFAULTS {
+        let values = run.params.clone();
+        cx.spend_on_reads(value_reads(values.as_deref()));
+        values
+    } else if succeeded || succeeded_tasks.is_some() {
+        params_for_joins(cx, handle)
+    } else {
+        None
+    };
+
+    let outcome = Outcome {
+        succeeded,
+        succeeded_tasks,
+        params,
+        stale,
+        no_downstream,
+        params_key: key,
+        ad_hoc,
+        variant,
+        ..Outcome::new(OutcomeKind::Run(id))
+    };
+    record_outcome(cx, job, logical_date, outcome);
+    wake_date_waiter(cx, job, logical_date);
 }
 
 /// Records a run that has to wait, unless its logical date already has another run with the same parameters.
@@ -164,10 +167,11 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
         return;
     }
 
-    let is_old = Some(logical_date) <= evicted_until;
+    let is_old = evicted_until.is_some_and(|until| logical_date <= until);
     let count = cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default();
     *count += 1;
     let count = *count;
+
     let limits = cx.state.limits;
     let is_allowed = count <= limits.outcomes_per_job
         || (count <= limits.outcomes_per_upstream_job && cx.state.downstream_of(job).next().is_some());
@@ -175,6 +179,7 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
         return;
     }
 
+    // Evict the oldest outcome that counts toward the same allowance.
     let first = match evicted_until {
         Some(until) if !is_old => until + Millis(1),
         Some(_) | None => Timestamp(0),
@@ -188,6 +193,7 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     let evicted = tables::outcomes::remove(cx.state, &(job, oldest)).expect("the outcome was just found");
     if !is_old {
         tables::jobs::update_unindexed(cx.state, job, |job| job.evicted_until = Some(oldest));
+        // The new outcome was itself the oldest, so it now belongs to the allowance for old dates.
         if oldest == logical_date {
             record_outcome(cx, job, logical_date, evicted);
         }
@@ -215,6 +221,7 @@ fn keep_other_outcome(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, outc
     let count = cx.state.index.runs.other_outcomes_of_job.entry(job).or_default();
     *count += 1;
     let count = *count;
+
     let tenant = cx.state.job(job).tenant;
     if count <= cx.state.limits.outcomes_per_upstream_job && store::has_memory(cx.state, tenant) {
         return;

@@ -61,10 +61,11 @@ fn open_if_ready(cx: &mut Change<'_>, handle: StepHandle) {
     if step.state != StepState::Waiting {
         return;
     }
+
     if !cx.state.may_run(step) {
         // `sweep_run` ends the steps of a cancelled run, except for an exit whose members were still stopping.
-        let is_left = cx.state.task_spec(step).is_exit() && step.waits_for == 0;
-        if is_left && let Some(reason) = stop_reason(cx, step) {
+        let is_left_by_sweep = cx.state.task_spec(step).is_exit() && step.waits_for == 0;
+        if is_left_by_sweep && let Some(reason) = stop_reason(cx, step) {
             fail_waiting_step(cx, handle, reason);
         }
         return;
@@ -76,10 +77,12 @@ fn open_if_ready(cx: &mut Change<'_>, handle: StepHandle) {
     if let Some(reason) = decision.end_reason() {
         return end_waiting_step(cx, handle, reason);
     }
+
     // `open_output_readers` tries again when the source finishes.
     if cx.state.unfinished_sources(step).next().is_some() {
         return;
     }
+
     let flow = &cx.state.task_spec(step).flow;
     if flow.condition.is_some() && !flow.is_per_item() {
         set_awaits_condition(cx, handle, true);
@@ -94,10 +97,12 @@ pub(crate) fn open_step(cx: &mut Change<'_>, handle: StepHandle) {
         return fail_waiting_step(cx, handle, reason);
     }
     arm_cleanup_timeout(cx, handle);
+
     let step = cx.state.step(handle);
     if cx.state.task_spec(step).is_exit() && !has_upstream_items(cx.state, step) {
         return end_waiting_step(cx, handle, group_result(cx.state, step, None));
     }
+
     let is_array = cx.state.task_spec(step).count != Count::Single;
     let size = size_of(cx, step).and_then(|size| check_step_size(cx, step, size));
     cx.spend_on_reads(STEP_CHANGE_READS + outputs_counted(cx.state, step) + param_reads(cx.state, step));
@@ -110,10 +115,12 @@ pub(crate) fn open_step(cx: &mut Change<'_>, handle: StepHandle) {
 
 pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32) {
     set_awaits_condition(cx, handle, false);
+
     let spec = cx.state.task_spec(cx.state.step(handle));
     let is_per_item = spec.flow.is_per_item();
     // An entry that treats all items alike needs no tasks, and succeeds at once.
     let size = if spec.is_entry() && !is_per_item { 0 } else { size };
+
     let first_task = TaskHandle(cx.state.tables.header.next.task);
     cx.state.tables.header.next.task += u64::from(size);
     tables::steps::update(cx.state, handle, |step| {
@@ -124,10 +131,12 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
         step.blocked = if is_per_item { size } else { 0 };
         step.first_task = first_task;
     });
+
     cx.state.index.requeue(&cx.state.tables, handle);
     arm_gang_timeout(cx, handle);
     hooks::watch_service(cx, handle);
     cx.emit(StateEvent::StepOpened(handle));
+
     release_all_items(cx, handle);
     let dependents = item_dependents_of(cx, handle);
     cx.to_open.extend(dependents);
@@ -146,6 +155,7 @@ fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
             let source = cx.state.step(cx.state.run(step.run).step(*task));
             let values = StepOutput::new(cx.state, source, key).array_size();
             let values = values.map_err(|error| assignment::Error::from(error).end_reason())?;
+
             let limit = cx.state.limits.array;
             match u32::try_from(values) {
                 Ok(size) if size <= limit => Ok(size),
@@ -162,6 +172,7 @@ fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
 pub(in crate::runs) fn task_ended(cx: &mut Change<'_>, handle: StepHandle, index: u32, reason: &EndReason) {
     release_next_items(cx, handle, index);
     apply_item_limits(cx, handle, reason);
+
     let step = cx.state.step(handle);
     let is_first =
         if reason.is_failure() { step.failed == 1 } else { reason.is_success() && step.succeeded == 1 };
@@ -180,19 +191,22 @@ pub(in crate::runs) fn task_ended(cx: &mut Change<'_>, handle: StepHandle, index
             }
         }
     }
+
     close_if_done(cx, handle);
 }
 
 /// Finishes a step if all of its tasks have finished, and updates its downstream steps.
 pub(super) fn close_if_done(cx: &mut Change<'_>, handle: StepHandle) {
     let step = cx.state.step(handle);
-    // A step that was stopped must not finish before the tasks upstream of it have.
-    if step.state != StepState::Open
-        || step.finished() < step.size
-        || item_upstream_steps(cx.state, step).any(|upstream| !upstream.is_ended())
-    {
+    if step.state != StepState::Open || step.finished() < step.size {
         return;
     }
+
+    // A step that was stopped must not finish before the tasks upstream of it have.
+    if item_upstream_steps(cx.state, step).any(|upstream| !upstream.is_ended()) {
+        return;
+    }
+
     close_step(cx, handle, step.final_state());
 }
 
@@ -217,7 +231,9 @@ pub(in crate::runs) fn close_step(cx: &mut Change<'_>, handle: StepHandle, state
 pub(in crate::runs) fn unblock_downstream(cx: &mut Change<'_>, handle: StepHandle) {
     if is_repeated_setup(cx, handle) {
         // Arrays that were stopped meanwhile can finish only now.
-        item_dependents_of(cx, handle).into_iter().for_each(|array| release_all_items(cx, array));
+        for array in item_dependents_of(cx, handle) {
+            release_all_items(cx, array);
+        }
         continue_setup(cx, cx.state.step(handle).run);
     } else {
         let is_service = cx.state.task_spec(cx.state.step(handle)).service.is_some();
@@ -228,7 +244,8 @@ pub(in crate::runs) fn unblock_downstream(cx: &mut Change<'_>, handle: StepHandl
 /// Fails a step that never opened, and updates its downstream steps.
 pub(in crate::runs) fn fail_waiting_step(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason) {
     tables::steps::update(cx.state, handle, |step| {
-        (step.first_failure, step.skip_reason) = (Some(reason), None)
+        step.first_failure = Some(reason);
+        step.skip_reason = None;
     });
     close_step(cx, handle, StepState::Failed);
 }
@@ -249,12 +266,14 @@ pub(super) fn fail_unopened(cx: &mut Change<'_>, handle: StepHandle, reason: &En
     if step.state != StepState::Open || unopened == 0 {
         return;
     }
+
     tables::steps::update(cx.state, handle, |step| {
         step.failed += unopened;
         step.blocked = 0;
         step.set_to_retry(0, 0);
         step.first_failure.get_or_insert_with(|| reason.clone());
     });
+
     cx.state.index.requeue(&cx.state.tables, handle);
     release_members(cx, handle, None);
     close_if_done(cx, handle);
@@ -262,22 +281,28 @@ pub(super) fn fail_unopened(cx: &mut Change<'_>, handle: StepHandle, reason: &En
 
 fn end_step(cx: &mut Change<'_>, handle: StepHandle, state: StepState) {
     set_awaits_condition(cx, handle, false);
+
     let step = cx.state.step(handle);
     // `allow_failure` never covers a stopped run.
     let tolerated = state == StepState::Failed
         && is_failure_allowed(cx.state, step)
         && cx.state.may_run(step)
         && stop_reason(cx, step).is_none();
+
     let run = tables::steps::update(cx.state, handle, |step| {
-        (step.state, step.tolerated) = (state, tolerated);
+        step.state = state;
+        step.tolerated = tolerated;
         step.times.record_end(cx.now);
         step.run
     });
     cx.state.index.requeue(&cx.state.tables, handle);
     tables::runs::update(cx.state, run, |run| run.steps_open -= 1);
+
     hooks::hand_over_capacity(cx, handle);
     cx.emit(StateEvent::StepEnded(handle));
     cx.spend_on_reads(STEP_CHANGE_READS);
+
+    // Tolerating a group's failure also changes how its failed members are shown.
     if tolerated {
         let failed =
             cx.state.members_of(cx.state.step(handle)).filter(|step| step.state == StepState::Failed);
@@ -287,33 +312,36 @@ fn end_step(cx: &mut Change<'_>, handle: StepHandle, state: StepState) {
     }
 }
 
-/// Has the steps directly downstream of a finished step evaluated, if its result can decide them. That is left to
+/// Queues the steps directly downstream of a finished step, if its result can decide them. Evaluating them is left to
 /// `open_steps`, so that a chain of skips or failures stays within the budget.
 fn update_dependents(cx: &mut Change<'_>, handle: StepHandle, includes: impl Fn(TaskRole) -> bool) {
     for dependent in dependents_of(cx, handle) {
         if !includes(cx.state.task_spec(cx.state.step(dependent)).role) {
             continue;
         }
+
         release_all_items(cx, dependent);
         if cx.state.step(dependent).state != StepState::Waiting {
             continue;
         }
+
         tables::steps::update(cx.state, dependent, |step| step.waits_for -= 1);
         let step = cx.state.step(dependent);
         let spec = cx.state.task_spec(step);
-        if step.waits_for == 0
+        let may_be_decided = step.waits_for == 0
             || !spec.flow.after_each.is_empty()
             || cx.state.task_spec(cx.state.step(handle)).is_entry()
             || hooks::run_services(cx.state, cx.state.run(step.run)).is_some()
-            || spec.trigger.decide_early(results_for(cx.state, spec, cx.state.step(handle))).is_some()
-        {
+            || spec.trigger.decide_early(results_for(cx.state, spec, cx.state.step(handle))).is_some();
+        if may_be_decided {
             cx.to_open.push(dependent);
         }
     }
+
     open_output_readers(cx, handle);
 }
 
-/// Has the steps evaluated that may have waited only for the outputs of this finished step.
+/// Queues for evaluation the steps that may have waited only for the outputs of this finished step.
 fn open_output_readers(cx: &mut Change<'_>, handle: StepHandle) {
     let step = cx.state.step(handle);
     let run = cx.state.run(step.run);
@@ -340,6 +368,7 @@ fn dependents_of(cx: &mut Change<'_>, handle: StepHandle) -> Vec<StepHandle> {
     let spec = cx.state.tables.specs().get(run.spec).expect("a run's spec exists");
     let positions = spec.dependents[usize::from(step.position)].iter();
     let dependents: Vec<StepHandle> = positions.map(|&position| run.step(position)).collect();
+
     cx.spend_on_reads(STEP_CHANGE_READS * dependents.len());
     dependents
 }
@@ -347,5 +376,6 @@ fn dependents_of(cx: &mut Change<'_>, handle: StepHandle) -> Vec<StepHandle> {
 /// Returns the number of tasks whose outputs determine a step's size.
 fn outputs_counted(state: &State, step: &Step) -> usize {
     let Count::LengthOf { task, .. } = state.task_spec(step).count else { return 0 };
-    state.outputs_of(state.step(state.run(step.run).step(task))).count()
+    let source = state.run(step.run).step(task);
+    state.outputs_of(state.step(source)).count()
 }

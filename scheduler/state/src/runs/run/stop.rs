@@ -55,10 +55,14 @@ pub(crate) fn cancel_runs(
         (None, CancelCause::NewerRun(_)) => "a newer run (overlap: cancel_other)".to_owned(),
         (None, CancelCause::Backfill(id) | CancelCause::Repair(id)) => format!("batch {id}"),
     };
-    while let Some(handle) = cx.state.index.next_active_run(job, runs.start).filter(|run| *run < runs.end) {
+
+    while let Some(handle) = cx.state.index.next_active_run(job, runs.start)
+        && handle < runs.end
+    {
         if !cx.has_budget() {
             return cx.enqueue_work(WorkItem::CancelRuns { job, from: handle, until: runs.end, cause });
         }
+
         cx.spend_on_reads(1);
         if applies_to(cx.state, cause, handle) {
             cx.spend_saturating(1);
@@ -84,11 +88,14 @@ pub(in crate::runs) fn terminate_run(
         RunState::Cancelling { runs_finally: true, .. } if skip_finally => false,
         RunState::Cancelling { .. } | RunState::Ended { .. } => return,
     };
+
     let timed_out = termination == Termination::QueueTimeout;
     set_run_state(cx, handle, RunState::Cancelling { by: by.to_owned(), timed_out, runs_finally });
     cx.emit(StateEvent::RunCancelling(handle));
+
     // The run may have been at the head of its job's queue, waiting for a semaphore that the next one does not need.
     dispatch_later(cx, cx.state.run(handle).job);
+
     for step in cx.state.run(handle).step_handles() {
         cx.state.index.requeue(&cx.state.tables, step);
     }
@@ -100,6 +107,7 @@ pub(crate) fn stop_reason(cx: &Change<'_>, step: &Step) -> Option<EndReason> {
     if step.released {
         return Some(EndReason::Succeeded);
     }
+
     let run = cx.state.run(step.run);
     let role = cx.state.task_spec(step).role;
     if !run.state.allows(role) {
@@ -108,6 +116,7 @@ pub(crate) fn stop_reason(cx: &Change<'_>, step: &Step) -> Option<EndReason> {
     if role == TaskRole::Main && run.retries.as_ref().is_some_and(|retries| retries.setup_failed) {
         return Some(EndReason::UpstreamFailed);
     }
+
     let is_overdue = match step.cleanup_until {
         Some(until) => until <= cx.now,
         None if role != TaskRole::Main || !is_timed_out(cx.state, run, cx.now) => false,
@@ -119,7 +128,11 @@ pub(crate) fn stop_reason(cx: &Change<'_>, step: &Step) -> Option<EndReason> {
                 || upstream_steps(cx.state, step).all(|upstream| upstream.first_failure.is_none())
         }
     };
-    if is_overdue { Some(EndReason::TimedOut) } else { hooks::service_failure(cx.state, run, step) }
+    if is_overdue {
+        return Some(EndReason::TimedOut);
+    }
+
+    hooks::service_failure(cx.state, run, step)
 }
 
 /// Starts the `cleanup_timeout` of a step that may run, if its run was cancelled or has timed out.
@@ -147,18 +160,21 @@ pub(crate) fn sweep_run(cx: &mut Change<'_>, handle: RunHandle, resume: Timer) {
 /// Returns false if the budget ran out.
 fn sweep_steps(cx: &mut Change<'_>, handle: RunHandle) -> bool {
     let Some(run) = cx.state.tables.runs().get(handle) else { return true };
+
     // Go in reverse, so that a step that never started is marked as cancelled instead of as an upstream
     // failure.
     for handle in run.step_handles().rev() {
         // Ending the last step may delete the run's records.
         let Some(step) = cx.state.tables.steps().get(handle) else { return true };
+
         // A waiting step that the run still allows is decided by its trigger rule first.
         // An exit waits for its members to stop, so that the `finally` tasks after it do too.
         let awaits_members = cx.state.task_spec(step).is_exit() && step.waits_for > 0;
-        if step.is_ended() || (step.state == StepState::Waiting && (awaits_members || cx.state.may_run(step)))
-        {
+        let keeps_waiting = step.state == StepState::Waiting && (awaits_members || cx.state.may_run(step));
+        if step.is_ended() || keeps_waiting {
             continue;
         }
+
         let Some(reason) = stop_reason(cx, step) else {
             arm_cleanup_timeout(cx, handle);
             continue;
@@ -186,18 +202,34 @@ fn applies_to(state: &State, cause: CancelCause, handle: RunHandle) -> bool {
 /// Returns true if a run of a backfill's job, or of a job downstream of it, was caused by that backfill. If the runs in
 /// between have been compacted, a downstream run is recognized by its date.
 pub(crate) fn is_caused_by_backfill(state: &State, run: &Run, id: u64) -> bool {
-    let is_downstream_run = || {
-        let batch = state.tables.batches().get(&id)?;
-        let backfill =
-            batch.backfill().filter(|backfill| backfill.job != run.job && !backfill.no_downstream)?;
-        let ends = [backfill.dates.first()?.0, backfill.dates.last()?.0];
-        let dates = ends[0].min(ends[1])..=ends[0].max(ends[1]);
-        Some(run.created >= batch.created && dates.contains(&run.logical_date))
-    };
-    let is_triggered = |run: &&Run| run.cause == RunCause::After(RootCause::Backfill);
-    let upstream_of = |run: &&Run| state.tables.runs().get(Some(*run).filter(is_triggered)?.upstream?);
-    let first = std::iter::successors(Some(run), upstream_of).take(UPSTREAM_RUNS_MAX).last().unwrap_or(run);
-    first.cause.batch() == Some(id) || (is_triggered(&first) && is_downstream_run() == Some(true))
+    let is_triggered = |run: &Run| run.cause == RunCause::After(RootCause::Backfill);
+
+    // Follow the chain of triggers back as far as its runs still exist.
+    let mut first = run;
+    for _ in 1..UPSTREAM_RUNS_MAX {
+        if !is_triggered(first) {
+            break;
+        }
+        let Some(upstream) = first.upstream.and_then(|handle| state.tables.runs().get(handle)) else { break };
+        first = upstream;
+    }
+
+    first.cause.batch() == Some(id) || (is_triggered(first) && is_downstream_by_date(state, run, id))
+}
+
+/// Returns true if a backfill could have triggered a run of another job, judging by its logical date and creation time.
+fn is_downstream_by_date(state: &State, run: &Run, id: u64) -> bool {
+    let Some(batch) = state.tables.batches().get(&id) else { return false };
+    let Some(backfill) = batch.backfill() else { return false };
+    if backfill.job == run.job || backfill.no_downstream {
+        return false;
+    }
+
+    // The dates may be in descending order.
+    let Some(first) = backfill.dates.first().map(|date| date.0) else { return false };
+    let Some(last) = backfill.dates.last().map(|date| date.0) else { return false };
+    let dates = first.min(last)..=first.max(last);
+    run.created >= batch.created && dates.contains(&run.logical_date)
 }
 
 impl State {
@@ -216,14 +248,16 @@ pub(in crate::runs) fn outcome_of(
 ) -> EndReason {
     let steps = steps.map(|step| state.step(step)).filter(|step| !state.is_tolerated(step));
     let failures = Vec::from_iter(steps.filter_map(|step| step.first_failure.as_ref()));
+
     // With `fail_fast`, an earlier step can have items that a later step's failure has stopped.
     let cause = failures.iter().find(|failure| ***failure != EndReason::UpstreamFailed);
     let Some(&first) = cause.or(failures.first()) else { return EndReason::Succeeded };
-    run.state.cancel_reason().unwrap_or_else(|| {
-        if is_timed_out(state, run, now) && failures.contains(&&EndReason::TimedOut) {
-            EndReason::TimedOut
-        } else {
-            first.clone()
-        }
-    })
+
+    if let Some(reason) = run.state.cancel_reason() {
+        return reason;
+    }
+    if is_timed_out(state, run, now) && failures.contains(&&EndReason::TimedOut) {
+        return EndReason::TimedOut;
+    }
+    first.clone()
 }

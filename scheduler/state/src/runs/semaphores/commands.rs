@@ -19,6 +19,7 @@ use crate::store::{Change, Memory, SharedResource};
 
 const DESCRIPTION_BYTES_MAX: usize = 200;
 
+/// Creates or updates a semaphore. A setting that is `None` keeps its current value.
 pub(crate) fn set_semaphore(
     cx: &mut Change<'_>,
     tenant: &str,
@@ -29,6 +30,7 @@ pub(crate) fn set_semaphore(
     let tenant = cx.state.resolve_tenant(tenant)?;
     let before = cx.state.semaphore(tenant, &name);
     let description = description.or_else(|| Some(before?.description.clone())).unwrap_or_default();
+
     let invalid = |cause: String| Err(Rejection::Invalid(format!("cannot set the semaphore: {cause}")));
     if !NameKind::Object.is_valid(&name) {
         return invalid(format!("its name must have {}", NameKind::Object.rule()));
@@ -42,10 +44,12 @@ pub(crate) fn set_semaphore(
     if description.len() > DESCRIPTION_BYTES_MAX {
         return invalid(format!("its description exceeds {DESCRIPTION_BYTES_MAX} bytes"));
     }
+
     let semaphore = Semaphore { permits, description };
     if before.is_none() {
         store::check_share(cx.state, tenant, SharedResource::Memory, semaphore.memory())?;
     }
+
     tables::semaphores::insert(cx.state, (tenant, name.clone()), semaphore);
     offer_permits_later(cx, tenant, [name]);
     cx.emit(StateEvent::SemaphoreChanged);
@@ -58,7 +62,10 @@ pub(crate) fn delete_semaphore(cx: &mut Change<'_>, tenant: &str, name: String) 
         let holders = list_holders(cx.state, tenant, &name);
         return Err(Rejection::InUse(format!("cannot delete semaphore `{name}`: it is held by {holders}")));
     }
-    tables::semaphores::remove(cx.state, &(tenant, name.clone())).ok_or(Rejection::UnknownSemaphore(name))?;
+
+    if tables::semaphores::remove(cx.state, &(tenant, name.clone())).is_none() {
+        return Err(Rejection::UnknownSemaphore(name));
+    }
     cx.emit(StateEvent::SemaphoreChanged);
     Ok(Reply::Done)
 }
@@ -84,6 +91,7 @@ pub(crate) fn offer_permits(
     semaphore: Arc<String>,
     mut from: RunPosition,
 ) {
+    // A job's runs start in order, so once the head of its queue is blocked, its other runs need no attempt.
     let mut blocked_jobs = BTreeSet::new();
     while cx.state.free_permits(tenant, &semaphore) > 0
         && let Some((rank, run)) = cx.state.index.semaphores().next_queued_run(tenant, &semaphore, from)
@@ -91,6 +99,7 @@ pub(crate) fn offer_permits(
         if !cx.has_budget() {
             return cx.enqueue_work(WorkItem::OfferPermits { tenant, semaphore, from });
         }
+
         cx.spend_on_reads(4);
         let job = cx.state.run(run).job;
         if !blocked_jobs.contains(&job) && !dispatch_queue(cx, job) {

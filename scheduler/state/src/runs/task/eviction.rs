@@ -14,12 +14,9 @@ use crate::store::Change;
 /// handles the remaining attempts.
 pub(crate) fn stop_attempts_on(cx: &mut Change<'_>, handle: NodeHandle) {
     let attempts: Vec<AttemptHandle> = cx.state.index.attempts_on(handle).collect();
-    let force = cx
-        .state
-        .node(handle)
-        .drain
-        .as_ref()
-        .is_some_and(|drain| drain.force && drain.deadline.is_some_and(|at| at <= cx.now));
+    let drain = cx.state.node(handle).drain.as_ref();
+    let force = drain.is_some_and(|drain| drain.force && drain.deadline.is_some_and(|at| at <= cx.now));
+
     for attempt in attempts {
         let is_pending = if force { !cx.state.is_killed(attempt) } else { may_stop(cx, attempt) };
         if !is_pending {
@@ -28,6 +25,7 @@ pub(crate) fn stop_attempts_on(cx: &mut Change<'_>, handle: NodeHandle) {
         if !cx.try_spend() {
             return cx.arm(cx.now, Timer::DrainDeadline(handle));
         }
+
         if force {
             kill_attempt(cx, attempt, EndReason::Preempted);
         } else {
@@ -46,11 +44,12 @@ pub(crate) fn abandon_attempts(
 ) -> bool {
     let state = &*cx.state;
     let is_gone = |attempt: &AttemptHandle| {
-        let duration = || state.abandon_after(state.attempt(*attempt));
-        disconnected_for
-            .is_none_or(|disconnected_for| duration().is_some_and(|duration| duration <= disconnected_for))
+        let Some(disconnected_for) = disconnected_for else { return true };
+        let timeout = state.abandon_after(state.attempt(*attempt));
+        timeout.is_some_and(|timeout| timeout <= disconnected_for)
     };
     let attempts: Vec<AttemptHandle> = state.index.attempts_on(handle).filter(is_gone).collect();
+
     for attempt in attempts {
         if !cx.try_spend() {
             return false;
@@ -68,9 +67,10 @@ pub(crate) fn end_steps_needing_files(cx: &mut Change<'_>, run: RunHandle, reaso
         // A waiting run has files only if it was retried.
         let is_waiting = matches!(cx.state.run(run).state, RunState::Waiting(_));
         let is_allowed = cx.state.run(step.run).state.allows(cx.state.task_spec(step).role);
-        let open = !step.is_ended() && (is_waiting || is_allowed);
-        let needs = open && cx.state.class(cx.state.step_class(step)).uses_run_dir;
-        if needs && !sweep_step(cx, handle, reason) {
+        let may_still_run = !step.is_ended() && (is_waiting || is_allowed);
+
+        let needs_files = may_still_run && cx.state.class(cx.state.step_class(step)).uses_run_dir;
+        if needs_files && !sweep_step(cx, handle, reason) {
             return false;
         }
     }

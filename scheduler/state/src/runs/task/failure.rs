@@ -32,30 +32,37 @@ pub(super) fn record_interrupted_start(
     reason: &EndReason,
     source: FailureSource,
 ) -> Option<EndReason> {
-    let has_started = cx.state.attempt(cx.state.task(task).latest_attempt()?).started.is_some();
+    let latest = cx.state.task(task).latest_attempt()?;
+    let has_started = cx.state.attempt(latest).started.is_some();
     if has_started && cx.state.task(task).interrupted_starts > 0 {
         tables::tasks::update(cx.state, task, |task| task.interrupted_starts = 0);
     }
-    if has_started || (source != FailureSource::Restart && *reason != EndReason::NodeLost) {
+
+    let was_interrupted = source == FailureSource::Restart || *reason == EndReason::NodeLost;
+    if has_started || !was_interrupted {
         return None;
     }
+
     let interruptions = tables::tasks::update(cx.state, task, |task| {
         task.interrupted_starts += 1;
         task.interrupted_starts
     });
+
     let attempts = cx.state.tables.attempts();
     let newest_first = std::iter::successors(attempts.get(cx.state.task(task).latest), |attempt| {
         attempts.get(attempt.previous.get()?)
     });
     let nodes = BTreeSet::from_iter(newest_first.take(interruptions.into()).map(|attempt| attempt.node));
-    (nodes.len() >= INTERRUPTED_NODES_MAX || interruptions >= INTERRUPTED_STARTS_MAX).then(|| {
-            tables::tasks::update(cx.state, task, |task| task.interrupted_starts = 0);
-            let text = format!(
-                "an agent or container engine stopped {interruptions} times while it was starting this task; ask an \
-                 operator to check their logs"
-            );
-            EndReason::StartFailed(text.into())
-        })
+    if nodes.len() < INTERRUPTED_NODES_MAX && interruptions < INTERRUPTED_STARTS_MAX {
+        return None;
+    }
+
+    tables::tasks::update(cx.state, task, |task| task.interrupted_starts = 0);
+    let text = format!(
+        "an agent or container engine stopped {interruptions} times while it was starting this task; ask an \
+         operator to check their logs"
+    );
+    Some(EndReason::StartFailed(text.into()))
 }
 
 /// Records a failure that the node reports as its own. Returns the delay before the task is requeued, or
@@ -80,6 +87,7 @@ pub(super) fn record_missing_dependency(
         task.missing_program_failures += 1;
         task.missing_program_failures
     });
+
     let step = cx.state.task(task).step;
     let mut missing_on = cx.state.step(step).missing_on.as_deref().cloned().unwrap_or_default();
     if !missing_on.contains(&node) && missing_on.len() < MISSING_ON_MAX {
@@ -87,26 +95,30 @@ pub(super) fn record_missing_dependency(
         let missing_on = Some(Arc::new(missing_on.clone()));
         tables::steps::update(cx.state, step, |step| step.missing_on = missing_on);
     }
+
     cx.spend_on_reads(cx.state.tables.nodes().len());
     let everywhere = !has_other_candidate(cx, step);
     tables::steps::update(cx.state, step, |step| step.missing_everywhere = everywhere);
     if misses < NODES_TRIED_MAX && !everywhere {
         return None;
     }
+
     // If no candidate nodes remain, list every node that lacks the binary or image, including nodes that
     // were tried only by other tasks of the step.
     let tried = if everywhere { missing_on } else { tried_on(cx, task, misses) };
     let nodes = tried.iter().filter_map(|node| cx.state.tables.nodes().get(*node));
     let names: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
     let text = if reason.text().is_empty() { reason.to_string() } else { reason.text().to_owned() };
-    Some(EndReason::StartFailed(
-        format!("{text}; tried on {}{}", names.join(", "), describe_untried(cx, step)).into(),
-    ))
+    let message = format!("{text}; tried on {}{}", names.join(", "), describe_untried(cx, step));
+    Some(EndReason::StartFailed(message.into()))
 }
 
 /// Forgets which nodes lack a step's binary or image, so that a later retry can use any node.
 pub(super) fn clear_missing_dependency(cx: &mut Change<'_>, step: StepHandle) {
-    tables::steps::update(cx.state, step, |step| (step.missing_on, step.missing_everywhere) = (None, false));
+    tables::steps::update(cx.state, step, |step| {
+        step.missing_on = None;
+        step.missing_everywhere = false;
+    });
 }
 
 /// Returns the distinct nodes of the task's most recent attempts, oldest first.
@@ -147,6 +159,7 @@ fn candidate_nodes<'a>(
     let step = cx.state.step(handle);
     let class = cx.state.class(cx.state.step_class(step));
     let affinities = cx.state.affinities(step);
+
     cx.state.tables.nodes().iter().filter(move |(handle, node)| {
         !step.is_missing_on(*handle)
             && node.facts.executors.contains_key(&class.executor)

@@ -52,7 +52,9 @@ pub(crate) fn sync_tenant_later(cx: &mut Change<'_>, tenant: TenantHandle) {
 
 /// Retries a tenant's blocked instances, if it has any, without waiting for their timer.
 pub(crate) fn retry_instances(cx: &mut Change<'_>, tenant: TenantHandle) {
-    if cx.state.tables.timers().get(&(next_instance_retry(cx), Timer::RetryInstances(tenant))).is_some() {
+    let timer = (next_instance_retry(cx), Timer::RetryInstances(tenant));
+    let has_blocked_instances = cx.state.tables.timers().get(&timer).is_some();
+    if has_blocked_instances {
         sync_tenant_later(cx, tenant);
     }
 }
@@ -86,7 +88,8 @@ fn sync_instance(cx: &mut Change<'_>, tenant: TenantHandle, name: &str) {
     if !cx.state.is_instance_outdated(tenant, name) {
         return;
     }
-    // The entry that happens to do this work can be anyone's.
+
+    // Work items run as part of any log entry, so do not attribute these changes to that entry's author.
     let actor = mem::replace(&mut cx.actor, "the job's template".to_owned());
     match reconcile_instance(cx, tenant, name) {
         // Another instance may have been blocked by its dependency on this one.
@@ -124,23 +127,26 @@ fn register_instance(
                  `for_each_tenant.except`"
         )));
     }
+
     let source = cx.state.job(template);
     let parent = source.tenant;
     let version = source.version;
     let source = Arc::clone(cx.state.spec(source.spec));
     let spec = source.instantiate(parent, &child, name);
+
     let bytes = match &spec {
         Ok(spec) => SpecRecord::memory_of(spec),
         // Leave out the other tenants' values, which would make a pass over all tenants quadratic.
         Err(_) => SpecRecord::memory_of(&JobSpec { tenancy: Tenancy::Own, ..JobSpec::clone(&source) }),
     };
     cx.spend_on_reads(usize::try_from(bytes / SPEC_BYTES_PER_READ).unwrap_or(usize::MAX));
+
     let spec = spec.map_err(Rejection::Invalid)?;
     check_references(cx.state, tenant, &spec)?;
     register(cx, submission(spec))?;
 
-    let (paused, inherited_pause) =
-        previous.map_or((false, false), |link| (link.paused, link.inherited_pause));
+    let paused = previous.as_ref().is_some_and(|link| link.paused);
+    let inherited_pause = previous.is_some_and(|link| link.inherited_pause);
     let link = TemplateLink { job: template, version, paused, inherited_pause };
     let instance = resolve_job(cx, &child, name)?;
     tables::jobs::update(cx.state, instance, |job| job.template = Some(Arc::new(link)));
@@ -157,7 +163,11 @@ fn follow_pause(cx: &mut Change<'_>, instance: JobHandle, template: JobHandle) {
     } else if !paused && job.template.as_ref().is_some_and(|link| link.inherited_pause) {
         resume_job(cx, instance, cx.now);
     }
-    update_template_link(cx, instance, |link| (link.paused, link.inherited_pause) = (paused, inherits));
+
+    update_template_link(cx, instance, |link| {
+        link.paused = paused;
+        link.inherited_pause = inherits;
+    });
 }
 
 pub(in crate::runs) fn update_template_link(
@@ -181,6 +191,7 @@ pub(in crate::runs) fn check_instances_deletable(
     if !state.is_template(template) {
         return Ok(());
     }
+
     let job = state.job(template);
     for child in state.index.quotas.children(job.tenant) {
         let Some((instance, _)) = state.instance_named(child, &job.name) else { continue };
@@ -194,10 +205,10 @@ pub(in crate::runs) fn check_instances_deletable(
             )));
         }
         check_not_called(state, instance)?;
+
         // A downstream instance is covered by the same check of its template.
-        if let Some(own) =
-            dependents_of(state, instance).map(|job| state.job(job)).find(|job| job.template.is_none())
-        {
+        let mut dependents = dependents_of(state, instance).map(|job| state.job(job));
+        if let Some(own) = dependents.find(|job| job.template.is_none()) {
             return Err(Rejection::JobHasDownstream(format!(
                 "job `{child}/{}` would never run again without job `{name}`",
                 own.name
@@ -223,13 +234,14 @@ pub(crate) fn tenant_to_retry(state: &State, command: &Command) -> Option<Tenant
 fn check_references(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
     let secret = state.missing_secret(tenant, spec).map(|(_, name)| name);
     let missing = match &secret {
-        Some(name) => Some(
-            name.strip_prefix(CONNECTION_PREFIX)
-                .map_or(("secret", name.as_str()), |name| ("connection", name)),
-        ),
+        Some(name) => match name.strip_prefix(CONNECTION_PREFIX) {
+            Some(connection) => Some(("connection", connection)),
+            None => Some(("secret", name.as_str())),
+        },
         None => state.missing_semaphore(tenant, spec).map(|name| ("semaphore", name)),
     };
     let Some((kind, name)) = missing else { return Ok(()) };
+
     Err(Rejection::Invalid(format!(
         "tenant `{0}` has no {kind} `{name}`; add it with `berth {kind} set {name} --tenant {0}`",
         spec.tenant
@@ -268,13 +280,17 @@ pub fn forecast_instances(state: &State, template: &JobSpec) -> Result<Forecast,
     let mut copy = state.clone();
     let mut cx = dry_run(&mut copy);
     cx.budget = Budget::new(FORECAST_TRANSITIONS);
+
     // Clients validate a spec before they upload its files.
     submit(&mut cx, submission(JobSpec { upload: None, ..template.clone() }))?;
+
     let mut blocked = Vec::new();
     while cx.try_spend()
         && let Some(child) = children.next()
     {
-        blocked.extend(reconcile_instance(&mut cx, child, &template.name).err().map(|error| (child, error)));
+        if let Err(error) = reconcile_instance(&mut cx, child, &template.name) {
+            blocked.push((child, error));
+        }
     }
     Ok(Forecast { blocked, unchecked: children.count() })
 }

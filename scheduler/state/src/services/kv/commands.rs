@@ -38,6 +38,7 @@ pub(crate) fn write_kv(
     check_write(&write)?;
     let job = cx.state.key_space_of(attempt, restarts, cx.now)?;
     let caller = Caller { job, attempt, requested_ms };
+
     let outcome = match write {
         KvWrite::CreateSession(options) => create_session(cx, caller, options)?,
         KvWrite::DestroySession(id) => destroy_session(cx, caller, id)?,
@@ -63,6 +64,7 @@ fn create_session(
         return Err(Rejection::Full { what, limit: SESSIONS_PER_ATTEMPT_MAX as u64 });
     }
     check_key_space(cx, job, session_bytes(&options))?;
+
     let id = change_key_space(cx, job, |state| {
         insert_session(state, job, Session { attempt, options, acquired_ms: 0 })
     });
@@ -76,6 +78,7 @@ fn destroy_session(cx: &mut Change<'_>, caller: Caller, id: SessionId) -> Result
         ));
     }
     check_not_overtaken(cx, caller, id)?;
+
     end_sessions(cx, caller.job, |other, _| other == id);
     Ok(KvOutcome::Applied)
 }
@@ -85,6 +88,7 @@ fn put_key(cx: &mut Change<'_>, caller: Caller, put: Put) -> Result<KvOutcome, R
     let before = cx.state.kv_entry(job, &put.key);
     let holder = before.and_then(|entry| entry.session);
     let modified = before.map_or(0, |entry| entry.modified);
+
     let is_own = |id| cx.state.own_session(job, attempt, id).is_some();
     let is_free = holder.is_none() || is_injected(Bug::LockWithoutCompare);
     let session = match put.condition {
@@ -98,6 +102,7 @@ fn put_key(cx: &mut Change<'_>, caller: Caller, put: Put) -> Result<KvOutcome, R
         }
         Some(_) => return Ok(KvOutcome::ConditionFailed),
     };
+
     let is_acquired = holder.is_none() && session.is_some();
     let entry = KvEntry {
         value: put.value.into(),
@@ -107,12 +112,14 @@ fn put_key(cx: &mut Change<'_>, caller: Caller, put: Put) -> Result<KvOutcome, R
         acquisitions: before.map_or(0, |entry| entry.acquisitions) + u64::from(is_acquired),
         session,
     };
+
     // As in Consul, a write that changes nothing does not wake blocking reads.
     if before != Some(&entry) {
         let replaced = before.map_or(0, |entry| entry_bytes(&put.key, entry));
         check_key_space(cx, job, entry_bytes(&put.key, &entry).saturating_sub(replaced))?;
         change_key_space(cx, job, |state| store_key(state, job, put.key, entry));
     }
+
     if let Some(PutCondition::Acquire(id)) = put.condition {
         tables::sessions::update(cx.state, &(job, id), |session| {
             session.acquired_ms = session.acquired_ms.max(requested_ms)
@@ -123,14 +130,16 @@ fn put_key(cx: &mut Change<'_>, caller: Caller, put: Put) -> Result<KvOutcome, R
 
 fn delete_keys(cx: &mut Change<'_>, caller: Caller, keys: &[String]) -> Result<KvOutcome, Rejection> {
     let holder = |key: &str| cx.state.kv_entry(caller.job, key)?.session;
-    if let Some(key) =
-        keys.iter().find(|key| holder(key).is_some_and(|id| is_foreign_session(cx, caller, id)))
-    {
+    let is_locked_by_other = |key: &str| holder(key).is_some_and(|id| is_foreign_session(cx, caller, id));
+    if let Some(key) = keys.iter().find(|key| is_locked_by_other(key)) {
         return Err(Rejection::InUse(format!(
             "cannot delete `{key}`: another instance has locked it; stop that instance first"
         )));
     }
-    keys.iter().filter_map(|key| holder(key)).try_for_each(|id| check_not_overtaken(cx, caller, id))?;
+    for id in keys.iter().filter_map(|key| holder(key)) {
+        check_not_overtaken(cx, caller, id)?;
+    }
+
     change_key_space(cx, caller.job, |state| keys.iter().for_each(|key| delete_key(state, caller.job, key)));
     Ok(KvOutcome::Applied)
 }
@@ -157,14 +166,17 @@ pub(crate) fn end_sessions_of(cx: &mut Change<'_>, attempt: AttemptHandle) {
 /// which volume is current, so they must last as long as any volume does (ADR 148).
 pub(crate) fn release_service_data(cx: &mut Change<'_>, job: JobHandle) {
     end_sessions(cx, job, |_, _| true);
+
     let keys = keys_with_prefix(cx, job, "");
-    if keys.is_empty()
-        || runs::volume_owners(cx.state, cx.state.job(job).tenant).all(|(_, owner)| owner != job)
-    {
-        change_key_space(cx, job, |state| keys.iter().for_each(|key| delete_key(state, job, key)));
-        tables::key_spaces::remove(cx.state, &job);
-        runs::transfer_volumes(cx, job, None);
+    let has_keys_and_volumes = !keys.is_empty()
+        && runs::volume_owners(cx.state, cx.state.job(job).tenant).any(|(_, owner)| owner == job);
+    if has_keys_and_volumes {
+        return;
     }
+
+    change_key_space(cx, job, |state| keys.iter().for_each(|key| delete_key(state, job, key)));
+    tables::key_spaces::remove(cx.state, &job);
+    runs::transfer_volumes(cx, job, None);
 }
 
 /// Gives a new service the keys and volumes that a deleted one with its name has left.
@@ -174,11 +186,15 @@ pub(in crate::services) fn inherit_service_data(cx: &mut Change<'_>, job: JobHan
     let Some((_, deleted)) = runs::volume_owners(state, state.job(job).tenant).find(is_namesake) else {
         return;
     };
+
     let entries: Vec<_> =
         state.tables.keys_of(deleted, "").map(|(key, entry)| (key.to_owned(), entry.clone())).collect();
     change_key_space(cx, job, |state| {
-        entries.into_iter().for_each(|(key, entry)| store_key(state, job, key, entry))
+        for (key, entry) in entries {
+            store_key(state, job, key, entry);
+        }
     });
+
     runs::transfer_volumes(cx, deleted, Some(job));
     release_service_data(cx, deleted);
     runs::purge_deleted_job(cx, deleted);
@@ -219,6 +235,7 @@ fn check_key_space(cx: &Change<'_>, job: JobHandle, bytes: u64) -> Result<(), Re
         let what = "cannot add bytes to the service's sessions and keys until some are deleted".to_owned();
         return Err(Rejection::Full { what, limit: SPACE_BYTES_MAX });
     }
+
     // A share that the tenant's jobs have filled must not block the failover of its database.
     store::check_overdraft(cx.state, cx.state.job(job).tenant)
 }
@@ -227,7 +244,9 @@ fn check_key_space(cx: &Change<'_>, job: JobHandle, bytes: u64) -> Result<(), Re
 fn change_key_space<T>(cx: &mut Change<'_>, job: JobHandle, change: impl FnOnce(&mut State) -> T) -> T {
     let revision = kv_revision(cx.state);
     let result = change(cx.state);
-    cx.spend_saturating(usize::try_from(kv_revision(cx.state) - revision).unwrap_or(usize::MAX));
+
+    let writes = kv_revision(cx.state) - revision;
+    cx.spend_saturating(usize::try_from(writes).unwrap_or(usize::MAX));
     update_leader(cx, job);
     result
 }

@@ -12,9 +12,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The number of slots in a block at each level of the tree.
 const CHUNK: usize = 16;
 const NODE: usize = 16;
 const BRANCH: usize = 256;
+
+const KEYS_PER_NODE: u64 = (CHUNK * NODE) as u64;
+const KEYS_PER_ROOT: u64 = KEYS_PER_NODE * BRANCH as u64;
 
 type Chunk<V> = Block<V, CHUNK>;
 
@@ -104,19 +108,18 @@ impl<T: Clone, const N: usize> Block<Arc<T>, N> {
         &'a self,
         other: Option<&'a Arc<Self>>,
     ) -> impl Iterator<Item = (u64, &'a Arc<T>, Option<&'a Arc<T>>)> {
-        (0u64..).zip(&self.slots).enumerate().filter_map(move |(at, (number, own))| {
+        self.slots.iter().enumerate().filter_map(move |(at, own)| {
             let own = own.as_ref()?;
             let theirs = other.and_then(|other| other.slots[at].as_ref());
-            (!is_shared(own, theirs)).then_some((number, own, theirs))
+            (!is_shared(own, theirs)).then_some((at as u64, own, theirs))
         })
     }
 }
 
 /// Splits a key into its root, and its indexes in the branch, node and chunk.
 fn locate(number: u64) -> (u64, usize, usize, usize) {
-    const ROOT: u64 = (CHUNK * NODE * BRANCH) as u64;
-    let within = usize::try_from(number % ROOT).expect("the remainder fits in usize");
-    (number / ROOT, within / (CHUNK * NODE), within / CHUNK % NODE, within % CHUNK)
+    let within = usize::try_from(number % KEYS_PER_ROOT).expect("the remainder fits in usize");
+    (number / KEYS_PER_ROOT, within / (CHUNK * NODE), within / CHUNK % NODE, within % CHUNK)
 }
 
 impl<V: Clone> Slab<V> {
@@ -126,7 +129,9 @@ impl<V: Clone> Slab<V> {
     }
 
     fn branch(&self, root: u64) -> Option<&Arc<Branch<V>>> {
-        Some(&self.roots[self.find(root).ok()?].1)
+        let at = self.find(root).ok()?;
+        let (_, branch) = &self.roots[at];
+        Some(branch)
     }
 
     fn branch_mut(&mut self, at: usize) -> &mut Branch<V> {
@@ -151,19 +156,24 @@ impl<V: Clone> Slab<V> {
             Arc::make_mut(&mut self.roots).insert(at, (root, Arc::default()));
             at
         });
+
         let before = self.branch_mut(at).get_or_create(node).get_or_create(chunk).put(record, value);
         self.len += usize::from(before.is_none());
         before
     }
 
     pub(super) fn remove(&mut self, number: u64) -> Option<V> {
+        // Look first, so that removing an absent key copies no shared block.
         self.get(number)?;
+
         let (root, node_at, chunk_at, record) = locate(number);
         let root_at = self.find(root).ok()?;
         let branch = self.branch_mut(root_at);
         let node = branch.get_mut(node_at)?;
         let chunk = node.get_mut(chunk_at)?;
         let value = chunk.take(record);
+
+        // Free the blocks that have become empty, from the bottom up.
         if chunk.used == 0 {
             node.take(chunk_at);
         }
@@ -173,6 +183,7 @@ impl<V: Clone> Slab<V> {
         if branch.used == 0 {
             Arc::make_mut(&mut self.roots).remove(root_at);
         }
+
         self.len -= 1;
         value
     }
@@ -191,11 +202,11 @@ impl<V: Clone> Slab<V> {
 
     /// Iterates over the records in a range of keys, in order. Skipping absent keys is nearly free.
     pub(super) fn range(&self, keys: Range<u64>) -> impl Iterator<Item = (u64, &V)> {
-        const IN_NODE: u64 = (CHUNK * NODE) as u64;
-        const IN_ROOT: u64 = IN_NODE * BRANCH as u64;
         let Range { start, end } = keys;
-        let branches = &self.roots[self.roots.partition_point(|(root, _)| *root < start / IN_ROOT)..];
-        let nodes = branches.iter().flat_map(move |(root, branch)| branch.keyed(*root, start / IN_NODE));
+        let first_root = self.roots.partition_point(|(root, _)| *root < start / KEYS_PER_ROOT);
+
+        let branches = self.roots[first_root..].iter();
+        let nodes = branches.flat_map(move |(root, branch)| branch.keyed(*root, start / KEYS_PER_NODE));
         let chunks = nodes.flat_map(move |(number, node)| node.keyed(number, start / CHUNK as u64));
         let records = chunks.flat_map(move |(number, chunk)| chunk.keyed(number, start));
         records.take_while(move |(number, _)| *number < end)
@@ -204,14 +215,13 @@ impl<V: Clone> Slab<V> {
     /// Iterates over the records with keys below `end`, in descending order. Skipping the higher keys is
     /// nearly free.
     pub(super) fn below(&self, end: u64) -> impl Iterator<Item = (u64, &V)> {
-        const IN_NODE: u64 = (CHUNK * NODE) as u64;
-        const IN_ROOT: u64 = IN_NODE * BRANCH as u64;
-        let branches =
-            self.roots[..self.roots.partition_point(|(root, _)| *root <= end / IN_ROOT)].iter().rev();
+        let end_root = self.roots.partition_point(|(root, _)| *root <= end / KEYS_PER_ROOT);
+
+        let branches = self.roots[..end_root].iter().rev();
         let nodes = branches.flat_map(|(root, branch)| {
             branch.iter().rev().map(move |(at, node)| (root * BRANCH as u64 + at, node))
         });
-        let nodes = nodes.filter(move |(number, _)| number * IN_NODE < end);
+        let nodes = nodes.filter(move |(number, _)| number * KEYS_PER_NODE < end);
         let chunks = nodes.flat_map(|(number, node)| {
             node.iter().rev().map(move |(at, chunk)| (number * NODE as u64 + at, chunk))
         });
@@ -272,6 +282,7 @@ mod tests {
                     frozen = (slab.clone(), model.clone());
                 }
             }
+
             for (slab, model) in [(&slab, &model), (&frozen.0, &frozen.1)] {
                 prop_assert_eq!(slab.len(), model.len());
                 prop_assert!(slab.iter().eq(model.iter().map(|(number, value)| (*number, value))));
@@ -299,6 +310,7 @@ mod tests {
             }
             let old = slab.clone();
             prop_assert_eq!(old.unshared(&slab).count(), 0);
+
             for (number, insert) in after {
                 if insert {
                     slab.insert(number, 1);
@@ -306,6 +318,7 @@ mod tests {
                     slab.remove(number);
                 }
             }
+
             let differs = |from: &Slab<i32>, to: &Slab<i32>| {
                 let differing = from.iter().filter(|(number, value)| to.get(*number) != Some(*value));
                 differing.map(|(number, _)| number).collect::<Vec<_>>()

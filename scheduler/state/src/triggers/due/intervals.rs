@@ -24,11 +24,13 @@ pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval>
     let runs = state.index().runs_without_interval().iter().copied();
     let runs = runs.filter(|run| store::has_memory(state, state.job(state.run(*run).job).tenant));
     let turns = shortest_first(state, runs, |run| state.owner_of_run(run));
+
     let mut intervals = Vec::new();
     let mut times = 0;
     let mut spent: u64 = 0;
     for turn in turns {
-        let until = intervals.len() + (RUNS_MAX - intervals.len()).div_ceil(turn.parts_left);
+        let share = (RUNS_MAX - intervals.len()).div_ceil(turn.parts_left);
+        let until = intervals.len() + share;
         let limit = (spent + EVALUATIONS_MAX).min(COMMAND_EVALUATIONS_MAX);
         for run in turn.items {
             if intervals.len() >= until || times >= Interval::TIMES_MAX || spent >= limit {
@@ -56,20 +58,25 @@ fn limited_interval(
 ) -> Option<RunInterval> {
     let run = state.run(handle);
     let spec = state.spec(run.spec);
+
     let mut interval = Interval::default();
     if spec.after.as_ref().is_some_and(|after| after.join == JoinPolicy::Window) {
         interval = interval_of(state, limited, run)?;
         interval.overflowed |= limited.is_exhausted();
     }
+
     if runs::depends_on_past(state, run.job) {
         let timetable = Timetable::of(state, run.job);
         if !timetable.is_supported(limited) {
             return None;
         }
-        if !timetable.times(limited, run.logical_date..=run.logical_date, 1).is_empty() {
+
+        let is_scheduled_time = !timetable.times(limited, run.logical_date..=run.logical_date, 1).is_empty();
+        if is_scheduled_time {
             interval.previous = timetable.last_before(limited, run.logical_date);
         }
     }
+
     if interval.overflowed {
         interval.times.clear();
     }
@@ -80,6 +87,7 @@ fn limited_interval(
 fn interval_of(state: &State, calendar: &mut LimitedCalendar<'_>, run: &Run) -> Option<Interval> {
     let job = state.job(run.job);
     let until = run.logical_date;
+
     // The first interval is as long as any other, so ignore when the schedule begins.
     let own = Timetable::of_own_schedules(state, run.job).without_start();
     if !own.is_supported(calendar) {
@@ -89,10 +97,12 @@ fn interval_of(state: &State, calendar: &mut LimitedCalendar<'_>, run: &Run) -> 
     // A date between two scheduled times also covers the last complete interval before it.
     let end = own.last_before(calendar, until + Millis(1)).unwrap_or(until);
     let from = own.last_before(calendar, end).unwrap_or_else(|| {
+        // Without an earlier time, assume that the interval is as long as the next one.
         let next = own.times(calendar, end + Millis(1)..=Timestamp::MAX, 1).pop();
         next.map_or(job.created.min(until), |next| end - next.since(end))
     });
 
+    // Collect one time more than the limit, to detect an overflow.
     let mut times = Vec::new();
     let mut room = Interval::TIMES_MAX + 1;
     for name in &state.spec(run.spec).after.as_ref()?.jobs {
@@ -108,7 +118,8 @@ fn interval_of(state: &State, calendar: &mut LimitedCalendar<'_>, run: &Run) -> 
             if let Some(cursor) = state.job(upstream).cursor
                 && let Some(remaining) = cursor.remaining
             {
-                of_job.truncate(of_job.partition_point(|time| *time <= cursor.last) + remaining as usize);
+                let fired = of_job.partition_point(|time| *time <= cursor.last);
+                of_job.truncate(fired + remaining as usize);
             }
 
             if of_job.len() < room {
@@ -119,5 +130,6 @@ fn interval_of(state: &State, calendar: &mut LimitedCalendar<'_>, run: &Run) -> 
         room -= of_job.len();
         times.push(of_job);
     }
+
     Some(Interval { from, times, overflowed: room == 0, previous: None })
 }

@@ -1,7 +1,39 @@
 //! The code that the simulated next release adds, in the same places as a real release would.
 
+/// A new last entry in a list of numbered fields or variants.
+pub(super) struct NumberedEntry {
+    pub(super) file: &'static str,
+    /// The text that opens the list.
+    pub(super) opening: &'static str,
+    /// The text that closes the list.
+    pub(super) closing: &'static str,
+    /// The code to insert. `NUMBER` stands for the list's next free number, and `LEVEL` for the new feature level.
+    pub(super) code: &'static str,
+}
+
+/// The numbers of the task field and the command in [`ADDITIONS`].
+pub(super) const NUMBERED_ENTRIES: &[NumberedEntry] = &[
+    NumberedEntry {
+        file: "proto/api/proto/berth/v1/job_spec.proto",
+        opening: "message TaskSpec {",
+        closing: "\n}",
+        code: "\noptional google.protobuf.Duration warmup = NUMBER;",
+    },
+    NumberedEntry {
+        file: "lib/types/src/job_spec/runtime.rs",
+        opening: "canonical!(RuntimeOptions {",
+        closing: " }",
+        code: ", NUMBER: warmup since LEVEL",
+    },
+    NumberedEntry {
+        file: "lib/types/src/command.rs",
+        opening: "canonical!(enum Command {",
+        closing: "\n}",
+        code: "\nNUMBER: Relax since LEVEL,",
+    },
+];
+
 /// Each entry is a file, an anchor text in which `^` marks the insertion point, and the code to insert.
-/// `NEXT` stands for the new feature level.
 pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     // Add a task field: the agent passes `warmup: 3s` to the task as `WARMUP_MS=3000`.
     ("lib/spec/src/fields/task.rs", "TaskFields, \"task\" {^", "\n/// New.\noptional warmup: Grace;"),
@@ -9,11 +41,6 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
         "lib/spec/src/build.rs",
         "runtime: RuntimeOptions {^",
         "warmup: fields.warmup.value().map(|time| time.0),",
-    ),
-    (
-        "proto/api/proto/berth/v1/job_spec.proto",
-        "message TaskSpec {^",
-        "optional google.protobuf.Duration warmup = 999;",
     ),
     (
         "proto/src/convert/job_spec/task.rs",
@@ -26,7 +53,6 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
         "warmup: task.runtime.warmup.map(|time| crate::time::duration(time.0)),",
     ),
     ("lib/types/src/job_spec/runtime.rs", "pub struct RuntimeOptions {^", "pub warmup: Option<Millis>,"),
-    ("lib/types/src/job_spec/runtime.rs", "4: stop^ });", ", 64: warmup since NEXT"),
     ("lib/types/src/job_spec/group.rs", "runtime: RuntimeOptions {^", "warmup: None,"),
     ("lib/types/src/fixtures.rs", "RuntimeOptions {^\n", "warmup: None,"),
     // After the previous edit, the first occurrence of this anchor no longer matches, so this entry patches
@@ -40,7 +66,6 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     ),
     // Add a command: `berth operator upgrade relax` doubles the cluster's `stop-after` setting.
     ("lib/types/src/command.rs", "pub enum Command {^", "Relax,"),
-    ("lib/types/src/command.rs", "^});", "999: Relax since NEXT,"),
     (
         "scheduler/state/src/apply.rs",
         "^Command::RaiseLevel",

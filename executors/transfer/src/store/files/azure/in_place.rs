@@ -30,6 +30,7 @@ impl Azure {
     ) -> Result<WriteOutcome, Error> {
         let path = self.writable_blob(source)?;
         let existing = self.make_room(source, existing)?;
+
         let is_page = source.properties.blob_type == BlobType::Page;
         let mut create = Request::put(&path).headers(source.properties.md5.as_ref().map(super::md5_header));
         create = if is_page {
@@ -43,12 +44,15 @@ impl Azure {
             self.upload(&create.clone().headers(RULES.headers(&unfinished)))
         })?;
 
+        // Each write is conditional on the version that the previous one left, which reveals any other writer.
         let mut outcome = self.write_outcome(&path, &created)?;
         let mut buffer = Vec::new();
         for offset in (0..source.size).step_by(MAX_WRITE) {
             let WriteOutcome::Done { version: Some(version) } = &outcome else { break };
-            buffer.resize(usize::try_from(source.size - offset).unwrap_or(MAX_WRITE).min(MAX_WRITE), 0);
+            let remaining = usize::try_from(source.size - offset).unwrap_or(MAX_WRITE);
+            buffer.resize(remaining.min(MAX_WRITE), 0);
             read(offset, &mut buffer)?;
+
             let write = Request::put(&path).header("if-match", version);
             let write = if !is_page {
                 write.query("comp", "appendblock").header("x-ms-blob-condition-appendpos", offset)
@@ -59,8 +63,10 @@ impl Azure {
                 let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
                 write.query("comp", "page").header("x-ms-page-write", "update").header("x-ms-range", range)
             };
-            outcome = self.write_outcome(&path, &self.upload(&write.checked_body(&buffer))?)?;
+            let response = self.upload(&write.checked_body(&buffer))?;
+            outcome = self.write_outcome(&path, &response)?;
         }
+
         let WriteOutcome::Done { version: Some(version) } = outcome else { return Ok(WriteOutcome::Changed) };
         let stored = self.destination.stored(source);
         let finish = Request::put(&path)
@@ -93,8 +99,8 @@ impl<'a> SpooledUpload<'a> {
         part: u64,
         existing: Option<&Entry>,
     ) -> Result<SpooledUpload<'a>, Error> {
-        let spool = tempfile::tempfile().and_then(|file| file.set_len(source.size).map(|()| file));
-        let spool = spool.map_err(|error| spool_error(source, &error))?;
+        let spool = tempfile::tempfile().map_err(|error| spool_error(source, &error))?;
+        spool.set_len(source.size).map_err(|error| spool_error(source, &error))?;
         Ok(SpooledUpload { store, source: source.clone(), existing: existing.cloned(), part, spool })
     }
 }
@@ -117,6 +123,7 @@ impl Parts for SpooledUpload<'_> {
                 return Ok(());
             }
         }
+
         let written = self.spool.write_all_at(bytes, u64::from(number) * self.part);
         written.map_err(|error| spool_error(&self.source, &error))
     }

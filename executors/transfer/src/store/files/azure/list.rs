@@ -24,6 +24,7 @@ pub(super) fn page(body: &[u8]) -> Option<Page> {
     Some(Page { entries, marker: text(root, "NextMarker").map(str::to_owned) })
 }
 
+/// Parses one `Blob` element of a listing.
 fn listed(blob: Node<'_, '_>) -> Option<Entry> {
     let name = child(blob, "Name")?;
     let fields = child(blob, "Properties")?;
@@ -31,6 +32,7 @@ fn listed(blob: Node<'_, '_>) -> Option<Entry> {
         Some("true") => decode_name(name.text()?),
         _ => Entry::at(name.text()?.into()),
     };
+
     let field = |name: &str| text(fields, name).map(str::to_owned);
     entry.properties = Properties {
         content_type: field("Content-Type"),
@@ -41,6 +43,7 @@ fn listed(blob: Node<'_, '_>) -> Option<Entry> {
         tier: field("AccessTier"),
         ..Properties::default()
     };
+
     for item in child(blob, "Metadata").iter().flat_map(Node::children).filter(Node::is_element) {
         let name = item.tag_name().name();
         let value = item.text().unwrap_or_default().to_owned();
@@ -52,6 +55,7 @@ fn listed(blob: Node<'_, '_>) -> Option<Entry> {
             entry.properties.metadata.insert(name.to_owned(), value);
         }
     }
+
     complete(entry, |field| text(fields, field.element))
 }
 
@@ -78,6 +82,7 @@ fn complete<'a>(mut entry: Entry, find: impl Fn(Field) -> Option<&'a str>) -> Op
     entry.size = get("Content-Length", "content-length")?.parse().ok()?;
     entry.version = quoted(get("Etag", "etag")?);
     entry.modified = get("Last-Modified", "last-modified").and_then(http_date);
+
     let properties = &mut entry.properties;
     properties.md5 =
         get("Content-MD5", "content-md5").and_then(|md5| BASE64.decode(md5).ok()?.try_into().ok());
@@ -87,25 +92,32 @@ fn complete<'a>(mut entry: Entry, find: impl Fn(Field) -> Option<&'a str>) -> Op
         Some("PageBlob") => BlobType::Page,
         _ => BlobType::Block,
     };
+
     if get("AccessTierInferred", "x-ms-access-tier-inferred") == Some("true") {
         properties.tier = None;
     }
     if get("Sealed", "x-ms-blob-sealed") == Some("true") {
         properties.unsupported.push("seal".to_owned());
     }
+
     // The destination of Copy Blob has its metadata from the start, whatever becomes of the copy.
     match get("CopyStatus", "x-ms-copy-status") {
         None | Some("success") => {}
         Some(status) => {
             UNFINISHED.clone_into(&mut entry.copied_from);
-            properties.unsupported.extend((status == "pending").then(|| PENDING_COPY.to_owned()));
+            if status == "pending" {
+                properties.unsupported.push(PENDING_COPY.to_owned());
+            }
         }
     }
-    if entry.is_file() && entry.size == 0 && has_folder_metadata(&entry) && !entry.path.ends_with('/') {
+
+    let is_empty = entry.size == 0;
+    let has_slash = entry.path.ends_with('/');
+    if entry.is_file() && is_empty && has_folder_metadata(&entry) && !has_slash {
         entry.kind = EntryKind::Directory;
         entry.path.push('/');
-    } else if entry.size == 0 && entry.path.ends_with('/') {
-        // The slash suffices, and the metadata then tells the two kinds of marker apart.
+    } else if is_empty && has_slash {
+        // The slash already marks a directory. Only a marker without a slash keeps the metadata.
         entry.properties.metadata.retain(|name, _| !name.eq_ignore_ascii_case(FOLDER));
     }
     Some(entry)
@@ -130,6 +142,7 @@ pub(super) struct Block {
 /// Returns a blob's committed blocks, followed by the uncommitted ones.
 pub(super) fn blocks(body: &[u8]) -> Vec<Block> {
     let Some(document) = xml::parse(body) else { return Vec::new() };
+
     let mut blocks = Vec::new();
     for (list, is_committed) in [("CommittedBlocks", true), ("UncommittedBlocks", false)] {
         let nodes = children(document.root_element(), list).flat_map(|list| children(list, "Block"));

@@ -55,6 +55,7 @@ impl Target {
         let path = root.join(OsStr::from_bytes(entry.path_bytes()));
         let mut names = entry.path_bytes().split(|byte| *byte == b'/').filter(|name| !name.is_empty());
         let name = names.next_back().unwrap_or_default().to_vec();
+
         let mut parent = open_root(root, parents)
             .map_err(|error| Error::from_disk(format!("write to {}", root.display()), &error))?;
         let mut is_top_level = true;
@@ -63,6 +64,7 @@ impl Target {
             parent = opened.map_err(|error| write_error(&path, &error.into()))?;
             is_top_level = false;
         }
+
         Ok(Target { parent, partial_key: name.clone(), name, path, is_top_level })
     }
 
@@ -86,11 +88,13 @@ impl Target {
             self.remove_abandoned();
             created = self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL);
         }
+
         match created {
             Ok(file) if self.lock_partial(&file) => return Ok(file),
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             Ok(_) | Err(_) => {
-                self.partial_key.extend(RandomState::new().hash_one(process::id()).to_le_bytes())
+                let random_suffix = RandomState::new().hash_one(process::id());
+                self.partial_key.extend(random_suffix.to_le_bytes());
             }
         }
         self.open_hidden(PARTIAL_SUFFIX, source, OFlags::EXCL)
@@ -102,7 +106,12 @@ impl Target {
         let opened =
             rustix::fs::openat(&self.parent, self.partial_name(PARTIAL_SUFFIX), flags, Mode::empty());
         let opened = opened.map(File::from);
-        if opened.as_ref().map_or_else(|error| *error != Errno::NOENT, |file| self.lock_partial(file)) {
+
+        let is_abandoned = match &opened {
+            Ok(file) => self.lock_partial(file),
+            Err(error) => *error != Errno::NOENT,
+        };
+        if is_abandoned {
             self.remove_partial(PARTIAL_SUFFIX);
             self.remove_partial(MANIFEST_SUFFIX);
         }
@@ -111,10 +120,13 @@ impl Target {
     /// Returns `true` if `file` is now locked and still has the partial file's name. On a file system without
     /// locks, it is assumed that there is no other writer.
     fn lock_partial(&self, file: &File) -> bool {
-        let named =
-            || rustix::fs::statat(&self.parent, self.partial_name(PARTIAL_SUFFIX), AtFlags::SYMLINK_NOFOLLOW);
-        !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
-            && named().is_ok_and(|named| file.metadata().is_ok_and(|own| own.ino() == named.st_ino))
+        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            return false;
+        }
+
+        let named = rustix::fs::statat(&self.parent, self.partial_name(PARTIAL_SUFFIX), AtFlags::SYMLINK_NOFOLLOW);
+        let Ok(named) = named else { return false };
+        file.metadata().is_ok_and(|own| own.ino() == named.st_ino)
     }
 
     fn partial_name(&self, suffix: &str) -> String {
@@ -142,11 +154,15 @@ impl Target {
         }
         let found = file.metadata()?;
         version::record(file, &found, source);
+
         let mode = set_owner(file, &found, source);
         let set_mode = |mode: Option<u32>| {
-            // Some file systems have no modes. The caller reports that.
-            let _ = mode.map(|mode| file.set_permissions(Permissions::from_mode(mode)));
+            if let Some(mode) = mode {
+                // Some file systems have no modes. The caller reports that.
+                let _ = file.set_permissions(Permissions::from_mode(mode));
+            }
         };
+
         // The next attempt could not resume a read-only partial file, so it stays writable until it is in
         // place.
         set_mode(mode.map(|mode| mode | 0o600).filter(|mode| *mode != found.mode() & 0o7777));
@@ -165,6 +181,7 @@ impl Target {
         let partial = self.partial_name(PARTIAL_SUFFIX);
         self.remove_partial(PARTIAL_SUFFIX);
         self.modify(|| rustix::fs::symlinkat(target, &self.parent, &partial))?;
+
         // Owners are kept where that is permitted, and not every file system has times for symlinks.
         if let Some(owner) = source.owner {
             let uid = Uid::from_raw_unchecked(owner.uid);
@@ -175,6 +192,7 @@ impl Target {
         if let Some(times) = source.modified.map(timestamps) {
             let _ = rustix::fs::utimensat(&self.parent, &partial, &times, AtFlags::SYMLINK_NOFOLLOW);
         }
+
         self.rename_partial()
     }
 
@@ -183,7 +201,9 @@ impl Target {
         let mode = Mode::from_raw_mode((source.mode.unwrap_or(0o777) & 0o777) | 0o700);
         match self.modify(|| rustix::fs::mkdirat(&self.parent, &self.name[..], mode)) {
             Err(Errno::EXIST) => {
-                Ok(open_child(&self.parent, &self.name, Parents::MustExist, true).map(drop)?)
+                // This fails unless the existing entry is a directory.
+                open_child(&self.parent, &self.name, Parents::MustExist, true)?;
+                Ok(())
             }
             created => Ok(created?),
         }
@@ -194,9 +214,11 @@ impl Target {
         let flags = DIRECTORY | OFlags::RDONLY | OFlags::NOFOLLOW;
         let dir = File::from(rustix::fs::openat(&self.parent, &self.name[..], flags, Mode::empty())?);
         let found = dir.metadata()?;
+
         if let Some(modified) = source.modified.filter(|time| Some(*time) != version::modified(&found)) {
             rustix::fs::futimens(&dir, &timestamps(modified))?;
         }
+
         match set_owner(&dir, &found, source).filter(|mode| *mode != found.mode() & 0o7777) {
             Some(mode) => dir.set_permissions(Permissions::from_mode(mode)),
             None => Ok(()),
@@ -230,7 +252,8 @@ fn open_root(root: &Path, parents: Parents) -> io::Result<OwnedFd> {
     let open = || rustix::fs::open(root, DIRECTORY | OFlags::PATH, Mode::empty());
     match open() {
         Err(Errno::NOENT) if parents == Parents::Create => {
-            fs::create_dir_all(root).and_then(|()| Ok(open()?))
+            fs::create_dir_all(root)?;
+            Ok(open()?)
         }
         opened => Ok(opened?),
     }
@@ -241,9 +264,8 @@ fn open_child(parent: &OwnedFd, name: &[u8], parents: Parents, is_top_level: boo
         || rustix::fs::openat(parent, name, DIRECTORY | OFlags::PATH | OFlags::NOFOLLOW, Mode::empty());
     match open() {
         Err(Errno::NOENT) if parents == Parents::Create => {
-            match modify(parent, is_top_level, || {
-                rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777))
-            }) {
+            let create = || rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777));
+            match modify(parent, is_top_level, create) {
                 Ok(()) | Err(Errno::EXIST) => open(),
                 Err(error) => Err(error),
             }

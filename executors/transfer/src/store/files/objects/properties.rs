@@ -91,12 +91,14 @@ impl PropertyRules {
             is_partial: false,
             ..source.properties.clone()
         };
+
         for (name, value) in content_fields(&mut properties) {
             if value.take_if(|value| !value.chars().all(self.is_header_char)).is_some() {
                 losses.push(Loss::Property(Property::Header(name)));
             }
         }
-        if !self.has_blob_types && std::mem::take(&mut properties.blob_type) != BlobType::Block {
+        if !self.has_blob_types && properties.blob_type != BlobType::Block {
+            properties.blob_type = BlobType::Block;
             losses.push(Loss::Property(Property::BlobType));
         }
 
@@ -112,7 +114,9 @@ impl PropertyRules {
         if let Some(tier) = &source.properties.tier {
             let equivalent = (self.tier)(tier).filter(|tier| !refused.tiers.contains(*tier));
             properties.tier = equivalent.map(str::to_owned);
-            losses.extend(equivalent.is_none().then(|| Loss::Tier(tier.clone())));
+            if equivalent.is_none() {
+                losses.push(Loss::Tier(tier.clone()));
+            }
         }
 
         // What follows is derived from the name and the version, and so is no part of the origin.
@@ -129,6 +133,7 @@ impl PropertyRules {
         let wanted = &source.properties.metadata;
         let mut kept = BTreeMap::new();
         let mut room = self.max_metadata_size - OWN_METADATA_SIZE;
+
         for (name, value) in wanted {
             let valid = (self.metadata_name)(name);
             let is_taken = valid != *name && (wanted.contains_key(&valid) || kept.contains_key(&valid));
@@ -137,6 +142,7 @@ impl PropertyRules {
                 losses.push(Loss::Property(Property::MetadataEntry(name.clone())));
                 continue;
             }
+
             if valid != *name && !is_file_attribute(name, value) {
                 losses.push(Loss::Other(format!("metadata name `{name}` (now `{valid}`)")));
             }
@@ -162,12 +168,16 @@ impl PropertyRules {
         losses: &mut Vec<Loss>,
     ) -> BTreeMap<String, String> {
         let mut tags = source.tags.clone();
-        if refused.tags.is_some() && !std::mem::take(&mut tags).is_empty() {
+        if refused.tags.is_some() && !tags.is_empty() {
+            tags.clear();
             losses.push(Loss::RefusedTags);
         }
+
         tags.retain(|key, value| {
             let is_valid = key.chars().chain(value.chars()).all(self.is_tag_char);
-            losses.extend((!is_valid).then(|| Loss::Property(Property::Tag(key.clone()))));
+            if !is_valid {
+                losses.push(Loss::Property(Property::Tag(key.clone())));
+            }
             is_valid
         });
         tags
@@ -179,13 +189,16 @@ impl PropertyRules {
         let mut headers = self.metadata_headers(properties);
         headers.push(self.own_header(ORIGIN, &stored.origin));
         headers.extend(self.content_headers(properties));
+
         if !properties.tags.is_empty() {
             let encode = |text| utf8_percent_encode(text, IN_QUERY);
             let tags =
                 properties.tags.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value)));
             headers.push((self.tags_header.to_owned(), tags.collect::<Vec<_>>().join("&")));
         }
-        headers.extend(properties.tier.clone().map(|tier| (self.tier_header.to_owned(), tier)));
+        if let Some(tier) = &properties.tier {
+            headers.push((self.tier_header.to_owned(), tier.clone()));
+        }
         headers
     }
 
@@ -221,10 +234,12 @@ impl PropertyRules {
     pub(in crate::store) fn parse(&self, response: &Response) -> Properties {
         let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let get = |name: &str| response.headers.get(name).filter(|value| !value.is_empty()).map(text);
+
         let mut properties = Properties { tier: get(self.tier_header), ..Properties::default() };
         for (name, value) in content_fields(&mut properties) {
             *value = get(name);
         }
+
         for header in response.headers.keys() {
             let Some(name) = header.as_str().strip_prefix(self.metadata_prefix) else { continue };
             if !self.is_own(name) {

@@ -53,6 +53,7 @@ impl Session {
                     found.push((file.filename, Attributes::from(file.attrs)));
                 }
             }
+
             if bytes > MAX_DIRECTORY_BYTES {
                 let message = format!("cannot read directory {path}: it has too many entries; split it");
                 return Err(SftpError::Fatal(Error::new(Kind::Rejected, message)));
@@ -70,8 +71,10 @@ impl Session {
             OpenMode::Truncate { mode } => (create | OpenFlags::TRUNCATE, mode),
             OpenMode::Append => (create | OpenFlags::APPEND, None),
         };
+
         let attributes = FileAttributes { permissions, ..FileAttributes::empty() };
-        Ok(FileHandle::new(self, self.request(self.client.open(path, flags, attributes))?))
+        let handle = self.request(self.client.open(path, flags, attributes))?;
+        Ok(FileHandle::new(self, handle))
     }
 }
 
@@ -89,6 +92,7 @@ impl<'a> FileHandle<'a> {
             let length = u32::try_from(range.len()).unwrap_or(u32::MAX);
             (session.send(session.client.read(&self.handle, offset + range.start as u64, length)), range)
         };
+
         let mut ranges = (0..length).step_by(chunk).map(|start| start..length.min(start + chunk));
         let mut in_flight: VecDeque<_> =
             ranges.by_ref().take(MAX_IN_FLIGHT_BYTES / chunk).map(send).collect();
@@ -97,8 +101,10 @@ impl<'a> FileHandle<'a> {
             if response.data.is_empty() || response.data.len() > range.len() {
                 return Err(invalid_response());
             }
+
             let end = range.start + response.data.len();
             buffer[range.start..end].copy_from_slice(&response.data);
+
             // Short reads are allowed, so request the remainder.
             let next = if end < range.end { Some(end..range.end) } else { ranges.next() };
             in_flight.extend(next.map(send));
@@ -113,6 +119,8 @@ impl<'a> FileHandle<'a> {
             .step_by(chunk)
             .zip(bytes.chunks(chunk))
             .map(|(offset, bytes)| session.send(session.client.write(&self.handle, offset, bytes.to_vec())));
+
+        // The iterator sends each request as it yields it. Fill the window, then send one more for each response.
         let mut in_flight: VecDeque<_> = requests.by_ref().take(MAX_IN_FLIGHT_BYTES / chunk).collect();
         while let Some(pending) = in_flight.pop_front() {
             session.receive(pending)?;
@@ -133,13 +141,19 @@ impl<'a> FileHandle<'a> {
         let atime = Some(times.accessed);
         let mtime = Some(times.modified);
         let attributes = FileAttributes { atime, mtime, ..FileAttributes::empty() };
+
         let times_set = session.send(client.fsetstat(&self.handle, attributes));
         let synced = session.supports(FSYNC).then(|| session.send(client.fsync(&self.handle)));
         self.is_open = false;
         let closed = session.send(client.close(&self.handle));
+
         // A server may refuse to set times. A lost connection is noticed in the requests that follow.
         let _ = session.receive(times_set);
-        synced.into_iter().chain([closed]).try_for_each(|pending| session.receive(pending).map(drop))
+        if let Some(synced) = synced {
+            session.receive(synced)?;
+        }
+        session.receive(closed)?;
+        Ok(())
     }
 
     /// Flushes the file to disk, if the server supports the fsync extension.

@@ -114,6 +114,7 @@ impl Ssh {
             key if key.starts_with("-----BEGIN") => Secret::Key(Arc::new(private_key(name, key)?)),
             password => Secret::Password(password.to_owned()),
         };
+
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
         Ok(Ssh {
             runtime: runtime.map_err(|error| Error::from_disk("start the SSH runtime", &error))?,
@@ -149,6 +150,7 @@ impl Ssh {
         let lost = |error: russh::Error| self.lost(error);
         let mut channel = handle.channel_open_session().await.map_err(lost)?;
         channel.request_subsystem(true, "sftp").await.map_err(lost)?;
+
         loop {
             match channel.wait().await {
                 Some(ChannelMsg::Success) => break,
@@ -163,6 +165,7 @@ impl Ssh {
                 None => return Err(self.lost("the server closed the connection")),
             }
         }
+
         Ok((Link { handle, runtime: self.runtime.handle().clone() }, channel.into_stream()))
     }
 
@@ -177,6 +180,7 @@ impl Ssh {
             connected => connected,
         }
         .map_err(|error| self.connect_error(error))?;
+
         match self.authenticate(&mut handle).await {
             Ok(true) => {
                 self.auth_disconnects.store(0, Relaxed);
@@ -223,6 +227,7 @@ impl Ssh {
             nodelay: true,
             ..client::Config::default()
         };
+
         client::connect(Arc::new(config), &self.address, HostKeyVerifier(self.host_keys.clone())).await
     }
 
@@ -268,17 +273,18 @@ impl Ssh {
             }
             Secret::Password(password) => password,
         };
+
         match handle.authenticate_password(&self.user, password).await? {
             AuthResult::Success => return Ok(true),
             AuthResult::Failure { remaining_methods: others, .. } => {
                 // Some servers accept a password only through keyboard-interactive authentication.
-                if others.contains(&MethodKind::Password)
-                    || !others.contains(&MethodKind::KeyboardInteractive)
-                {
+                let needs_prompt = others.contains(&MethodKind::KeyboardInteractive) && !others.contains(&MethodKind::Password);
+                if !needs_prompt {
                     return Ok(false);
                 }
             }
         }
+
         let mut challenge = handle.authenticate_keyboard_interactive_start(&self.user, None).await?;
         for _ in 0..MAX_PROMPT_ROUNDS {
             let Challenge::InfoRequest { prompts, .. } = challenge else { break };
@@ -295,6 +301,7 @@ fn private_key(name: &str, text: &str) -> Result<PrivateKey, Error> {
         Ok(key) => format!("its type is {}", key.algorithm()),
         Err(error) => error.to_string(),
     };
+
     let text = format!(
         "the private key of connection `{name}` is unusable ({why}); use an ed25519 or rsa key \
          without a passphrase"
@@ -307,13 +314,13 @@ fn address(endpoint: &str) -> String {
     let has_port = endpoint.rsplit_once(':').is_some_and(|(host, port)| {
         port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
     });
-    match has_port {
-        true => endpoint.to_owned(),
-        false if endpoint.contains(':') && !endpoint.starts_with('[') => {
-            format!("[{endpoint}]:{DEFAULT_PORT}")
-        }
-        false => format!("{endpoint}:{DEFAULT_PORT}"),
+
+    if has_port {
+        return endpoint.to_owned();
     }
+
+    let is_bare_ipv6 = endpoint.contains(':') && !endpoint.starts_with('[');
+    if is_bare_ipv6 { format!("[{endpoint}]:{DEFAULT_PORT}") } else { format!("{endpoint}:{DEFAULT_PORT}") }
 }
 
 #[cfg(test)]

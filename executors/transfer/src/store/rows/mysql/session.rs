@@ -37,6 +37,7 @@ impl Session {
             receipts: format!("{}.{RECEIPTS_TABLE}", quoted(&database)),
             display_name,
         };
+
         // Without this, the transaction of a node that lost power would hold its locks for hours.
         session.query("SET autocommit = 1, wait_timeout = 60")?;
         Ok(session)
@@ -78,12 +79,14 @@ impl Session {
             ))?,
             result => result?,
         }
+
         self.conn.query_drop(self.xa("START"))?;
         self.conn
             .exec_drop(format!("INSERT IGNORE INTO {table} (receipt, outputs) VALUES (?, '')"), (key,))?;
         if self.conn.affected_rows() == 1 {
             return Ok(Receipt::Inserted);
         }
+
         let select = format!("SELECT outputs FROM {table} WHERE receipt = ?");
         let outputs: Option<Vec<u8>> = self.conn.exec_first(select, (key,))?;
         Ok(Receipt::Found(String::from_utf8_lossy(&outputs.unwrap_or_default()).into_owned()))
@@ -107,6 +110,7 @@ impl sql::Session for Session {
     fn execute(&mut self, statement: &Statement) -> Result<Executed, Error> {
         let text = statement.text(|_| "?".to_owned());
         let values: Vec<Value> = statement.values().map(Value::from).collect();
+
         // Some statements cannot be prepared.
         let executed = if values.is_empty() {
             self.conn.query_iter(text).and_then(read)
@@ -116,6 +120,7 @@ impl sql::Session for Session {
             self.conn.exec_iter(prepared, values).and_then(read)
         };
         let mut executed = executed.map_err(|error| self.failed(&error))?;
+
         if self.conn.warnings() > 0 {
             let warnings =
                 self.conn.query_map("SHOW WARNINGS", |(_, _, message): (Value, Value, Vec<u8>)| {
@@ -136,6 +141,13 @@ impl sql::Session for Session {
         self.query(&(self.xa("COMMIT") + " ONE PHASE"))
     }
 
+    /// Rolls back to a new savepoint. That undoes nothing, but its warning covers the whole transaction.
+    fn has_irreversible_changes(&mut self) -> bool {
+        self.query("SAVEPOINT berth_probe").is_ok()
+            && self.query("ROLLBACK TO SAVEPOINT berth_probe").is_ok()
+            && self.has_rollback_warning()
+    }
+
     fn abandon(&mut self) -> Rollback {
         // After a deadlock, the server has already rolled back.
         if self.has_rollback_warning() {
@@ -152,7 +164,8 @@ impl sql::Session for Session {
     fn has_open_transaction(&mut self) -> Result<bool, Error> {
         match self.conn.query_drop("SET TRANSACTION READ ONLY") {
             Err(error) if code_of(&error) == Some(TRANSACTION_IN_PROGRESS) => Ok(true),
-            result => result.map(|()| false).map_err(|error| self.failed(&error)),
+            Err(error) => Err(self.failed(&error)),
+            Ok(()) => Ok(false),
         }
     }
 
@@ -182,25 +195,26 @@ fn read<P: Protocol>(mut results: QueryResult<'_, '_, '_, P>) -> Result<Executed
     while let Some(rows) = results.iter() {
         changed += rows.affected_rows();
         let columns = rows.columns().as_ref().to_vec();
+
         let mut result = Executed::default();
         for row in rows {
             let row = row?;
             result.rows += 1;
             result.only_row.clear();
             if result.rows == 1 {
-                let named = |(index, column): (usize, &Column)| {
-                    (
-                        column.name_str().into_owned(),
-                        format(row.as_ref(index).unwrap_or(&Value::NULL), column),
-                    )
-                };
-                result.only_row.extend(columns.iter().enumerate().map(named));
+                for (index, column) in columns.iter().enumerate() {
+                    let name = column.name_str().into_owned();
+                    let value = row.as_ref(index).unwrap_or(&Value::NULL);
+                    result.only_row.push((name, format(value, column)));
+                }
             }
         }
+
         if !columns.is_empty() {
             returned = Some(result);
         }
     }
+
     Ok(returned.unwrap_or(Executed { rows: changed, ..Executed::default() }))
 }
 
@@ -210,6 +224,7 @@ fn format(value: &Value, column: &Column) -> String {
         0 => String::new(),
         digits => format!(".{micros:06}")[..=digits].to_owned(),
     };
+
     match *value {
         Value::NULL => String::new(),
         Value::Bytes(ref bytes) => String::from_utf8(bytes.clone()).unwrap_or_else(|_| value.as_sql(false)),

@@ -32,6 +32,7 @@ pub(super) fn import(table: &mut Postgres, rows: &mut Rows<'_>, options: &mut Im
     if options.rejected.limit == 0 {
         return writer.write(&mut rows::encode_records(rows));
     }
+
     rows::in_batches(rows, |rows| {
         rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
     })
@@ -41,6 +42,7 @@ pub(super) fn import(table: &mut Postgres, rows: &mut Rows<'_>, options: &mut Im
 pub(super) fn import_staged(table: &mut Postgres, names: &[String], options: &Import) -> Result<u64, Error> {
     table.execute("BEGIN")?;
     let merge = prepare(table, options)?;
+
     let target = if merge.is_some() { STAGING_TABLE } else { &table.name };
     let list = name_list(&options.columns);
     let parts: Vec<String> =
@@ -49,7 +51,11 @@ pub(super) fn import_staged(table: &mut Postgres, names: &[String], options: &Im
     let statement =
         format!("INSERT INTO {target} ({list}) OVERRIDING SYSTEM VALUE {}", parts.join(" UNION ALL "));
     let count = table.client.execute(&statement, &[]).map_err(|error| table.failed(&error))?;
-    merge.map_or(Ok(count), |merge| merge.apply(table, count))
+
+    match merge {
+        Some(merge) => merge.apply(table, count),
+        None => Ok(count),
+    }
 }
 
 /// Does what the mode requires before the first row is written.
@@ -64,6 +70,7 @@ fn prepare(table: &mut Postgres, options: &Import) -> Result<Option<Merge>, Erro
             .report
             .warn(format_args!("the child tables of {name} keep their rows, so it may show some twice"));
     }
+
     match options.rows {
         RowsMode::Replace => delete_all(table).map(|()| None),
         RowsMode::Append => Ok(None),
@@ -80,6 +87,7 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
         let why = format!("cannot replace the rows of {}: {cause}; {remedy}", table.display_name);
         return Err(Error::new(Kind::Rejected, why));
     }
+
     // Lock the table against other writers, because concurrent transfers would not see each other's rows. The
     // lock does not block readers.
     table.execute(&format!("LOCK TABLE {0} IN SHARE ROW EXCLUSIVE MODE; DELETE FROM {0}", table.own_rows))?;
@@ -90,6 +98,7 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
             format!("cannot delete the rows of {}: {cause}", table.display_name),
         ));
     }
+
     table.forget_progress()
 }
 
@@ -97,11 +106,13 @@ fn delete(table: &mut Postgres, Deletions { columns, keys }: &Deletions) -> Resu
     let tuple = |key: &Row| {
         format!("({})", Vec::from_iter(key.iter().flatten().map(|value| literal(value))).join(", "))
     };
-    keys.chunks(Deletions::STATEMENT_KEYS).try_for_each(|keys| {
+
+    for chunk in keys.chunks(Deletions::STATEMENT_KEYS) {
         let names = name_list(columns);
-        let tuples = Vec::from_iter(keys.iter().map(tuple)).join(", ");
-        table.execute(&format!("DELETE FROM {} WHERE ({names}) IN ({tuples})", table.own_rows))
-    })
+        let tuples = Vec::from_iter(chunk.iter().map(tuple)).join(", ");
+        table.execute(&format!("DELETE FROM {} WHERE ({names}) IN ({tuples})", table.own_rows))?;
+    }
+    Ok(())
 }
 
 /// Writes rows to the table, directly or through a merge.
@@ -124,6 +135,7 @@ impl<'a> Writer<'a> {
         }
         delete(table, &options.deletions)?;
         let merge = prepare(table, options)?;
+
         let target = if merge.is_some() { STAGING_TABLE } else { &table.name };
         let statement =
             format!("COPY {target} ({}) FROM STDIN (FORMAT {format})", name_list(&options.columns));
@@ -136,24 +148,41 @@ impl<'a> Writer<'a> {
         let Postgres { client, display_name, .. } = &mut *self.table;
         let mut into =
             client.copy_in(&self.statement).map_err(|error| convert_error(display_name, &error))?;
-        while let data @ [_, ..] = from.fill_buf().map_err(Error::from_read)? {
+
+        loop {
+            let data = from.fill_buf().map_err(Error::from_read)?;
+            if data.is_empty() {
+                break;
+            }
+
             into.write_all(data).map_err(|error| convert_io_error(display_name, error))?;
             let length = data.len();
             from.consume(length);
         }
+
         let count = into.finish().map_err(|error| convert_error(display_name, &error))?;
-        self.merge.as_ref().map_or(Ok(count), |merge| merge.apply(self.table, count))
+        match &self.merge {
+            Some(merge) => merge.apply(self.table, count),
+            None => Ok(count),
+        }
     }
 
     /// Writes the rows under a savepoint, so that earlier rows are kept if the database rejects these.
     fn try_write(&mut self, rows: &[Row]) -> Result<u64, Error> {
         let mut text = Vec::new();
-        rows.iter().for_each(|row| rows::write(&mut text, row.iter().map(Option::as_deref)));
+        for row in rows {
+            rows::write(&mut text, row.iter().map(Option::as_deref));
+        }
+
         self.table.execute("SAVEPOINT berth")?;
         match self.write(&mut &text[..]) {
-            Ok(count) => self.table.execute("RELEASE berth").map(|()| count),
+            Ok(count) => {
+                self.table.execute("RELEASE berth")?;
+                Ok(count)
+            }
             Err(error) if error.kind == Kind::Rejected => {
-                self.table.execute("ROLLBACK TO berth; RELEASE berth").and(Err(error))
+                self.table.execute("ROLLBACK TO berth; RELEASE berth")?;
+                Err(error)
             }
             Err(error) => Err(error),
         }
@@ -165,7 +194,9 @@ pub(super) fn advance_sequences(table: &mut Postgres) -> Result<(), Error> {
     for row in table.client.query(SEQUENCES, &[&table.name]).map_err(|error| table.failed(&error))? {
         let column: &str = row.get(0);
         let sequence: &str = row.get(1);
-        let (extreme, beyond) = if row.get(2) { ("max", ">") } else { ("min", "<") };
+        let is_ascending: bool = row.get(2);
+
+        let (extreme, beyond) = if is_ascending { ("max", ">") } else { ("min", "<") };
         let statement = format!(
             "SELECT setval({}, used) FROM (SELECT {extreme}({})::bigint AS used FROM {}) AS loaded, {sequence} \
              WHERE used {beyond} last_value OR used = last_value AND NOT is_called",
@@ -173,6 +204,7 @@ pub(super) fn advance_sequences(table: &mut Postgres) -> Result<(), Error> {
             quoted(column),
             table.own_rows
         );
+
         table.execute(&statement).map_err(|error| match error.kind {
             Kind::AccessDenied => Error::new(
                 error.kind,

@@ -112,10 +112,8 @@ impl Session {
             Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => return Error::new(Kind::AccessDenied, message),
             // The remedy for a load does not apply to a statement.
             Some(&SqlState::NOT_NULL_VIOLATION) => {
-                return Error::new(
-                    kind,
-                    format!("{}: {}", self.display_name, error.as_db_error().map_or("", DbError::message)),
-                );
+                let cause = error.as_db_error().map_or("", DbError::message);
+                return Error::new(kind, format!("{}: {cause}", self.display_name));
             }
             Some(&SqlState::ACTIVE_SQL_TRANSACTION) => "; set `transaction: false`",
             Some(&SqlState::INDETERMINATE_DATATYPE) => {
@@ -137,13 +135,15 @@ impl Session {
         let columns =
             "receipt text PRIMARY KEY, outputs text NOT NULL, at timestamptz NOT NULL DEFAULT now()";
         catalog::ensure_table(&mut self.client, table, columns)?;
+
         self.client.batch_execute("BEGIN")?;
         let insert = format!("INSERT INTO {table} (receipt, outputs) VALUES ($1, '') ON CONFLICT DO NOTHING");
         if self.client.execute(&insert, &[&key])? == 1 {
             return Ok(Receipt::Inserted);
         }
-        let row =
-            self.client.query_one(&format!("SELECT outputs FROM {table} WHERE receipt = $1"), &[&key])?;
+
+        let select = format!("SELECT outputs FROM {table} WHERE receipt = $1");
+        let row = self.client.query_one(&select, &[&key])?;
         row.try_get(0).map(Receipt::Found)
     }
 
@@ -156,7 +156,8 @@ impl Session {
         let mut returned = 0;
         let mut last = None;
         while let Some(row) = rows.next()? {
-            (returned, last) = (returned + 1, Some(row));
+            returned += 1;
+            last = Some(row);
         }
         let count = rows.rows_affected().unwrap_or(0).max(returned);
         drop(rows);
@@ -173,10 +174,10 @@ impl Session {
         let mut columns = Vec::new();
         for (index, column) in row.columns().iter().enumerate() {
             let text = match row.try_get::<_, Option<Binary<'_>>>(index)? {
-                Some(value) if *column.type_() != Type::VOID => self
-                    .client
-                    .query_typed_one("SELECT $1::text", &[(&value, column.type_().clone())])?
-                    .try_get(0)?,
+                Some(value) if *column.type_() != Type::VOID => {
+                    let converted = self.client.query_typed_one("SELECT $1::text", &[(&value, column.type_().clone())])?;
+                    converted.try_get(0)?
+                }
                 _ => String::new(),
             };
             columns.push((column.name().to_owned(), text));
@@ -204,6 +205,7 @@ impl sql::Session for Session {
         let prepared = self.client.prepare(&statement.text(|number| format!("${number}")));
         let prepared = prepared.map_err(|error| self.failed(&error))?;
         statement.check_parameters(prepared.params().len())?;
+
         let values: Vec<Text<'_>> = statement.values().map(Text).collect();
         let executed = self.run(&prepared, &values).map_err(|error| self.failed(&error))?;
         if self.has_begun && !self.has_open_transaction()? {
@@ -215,8 +217,10 @@ impl sql::Session for Session {
     fn save_outputs(&mut self, key: &str, outputs: &str) -> Result<(), Error> {
         // A statement may have switched to a role that cannot write receipts.
         self.client.batch_execute("RESET ROLE").map_err(|error| self.failed(&error))?;
+
         let update = format!("UPDATE {} SET outputs = $1 WHERE receipt = $2", self.receipts);
         let updated = self.client.execute(&update, &[&outputs, &key]).map_err(|error| self.failed(&error))?;
+
         // `ROLLBACK AND CHAIN` leaves a transaction open, but without the receipt.
         if updated == 1 { Ok(()) } else { Err(sql::interrupted()) }
     }
@@ -225,7 +229,7 @@ impl sql::Session for Session {
         self.client.batch_execute("COMMIT").map_err(|error| self.failed(&error))
     }
 
-    /// The two times are equal if a simple query starts a transaction of its own.
+    /// Outside a transaction, a simple query starts its own, so the statement and the transaction have the same time.
     fn has_open_transaction(&mut self) -> Result<bool, Error> {
         let reply =
             self.client.simple_query("SELECT 1 WHERE transaction_timestamp() <> statement_timestamp()");

@@ -24,6 +24,7 @@ impl<'a> LaunchContext<'a> {
         if selection == Selection::All {
             self.budget.add_work(output.tasks() as usize)?;
         }
+
         let mut items = Vec::new();
         let mut bytes = 0;
         for segment in output.segments(selection)? {
@@ -53,6 +54,7 @@ impl<'a> LaunchContext<'a> {
         let missing = || outputs::Error::NotWritten { task: task.to_owned(), key: key.to_owned() };
         let source = self.state.spec_record(self.run.spec).resolve(self.spec, task).ok_or_else(missing)?;
         self.budget.add_work(usize::from(source))?;
+
         let output = self.step_output(source, key);
         let is_own_item = self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source);
         let selection = match (element, &self.spec.count) {
@@ -99,10 +101,9 @@ impl<'a> LaunchContext<'a> {
                 let mut deferred = self.deferred.borrow_mut();
                 deferred.insert(at);
                 if deferred.len() > DEFERRED_MAX {
-                    Err(Error::TooManyLookups { max: DEFERRED_MAX })
-                } else {
-                    Ok(placeholder())
+                    return Err(Error::TooManyLookups { max: DEFERRED_MAX });
                 }
+                Ok(placeholder())
             }
             value => value,
         }
@@ -111,15 +112,15 @@ impl<'a> LaunchContext<'a> {
     /// Builds a file whose source is `output` or `outputs`.
     pub(super) fn output_file(&self, file: &'a TaskFile, directory: bool) -> Result<LaunchFile, Error> {
         let text = self.or_defer(self.inline_text(file, directory), || None);
-        let (path, source) = match self.default_if_running(text)? {
-            Some(text) => {
-                self.budget.add_bytes(text.len())?;
-                let path = if directory { format!("{}/{VALUES_FILE}", file.path) } else { file.path.clone() };
-                (path, FileSource::Text(text))
-            }
-            None => (file.path.clone(), FileSource::Output { directory }),
+        let Some(text) = self.default_if_running(text)? else {
+            // The agent requests the values separately.
+            let source = FileSource::Output { directory };
+            return Ok(LaunchFile { path: file.path.clone(), executable: file.executable, source });
         };
-        Ok(LaunchFile { path, executable: file.executable, source })
+
+        self.budget.add_bytes(text.len())?;
+        let path = if directory { format!("{}/{VALUES_FILE}", file.path) } else { file.path.clone() };
+        Ok(LaunchFile { path, executable: file.executable, source: FileSource::Text(text) })
     }
 
     /// Returns the text of a file, unless the agent has to request its values.
@@ -127,12 +128,16 @@ impl<'a> LaunchContext<'a> {
         let (syntax, end) = if directory { (Syntax::Lines, "\n") } else { (Syntax::Plain, "") };
         let Some((output, selection)) = self.selection_of(file)? else {
             let to_error = |problem| Error::Unsafe { variable: Variable::TaskValue.to_string(), problem };
-            return Ok(Some(syntax.escape("", self.value(&Variable::TaskValue)?).map_err(to_error)? + end));
+            let value = self.value(&Variable::TaskValue)?;
+            let text = syntax.escape("", value).map_err(to_error)?;
+            return Ok(Some(text + end));
         };
+
         if selection == Selection::All && output.tasks() > INLINE_TASKS_MAX {
             return Ok(None);
         }
         self.budget.add_work(INLINE_TASKS_MAX as usize)?;
+
         // The limit covers all files together, so that they leave room in the smallest budget.
         let mut text = String::new();
         let bytes_max = INLINE_BYTES_MAX / self.spec.files.len();
@@ -157,7 +162,8 @@ impl<'a> LaunchContext<'a> {
             (Some(Variable::Output { task, key, element }), _) => self.select(task, key, *element).map(Some),
             (_, Count::LengthOf { task, key }) => {
                 let output = self.step_output(*task, key);
-                Ok(Some((output, Selection::Value(self.own_position(output)?))))
+                let position = self.own_position(output)?;
+                Ok(Some((output, Selection::Value(position))))
             }
             _ => Ok(None),
         }
@@ -175,6 +181,7 @@ impl<'a> LaunchContext<'a> {
                 return Err(Error::NotOneValue { path: file.path.clone(), count });
             }
         }
+
         match output.segments(selection) {
             // A task whose failure the reader tolerates contributes no values, just as in an array.
             Err(outputs::Error::NotSucceeded { .. }) => Ok(output.segments(Selection::Nothing)?),

@@ -115,18 +115,25 @@ impl Search {
         let mut pending: Vec<usize> = (0..documents.len()).collect();
         let mut pause = FIRST_PAUSE;
         let mut last_progress = Instant::now();
+
         while !pending.is_empty() {
             let batch: Vec<Document<'_>> = pending.iter().map(|at| documents[*at]).collect();
+            let answers = self.send(bulk, &batch)?;
+
             let mut throttled = None;
-            for (at, answer) in std::mem::take(&mut pending).into_iter().zip(self.send(bulk, &batch)?) {
+            for (at, answer) in std::mem::take(&mut pending).into_iter().zip(answers) {
                 match answer {
-                    Answer::Final(outcome) => (outcomes[at], last_progress) = (outcome, Instant::now()),
+                    Answer::Final(outcome) => {
+                        outcomes[at] = outcome;
+                        last_progress = Instant::now();
+                    }
                     Answer::Retry(reason) => {
                         pending.push(at);
                         throttled = Some(reason);
                     }
                 }
             }
+
             if let Some(reason) = throttled {
                 if last_progress.elapsed() > self.retry_timeout {
                     return Err(self.error(Kind::Unavailable, "write to", reason));
@@ -159,6 +166,7 @@ impl Search {
             Operation::Create => "create",
             Operation::Delete => "delete",
         };
+
         let mut body = String::new();
         for Document { id, source } in documents {
             body.extend([&json!({ operation: { "_id": id } }).to_string(), "\n"]);
@@ -166,9 +174,12 @@ impl Search {
                 body.extend([source, "\n"]);
             }
         }
+
         let query = if bulk.requires_alias { "?require_alias=true" } else { "" };
         let path = format!("/{}/_bulk{query}", encode(bulk.target));
         let response = self.send_text(&Method::POST, &path, "application/x-ndjson", &body)?;
+
+        // The request is too large, so send each half on its own.
         if response.status == 413 {
             drop(body);
             if let [only] = documents {
@@ -176,17 +187,20 @@ impl Search {
                     format!("its {} bytes exceed the server's request size limit", only.source.len());
                 return Ok(vec![Answer::Final(Outcome::Rejected(reason))]);
             }
+
             let (first, second) = documents.split_at(documents.len() / 2);
             let mut answers = self.send(bulk, first)?;
             answers.extend(self.send(bulk, second)?);
             return Ok(answers);
         }
+
         let BulkResponse { items } = self.parse("write to", &response)?;
         let items: Vec<Item> = items.into_iter().filter_map(|mut item| item.remove(operation)).collect();
         if items.len() != documents.len() {
             let cause = format!("the server answered for {} of {} documents", items.len(), documents.len());
             return Err(self.error(Kind::Unavailable, "write to", cause));
         }
+
         items.into_iter().map(|item| self.answer(bulk.operation, &item)).collect()
     }
 
@@ -196,6 +210,7 @@ impl Search {
                 Outcome::Rejected("an ingest pipeline dropped it".to_owned())
             }
             200..300 => Outcome::Written,
+            // A document that was to be deleted did not exist.
             404 if item.result.as_deref() == Some("not_found") => Outcome::Written,
             409 if operation == Operation::Create => Outcome::Exists,
             401 | 403 => return Err(self.error(Kind::AccessDenied, "write to", describe(&item.error))),
@@ -219,6 +234,7 @@ impl Search {
         let query = json!({ "size": 2 * ids.len(), "query": { "ids": { "values": ids } } });
         let path = format!("/{}/_search", encode(target));
         let response: SearchResponse = self.parse("read", &self.send_json(&Method::POST, &path, &query)?)?;
+
         if response.timed_out || response.shards.failed > 0 {
             return Err(self.error(Kind::Unavailable, "read", "some shards did not answer"));
         }

@@ -74,6 +74,7 @@ impl Search {
         self.check_name(name)?;
         let query = parse_query(query)?;
         self.warn_about_partial_sources(name, report)?;
+
         let mut routed = 0;
         let mut visit_hit = |hit: Hit| {
             let cause = "its mapping disables `_source`, so the documents are not stored";
@@ -82,11 +83,12 @@ impl Search {
             routed += u64::from(hit.routing.is_some());
             visit(document)
         };
+
         let mut snapshot = Snapshot::open(self, name)?;
-        snapshot
-            .requests(&query)
-            .into_iter()
-            .try_for_each(|request| snapshot.read(request, &mut visit_hit))?;
+        for request in snapshot.requests(&query) {
+            snapshot.read(request, &mut visit_hit)?;
+        }
+
         report.altered_many(routed, format_args!("{routed} documents"), "custom routing is not copied");
         Ok(())
     }
@@ -95,7 +97,12 @@ impl Search {
     fn warn_about_partial_sources(&self, name: &str, report: &Report) -> Result<(), Error> {
         let path = format!("/{}/_mapping?filter_path=*.mappings._source.*cludes", encode(name));
         let response = self.send_json(&Method::GET, &path, &Value::Null)?;
-        if response.status != 403 && self.parse::<Value>("read", &response)? != json!({}) {
+        if response.status == 403 {
+            return Ok(());
+        }
+
+        let source_filters: Value = self.parse("read", &response)?;
+        if source_filters != json!({}) {
             report.warn(format!(
                 "the `_source` mapping of {} does not store whole documents",
                 self.service.name
@@ -120,7 +127,8 @@ impl<'a> Snapshot<'a> {
         let open =
             |path: &str| search.send_json(&Method::POST, &format!("/{}/{path}", encode(name)), &Value::Null);
         let mut response = open(&format!("_pit?keep_alive={KEEP_ALIVE}"))?;
-        // The error for an unknown endpoint has no type.
+
+        // OpenSearch lacks this endpoint, and its error for an unknown endpoint has no type.
         let is_unknown = matches!(response.status, 400 | 405) && error_type(&response).is_none();
         let product = if is_unknown { Product::OpenSearch } else { Product::Elasticsearch };
         if product == Product::OpenSearch {
@@ -128,9 +136,11 @@ impl<'a> Snapshot<'a> {
                 "_search/point_in_time?keep_alive={KEEP_ALIVE}&allow_partial_pit_creation=false"
             ))?;
         }
+
         let opened: Value = search.parse("open a point in time of", &response)?;
         let id = opened["id"].as_str().or(opened["pit_id"].as_str()).unwrap_or_default().to_owned();
-        Ok(Snapshot { search, product, id, shards: opened["_shards"]["total"].as_u64().unwrap_or(1) })
+        let shards = opened["_shards"]["total"].as_u64().unwrap_or(1);
+        Ok(Snapshot { search, product, id, shards })
     }
 
     /// Returns searches that together match each document once, each with a sort order that has no ties.
@@ -138,6 +148,7 @@ impl<'a> Snapshot<'a> {
         if self.product == Product::Elasticsearch {
             return vec![json!({ "query": query, "sort": ["_shard_doc"] })];
         }
+
         // OpenSearch 2 lacks `_shard_doc`, and `_doc` is unique only within a shard. With this many slices, none
         // has more than one shard of an index.
         let slice = |id| {
@@ -160,15 +171,18 @@ impl<'a> Snapshot<'a> {
         let mut pager = Pager::new(&search.service);
         let mut expected = None;
         let mut visited = 0;
+
         loop {
             request["track_total_hits"] = json!(expected.is_none());
             let Hits { total, hits } = self.fetch(&mut pager, &request)?;
             expected = expected.or(total["value"].as_u64());
+
             let Some(last) = hits.last() else { break };
             request["search_after"] = last.sort.clone();
             visited += hits.len() as u64;
             hits.into_iter().try_for_each(&mut *visit)?;
         }
+
         if expected != Some(visited) {
             let cause =
                 format!("{} documents match, but {visited} were returned", expected.unwrap_or_default());
@@ -188,16 +202,15 @@ impl<'a> Snapshot<'a> {
         let response =
             pager.fetch(body, |body| search.prepare(&Method::POST, "/_search", "application/json", body))?;
         if response.status == 404 {
-            return Err(search.error(
-                Kind::Unavailable,
-                "read",
-                "its snapshot has been lost; run the transfer again",
-            ));
+            let cause = "its snapshot has been lost; run the transfer again";
+            return Err(search.error(Kind::Unavailable, "read", cause));
         }
+
         let page: Page = search.parse("read", &response)?;
         if page.timed_out || page.shards["failed"] != 0 {
             return Err(search.error(Kind::Unavailable, "read", "some shards did not answer"));
         }
+
         if let Some(id) = page.pit_id {
             self.id = id;
         }

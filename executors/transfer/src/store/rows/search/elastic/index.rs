@@ -64,29 +64,32 @@ impl Search {
     /// # Errors
     /// Returns an error for an alias that is not simply another name for one index.
     pub(crate) fn target(&self, name: &str) -> Result<Option<Target>, Error> {
-        let response =
-            self.send_json(&Method::GET, &format!("/{}?flat_settings", encode(name)), &Value::Null)?;
+        let path = format!("/{}?flat_settings", encode(name));
+        let response = self.send_json(&Method::GET, &path, &Value::Null)?;
         if error_type(&response).as_deref() == Some("index_not_found_exception") {
             return Ok(None);
         }
+
         let indexes: BTreeMap<String, Index> = self.parse("inspect", &response)?;
         let mut indexes: Vec<Index> =
             indexes.into_iter().map(|(name, index)| Index { name, ..index }).collect();
         indexes
             .sort_by_key(|index| index.setting("index.creation_date").and_then(|ms| ms.parse::<u64>().ok()));
+
         // A rollover does not copy `_meta` to the new backing index.
         let state = indexes.iter().rev().find_map(Index::state).unwrap_or_default();
         let Some(index) = indexes.pop() else { return Ok(None) };
+
         let is_view = |alias: &Value| {
             ["filter", "index_routing", "search_routing"].iter().any(|key| alias.get(key).is_some())
         };
-        if index.aliases.get(name).is_some_and(is_view)
-            || (index.data_stream.is_none() && !indexes.is_empty())
-        {
+        let has_several_indexes = index.data_stream.is_none() && !indexes.is_empty();
+        if index.aliases.get(name).is_some_and(is_view) || has_several_indexes {
             let cause =
                 "it is an alias with a filter, with routing or for several indexes; name one index instead";
             return Err(self.error(Kind::Invalid, "write to", cause));
         }
+
         Ok(Some(Target { index, has_rolled_over: !indexes.is_empty(), state }))
     }
 
@@ -103,6 +106,7 @@ impl Search {
         if error_type(&response).as_deref() == Some("resource_already_exists_exception") {
             return Ok(());
         }
+
         self.parse::<Value>("create", &response).map(drop)
     }
 
@@ -114,6 +118,7 @@ impl Search {
         if response.status == 403 {
             return Ok(None);
         }
+
         let simulated: Value = self.parse("inspect the templates for", &response)?;
         Ok(Index::deserialize(&simulated["template"]).ok())
     }
@@ -133,15 +138,21 @@ impl Search {
                 self.parse::<Value>("create an index template for", &response)?;
             }
         }
+
         let response = self.send_json(&Method::PUT, &format!("/_data_stream/{encoded}"), &Value::Null)?;
         if response.status == 405 {
             // Elasticsearch without its data streams module creates one only for a write. This write is invalid,
             // so it adds no document.
             let path = format!("/{encoded}/_bulk?require_data_stream=true");
             self.send_text(&Method::POST, &path, "application/x-ndjson", "{\"create\":{}}\n[]\n")?;
-            let cause = "the index template that matches its name has no `data_stream`";
-            return self.target(name)?.map(drop).ok_or_else(|| self.error(Kind::Invalid, "create", cause));
+
+            if self.target(name)?.is_none() {
+                let cause = "the index template that matches its name has no `data_stream`";
+                return Err(self.error(Kind::Invalid, "create", cause));
+            }
+            return Ok(());
         }
+
         if error_type(&response).as_deref() == Some("resource_already_exists_exception") {
             return Ok(());
         }
@@ -158,6 +169,7 @@ impl Search {
         // The server replaces `_meta` as a whole.
         let mut meta = index.mappings["_meta"].as_object().cloned().unwrap_or_default();
         meta.insert(STATE_KEY.to_owned(), json!(state));
+
         let path = match &index.data_stream {
             Some(stream) => format!("/{}/_mapping?write_index_only=true", encode(stream)),
             None => format!("/{}/_mapping", encode(&index.name)),

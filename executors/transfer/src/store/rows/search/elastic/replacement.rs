@@ -56,29 +56,32 @@ impl<'a> Replacement<'a> {
         name: &'a str,
         mut model: Index,
     ) -> Result<Replacement<'a>, Error> {
-        if let Some(block) = ["index.blocks.write", "index.blocks.read_only"]
-            .into_iter()
-            .find(|block| model.setting(block) == Some("true"))
-        {
+        let write_blocks = ["index.blocks.write", "index.blocks.read_only"];
+        if let Some(block) = write_blocks.into_iter().find(|block| model.setting(block) == Some("true")) {
             return Err(search.error(Kind::AccessDenied, "replace", format!("it has the setting `{block}`")));
         }
+
         discard_unfinished(&search, name)?;
+
         let index = format!("{name}{INFIX}{}", Timestamp::now().strftime("%Y%m%d-%H%M%S-%6f"));
         let loading = loading_alias(&index);
-        model
-            .settings
-            .retain(|setting, _| !PRIVATE_SETTINGS.iter().any(|prefix| setting.starts_with(prefix)));
+        let is_private = |setting: &str| PRIVATE_SETTINGS.iter().any(|prefix| setting.starts_with(prefix));
+        model.settings.retain(|setting, _| !is_private(setting));
         index::remove_state(&mut model.mappings);
+
         let mut definition = json!({ "settings": model.settings, "aliases": { &loading: {} } });
         if model.mappings.is_object() {
             definition["mappings"] = model.mappings;
         }
         search.create_index(&index, &definition)?;
+
+        // Templates may have added aliases, through which readers would see the incomplete index.
         let mut aliases = search.existing_target(&index)?.index.aliases;
         aliases.remove(&loading);
         if !aliases.is_empty() {
             change_aliases(&search, aliases.keys().map(|alias| remove(&index, alias)).collect())?;
         }
+
         aliases.extend(model.aliases);
         Ok(Replacement { search, name, index, aliases })
     }
@@ -104,13 +107,15 @@ impl<'a> Replacement<'a> {
             Some(previous) => actions.push(remove(&previous.name, name)),
             None => {}
         }
+
         aliases.entry(*name).or_insert_with(|| json!({}));
         actions.extend(aliases.into_iter().map(|(alias, definition)| add(index, &alias, definition)));
-        change_aliases(search, actions).or_else(|error| {
-            // The request may have been repeated after its response was lost.
-            let is_published = search.target(name)?.is_some_and(|target| target.index.name == *index);
-            if is_published { Ok(()) } else { Err(error) }
-        })
+
+        let Err(error) = change_aliases(search, actions) else { return Ok(()) };
+
+        // The request may have been repeated after its response was lost.
+        let is_published = search.target(name)?.is_some_and(|target| target.index.name == *index);
+        if is_published { Ok(()) } else { Err(error) }
     }
 
     /// Deletes the index unless it has been published.
@@ -133,6 +138,7 @@ fn discard_unfinished(search: &Search, name: &str) -> Result<(), Error> {
     if response.status == 404 {
         return Ok(());
     }
+
     let indexes: BTreeMap<String, Index> = search.parse("list the indexes of", &response)?;
     for (index, Index { aliases, .. }) in &indexes {
         if aliases.contains_key(&loading_alias(index)) {
@@ -149,7 +155,8 @@ fn discard(search: &Search, index: &str) -> Result<(), Error> {
     match change_aliases(search, actions) {
         // It has just been published or discarded.
         Err(error) if error.kind == Kind::Conflict => Ok(()),
-        changed => changed.and_then(|()| delete(search, index)),
+        Err(error) => Err(error),
+        Ok(()) => delete(search, index),
     }
 }
 
@@ -172,11 +179,8 @@ fn remove(index: &str, alias: &str) -> Value {
 fn change_aliases(search: &Search, actions: Vec<Value>) -> Result<(), Error> {
     let response = search.send_json(&Method::POST, "/_aliases", &json!({ "actions": actions }))?;
     if response.status == 404 {
-        return Err(search.error(
-            Kind::Conflict,
-            "replace",
-            "another transfer is replacing it at the same time",
-        ));
+        let cause = "another transfer is replacing it at the same time";
+        return Err(search.error(Kind::Conflict, "replace", cause));
     }
     search.parse::<Value>("change the aliases of", &response).map(drop)
 }

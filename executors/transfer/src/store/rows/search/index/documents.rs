@@ -100,7 +100,9 @@ impl Documents {
             if shutdown::is_requested() {
                 return Err(Error::stopped());
             }
-            match check(fields, &id(&self.id_scope, &record, occurrence), &mut record, occurrence) {
+
+            let id = id(&self.id_scope, &record, occurrence);
+            match check(fields, &id, &mut record, occurrence) {
                 Ok(found) => found.into_iter().for_each(|loss| losses.add(loss)),
                 Err(reason) => reject(import, &record, &reason)?,
             }
@@ -121,11 +123,13 @@ impl Documents {
         let rate = RateLimiter::new(options.rate);
         let mut refused_ids = HashSet::new();
         let mut written = 0;
+
         self.in_batches(fields, options.concurrency.min(MAX_CONCURRENCY), |batches| {
             let documents = || batches.iter().flatten();
             rate.acquire(documents().map(|document| document.source.len() as u64).sum())?;
-            for (Checked { origin, id, source, .. }, outcome) in documents().zip(write_all(batches, &write)?)
-            {
+
+            let outcomes = write_all(batches, &write)?;
+            for (Checked { origin, id, source, .. }, outcome) in documents().zip(outcomes) {
                 let reason = match outcome {
                     Outcome::Written => {
                         written += 1;
@@ -134,17 +138,17 @@ impl Documents {
                     Outcome::Exists => format!("a different document with the ID `{id}` exists"),
                     Outcome::Rejected(reason) => reason,
                 };
+
                 let header = Header { origin: origin.clone(), id: Some(id.clone()) };
-                reject(
-                    import,
-                    &Record { header, document: Json::parse(source).unwrap_or(Json::Null) },
-                    &reason,
-                )?;
+                let document = Json::parse(source).unwrap_or(Json::Null);
+                reject(import, &Record { header, document }, &reason)?;
                 refused_ids.insert(id.clone());
             }
+
             progress::documents(written);
             Ok(())
         })?;
+
         self.refused_ids = refused_ids;
         Ok(written)
     }
@@ -166,12 +170,14 @@ impl Documents {
                     difference.matching += 1;
                     continue;
                 }
+
                 let problem = if is_equal.is_some() { "differs from" } else { "is missing for" };
                 difference.example.get_or_insert_with(|| format!("the document `{id}` {problem} {origin}"));
                 difference.missing += 1;
             }
             Ok(())
         })?;
+
         Ok(Difference { surplus: count.saturating_sub(difference.matching), ..difference })
     }
 
@@ -194,25 +200,33 @@ impl Documents {
         let mut group = Vec::new();
         let mut batch = Vec::new();
         let mut bytes = 0;
+
         self.spool.for_each(|mut record, occurrence| {
             let id = id(&self.id_scope, &record, occurrence);
             if self.refused_ids.contains(&id) || check(fields, &id, &mut record, occurrence).is_err() {
                 return Ok(());
             }
+
             let source = record.document.to_string();
             let has_key = record.header.id.is_some();
             bytes += source.len();
             batch.push(Checked { origin: record.header.origin, id, has_key, source });
+
             if batch.len() == MAX_BATCH_DOCUMENTS || bytes >= MAX_BATCH_BYTES {
                 group.push(std::mem::take(&mut batch));
                 // Holding several very large documents at once could exceed the memory limit.
-                if std::mem::take(&mut bytes) > 2 * MAX_BATCH_BYTES || group.len() >= batches {
+                let is_oversized = bytes > 2 * MAX_BATCH_BYTES;
+                bytes = 0;
+                if is_oversized || group.len() >= batches {
                     consume(&std::mem::take(&mut group))?;
                 }
             }
             Ok(())
         })?;
-        group.extend((!batch.is_empty()).then_some(batch));
+
+        if !batch.is_empty() {
+            group.push(batch);
+        }
         consume(&group)
     }
 }
@@ -227,10 +241,12 @@ fn reject(import: &mut Import, Record { header, document }: &Record, reason: &st
 /// Returns the ID of a record. Without a key, it does not depend on the order of the rows, which may differ in the
 /// next attempt, and identical rows differ in their `occurrence`.
 fn id(scope: &str, record: &Record, occurrence: u64) -> String {
-    record.header.id.clone().unwrap_or_else(|| {
-        blake3::hash(format!("{scope}\n{occurrence}\n{}", record.document).as_bytes()).to_hex()[..32]
-            .to_owned()
-    })
+    if let Some(id) = &record.header.id {
+        return id.clone();
+    }
+
+    let content = format!("{scope}\n{occurrence}\n{}", record.document);
+    blake3::hash(content.as_bytes()).to_hex()[..32].to_owned()
 }
 
 /// Returns what the destination loses of a record, or why the record is rejected.

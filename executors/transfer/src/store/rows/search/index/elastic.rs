@@ -51,7 +51,8 @@ impl Count for Elastic<'_> {
 
 impl Destination for Elastic<'_> {
     fn layout(&mut self) -> Result<Layout, Error> {
-        self.find().map(|_| Layout::Dynamic)
+        self.find()?;
+        Ok(Layout::Dynamic)
     }
 
     fn require_checkpoints(&mut self) -> Result<(), Error> {
@@ -68,6 +69,7 @@ impl Destination for Elastic<'_> {
         for (name, type_name) in &options.types {
             mappings["properties"][name] = json!({ "type": type_name });
         }
+
         self.builder.prepare(wanted, None, |name| fit::kind(&mappings["properties"][name]))
     }
 
@@ -75,11 +77,13 @@ impl Destination for Elastic<'_> {
         let options = &self.spec.options;
         let (shape, mut documents) = self.builder.spool(rows, import)?;
         import.ensure_exact()?;
+
         let wanted = Wanted::new(&shape, &options.types)?;
         if options.data_stream && !documents.is_empty() && wanted.definition(TIMESTAMP).is_none() {
             let cause = format!("the rows have no `{TIMESTAMP}`; give a column this name with `rename`");
             return Err(self.search.error(Kind::Invalid, "write to", cause));
         }
+
         if import.rows == RowsMode::Replace {
             let (mut model, state) = self.model()?;
             wanted.adapt(&mut model.mappings, &state);
@@ -87,9 +91,11 @@ impl Destination for Elastic<'_> {
         } else if self.find()?.is_none() {
             self.create(&wanted)?;
         }
+
         let target = self.extend_mapping(&self.written_name(), &wanted, &self.builder.key)?;
         self.ensure_position(&target)?;
         self.written_uuid = target.index.setting("index.uuid").map(str::to_owned);
+
         let written = self.write(&target, &mut documents, import)?;
         if self.replacement.is_some() && options.verify != Verify::None {
             let count = self.count()?;
@@ -98,6 +104,7 @@ impl Destination for Elastic<'_> {
                 return Err(self.search.error(Kind::Rejected, "replace", cause));
             }
         }
+
         Ok(written)
     }
 
@@ -109,15 +116,18 @@ impl Destination for Elastic<'_> {
         if let Some(replacement) = &self.replacement {
             return replacement.publish();
         }
+
         let mut current = self.search.existing_target(self.name)?;
-        if !self.spec.options.data_stream
-            && self.written_uuid.is_some()
-            && current.index.setting("index.uuid") != self.written_uuid.as_deref()
-        {
+        let current_uuid = current.index.setting("index.uuid");
+        let has_new_index = self.written_uuid.is_some() && current_uuid != self.written_uuid.as_deref();
+        // A data stream gets a new index whenever it rolls over.
+        if has_new_index && !self.spec.options.data_stream {
             return Err(self.search.error(Kind::Conflict, "write to", "it was replaced during the transfer"));
         }
+
         let Some(CheckpointUpdate { previous, next }) = checkpoints else { return Ok(()) };
         self.ensure_position(&current)?;
+
         // Loads from other sources may have committed in the meantime, and their entries stay.
         let stored = &mut current.state.checkpoints;
         stored.retain(|name, _| next.contains_key(name) || !previous.contains_key(name));
@@ -126,7 +136,8 @@ impl Destination for Elastic<'_> {
     }
 
     fn rollback(&mut self) -> Result<(), Error> {
-        self.replacement.take().map_or(Ok(()), |replacement| replacement.discard())
+        let Some(replacement) = self.replacement.take() else { return Ok(()) };
+        replacement.discard()
     }
 }
 
@@ -148,6 +159,7 @@ impl<'a> Elastic<'a> {
         let (connection, name) = Connection::of_location(&spec.dir, &spec.to)?;
         let search = Rc::new(Search::new(&spec.to, &connection, &spec.options)?);
         search.check_name(name)?;
+
         Ok(Elastic {
             spec,
             search,
@@ -172,13 +184,14 @@ impl<'a> Elastic<'a> {
             (None, true) => "it is not a data stream; remove `data_stream`",
             _ => return Ok(Some(target)),
         };
+
         Err(self.search.error(Kind::Invalid, "write to", cause))
     }
 
     /// Returns the definition that the destination has, or would get from templates.
     fn model(&self) -> Result<(Index, State), Error> {
         Ok(match self.find()? {
-            // Its other aliases move only if it is deleted.
+            // The other aliases of the old index move to its replacement only if it is deleted.
             Some(Target { index, state, .. }) => (Index { aliases: Map::new(), ..index }, state),
             None => (self.search.template_for(self.name)?.unwrap_or_default(), State::default()),
         })
@@ -186,13 +199,14 @@ impl<'a> Elastic<'a> {
 
     /// Fails if another transfer has moved the stream's position since this one read it.
     fn ensure_position(&self, target: &Target) -> Result<(), Error> {
-        let Some((stream, read)) = self.builder.stream.as_ref().zip(self.checkpoints.as_ref()) else {
-            return Ok(());
-        };
+        let Some(stream) = &self.builder.stream else { return Ok(()) };
+        let Some(read) = &self.checkpoints else { return Ok(()) };
+
         let name = format!("{}{stream}", Position::PREFIX);
         if read.get(&name) == target.state.checkpoints.get(&name) {
             return Ok(());
         }
+
         let cause = "another transfer has loaded the same stream; run them one after the other";
         Err(self.search.error(Kind::Conflict, "write to", cause))
     }
@@ -201,11 +215,10 @@ impl<'a> Elastic<'a> {
         if !self.spec.options.data_stream {
             return self.search.create_index(self.name, &json!({}));
         }
+
         let has_nanos = wanted.definition(TIMESTAMP).is_some_and(|field| field["type"] == "date_nanos");
-        self.search.create_data_stream(
-            self.name,
-            &json!({ "type": if has_nanos { "date_nanos" } else { "date" } }),
-        )?;
+        let timestamp_type = if has_nanos { "date_nanos" } else { "date" };
+        self.search.create_data_stream(self.name, &json!({ "type": timestamp_type }))?;
         self.find().map(drop)
     }
 
@@ -213,10 +226,12 @@ impl<'a> Elastic<'a> {
     fn extend_mapping(&self, name: &str, wanted: &Wanted<'_>, key: &[String]) -> Result<Target, Error> {
         let before = self.search.existing_target(name)?;
         self.check_key(&before, key)?;
+
         let additions = wanted.additions(&before.index.mappings);
         if !additions.is_empty() {
             self.search.update_mapping(&before, &additions)?;
         }
+
         let mut after = self.search.existing_target(name)?;
         after.state = wanted.record(&before, &after);
         if after.state.key.is_none() || self.spec.options.rows == RowsMode::Merge {
@@ -225,19 +240,22 @@ impl<'a> Elastic<'a> {
         if after.state != before.state {
             self.search.update_mapping(&after, &Map::new())?;
         }
+
         Ok(after)
     }
 
     /// Fails if a merge would not find the documents that it must replace, because their IDs have another origin.
     fn check_key(&self, target: &Target, key: &[String]) -> Result<(), Error> {
-        let is_merge = self.spec.options.rows == RowsMode::Merge;
-        let Some(stored) = target.state.key.as_ref().filter(|stored| is_merge && *stored != key) else {
+        let Some(stored) = &target.state.key else { return Ok(()) };
+        if self.spec.options.rows != RowsMode::Merge || stored == key {
             return Ok(());
-        };
+        }
+
         self.search.refresh(self.name)?;
         if self.search.count(self.name)? == 0 {
             return Ok(());
         }
+
         let origin =
             if stored.is_empty() { "no key".to_owned() } else { format!("the key `{}`", stored.join(",")) };
         let cause = format!(
@@ -259,14 +277,17 @@ impl<'a> Elastic<'a> {
 
         let name = self.written_name();
         search.delete(&name, &builder.deleted_ids(&import.deletions)?)?;
+
         // A stream's record may have been written by a batch that was killed, and that had fewer columns.
-        let overwrites = import.rows != RowsMode::Append || builder.stream.is_some() && options.id.is_none();
+        let has_stream_ids = builder.stream.is_some() && options.id.is_none();
+        let overwrites = import.rows != RowsMode::Append || has_stream_ids;
         let operation = if overwrites && !options.data_stream { Operation::Index } else { Operation::Create };
         let bulk = Bulk { target: &name, operation, requires_alias: self.replacement.is_some() };
         let writer = Writer { search, bulk, has_rolled_over: target.has_rolled_over };
         if writer.has_rolled_over {
             search.refresh(&name)?;
         }
+
         import.rejected.is_non_atomic = self.replacement.is_none();
         let written = documents.write(&fields, options, import, |batch| writer.write(batch))?;
         search.refresh(&name)?;
@@ -293,6 +314,7 @@ impl<'a> Elastic<'a> {
         for pipeline in pipelines.into_iter().flatten().filter(|pipeline| *pipeline != "_none") {
             report.warn(format!("the ingest pipeline `{pipeline}` of {to} may change the documents"));
         }
+
         let source = &index.mappings["_source"];
         let is_filtered = ["includes", "excludes"]
             .iter()
@@ -326,11 +348,14 @@ impl Writer<'_> {
         } else {
             HashMap::new()
         };
+
         let new: Vec<&Checked> =
             batch.iter().filter(|document| !existing.contains_key(&document.id)).collect();
         let documents: Vec<Document<'_>> =
             new.iter().map(|Checked { id, source, .. }| Document { id, source }).collect();
         let outcomes = search.write(bulk, &documents)?;
+
+        // Fetch the documents whose IDs were taken, to compare their content.
         let conflicts = new.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Outcome::Exists);
         let conflicts: Vec<&Checked> = conflicts.map(|(document, _)| *document).collect();
         let mut outcomes: HashMap<&str, Outcome> =
@@ -339,6 +364,7 @@ impl Writer<'_> {
             search.refresh(bulk.target)?;
             existing.extend(find(search, bulk.target, &conflicts)?);
         }
+
         let outcome = |document: &Checked| match existing.get(&document.id) {
             Some(hit) if !document.has_key || matches(hit, document) => Outcome::Written,
             _ => outcomes.remove(document.id.as_str()).unwrap_or(Outcome::Exists),

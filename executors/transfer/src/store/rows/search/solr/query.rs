@@ -55,8 +55,13 @@ impl Solr {
         let mut found = Vec::new();
         for ids in ids.chunks(IDS_PER_REQUEST) {
             let parameters: Vec<_> = ids.iter().map(|id| ("id", *id)).collect();
-            let GetResponse { doc, response } = self.parse("read", &self.post_form("/get", &parameters)?)?;
-            found.extend(doc.into_iter().chain(response.into_iter().flat_map(|page| page.docs)));
+            let reply = self.post_form("/get", &parameters)?;
+            let GetResponse { doc, response } = self.parse("read", &reply)?;
+
+            found.extend(doc);
+            if let Some(page) = response {
+                found.extend(page.docs);
+            }
         }
         Ok(found)
     }
@@ -78,6 +83,7 @@ impl Solr {
                 self.service.name
             ));
         }
+
         let visit = |mut document: Object| {
             let id = document.members.iter().find(|(name, _)| *name == schema.unique_key);
             let id = id.map(|(_, id)| id.get().to_owned()).unwrap_or_default();
@@ -87,9 +93,12 @@ impl Solr {
                 .retain(|(name, value)| name != "_version_" && (name != "_root_" || value.get() != id));
             visit(document)
         };
-        if self.scan(schema, &[("q", query.unwrap_or(ALL_DOCUMENTS)), ("fl", "*")], visit)? {
+        let selection = [("q", query.unwrap_or(ALL_DOCUMENTS)), ("fl", "*")];
+        let is_stable = self.scan(schema, &selection, visit)?;
+        if is_stable {
             return Ok(());
         }
+
         let cause = "documents were added or deleted meanwhile; run the transfer again, or use a `query` for \
                      documents that do not change";
         Err(self.error(Kind::Unavailable, "read", cause))
@@ -124,6 +133,7 @@ impl Solr {
         let mut expected = None;
         let mut visited = 0;
         let mut is_stable = true;
+
         loop {
             let body = |rows: usize| {
                 let rows = rows.to_string();
@@ -133,9 +143,13 @@ impl Solr {
             };
             let response = pager.fetch(body, |body| self.prepare(Method::POST, "/select", FORM, body))?;
             let SelectResponse { response: page, next_cursor_mark, .. } = self.parse_complete(&response)?;
-            is_stable &= *expected.get_or_insert(page.num_found) == page.num_found;
+
+            let first_count = *expected.get_or_insert(page.num_found);
+            is_stable &= page.num_found == first_count;
             visited += page.docs.len() as u64;
             page.docs.into_iter().try_for_each(&mut visit)?;
+
+            // Solr marks the end by returning the cursor that it was given.
             if next_cursor_mark == cursor {
                 return Ok(is_stable && visited == page.num_found);
             }
