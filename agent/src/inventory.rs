@@ -80,11 +80,13 @@ impl Inventory {
                 (kind, offer)
             })
             .collect();
+
         let mut attributes = host_attributes();
         attributes.extend(self.attributes.clone());
         // Set these attributes last, so that an operator cannot override them. The servers rely on them.
         attributes.insert(level::ATTRIBUTE.to_owned(), level::MAX_SUPPORTED.to_string());
         attributes.insert(level::VERSION_ATTRIBUTE.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+
         NodeFacts {
             capacity: self.allocatable(),
             attributes,
@@ -105,6 +107,7 @@ impl Inventory {
             .capacity
             .memory
             .unwrap_or_else(|| memory().saturating_sub(self.capacity.reserved_memory_bytes()));
+
         let builtin = [(CPU.to_owned(), cpu), (MEMORY.to_owned(), memory)];
         self.capacity.others.clone().into_iter().chain(builtin).collect()
     }
@@ -114,6 +117,7 @@ impl Inventory {
 /// amounts, because the node re-registers whenever the message changes.
 pub(crate) fn disk_shortage(dir: &Path) -> Option<String> {
     let space = Space::of(dir)?;
+
     // After the emergency disk reserve is released, lower the threshold so that tasks can use that space even
     // if it is only a small fraction of the disk.
     let free_min = if Reserve::new(dir).is_released() { FREE_MIN } else { space.free_min() };
@@ -145,22 +149,34 @@ fn mem_total(meminfo: &str) -> Option<u64> {
 fn cgroup_memory_limit() -> Option<u64> {
     let mounts = Mounts::read().ok()?;
     let groups = read("/proc/self/cgroup")?;
-    let v1 = mounts.v1.get("memory").map(|mount| (mount.clone(), "memory.limit_in_bytes"));
-    let v2 = mounts.unified.clone().map(|mount| (mount, "memory.max"));
-    let group = |controller: Option<&str>| {
-        groups.lines().find_map(|line| {
-            let mut parts = line.splitn(3, ':');
-            let (_, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
-            let fits = match controller {
-                Some(name) => controllers.split(',').any(|controller| controller == name),
-                None => controllers.is_empty(),
-            };
-            fits.then(|| path.trim_start_matches('/').to_owned())
-        })
-    };
-    let v1 = v1.and_then(|(mount, file)| Some(lowest_ancestor_limit(&mount, &group(Some("memory"))?, file)));
-    let v2 = v2.and_then(|(mount, file)| Some(lowest_ancestor_limit(&mount, &group(None)?, file)));
-    v1.into_iter().chain(v2).flatten().min()
+
+    let v1_limit = mounts.v1.get("memory").and_then(|mount| {
+        let group = find_cgroup(&groups, Some("memory"))?;
+        lowest_ancestor_limit(mount, group, "memory.limit_in_bytes")
+    });
+    let v2_limit = mounts.unified.as_ref().and_then(|mount| {
+        let group = find_cgroup(&groups, None)?;
+        lowest_ancestor_limit(mount, group, "memory.max")
+    });
+    v1_limit.into_iter().chain(v2_limit).min()
+}
+
+/// Returns the relative path of the cgroup for a v1 `controller`, or for `None`, that in the v2 hierarchy.
+/// `groups` has lines of the form `ID:CONTROLLERS:PATH`; see cgroups(7).
+fn find_cgroup<'a>(groups: &'a str, controller: Option<&str>) -> Option<&'a str> {
+    for line in groups.lines() {
+        let Some((_id, rest)) = line.split_once(':') else { continue };
+        let Some((controllers, path)) = rest.split_once(':') else { continue };
+
+        let is_match = match controller {
+            Some(name) => controllers.split(',').any(|listed| listed == name),
+            None => controllers.is_empty(),
+        };
+        if is_match {
+            return Some(path.trim_start_matches('/'));
+        }
+    }
+    None
 }
 
 fn lowest_ancestor_limit(mount: &Path, group: &str, file: &str) -> Option<u64> {
@@ -216,10 +232,12 @@ mod tests {
         assert!(all > 0);
         assert!(facts.capacity[MEMORY] <= all - (256 << 20));
         assert_eq!(facts.capacity[CPU] % 1000, 900);
+
         let capacity =
             Capacity { reserved_cpu_milli: Some(750), reserved_memory: Some(1 << 20), ..Capacity::default() };
         let facts = Inventory { capacity, ..inventory() }.facts(std::iter::empty());
         assert_eq!((facts.capacity[CPU] % 1000, facts.capacity[MEMORY]), (250, all - (1 << 20)));
+
         let capacity = Capacity {
             cpu_milli: Some(8_000),
             memory: Some(1 << 30),

@@ -61,7 +61,7 @@ const ASSIGNMENT: &str = "assignment";
 const RESULT: &str = "result";
 /// The size of the largest assignment that is stored in the log itself.
 const INLINE_ASSIGNMENT_BYTES_MAX: usize = 4 << 10;
-/// The same for a result. It is lower, because that file needs no fsync.
+/// The size of the largest result that is stored in the log itself. It is lower, because a result file needs no fsync.
 const INLINE_RESULT_BYTES_MAX: usize = 1 << 10;
 /// The log grows by at least this much between two compactions.
 const GROWTH_BYTES_MIN: usize = 1 << 20;

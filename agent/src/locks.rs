@@ -116,6 +116,7 @@ impl LockApi {
         {
             return Err(Error::TooManyConnections);
         }
+
         callers.push(Arc::downgrade(&instance));
         Ok(instance)
     }
@@ -127,12 +128,14 @@ impl LockApi {
             Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(Error::TooLarge),
             Ok(Err(_)) | Err(_) => return Err(Error::Invalid("the body is incomplete".to_owned())),
         };
+
         let servers = &self.servers.connections_of(&instance.task.tenant);
         Ok(match Call::parse(&head.method, &head.uri, body)? {
             Call::Read { request, raw } => consul::entries(&instance.read(servers, request).await?, raw),
             Call::Write(write) => consul::outcome(&instance.write(servers, write).await?),
             Call::Renew(id) => {
-                consul::session(id, &instance.renew(servers, id).await?.ok_or(Error::UnknownSession)?)
+                let options = instance.renew(servers, id).await?.ok_or(Error::UnknownSession)?;
+                consul::session(id, &options)
             }
         })
     }
@@ -160,6 +163,7 @@ impl Builtin for LockApi {
                     Err(error) => consul::error(error),
                 })
             });
+
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(CLIENT_TIMEOUT)
@@ -167,6 +171,8 @@ impl Builtin for LockApi {
                 .keep_alive(admitted.is_ok())
                 .title_case_headers(true)
                 .serve_connection(TokioIo::new(stream), service);
+
+            // A retired proxy finishes the request in progress, and then closes the connection.
             let mut connection = pin!(connection);
             if retired.run_until_cancelled(connection.as_mut()).await.is_none() {
                 connection.as_mut().graceful_shutdown();

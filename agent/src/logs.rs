@@ -69,6 +69,7 @@ impl LogServer {
             let message = "the node has no logs for this attempt".to_owned();
             return Some(error_frame(Code::UnknownAttempt, message));
         };
+
         match OpenRequest::new(location, open, streams, now) {
             Ok(request) => {
                 self.open.insert(id, request);
@@ -99,10 +100,11 @@ impl LogServer {
 
     /// Marks an attempt as finished, which means that its logs will not grow.
     pub fn mark_finished(&mut self, attempt: AttemptHandle) {
-        self.open
-            .values_mut()
-            .filter(|request| request.attempt() == attempt)
-            .for_each(OpenRequest::mark_finished);
+        for request in self.open.values_mut() {
+            if request.attempt() == attempt {
+                request.mark_finished();
+            }
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -126,6 +128,7 @@ impl LogServer {
                 Step::Idle => {}
             }
         }
+
         for id in closed {
             self.open.remove(&id);
         }

@@ -268,6 +268,7 @@ impl Stager {
                 // The task's files were never synced, so they may be incomplete.
                 end.reason = EndReason::NodeLost;
             }
+
             stager.agent.input(Input::Executor(Event::Ended { attempt: handle, end })).await;
         });
     }
@@ -277,13 +278,15 @@ impl Stager {
         let slots = self.slots_of(&attempt.tenant);
         loop {
             // A large output is held in memory, so a tenant gets one at a time.
-            let slot = slots.acquire_many(if outputs::is_large(output) { SLOTS_PER_TENANT } else { 1 }).await;
+            let slots_needed = if outputs::is_large(output) { SLOTS_PER_TENANT } else { 1 };
+            let slot = slots.acquire_many(slots_needed).await;
             match outputs::store(&self.blobs, handle, &attempt.dir, output).await {
                 Err(Error::Unreachable(cause)) => {
                     tracing::warn!(attempt.id = handle.0, cause, "cannot store outputs; will retry");
                 }
                 result => return result,
             }
+
             drop(slot);
             sleep(RETRY_DELAY).await;
         }
@@ -301,23 +304,27 @@ impl Stager {
         let stop_on_exit = self.stop_tasks_on_exit;
         let _entered = self.runtime.enter();
         self.tasks.spawn("agent.drain", OnFailure::Log, async move {
-            // Otherwise, the next agent process resumes the drain.
-            if exit.run_until_cancelled(network.drain(attempt)).await.is_some() || stop_on_exit {
+            // If the agent exits during the drain and leaves its tasks running, the next agent process resumes it.
+            let is_drained = exit.run_until_cancelled(network.drain(attempt)).await.is_some();
+            if is_drained || stop_on_exit {
                 let stop = move || span.in_scope(|| lock(&executor).stop(attempt, grace));
                 let _ = tokio::task::spawn_blocking(stop).await;
             }
         });
     }
 
+    /// Returns the semaphore that limits a tenant's transfers. It exists only while a transfer holds or awaits it.
     fn slots_of(&self, tenant: &str) -> Arc<Semaphore> {
         let group = berth_shares::holder(tenant);
         let mut all = lock(&self.slots);
         all.retain(|_, slots| slots.strong_count() > 0);
-        all.get(group).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let slots = Arc::new(Semaphore::new(SLOTS_PER_TENANT as usize));
-            all.insert(group.to_owned(), Arc::downgrade(&slots));
-            slots
-        })
+        if let Some(slots) = all.get(group).and_then(Weak::upgrade) {
+            return slots;
+        }
+
+        let slots = Arc::new(Semaphore::new(SLOTS_PER_TENANT as usize));
+        all.insert(group.to_owned(), Arc::downgrade(&slots));
+        slots
     }
 
     fn spawn(&self, span: Span, work: impl Future<Output = ()> + Send + 'static) {
@@ -336,6 +343,8 @@ impl Executor for StagedExecutor {
         for launch in &known {
             self.stager.track(launch);
         }
+
+        // An attempt counts as running until its outputs are stored.
         let resume = |found| match found {
             Recovered::Ended { attempt, end } if self.stager.has_outputs(attempt, &end) => {
                 let started = end.started.unwrap_or(end.finished);

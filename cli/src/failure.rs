@@ -63,6 +63,7 @@ impl Failure {
         if total == 1 && parts.len() == 1 {
             return parts.remove(0);
         }
+
         let exit = parts.first().map_or(Exit::Other, Failure::exit);
         let details = Some(Box::new(Details::Parts(parts)));
         Failure { details, ..Failure::new(exit, Code::Several, message) }
@@ -86,10 +87,15 @@ impl Failure {
     pub(crate) fn from_clap(error: &clap::Error) -> Failure {
         let original = error.render().to_string();
         let text = azure::redact(&original);
+
         let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let first = lines.next().unwrap_or_default();
-        let failure = Failure::usage(first.strip_prefix("error: ").unwrap_or(first));
-        let failure = lines.fold(failure, Failure::note);
+        let mut failure = Failure::usage(first.strip_prefix("error: ").unwrap_or(first));
+        for line in lines {
+            failure = failure.note(line);
+        }
+
+        // If something was redacted, the user has put a credential on the command line.
         if text == original {
             return failure;
         }
@@ -102,6 +108,7 @@ impl Failure {
             [only] => only.code,
             _ => Code::Several,
         };
+
         let mut failure = Failure::new(Exit::InvalidSpec, code, report.summary());
         failure.details = Some(Box::new(Details::Report(report)));
         failure
@@ -192,11 +199,13 @@ impl Failure {
             Some(Details::Parts(parts)) => parts.iter().map(|part| part.render(color) + "\n").collect(),
             None => String::new(),
         };
+
         let (red, bold, reset) = if color { ("\x1b[1;31m", "\x1b[1m", "\x1b[0m") } else { ("", "", "") };
         let code = if self.code.is_empty() { String::new() } else { format!("[{}]", self.code) };
         let mut lines = self.message.lines().map(escape);
         let first = lines.next().unwrap_or_default();
         let _ = writeln!(text, "{red}error{code}{reset}: {bold}{first}{reset}");
+
         for line in lines.chain(self.notes.iter().map(|note| escape(note))) {
             let _ = writeln!(text, "  {line}");
         }
@@ -219,6 +228,7 @@ impl Failure {
             }
             None => base(),
         };
+
         error["exit"] = self.exit.number().into();
         error["idempotency_key"] = self.key.as_ref().map(ToString::to_string).into();
         json!({ "error": error })
@@ -231,6 +241,7 @@ impl From<io::Error> for Failure {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Failure::silent(Exit::Ok);
         }
+
         Failure::other(error.to_string())
     }
 }
@@ -238,7 +249,9 @@ impl From<io::Error> for Failure {
 impl From<berth_daemon::config::Error> for Failure {
     fn from(error: berth_daemon::config::Error) -> Failure {
         let mut failure = Failure::new(Exit::InvalidSpec, None, error.to_string());
-        failure.notes.extend(std::error::Error::source(&error).map(ToString::to_string));
+        if let Some(cause) = std::error::Error::source(&error) {
+            failure.notes.push(cause.to_string());
+        }
         failure
     }
 }

@@ -1,6 +1,7 @@
 //! Joins a new server or agent to a cluster, using a token from `berth operator join-token`.
 
 use std::fs;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -125,7 +126,14 @@ pub(crate) async fn agent(
     };
 
     // A token that stays in a configuration file must not bring back a node that an operator has revoked.
-    let is_used = fs::read_to_string(dir.join(JOINED_WITH)).is_ok_and(|hash| hash == join_token.hash());
+    let is_used = match fs::read_to_string(dir.join(JOINED_WITH)) {
+        Ok(hash) => hash == join_token.hash(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(error) => {
+            tracing::warn!(%error, "cannot read `{JOINED_WITH}`; assuming that the join token was already used");
+            true
+        }
+    };
     if is_used && !keys.certificate().is_expired(SystemTime::now()) {
         return Ok(Some(keys));
     }
@@ -263,9 +271,14 @@ fn decode_keyring(bytes: &[u8]) -> Result<Keyring, Error> {
 /// Reads the membership that an earlier join has saved in `dir`, if any.
 fn read_member(dir: &Path) -> Result<Option<JoinedServer>, Failure> {
     let path = dir.join(MEMBER);
-    let Ok(text) = fs::read_to_string(&path) else { return Ok(None) };
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(Failure::other(format!("cannot read {}: {error}", path.display()))),
+    };
 
-    let member = parse_member(&text).ok_or_else(|| Failure::other(format!("{} is corrupt", path.display())))?;
+    let member =
+        parse_member(&text).ok_or_else(|| Failure::other(format!("{} is corrupt", path.display())))?;
     Ok(Some(member))
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod cache;
 pub(crate) mod contexts;
 pub(crate) mod global;
 pub(crate) mod local_socket;
+
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -41,6 +42,7 @@ impl Session {
         if let Some(client) = self.client.get() {
             return Ok(client.clone());
         }
+
         let client = Client::connect(self.config()?)?;
         Ok(self.client.get_or_init(|| client).clone())
     }
@@ -57,26 +59,15 @@ impl Session {
 
     /// Resolves the servers and token to use. Defaults to the local server.
     pub(crate) fn config(&self) -> Result<Config, Failure> {
-        let (servers, token) = match (self.global.servers(), self.context()) {
-            // A saved token is only sent to the servers it was saved for.
-            (Some(servers), None) => (servers, None),
-            (servers, name) => match Contexts::load()?.find(name)? {
-                Some(context) => {
-                    let same_servers = servers.as_ref().is_none_or(|servers| *servers == context.servers);
-                    let token = if same_servers { context.token.clone() } else { None };
-                    (servers.unwrap_or_else(|| context.servers.clone()), token)
-                }
-                None => match local_socket::server() {
-                    Some(socket) => (vec![local_socket::address(&socket)], None),
-                    None => (vec![DEFAULT_SERVER.to_owned()], None),
-                },
-            },
-        };
+        let (servers, saved_token) = self.servers_and_saved_token()?;
+
         let timeout = self.global.request_timeout.map(DurationArg::get);
         let deadline = timeout.unwrap_or(DEFAULT_TIMEOUT);
         let config = Config::new(cache::last_server_first(servers)).deadline(deadline);
-        let token = self.global.token().or(token);
+
+        let token = self.global.token().or(saved_token);
         let epoch = cache::load_epoch(token.as_deref());
+
         // With JSON output, stderr holds nothing but the error document.
         let on_outage: Option<fn(&Error)> = if self.output.is_json() { None } else { Some(report_outage) };
         Ok(Config {
@@ -86,6 +77,27 @@ impl Session {
             on_outage,
             ..config
         })
+    }
+
+    /// Selects the servers. A saved token is only sent to the servers it was saved for.
+    fn servers_and_saved_token(&self) -> Result<(Vec<String>, Option<String>), Failure> {
+        let explicit = match self.global.servers() {
+            Some(servers) if self.context().is_none() => return Ok((servers, None)),
+            servers => servers,
+        };
+
+        let contexts = Contexts::load()?;
+        let Some(context) = contexts.find(self.context())? else {
+            let local = match local_socket::server() {
+                Some(socket) => local_socket::address(&socket),
+                None => DEFAULT_SERVER.to_owned(),
+            };
+            return Ok((vec![local], None));
+        };
+
+        let servers = explicit.unwrap_or_else(|| context.servers.clone());
+        let token = if servers == context.servers { context.token.clone() } else { None };
+        Ok((servers, token))
     }
 
     /// After a short delay, reports which servers the command is waiting for, unless one has responded.

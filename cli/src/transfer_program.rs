@@ -36,18 +36,18 @@ pub(crate) fn require() -> Result<PathBuf, Failure> {
 
 /// Maps the exit status of `berth-transfer` to ours. It has already printed its own error message.
 pub(crate) fn map_exit_status(status: ExitStatus) -> Result<Exit, Failure> {
-    match status.code() {
-        Some(0) => Ok(Exit::Ok),
-        code => Err(Failure::silent(match code {
-            Some(64) => Exit::Usage,
-            Some(66) => Exit::NotFound,
-            Some(69) => Exit::Unavailable,
-            Some(73) => Exit::QuotaOrConflict,
-            Some(75) => Exit::Interrupted,
-            Some(77) => Exit::Auth,
-            _ => Exit::Other,
-        })),
-    }
+    // The codes are those of sysexits.h.
+    let exit = match status.code() {
+        Some(0) => return Ok(Exit::Ok),
+        Some(64) => Exit::Usage,
+        Some(66) => Exit::NotFound,
+        Some(69) => Exit::Unavailable,
+        Some(73) => Exit::QuotaOrConflict,
+        Some(75) => Exit::Interrupted,
+        Some(77) => Exit::Auth,
+        _ => Exit::Other,
+    };
+    Err(Failure::silent(exit))
 }
 
 /// Creates a private temporary directory with the transfer spec and the connections that `locations` refer
@@ -73,11 +73,13 @@ pub(crate) fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
 pub(crate) fn list(location: &str, mode: Mode) -> Result<Vec<Value>, Failure> {
     // A missing program is reported first, because creating a missing connection would not help.
     require()?;
+
     let mut transfer = Transfer::new(&resolve_location(location), "");
     transfer.attempt.mode = mode;
     let dir = create_spec_dir(transfer, &[location])?;
     let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
     map_exit_status(output.status)?;
+
     let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
     lines
         .collect::<Result<_, _>>()
@@ -143,6 +145,7 @@ pub(crate) fn link_connection(name: &str, scheme: Option<&str>, dir: &Path) -> R
         Failure::new(Exit::NotFound, None, message).help(help)
     };
     let target = fs::canonicalize(local_dir()?.join(name)).map_err(missing)?;
+
     let link = dir.join(format!("{name}.connection"));
     if !link.exists() {
         std::os::unix::fs::symlink(target, link)?;

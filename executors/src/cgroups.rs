@@ -110,10 +110,12 @@ pub fn detect(root: &str) -> Result<Cgroups, Error> {
 pub fn move_to_shims(root: &str, pid: u32) {
     let Ok(mounts) = Mounts::read() else { return };
     for mount in mounts.unified.iter().chain(mounts.v1.values()) {
-        let _ = fs::write(
-            mount.join(root.trim_start_matches('/')).join(SHIMS).join("cgroup.procs"),
-            pid.to_string(),
-        );
+        let procs = mount.join(root.trim_start_matches('/')).join(SHIMS).join("cgroup.procs");
+        if let Err(error) = fs::write(&procs, pid.to_string())
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::debug!(file = %procs.display(), %error, "cannot move a process to the shims' cgroup");
+        }
     }
 }
 
@@ -128,16 +130,23 @@ impl Cgroups {
                 REQUIRED_CONTROLLERS.contains(&name.as_str()) || name == "cpuacct" || name == "freezer"
             }
         });
+
         let roots = join_all(&all, Path::new(root.trim_start_matches('/')));
         for path in roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS)]) {
             fs::create_dir_all(&path).map_err(|source| Error::Create { path, source })?;
         }
-        if let (Mode::V2, Some(mount), Some(root)) = (mode, &mounts.unified, &roots.unified) {
+
+        // In v2, every ancestor must enable a controller, from the top down.
+        if mode == Mode::V2
+            && let Some(mount) = &mounts.unified
+            && let Some(root) = &roots.unified
+        {
             let tasks = root.join(TASKS);
             let ancestors: Vec<&Path> =
                 tasks.ancestors().take_while(|path| path.starts_with(mount)).collect();
             ancestors.into_iter().rev().try_for_each(controllers::enable_for_tasks)?;
         }
+
         let pids = roots.controller_dir("pids").expect("the controller is required in every mode");
         let tenants = TenantGroups::new(pids.join(TASKS), mode == Mode::V2)?;
         Ok(Cgroups { mode, roots, tenants })
@@ -168,6 +177,7 @@ impl Cgroups {
             .iter()
             .chain(BTreeSet::from_iter(groups.v1.values()))
             .try_for_each(|path| create_dir(path));
+
         match created.and_then(|()| controllers::limit(&groups, limits)) {
             Ok(()) => Ok(groups),
             // Do not remove a cgroup that already existed, because this call did not create it.
@@ -234,7 +244,8 @@ impl Cgroups {
     /// process holds it.
     pub(crate) fn lock(&self) -> Option<File> {
         let file = File::open(self.roots.controller_dir("cpu")?).ok()?;
-        file.try_lock().ok().map(|()| file)
+        file.try_lock().ok()?;
+        Some(file)
     }
 
     /// Removes the agent's root cgroups if they are empty.
@@ -258,12 +269,18 @@ fn names_in<'a>(roots: impl Iterator<Item = &'a Path>) -> Result<BTreeSet<String
             Err(source) if source.kind() == io::ErrorKind::NotFound && !path.ends_with(TASKS) => continue,
             entries => entries.map_err(error)?,
         };
+
         for entry in entries {
             let entry = entry.map_err(error)?;
-            match entry.file_name().into_string() {
-                _ if !entry.file_type().is_ok_and(|kind| kind.is_dir()) => {}
-                Ok(name) if name.starts_with(tenants::PREFIX) => parents.push(entry.path()),
-                name => names.extend(name),
+            if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                continue;
+            }
+
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            if name.starts_with(tenants::PREFIX) {
+                parents.push(entry.path());
+            } else {
+                names.insert(name);
             }
         }
     }

@@ -61,17 +61,23 @@ impl Devices {
             let Some(devices) = self.all.get(resource) else { continue };
             let indexes = self.lock_devices(kind, attempt, resource, devices.len(), *amount);
             let indexes = indexes.inspect_err(|_| self.release(attempt))?;
+
             for path in indexes.iter().flat_map(|index| devices[*index].split('+')) {
                 let Ok(found) = fs::metadata(path) else {
                     self.release(attempt);
                     return Err(Error::Absent(path.to_owned()));
                 };
-                if !allocation.paths.iter().any(|known| known == path) {
-                    allocation.paths.push(path.to_owned());
-                    // Skip the root group, which would grant access to more than the device.
-                    allocation.groups.extend(Some(found.gid()).filter(|group| *group != 0));
+                if allocation.paths.iter().any(|known| known == path) {
+                    continue;
+                }
+
+                allocation.paths.push(path.to_owned());
+                // Skip the root group, which would grant access to more than the device.
+                if found.gid() != 0 {
+                    allocation.groups.push(found.gid());
                 }
             }
+
             let list: Vec<String> = indexes.iter().map(usize::to_string).collect();
             let name = resource.to_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
             allocation.variables.push((format!("BERTH_{name}"), list.join(",")));
@@ -90,18 +96,22 @@ impl Devices {
         if !amount.is_multiple_of(UNIT) {
             return Err(Error::Fractional(resource.to_owned()));
         }
+
         let wanted = usize::try_from(amount / UNIT).unwrap_or(usize::MAX);
         let failed = |error| Error::Note(resource.to_owned(), error);
         fs::create_dir_all(&self.dir).map_err(failed)?;
+
         // Write a temporary file and hard-link it into place, so that a lock file is never seen empty.
         let temp_file = self.dir.join(format!("draft-{}", attempt.0));
         fs::write(&temp_file, format!("{} {}", kind.as_str(), attempt.0)).map_err(failed)?;
         let indexes = self.link_lock_files(&temp_file, resource, count, wanted);
         let _ = fs::remove_file(&temp_file);
+
         let indexes = indexes.map_err(failed)?;
         if indexes.len() == wanted { Ok(indexes) } else { Err(Error::InUse(resource.to_owned())) }
     }
 
+    /// Locks up to `wanted` free devices out of the resource's `count`, and returns their indexes.
     fn link_lock_files(
         &self,
         temp_file: &Path,
@@ -114,6 +124,7 @@ impl Devices {
             if indexes.len() == wanted {
                 break;
             }
+
             match fs::hard_link(temp_file, self.dir.join(format!("{resource}.{index}"))) {
                 Ok(()) => indexes.push(index),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -137,9 +148,30 @@ impl Devices {
         if self.all.is_empty() {
             return;
         }
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            let text = fs::read_to_string(entry.path()).unwrap_or_default();
+
+        let entries = match fs::read_dir(&self.dir) {
+            Ok(entries) => entries,
+            // The first allocation creates the directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => {
+                tracing::error!(path = %self.dir.display(), %error, "cannot list the allocated devices");
+                return;
+            }
+        };
+
+        for entry in entries.flatten() {
+            let bytes = match fs::read(entry.path()) {
+                Ok(bytes) => bytes,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                // Keep the lock, because its owner may still use the device.
+                Err(error) => {
+                    tracing::error!(path = %entry.path().display(), %error, "cannot read a device's lock");
+                    continue;
+                }
+            };
+            let text = String::from_utf8_lossy(&bytes);
             let owner = text.split_once(' ').and_then(|(kind, attempt)| Some((kind, attempt.parse().ok()?)));
+
             // A lock file without an owner was truncated by a power failure, so remove it too.
             if owner.is_none_or(|(kind, attempt)| is_stale(kind, AttemptHandle(attempt)))
                 && let Err(error) = fs::remove_file(entry.path())

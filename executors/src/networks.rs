@@ -61,7 +61,8 @@ const RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 16);
 /// The destination of a default route.
 const ANYWHERE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0);
 /// Minimum and maximum number of namespaces created per batch.
-const BATCH_SIZE: (usize, usize) = (4, 32);
+const BATCH_MIN: usize = 4;
+const BATCH_MAX: usize = 32;
 /// Maximum number of namespaces kept for reuse. Beyond it, the oldest is deleted.
 const RELEASED_MAX: usize = 64;
 /// The statistics of the calling thread's namespace.
@@ -115,6 +116,7 @@ impl Network {
         let descriptor = namespaces::create_linked(&name)?;
         let network =
             Network { name, descriptor, tenant: None, is_reusable: true, endpoints: BTreeSet::new() };
+
         if let Err(error) = set_up(prefix, number, &network.path()) {
             network.delete();
             return Err(error);
@@ -200,11 +202,13 @@ impl Networks {
             Some(network) => network,
             None => self.take_fresh()?,
         };
+
         let endpoints = self.firewall.endpoints_of(tenant);
         if let Err(error) = routing::change_endpoints(&network.name, &network.endpoints, &endpoints) {
             network.delete();
             return Err(error);
         }
+
         network.endpoints = endpoints;
         network.tenant = Some(tenant.to_owned());
         network.is_reusable = virtual_ip.is_none();
@@ -217,6 +221,7 @@ impl Networks {
         Ok(path)
     }
 
+    /// Takes the tenant's oldest released namespace that is safe to reuse, and deletes unsafe ones on the way.
     fn take_released(&self, tenant: &str) -> Option<Network> {
         loop {
             let mut state = self.state();
@@ -241,7 +246,7 @@ impl Networks {
             return Ok(network);
         }
 
-        let count = self.state().created_count.clamp(BATCH_SIZE.0, BATCH_SIZE.1);
+        let count = self.state().created_count.clamp(BATCH_MIN, BATCH_MAX);
         let _host_guard = lock()?;
         for number in allocate_numbers(count) {
             let network = Network::create(&self.prefix, number)?;
@@ -355,8 +360,12 @@ fn free_numbers() -> impl Iterator<Item = u32> {
     // An interface outlives the name of its namespace. Unlike /sys, this directory follows the caller's namespace.
     let interfaces = fs::read_dir("/proc/sys/net/ipv4/conf").into_iter().flatten().flatten();
     let interfaces = interfaces.filter_map(|entry| {
-        u32::from_str_radix(entry.file_name().to_str()?.strip_prefix(VETH_PREFIX)?.get(4..)?, 16).ok()
+        let name = entry.file_name();
+        // The agent's tag takes the first four digits; see `interface_prefix`.
+        let digits = name.to_str()?.strip_prefix(VETH_PREFIX)?.get(4..)?;
+        u32::from_str_radix(digits, 16).ok()
     });
+
     let taken: BTreeSet<u32> = names().filter_map(|name| number_of(&name)).chain(interfaces).collect();
     (1..RANGE.hostmask().to_bits()).filter(move |number| !taken.contains(number))
 }
@@ -466,11 +475,16 @@ pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result
     let input = input.to_owned();
     thread::spawn(move || {
         // Ignore write errors. If the command does not read its input, its stderr explains why.
-        let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
+        if let Some(mut stdin) = child.stdin.take() {
+            let _ = stdin.write_all(input.as_bytes());
+        }
         let _ = ended.send(child.wait_with_output());
     });
     let Ok(output) = end.recv_timeout(TOOL_TIMEOUT) else {
-        let _ = handle.map(|program| program.signal(Signal::SIGKILL as i32));
+        if let Ok(handle) = handle {
+            // The command may have exited in the meantime.
+            let _ = handle.signal(Signal::SIGKILL as i32);
+        }
         return Err(Error::ToolTimedOut { program: program.to_owned() });
     };
 
@@ -691,7 +705,7 @@ mod tests {
                 networks.acquire("a", &tenant.to_string(), None).unwrap();
                 networks.release("a");
             }
-            assert!(names().count() < RELEASED_MAX + BATCH_SIZE.1);
+            assert!(names().count() < RELEASED_MAX + BATCH_MAX);
             assert_eq!(count_mounts(), 0);
         });
     }

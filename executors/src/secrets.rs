@@ -98,11 +98,15 @@ impl Secrets {
         }
         let values = self.fetch(launch.attempt)?;
 
+        // A service keeps a second copy, so that it can restart while the servers are unreachable.
         if launch.params.service.is_some() && self.saved(launch.attempt).as_ref() != Some(&values) {
             self.remove_saved(launch.attempt);
             self.store(&saved_name(launch.attempt), Charge::of_values(&launch.params, &values), &values)?;
         }
-        self.store(&file_name(kind, &launch.name), Charge::of(&launch.params, &values), &values).map(Some)
+
+        let charge = Charge::of(&launch.params, &values);
+        let dir = self.store(&file_name(kind, &launch.name), charge, &values)?;
+        Ok(Some(dir))
     }
 
     fn store(&self, name: &str, charge: Charge, values: &SecretValues) -> Result<SecretDir, SecretError> {
@@ -111,8 +115,10 @@ impl Secrets {
         let tmpfs = self.0.ensure_dir().map_err(no_memory)?;
         let shares = shares.get_or_insert_with(|| Shares::load(&tmpfs));
         shares.check(&charge)?;
+
         let dir = SecretDir(tmpfs.join(name));
-        dir.create(values).and_then(|()| charge.save(&dir)).map_err(no_memory)?;
+        dir.create(values).map_err(no_memory)?;
+        charge.save(&dir).map_err(no_memory)?;
         shares.insert(&dir, charge);
         Ok(dir)
     }
@@ -176,9 +182,18 @@ impl Secrets {
     }
 
     fn dirs_with_prefix(&self, prefix: &str) -> Vec<SecretDir> {
-        let entries = self.0.existing_dir().and_then(|dir| fs::read_dir(dir).ok());
-        let entries = entries.into_iter().flatten().flatten();
-        let matching = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
+        let Some(dir) = self.0.existing_dir() else { return Vec::new() };
+        let entries = match fs::read_dir(dir) {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot list the secrets of attempts");
+                return Vec::new();
+            }
+        };
+
+        let matching =
+            entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
         matching.map(|entry| SecretDir(entry.path())).collect()
     }
 
@@ -224,6 +239,7 @@ impl Store {
         if let Some(dir) = self.existing_dir() {
             return Ok(dir);
         }
+
         if Uid::effective().is_root() {
             fs::create_dir_all(&self.dir)?;
             let kind = Some("tmpfs");
@@ -231,6 +247,7 @@ impl Store {
             mount(kind, &self.dir, kind, flags, Some(format!("mode=711,size={TMPFS_BYTES}").as_str()))?;
             return Ok(self.dir.clone());
         }
+
         let message = "neither XDG_RUNTIME_DIR nor /dev/shm is a tmpfs that this user can use";
         let dir = self.user_dir().ok_or_else(|| io::Error::other(message))?;
         berth_durable::create_private_dir(&dir)?;
@@ -243,6 +260,7 @@ impl Store {
         if Uid::effective().is_root() {
             return None;
         }
+
         let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         let parent = runtime_dir.into_iter().chain([PathBuf::from("/dev/shm")]).find(|dir| is_tmpfs(dir))?;
         let name = self.dir.to_string_lossy().replace('/', "-");
@@ -262,14 +280,18 @@ pub fn unmount(dir: &Path) {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        let Some(dir) = self.existing_dir() else { return };
+
         // The directory must remain while tasks of this agent are running.
-        let is_empty = |dir: &Path| fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
-        if let Some(dir) = self.existing_dir().filter(|dir| is_empty(dir)) {
-            let _ = if dir == self.dir {
-                umount2(&dir, MntFlags::MNT_DETACH).map_err(io::Error::from)
-            } else {
-                fs::remove_dir(&dir)
-            };
+        let is_empty = fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_none());
+        if !is_empty {
+            return;
+        }
+
+        if dir == self.dir {
+            unmount(&dir);
+        } else if let Err(error) = fs::remove_dir(&dir) {
+            tracing::debug!(dir = %dir.display(), %error, "cannot remove the secrets directory");
         }
     }
 }

@@ -94,9 +94,13 @@ impl Schema {
     fn load() -> Schema {
         let set =
             FileDescriptorSet::decode(crate::DESCRIPTORS).expect("the build script wrote valid descriptors");
+
         let mut schema = Schema::default();
         for file in &set.file {
-            file.message_type.iter().for_each(|message| schema.add(&format!(".{}", file.package()), message));
+            for message in &file.message_type {
+                schema.add(&format!(".{}", file.package()), message);
+            }
+
             let methods = file.service.iter().flat_map(|service| &service.method);
             schema.requests.extend(methods.map(|method| method.input_type().to_owned()));
         }
@@ -105,7 +109,10 @@ impl Schema {
 
     fn add(&mut self, scope: &str, message: &DescriptorProto) {
         let name = format!("{scope}.{}", message.name());
-        message.nested_type.iter().for_each(|nested| self.add(&name, nested));
+        for nested in &message.nested_type {
+            self.add(&name, nested);
+        }
+
         let fields = message.field.iter().map(|field| {
             let is_repeated = field.label() == Label::Repeated;
             let type_name = field.type_name().to_owned();
@@ -117,19 +124,25 @@ impl Schema {
     /// Subtracts the memory of a message's lists and maps from `left`.
     fn scan(&self, message: &str, mut bytes: &[u8], depth: usize, left: &mut usize) -> Result<(), Error> {
         let Some(fields) = self.messages.get(message) else { return Ok(()) };
+
         while !bytes.is_empty() {
+            // Skipping a field reveals where its value ends, without decoding it.
             let (number, wire_type) = decode_key(&mut bytes)?;
             let start = bytes;
             skip_field(wire_type, number, &mut bytes, DecodeContext::default())?;
             let Some(field) = fields.get(&number) else { continue };
             let mut value = &start[..start.len() - bytes.len()];
+
             if field.is_repeated {
                 *left = left.checked_sub(self.element_bytes(field, value)).ok_or(Error::TooManyItems)?;
             }
+
             if field.kind == Type::Message && wire_type == WireType::LengthDelimited {
                 if depth == DEPTH_MAX {
                     return Err(Error::TooManyItems);
                 }
+
+                // Skip the length prefix of the nested message.
                 decode_varint(&mut value)?;
                 self.scan(&field.type_name, value, depth + 1, left)?;
             }
@@ -141,7 +154,8 @@ impl Schema {
     fn element_bytes(&self, field: &Field, encoded: &[u8]) -> usize {
         match field.kind {
             Type::Message => {
-                FIELD_BYTES * self.messages.get(&field.type_name).map_or(1, BTreeMap::len).max(1)
+                let field_count = self.messages.get(&field.type_name).map_or(1, BTreeMap::len);
+                FIELD_BYTES * field_count.max(1)
             }
             Type::String | Type::Bytes => FIELD_BYTES,
             _ => NUMBER_BYTES * encoded.len(),
@@ -187,11 +201,13 @@ impl<U: Message + Name + Default> tonic::codec::Decoder for Decoder<U> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         let is_charged = CHARGE.try_with(|_| ()).is_ok();
         let unscanned_max = if is_charged { UNCHARGED_BYTES_MAX } else { UNSCANNED_BYTES_MAX };
+
         // Responses come from the servers, which bound them by paging.
         if bytes.len() > unscanned_max && SCHEMA.requests.contains(&qualified_name::<U>()) {
             let memory = estimate::<U>(&bytes)?;
             CHARGE.try_with(|charge| charge(memory)).unwrap_or(Ok(()))?;
         }
+
         Ok(Some(U::decode(bytes).map_err(Error::from)?))
     }
 }

@@ -161,11 +161,13 @@ impl Calibration {
             let is_waiting = now.boot < self.first_sample_deadline;
             return Reading { time: steady, skew: jump.or(is_waiting.then_some(ClockSkew::Unmeasured)) };
         };
+
         let elapsed = now.boot.since(peers.at);
         let earlier = peers.earlier + elapsed;
         let later = peers.later + elapsed;
         let ahead = now.wall.since(later);
         let behind = earlier.since(now.wall);
+
         if ahead > SKEW_MAX {
             Reading { time: later, skew: jump.or(Some(ClockSkew::Ahead { by: ahead })) }
         } else if behind > SKEW_MAX {
@@ -226,6 +228,7 @@ impl Clock {
     pub fn calibrate(&mut self, now: Now, state: StateTime) -> Calibration {
         self.peers.retain(|_, peer| now.boot.since(peer.boot) <= SAMPLE_AGE_MAX);
         let mut next = self.calibration;
+
         // A clock that was ahead of its peers is not right just because they have stopped responding.
         let was_ahead = next.read(now).time < now.wall;
         let remembered = if was_ahead { next.peers } else { None };
@@ -234,9 +237,13 @@ impl Clock {
         if state.time + state.rewound > next.entry_floor(now.boot) {
             next.entry = Now { wall: state.time + state.rewound, ..now };
         }
+
+        // An operator has reset cluster time, which declares the current wall clock to be right.
         if state.rewound != next.rewound {
-            (next.rewound, next.basis) = (state.rewound, now);
+            next.rewound = state.rewound;
+            next.basis = now;
         }
+
         let accepted = next.read(now).time.max(next.steady_wall(now));
         next.basis = Now { wall: accepted.max(next.basis.extrapolate(now.boot)), ..now };
         self.calibration = next;
@@ -246,6 +253,7 @@ impl Clock {
     fn peers_at(&self, now: Now, state_time: Timestamp) -> Option<PeerMedian> {
         let mut walls: Vec<Timestamp> = self.peers.values().map(|peer| peer.extrapolate(now.boot)).collect();
         walls.sort_unstable();
+
         let earlier = *walls.get(walls.len().checked_sub(1)? / 2)?;
         let later = *walls.get(walls.len() / 2)?;
         let confirmed = walls.len() > 1 || state_time.since(now.wall) > SKEW_MAX;
@@ -285,7 +293,8 @@ impl Clocks {
 
     /// Returns by how much cluster time is ahead of the wall-clock time.
     pub fn lead(&self, state: &State) -> Millis {
-        let (calibration, now) = (*self.calibration.borrow(), now());
+        let calibration = *self.calibration.borrow();
+        let now = now();
         calibration.cluster_time(now, StateTime::of(state)).since(calibration.read(now).time)
     }
 }

@@ -84,9 +84,13 @@ impl TaskLogs {
 
     /// Returns the reason why this server may be missing lines, if any.
     pub(crate) fn lag_reason(&self) -> Option<&'static str> {
-        let failing = (self.failing.get() > 0).then_some("currently cannot store logs");
-        failing
-            .or((self.unreplicated.get() > 0).then_some("is still replicating logs from the other servers"))
+        if self.failing.get() > 0 {
+            return Some("currently cannot store logs");
+        }
+        if self.unreplicated.get() > 0 {
+            return Some("is still replicating logs from the other servers");
+        }
+        None
     }
 }
 
@@ -97,6 +101,7 @@ impl OpenedLogStore {
             tracing::error!(dir = %dir.display(), %error, "cannot open the task log store; fix the error and restart the server");
             Store::empty(&dir, config.limits)
         });
+
         let (catalog, latest) = watch::channel(store.catalog().clone());
         OpenedLogStore { config, store, catalog, segment_source: SegmentSource::new(latest, random) }
     }
@@ -114,9 +119,11 @@ impl OpenedLogStore {
             "unreplicated_bytes",
             "Compressed log bytes that this server has yet to replicate from another server",
         );
+
         let (writer, handle) = Writer::new(store, catalog, log.clone(), &metrics);
         let failing = writer.failing.clone();
         let searcher = Arc::new(Searcher::new(config.search_binary, segment_source.clone(), &metrics));
+
         tasks.spawn("logs.writer", OnFailure::Log, writer.run(tasks.token()));
         let replicate =
             replication::run(log.clone(), segment_source.clone(), handle.clone(), unreplicated.clone());
@@ -124,6 +131,7 @@ impl OpenedLogStore {
         let history = history::run(log.clone(), segment_source.clone(), handle.clone(), vault.clone());
         tasks.spawn_until_stop("logs.history", OnFailure::Log, history);
         tasks.spawn_until_stop("logs.index", OnFailure::Log, Arc::clone(&searcher).run());
+
         TaskLogs {
             segment_source,
             unreplicated,

@@ -10,7 +10,7 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 21] = [
+const BENCHMARKS: [&str; 22] = [
     "all",
     "array",
     "group",
@@ -30,6 +30,7 @@ const BENCHMARKS: [&str; 21] = [
     "search",
     "soak",
     "state",
+    "tenants",
     "time",
     "trace",
 ];
@@ -43,6 +44,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         Some(name) => bail!("unknown benchmark `{name}`; choose one of {}", BENCHMARKS.join(", ")),
         None => bail!("specify a benchmark: {}", BENCHMARKS.join(", ")),
     };
+
     if name == "trace" {
         return run_optimized("berth-trace", &arguments[1..]);
     }
@@ -53,11 +55,18 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
             _ => bail!("the only option of the benchmark `failover` is --short"),
         };
     }
+    run_release_build(name, arguments)
+}
+
+/// Builds the release programs that a benchmark needs, and passes `arguments` to `berth-bench`.
+fn run_release_build(name: &str, arguments: &[&str]) -> Result<()> {
+    // `all --build` also times a clean build, which `berth-bench` does not do itself.
     let (build, arguments): (Vec<&str>, Vec<&str>) =
         arguments.iter().partition(|argument| name == "all" && **argument == "--build");
     if !build.is_empty() {
         durations::measure_first_build()?;
     }
+
     let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
     dist::require(&environment.host, false)?;
     let mut programs = [&binaries::MAIN[..], &["berth-bench"]].concat();
@@ -74,6 +83,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     if ["all", "proxy"].contains(&name) {
         environment.provide_available(&[Prerequisite::Wrk, Prerequisite::Haproxy])?;
     }
+
     // The benchmarks start real servers and agents, from the same binaries that `cargo xtask dist` packages.
     let built = binaries::build("release", &programs)?;
     let dir = workspace::fresh_dir("bench")?;
@@ -89,6 +99,7 @@ fn measure_failover(size: &str) -> Result<()> {
     for prerequisite in [SystemTools, ServiceTools, Postgres, Patroni, Etcd] {
         environment.provide(prerequisite)?;
     }
+
     let mut test = cargo(&["test", "--workspace", "--test", "cluster", "services::databases::benchmark::"]);
     test.env("BERTH_TEST_SIZE", size);
     run_command(test.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).envs(environment.variables))

@@ -31,10 +31,12 @@ const TEST_TOOLS: [(&str, &str); 3] =
     [("mmdebstrap", "mmdebstrap"), ("mkfs.ext4", "e2fsprogs"), ("qemu-system-x86_64", "qemu-system-x86")];
 
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
-    let (options, with_tests) =
-        arguments.strip_suffix(&["--test"]).map_or((arguments, false), |rest| (rest, true));
+    let with_tests = arguments.ends_with(&["--test"]);
+    let options = arguments.strip_suffix(&["--test"]).unwrap_or(arguments);
+
     let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
     require(&environment.host, with_tests)?;
+
     let binaries = match options {
         [] => binaries::build_all("release")?,
         ["--profile", profile] => binaries::build_all(profile)?,
@@ -43,6 +45,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     };
     let packages = build_packages(&binaries)?;
     println!("packages written to {}", packages.display());
+
     if with_tests {
         environment.provide(Prerequisite::Docker)?;
         test(&packages, &environment.variables)?;
@@ -52,7 +55,9 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
 
 /// Builds and tests the release packages. `DOCKER_HOST` must point to a Docker engine.
 pub(crate) fn build_and_test() -> Result<()> {
-    test(&build_packages(&binaries::build_all("release")?)?, &[])
+    let binaries = binaries::build_all("release")?;
+    let packages = build_packages(&binaries)?;
+    test(&packages, &[])
 }
 
 /// Installs the tools for building the packages and, if `with_tests` is set, for testing them.
@@ -63,7 +68,12 @@ pub(crate) fn require(host: &Host, with_tests: bool) -> Result<()> {
             remedy: "run as root on an x86-64 host".to_owned()
         });
     }
-    host.require(&[&TOOLS[..], if with_tests { &TEST_TOOLS } else { &[] }].concat())?;
+
+    let mut tools = TOOLS.to_vec();
+    if with_tests {
+        tools.extend(TEST_TOOLS);
+    }
+    host.require(&tools)?;
     Venv::require(host)
 }
 
@@ -71,7 +81,9 @@ pub(crate) fn require(host: &Host, with_tests: bool) -> Result<()> {
 pub(crate) fn build_wheel(venv: &Venv) -> Result<PathBuf> {
     let dir = workspace::fresh_dir("python/wheel")?;
     quiet(venv.command("pip", &["wheel", "--no-deps", PYTHON_SOURCE, "--wheel-dir"]).arg(&dir))?;
-    Ok(fs::read_dir(dir)?.next().context("pip did not produce a wheel")??.path())
+
+    let wheel = fs::read_dir(dir)?.next().context("pip did not produce a wheel")??;
+    Ok(wheel.path())
 }
 
 /// `cargo xtask keep-release NAME`: archives server and agent data directories written by this release, to
@@ -87,15 +99,18 @@ pub(crate) fn archive_data_directories(arguments: &[&str]) -> Result<()> {
 fn build_packages(binaries: &Path) -> Result<PathBuf> {
     let packages = workspace::fresh_dir("packages")?;
     let work = workspace::fresh_dir("packing")?;
+
     let name = format!("berth-{VERSION}-linux-{ARCH}");
     let tree = work.join(&name);
     let debug = format!("berth-{VERSION}-debug-{ARCH}");
     tree::build(binaries, &tree, &work.join(&debug))?;
+
     archive::pack(&work, &[&debug], &packages.join(format!("{debug}.tar.gz")))?;
     archive::pack(&work, &[&name], &packages.join(format!("{name}.tar.gz")))?;
     deb::build(&tree, &packages)?;
     images::build(&tree, &packages)?;
     package_wheels(&tree, &packages)?;
+
     manifests::write(&packages)?;
     Ok(packages)
 }
@@ -104,8 +119,10 @@ fn build_packages(binaries: &Path) -> Result<PathBuf> {
 fn package_wheels(tree: &Path, packages: &Path) -> Result<()> {
     let venv = Venv::named("dist")?;
     venv.install(&["wheel==0.48.0"])?;
+
     let sdk = build_wheel(&venv)?;
     fs::copy(&sdk, packages.join(sdk.file_name().context("the wheel's path has no file name")?))?;
+
     let platform = format!("manylinux_2_{}_{ARCH}", binaries::glibc_minor(&tree.join("bin"))?);
     let mut assemble = command("bash", &["packaging/wheel"]);
     quiet(assemble.arg(venv.bin_dir().join("python")).arg(sdk).arg(platform).args([tree, packages])).map(drop)
@@ -116,6 +133,7 @@ fn test(packages: &Path, variables: &[(&str, OsString)]) -> Result<()> {
     run_command(
         command("bash", &["tests/packages/images", VERSION]).arg(packages).envs(variables.iter().cloned()),
     )?;
+
     let work = workspace::fresh_dir("packing")?;
     let pip = Venv::named("dist")?.bin_dir().join("pip");
     run_command(command("bash", &["tests/packages/machine"]).args([packages, &work, &pip]))?;

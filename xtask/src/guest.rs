@@ -68,11 +68,13 @@ pub(crate) fn require(host: &Host) -> Result<()> {
         let what = "a Debian or Ubuntu host on x86-64, to provide the guest's kernel".to_owned();
         bail!(Missing { what, remedy: "run this suite on such a host".to_owned() });
     }
+
     host.require(&[
         ("qemu-system-x86_64", "qemu-system-x86"),
         ("busybox", "busybox-static"),
         ("cpio", "cpio"),
     ])?;
+
     if kernel::image().is_err() {
         // The package lists may be missing or out of date.
         host.update_package_lists("current package lists", &["linux-image-cloud-amd64"])?;
@@ -108,6 +110,7 @@ fn build(name: &str) -> Result<(PathBuf, Vec<PathBuf>)> {
     let mut build = cargo(&arguments);
     let output = build.arg(name).stderr(Stdio::inherit()).output().context("cannot start cargo")?;
     ensure!(output.status.success(), "cannot build the test target {name}");
+
     let mut program = None;
     let mut others = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines() {
@@ -119,17 +122,22 @@ fn build(name: &str) -> Result<(PathBuf, Vec<PathBuf>)> {
             others.push(executable);
         }
     }
-    Ok((program.context("cargo did not report a test executable")?, others))
+
+    let program = program.context("cargo did not report a test executable")?;
+    Ok((program, others))
 }
 
+/// Runs `program` in a guest that also contains `others`, and fails unless its tests pass.
 fn start(program: &Path, others: &[PathBuf], arguments: &[&str]) -> Result<()> {
     let kernel = kernel::image()?;
     let archive = build_initramfs(program, others, arguments)?;
+
     let mut outcome = boot(&kernel, &archive)?;
     if outcome == Outcome::NotBooted {
         println!("the guest did not boot; retrying once");
         outcome = boot(&kernel, &archive)?;
     }
+
     match outcome {
         Outcome::Reported { passed: 0, failed: 0 } => bail!("no test ran in the guest"),
         Outcome::Reported { failed: 0, .. } => Ok(()),
@@ -152,31 +160,39 @@ fn build_initramfs(program: &Path, others: &[PathBuf], arguments: &[&str]) -> Re
     for name in ["bin", "etc", "tmp"] {
         fs::create_dir_all(root.join(name))?;
     }
+
     fs::copy(find("busybox").context("cannot find busybox")?, root.join("bin/busybox"))?;
     let scripts = workspace::root().join("tests/guest");
     for script in ["init", "suite"] {
         fs::copy(scripts.join(script), root.join(script))?;
     }
+
     fs::write(root.join("etc/passwd"), "root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/sh\n")?;
     fs::write(root.join("etc/group"), "root:x:0:\nnogroup:x:65534:\n")?;
     fs::write(root.join("arguments"), arguments.join("\n"))?;
+
     install_binary(program, &root.join("program"))?;
     for other in others {
         install_binary(other, &inside(&root, other))?;
     }
-    for library in
-        libraries(program)?.into_iter().chain(others.iter().flat_map(|other| libraries(other)).flatten())
-    {
+
+    let mut shared_libraries = libraries(program);
+    for other in others {
+        shared_libraries.extend(libraries(other));
+    }
+    for library in shared_libraries {
         let destination = inside(&root, &library);
         fs::create_dir_all(destination.parent().context("the library path has no parent directory")?)?;
         fs::copy(&library, destination)?;
     }
+
     let archive = dir.join("initramfs");
     let list = "find . -print0 | cpio --quiet --null --create --format=newc --owner=0:0";
     run_command(command("sh", &["-c", list]).current_dir(&root).stdout(File::create(&archive)?))?;
     Ok(archive)
 }
 
+/// Returns the location under `root` of a file that the guest will see at `path`.
 fn inside(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
@@ -191,10 +207,10 @@ fn install_binary(program: &Path, destination: &Path) -> Result<()> {
 }
 
 /// Returns a binary's shared libraries and dynamic loader, or nothing if it is statically linked.
-fn libraries(program: &Path) -> Result<Vec<PathBuf>> {
-    let Ok(text) = quiet(command("ldd", &[]).arg(program)) else { return Ok(Vec::new()) };
+fn libraries(program: &Path) -> Vec<PathBuf> {
+    let Ok(text) = quiet(command("ldd", &[]).arg(program)) else { return Vec::new() };
     let words = text.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')));
-    Ok(words.map(PathBuf::from).collect())
+    words.map(PathBuf::from).collect()
 }
 
 /// Boots the guest once and prints its output.
@@ -202,6 +218,7 @@ fn boot(kernel: &Path, archive: &Path) -> Result<Outcome> {
     // Avoid KVM even where it is available, because nested KVM hangs under full load.
     let machine = "-accel tcg,thread=multi -M q35 -cpu max -smp 2 -m 1024 -nodefaults -no-reboot -display none -serial stdio";
     let arguments: Vec<&str> = machine.split(' ').collect();
+
     let started = Instant::now();
     let child = command("qemu-system-x86_64", &arguments)
         .arg("-kernel")
@@ -213,14 +230,17 @@ fn boot(kernel: &Path, archive: &Path) -> Result<Outcome> {
         .stdout(Stdio::piped())
         .spawn()
         .context("cannot start qemu-system-x86_64")?;
+
     let outcome = watch(child, started)?;
     println!("guest: exited after {:.1} s", started.elapsed().as_secs_f64());
     Ok(outcome)
 }
 
+/// Prints the guest's console until it exits or times out, and reads the outcome from it.
 fn watch(mut child: Child, started: Instant) -> Result<Outcome> {
     let output = BufReader::new(child.stdout.take().context("qemu has no stdout")?);
     let (lines, received) = sync_channel(1024);
+
     // The thread exits when the guest closes its output.
     std::thread::spawn(move || {
         for line in output.split(b'\n').map_while(Result::ok) {
@@ -229,6 +249,7 @@ fn watch(mut child: Child, started: Instant) -> Result<Outcome> {
             }
         }
     });
+
     let mut outcome = Outcome::NotBooted;
     loop {
         match received.recv_timeout(TIMEOUT.saturating_sub(started.elapsed())) {
@@ -248,6 +269,7 @@ fn watch(mut child: Child, started: Instant) -> Result<Outcome> {
             }
         }
     }
+
     child.wait()?;
     Ok(outcome)
 }
@@ -256,5 +278,6 @@ fn watch(mut child: Child, started: Instant) -> Result<Outcome> {
 fn parse_result(result: &str) -> Option<Outcome> {
     let mut words = result.split_whitespace();
     let passed = words.next()?.parse().ok()?;
-    Some(Outcome::Reported { passed, failed: words.nth(1)?.parse().ok()? })
+    let failed = words.nth(1)?.parse().ok()?;
+    Some(Outcome::Reported { passed, failed })
 }

@@ -82,6 +82,7 @@ impl Host {
             };
             return Err(Missing { what: what.to_owned(), remedy }.into());
         }
+
         if !self.has_package_lists.get() {
             self.apt_get(&["update", "-qq"])?;
             self.has_package_lists.set(true);
@@ -90,11 +91,14 @@ impl Host {
     }
 
     fn apt_get(&self, arguments: &[&str]) -> Result<()> {
-        let sudo: &[&str] = match (self.is_root, io::stdin().is_terminal()) {
-            (true, _) => &[],
-            (false, true) => &["sudo"],
-            (false, false) => &["sudo", "--non-interactive"],
+        let sudo: &[&str] = if self.is_root {
+            &[]
+        } else if io::stdin().is_terminal() {
+            &["sudo"]
+        } else {
+            &["sudo", "--non-interactive"]
         };
+
         let apt_get = ["env", "DEBIAN_FRONTEND=noninteractive", "LC_ALL=C", "apt-get"];
         let words = [sudo, &apt_get, arguments].concat();
         retry_while_locked(&mut command(words[0], &words[1..]), LOCK_TIMEOUT)
@@ -108,6 +112,8 @@ fn retry_while_locked(apt_get: &mut Command, timeout: Duration) -> Result<()> {
     let mut is_waiting = false;
     loop {
         let Err(error) = quiet(apt_get) else { return Ok(()) };
+
+        // apt-get exits with 100 for every error, so only its output reveals a held lock.
         let output = error.to_string();
         let Some(line) = output.lines().find(|line| line.contains("Could not get lock")) else {
             return Err(error);
@@ -115,6 +121,7 @@ fn retry_while_locked(apt_get: &mut Command, timeout: Duration) -> Result<()> {
         if started.elapsed() >= timeout {
             return Err(error.context(format!("apt is still locked after {} s", timeout.as_secs())));
         }
+
         if !is_waiting {
             println!("waiting for another package manager to finish ({line})");
             is_waiting = true;

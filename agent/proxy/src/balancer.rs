@@ -46,17 +46,21 @@ pub(crate) async fn acquire<T, F: Future<Output = Option<T>>>(
 ) -> Option<T> {
     let mut waiting = None;
     while Instant::now() < deadline {
+        // Subscribe before reading the route, so that no change is missed.
         let changed = caller.proxy.routes_changed.notified();
         let route = caller.route()?;
         for backend in route.candidates(&caller.proxy.tasks) {
             if !backend.is_available(&caller.proxy.tasks) {
                 continue;
             }
+
             let opened = open(Arc::clone(backend)).await;
             if opened.is_some() || Instant::now() >= deadline {
                 return opened;
             }
         }
+
+        // Count the caller as waiting until this function returns, so that the leader wakes or scales the service.
         waiting.get_or_insert_with(|| route.traffic.waiting.hold());
         let _ = timeout(RETRY_DELAY, changed).await;
     }

@@ -115,6 +115,7 @@ impl Limits {
                 "the open file limit lowers the connection limit; raise RLIMIT_NOFILE"
             );
         }
+
         let total = (open_files / OPEN_FILES_PER_SHARED_CONNECTION).min(memory_bytes / BYTES_PER_CONNECTION);
         Limits {
             per_tenant,
@@ -143,6 +144,7 @@ impl Limits {
         if let Some(client) = client {
             shares.extend([Share::Client(client), Share::ClientOnPort(client, port.clone())]);
         }
+
         let permit = self.admit_within(tenant, origin, shares);
         if permit.is_none()
             && let PortId::Service(Destination::Published(port)) = port
@@ -156,12 +158,16 @@ impl Limits {
     /// A tenant may not hold more connections than remain free, so the heaviest users are refused first.
     fn admit_within(&self, tenant: &str, origin: Origin, shares: Vec<Share>) -> Option<Permit> {
         let tenant = berth_shares::name_in(tenant);
-        // A leader that cannot renew its lock is killed, and these connections hold little memory.
+        // The built-in service is exempt from suspension: a leader that cannot renew its lock there is killed, and
+        // those connections hold little memory.
         if origin != Origin::Builtin && self.suspended.load().contains(tenant) {
             return None;
         }
+
         let mut open = lock(&self.open);
-        let free = self.total.saturating_sub(open.values().map(|usage| usage.all.get()).sum());
+        let in_use: u64 = open.values().map(|usage| usage.all.get()).sum();
+        let free = self.total.saturating_sub(in_use);
+
         let all = &*open;
         let counts = move |origin: Origin| {
             let of_origin = all.iter().filter(move |((_, other), _)| *other == origin);
@@ -174,10 +180,13 @@ impl Limits {
             Origin::Task | Origin::Peer => held(Origin::Task) + held(Origin::Peer) + self.total / 16,
             Origin::Builtin => held(origin),
         };
+
         // Each further connection both takes a free one and adds one to those that must stay free.
+        let shared_room = free.saturating_sub(must_stay_free).div_ceil(2);
         let room = berth_shares::room(tenant, counts(origin), |held| {
-            free.saturating_sub(must_stay_free).div_ceil(2).min(self.per_tenant.saturating_sub(held))
+            shared_room.min(self.per_tenant.saturating_sub(held))
         });
+
         let usage = open.entry((tenant.to_owned(), origin)).or_default();
         let is_full = |share: &Share| {
             usage.shares.get(share).map_or(0, Gauge::get) >= room.saturating_mul(share.factor())
@@ -185,6 +194,7 @@ impl Limits {
         if room == 0 || shares.iter().any(is_full) {
             return None;
         }
+
         let holds = shares.into_iter().map(|share| usage.shares.entry(share).or_default().hold());
         Some(Permit { _holds: holds.chain([usage.all.hold()]).collect() })
     }
@@ -230,13 +240,16 @@ mod tests {
                 limits.admit_to("a", Origin::Published, PortId::Service(Destination::Published(port)), source)
             };
             let flood = |network, port| Vec::from_iter(std::iter::from_fn(|| admit(network, port)));
+
             let held = flood(0, 0);
             assert_eq!(held.len(), 300);
             assert!(admit(0, 1).is_some() && admit(1, 0).is_some());
             assert_eq!(limits.saturated_ports(), [0].into());
+
             let on_all_ports = Vec::from_iter((0..50).map(|port| flood(0, port)));
             assert_eq!(flood(1, 1).len(), 38);
             drop(on_all_ports);
+
             let _from_all_clients = Vec::from_iter((0..50).map(|network| flood(network, 0)));
             assert_eq!(flood(99, 1).len(), 38);
         }
@@ -253,6 +266,7 @@ mod tests {
         }
         assert!(held.len() <= 330, "{} connections", held.len());
         assert!(limits.admit("c", Origin::Task).is_some());
+
         held.clear();
         assert!(limits.admit("b", Origin::Published).is_some());
     }

@@ -49,6 +49,7 @@ impl SocketId {
             Err(rustix::io::Errno::BADF) => return Ok(()),
             socket => socket?,
         };
+
         // The descriptor may have been reused.
         if fstat(&socket)?.st_ino == self.inode {
             connect_unspec(&socket)?;
@@ -103,7 +104,13 @@ pub(crate) async fn enforce(memory: Arc<Memory>, tasks: Arc<LocalTasks>, limits:
             let Excess { victims, suspended: still_over } = find_excess(queues, memory.capacity);
             suspended = still_over;
 
-            let error = Vec::from_iter(victims.iter().filter_map(|(_, socket)| socket.abort().err())).pop();
+            let mut error = None;
+            for (_, socket) in &victims {
+                if let Err(cause) = socket.abort() {
+                    error = Some(cause);
+                }
+            }
+
             if !victims.is_empty() && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 warned_at = Some(Instant::now());
                 let tenants = BTreeSet::from_iter(victims.iter().map(|(tenant, _)| tenant));
@@ -117,14 +124,16 @@ pub(crate) async fn enforce(memory: Arc<Memory>, tasks: Arc<LocalTasks>, limits:
         }
 
         limits.suspended.store(Arc::new(suspended));
-        sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        let pause = (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        sleep(pause).await;
     }
 }
 
 /// Returns the memory of all TCP sockets on the host. Unlike listing them, this takes only microseconds.
 fn host_tcp_bytes() -> Option<u64> {
     let text = fs::read_to_string("/proc/net/sockstat").ok()?;
-    let pages: u64 = text.lines().find(|line| line.starts_with("TCP:"))?.rsplit(' ').next()?.parse().ok()?;
+    let tcp_line = text.lines().find(|line| line.starts_with("TCP:"))?;
+    let pages: u64 = tcp_line.rsplit(' ').next()?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)
 }
 
@@ -138,20 +147,17 @@ fn measure(memory: &Memory, tasks: &LocalTasks) -> BTreeMap<String, Vec<Queue>> 
     let mut queues: BTreeMap<String, Vec<Queue>> = BTreeMap::new();
     let rows = tables.iter().flat_map(|table| table.lines()).filter_map(Row::parse);
     for Row { remote, bytes, inode } in rows.filter(|row| row.bytes > 0) {
-        let owner = if inode == 0 {
-            remote.and_then(|address| tasks.owner(address)).map(|task| (task.tenant.clone(), None))
+        let (tenant, socket) = if inode == 0 {
+            // The socket is closed, so only the task at its other end tells whose it is.
+            let Some(task) = remote.and_then(|address| tasks.owner(address)) else { continue };
+            (task.tenant.clone(), None)
         } else {
-            let owner = by_inode.get(&inode);
-            owner.map(|(descriptor, tenant)| {
-                (tenant.clone(), Some(SocketId { descriptor: *descriptor, inode }))
-            })
+            let Some((descriptor, tenant)) = by_inode.get(&inode) else { continue };
+            (tenant.clone(), Some(SocketId { descriptor: *descriptor, inode }))
         };
-        if let Some((tenant, socket)) = owner {
-            queues
-                .entry(berth_shares::name_in(&tenant).to_owned())
-                .or_default()
-                .push(Queue { bytes, socket });
-        }
+
+        let tenant_name = berth_shares::name_in(&tenant).to_owned();
+        queues.entry(tenant_name).or_default().push(Queue { bytes, socket });
     }
     queues
 }
@@ -178,8 +184,11 @@ impl Row {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let [_, _, remote, _, queues, _, _, _, _, inode, ..] = columns[..] else { return None };
         let (send, receive) = queues.split_once(':')?;
+
+        // An IPv4 address has eight hexadecimal digits.
         let remote = remote.split_once(':').filter(|(address, _)| address.len() == 8);
         let remote = remote.and_then(|(address, _)| u32::from_str_radix(address, 16).ok());
+
         Some(Row {
             remote: remote.map(|bits| bits.to_ne_bytes().into()),
             bytes: u64::from_str_radix(send, 16).ok()? + u64::from_str_radix(receive, 16).ok()?,
@@ -217,10 +226,10 @@ fn find_excess(mut queues: BTreeMap<String, Vec<Queue>>, capacity: u64) -> Exces
         && of_group > capacity.saturating_sub(total)
     {
         let held = usage.own(tenant);
-        if let Some(Queue { bytes, socket: Some(socket) }) =
-            open.get_mut(tenant).and_then(|queues| queues.pop())
-        {
+        let longest = open.get_mut(tenant).and_then(|queues| queues.pop());
+        if let Some(Queue { bytes, socket: Some(socket) }) = longest {
             excess.victims.push((tenant.to_owned(), socket));
+
             // The reset also frees the connection's other socket, which holds at most as much. If it holds less, the
             // next measurement finds the rest.
             let freed = held.min(2 * bytes);

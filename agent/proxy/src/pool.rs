@@ -95,9 +95,11 @@ impl Connection {
         let mut builder = http1::Builder::new();
         builder.max_buf_size(BUFFER_BYTES_MAX).title_case_headers(true).writev(false);
         builder.max_headers(HEADERS_MAX).preserve_header_case(true);
+
         let half_close = Arc::default();
         let stream = InstanceSocket::new(stream, Arc::clone(&half_close));
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+
         let lease = Arc::new(lease);
         let watched = Arc::clone(&lease);
         let driver = Driver(Some(Box::pin(async move {
@@ -121,7 +123,11 @@ pub(crate) struct Driver(Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>
 
 impl Driver {
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
-        self.0.take_if(|future| future.as_mut().poll(context).is_ready());
+        if let Some(future) = &mut self.0
+            && future.as_mut().poll(context).is_ready()
+        {
+            self.0 = None;
+        }
     }
 
     pub(crate) async fn run_until<T>(&mut self, future: impl Future<Output = T>) -> T {

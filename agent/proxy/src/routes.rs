@@ -52,8 +52,8 @@ impl Route {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
 
         // Unready backends lose their turns, which would otherwise all go to the next ready one.
-        if let Some(skipped @ 1..) = rotate(&self.ready, turn).position(|backend| !backend.is_unready(tasks))
-        {
+        let skipped = rotate(&self.ready, turn).position(|backend| !backend.is_unready(tasks)).unwrap_or(0);
+        if skipped > 0 {
             self.turn.fetch_add(skipped, Ordering::Relaxed);
         }
 
@@ -96,18 +96,23 @@ impl Routes {
         for port in &builder.next.contested_ports {
             builder.next.routes.remove(&Destination::Published(*port));
         }
+
         for instance in &table.instances {
             let scope = Scope { tenant: instance.tenant.clone(), run: instance.run };
             let place = (instance.endpoint.attempt, builder.locate(&instance.endpoint));
             builder.next.instances.insert((scope, instance.virtual_ip), place);
         }
+
         Routes { table, ..builder.next }
     }
 
     /// Closes the connections from this node to the leaders that `next` no longer has.
     pub(crate) fn depose_leaders(&self, next: &Routes) {
-        let removed = self.backends.iter().filter(|(target, _)| !next.backends.contains_key(*target));
-        removed.for_each(|(_, backend)| backend.depose());
+        for (target, backend) in &self.backends {
+            if !next.backends.contains_key(target) {
+                backend.depose();
+            }
+        }
     }
 
     pub(crate) fn route(&self, destination: &Destination) -> Option<Arc<Route>> {
@@ -117,20 +122,18 @@ impl Routes {
     pub(crate) fn instance(&self, scope: Scope, address: SocketAddrV4) -> Option<(Target, Location)> {
         let (attempt, location) = self.instances.get(&(scope.clone(), *address.ip()))?.clone();
         let Scope { tenant, run } = scope;
-        Some((
-            Target { tenant, run, attempt, port: TargetPort::Direct(address.port()), term: None },
-            location,
-        ))
+        let target = Target { tenant, run, attempt, port: TargetPort::Direct(address.port()), term: None };
+        Some((target, location))
     }
 
     /// Returns true if the target was found as a leader, and a later term has begun. An earlier term only means that
     /// these routes are stale.
     pub(crate) fn is_deposed(&self, target: &Target) -> bool {
-        target.term.as_ref().is_some_and(|term| {
-            let scope = Scope { tenant: target.tenant.clone(), run: target.run };
-            let latest = self.terms.get(&ServiceId { scope, name: term.service.clone() });
-            latest.is_some_and(|latest| *latest > term.number)
-        })
+        let Some(term) = &target.term else { return false };
+
+        let scope = Scope { tenant: target.tenant.clone(), run: target.run };
+        let latest = self.terms.get(&ServiceId { scope, name: term.service.clone() });
+        latest.is_some_and(|latest| *latest > term.number)
     }
 
     /// Returns the ports that this node publishes, each with its route.
@@ -175,6 +178,7 @@ impl Builder<'_> {
         let traffic = self.next.traffic.get(&id).or(self.previous.traffic.get(&id)).cloned();
         let traffic =
             traffic.unwrap_or_else(|| Arc::new(Traffic { service: id.clone(), ..Traffic::default() }));
+
         for port in &service.ports {
             let destination =
                 Destination::Virtual(scope.clone(), SocketAddrV4::new(service.virtual_ip, port.port));
@@ -182,19 +186,13 @@ impl Builder<'_> {
             let route = Arc::new(Route {
                 protocol: port.protocol,
                 traffic: Arc::clone(&traffic),
-                ready: service
-                    .ready
-                    .iter()
-                    .filter_map(|endpoint| self.backend(service, port, endpoint))
-                    .collect(),
-                fallback: service
-                    .fallback
-                    .iter()
-                    .filter_map(|endpoint| self.backend(service, port, endpoint))
-                    .collect(),
+                ready: self.backends(service, port, &service.ready),
+                fallback: self.backends(service, port, &service.fallback),
                 turn: AtomicUsize::new(turn),
             });
-            if let Some(published) = port.publish.filter(|port| self.config.publishes(*port, &service.tenant))
+
+            if let Some(published) = port.publish
+                && self.config.publishes(published, &service.tenant)
             {
                 let previous = self.next.routes.insert(Destination::Published(published), Arc::clone(&route));
                 if previous.is_some_and(|other| other.traffic.service.scope.tenant != service.tenant) {
@@ -203,13 +201,23 @@ impl Builder<'_> {
             }
             self.next.routes.entry(destination).or_insert(route);
         }
-        self.next.terms.extend(service.term.map(|term| (id.clone(), term)));
+
+        if let Some(term) = service.term {
+            self.next.terms.insert(id.clone(), term);
+        }
         self.next.traffic.insert(id, traffic);
+    }
+
+    fn backends(&mut self, service: &Service, port: &Port, endpoints: &[Endpoint]) -> Vec<Arc<Backend>> {
+        endpoints.iter().filter_map(|endpoint| self.backend(service, port, endpoint)).collect()
     }
 
     /// Returns `None` if the instance lacks the port.
     fn backend(&mut self, service: &Service, port: &Port, endpoint: &Endpoint) -> Option<Arc<Backend>> {
-        let name = port.other_names.get(&endpoint.attempt).map_or(Some(&port.name), Option::as_ref)?;
+        let name = match port.other_names.get(&endpoint.attempt) {
+            Some(other_name) => other_name.as_ref()?,
+            None => &port.name,
+        };
         let target = Target {
             tenant: service.tenant.clone(),
             run: service.run,
@@ -221,6 +229,7 @@ impl Builder<'_> {
                 restarts: service.leader_restarts,
             }),
         };
+
         let location = self.locate(endpoint);
         let backend = self.next.backends.get(&target).or(self.previous.backends.get(&target)).cloned();
         let backend = backend.unwrap_or_else(|| Arc::new(Backend::new(target.clone(), location)));
@@ -232,6 +241,7 @@ impl Builder<'_> {
         if endpoint.node == self.config.node {
             return Location::Local;
         }
+
         let link = self.next.links.entry(endpoint.node.clone()).or_insert_with_key(|node| {
             self.previous.links.get(node).cloned().unwrap_or_else(|| Arc::new(Link::new(node.clone())))
         });

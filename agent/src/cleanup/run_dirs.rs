@@ -156,7 +156,7 @@ pub(super) fn with_trash<T>(dir: &Path, work: impl FnOnce(&Path) -> T) -> io::Re
     }
 
     let pinned_path = format!("/proc/self/fd/{}", trash.as_raw_fd());
-    Ok(work(Path::new(&pinned_path))))
+    Ok(work(Path::new(&pinned_path)))
 }
 
 #[cfg(test)]

@@ -73,11 +73,13 @@ fn try_write_in_place(path: &Path, bytes: &[u8]) -> io::Result<bool> {
 fn sync_all(files: &[(File, PathBuf)]) -> io::Result<()> {
     let sync_chunk =
         |chunk: &[(File, PathBuf)]| chunk.iter().try_for_each(|(file, path)| fsync::sync_new(file, path));
-    if let [_] | [] = files {
+    if files.len() <= 1 {
         return sync_chunk(files);
     }
+
     // Spawning a thread costs as much CPU time as an fsync, so small batches use few threads.
-    let chunk_size = files.len().div_ceil((files.len() / 4).clamp(4, SYNC_THREADS));
+    let thread_count = (files.len() / 4).clamp(4, SYNC_THREADS);
+    let chunk_size = files.len().div_ceil(thread_count);
     thread::scope(|threads| {
         let started: Vec<_> = files
             .chunks(chunk_size)
@@ -88,6 +90,7 @@ fn sync_all(files: &[(File, PathBuf)]) -> io::Result<()> {
                     .map_err(|_| chunk)
             })
             .collect();
+
         started.into_iter().try_for_each(|thread| match thread {
             Ok(thread) => {
                 let panicked = |_| io::Error::other("an fsync thread panicked");
@@ -121,18 +124,22 @@ impl Disk for FsDisk {
         if durability == Durability::Buffered && try_write_in_place(&path, bytes)? {
             return Ok(());
         }
+
         let temp = path.with_extension("new");
         // A partial copy would take the last free space of a full disk.
         let file = write_file(&temp, bytes).inspect_err(|_| drop(fs::remove_file(&temp)))?;
         if durability == Durability::Synced {
             file.sync_data()?;
         }
+
         self.durable_entries.remove(&path);
         fs::rename(&temp, &path)?;
-        match (durability, path.parent()) {
-            (Durability::Synced, Some(parent)) => sync_dir(parent),
-            (Durability::Synced | Durability::Buffered, _) => Ok(()),
+        if durability == Durability::Synced
+            && let Some(parent) = path.parent()
+        {
+            sync_dir(parent)?;
         }
+        Ok(())
     }
 
     fn create(&mut self, dirs: &[NewDir], durability: Durability) -> io::Result<()> {
@@ -143,10 +150,13 @@ impl Disk for FsDisk {
             let mut files = Vec::with_capacity(chunk.len());
             for new in chunk {
                 let dir = self.root.join(&new.dir);
-                if let Some(parent) = dir.parent().filter(|parent| !parents.contains(*parent)) {
+                if let Some(parent) = dir.parent()
+                    && !parents.contains(parent)
+                {
                     fs::create_dir_all(parent)?;
                     parents.insert(parent.to_owned());
                 }
+
                 DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
                 let path = dir.join(new.file);
                 files.push((write_file(&path, &new.bytes)?, path));
@@ -158,6 +168,7 @@ impl Disk for FsDisk {
         if durability == Durability::Buffered {
             return Ok(());
         }
+
         for parent in &parents {
             sync_dir(parent)?;
         }
@@ -206,6 +217,7 @@ impl Disk for FsDisk {
         let Some(entries) = not_found_as_none(fs::read_dir(self.root.join(dir)))? else {
             return Ok(Vec::new());
         };
+
         let mut names = Vec::new();
         for entry in entries {
             // The journal only writes UTF-8 names, so any other entry is not ours.
@@ -257,12 +269,14 @@ mod tests {
                 ));
                 continue;
             }
+
             let new = |name| NewDir { dir: format!("attempts/{name}"), file: "spec", bytes: b"x".to_vec() };
             let mut disk = FsDisk::new(home.path().join("data"));
             let created = disk
                 .create(&[new(0)], Durability::Synced)
                 .and_then(|()| disk.create(&Vec::from_iter((1..28).map(new)), Durability::Synced))
                 .and_then(|()| run_attempt(&mut disk));
+
             // Simulate a power failure by copying the disk image, which contains only what the file system
             // has flushed.
             let after = run(
@@ -286,10 +300,12 @@ mod tests {
         }
         disk.write("contact", b"now", Durability::Buffered).unwrap();
         assert_eq!(disk.read("contact").unwrap().unwrap(), b"now");
+
         let new = |name: &str| NewDir { dir: format!("attempts/{name}"), file: "spec", bytes: b"x".to_vec() };
         disk.create(&[new("b"), new("a")], Durability::Buffered).unwrap();
         assert_eq!(disk.list("attempts").unwrap(), ["a", "b"]);
         assert_eq!(disk.read("attempts/a/spec").unwrap().unwrap(), b"x");
+
         disk.remove("attempts/a").unwrap();
         disk.remove("attempts/a").unwrap();
         assert_eq!(disk.list("attempts").unwrap(), ["b"]);

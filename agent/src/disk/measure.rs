@@ -57,7 +57,10 @@ pub(crate) fn bytes_in(path: &Path, stop: &impl Fn() -> bool) -> u64 {
 pub(crate) fn charged_bytes(path: &Path, per_file: u64, stop: &impl Fn() -> bool) -> u64 {
     let mut bytes = 0;
     let mut files = 0u64;
-    let errors = walk(path, stop, |metadata| (bytes, files) = (bytes + allocated_bytes(metadata), files + 1));
+    let errors = walk(path, stop, |metadata| {
+        bytes += allocated_bytes(metadata);
+        files += 1;
+    });
     if errors.too_deep { u64::MAX } else { bytes.max(files.saturating_mul(per_file)) }
 }
 
@@ -77,6 +80,10 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
         |path: PathBuf| fs::symlink_metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let by_tmp = attempts.iter().filter_map(|(attempt, dir)| Some((identity(dir.join(TMP_DIR))?, *attempt)));
     let by_tmp: BTreeMap<_, _> = by_tmp.collect();
+    if by_tmp.is_empty() {
+        return BTreeMap::new();
+    }
+
     let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     // Use readlink, because a stat would access the file's mount, which may hang.
     let is_deleted =
@@ -85,7 +92,7 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
     // A container's process can change its root directory, but not its mount namespace.
     let mut namespaces = BTreeMap::new();
     let mut processes = Vec::new();
-    for process in list(Path::new("/proc")).take_while(|_| !by_tmp.is_empty()) {
+    for process in list(Path::new("/proc")) {
         let Ok(namespace) = fs::read_link(process.join("ns/mnt")) else { continue };
         if let Some(((disk, _), attempt)) =
             identity(process.join("root/tmp")).and_then(|tmp| by_tmp.get_key_value(&tmp))
@@ -110,7 +117,8 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
 /// Returns the disk space that a file occupies. Holes in sparse files do not count, and the size of a
 /// hard-linked file is split among its links.
 fn allocated_bytes(metadata: &Metadata) -> u64 {
-    metadata.blocks() * 512 / if metadata.is_dir() { 1 } else { metadata.nlink().max(1) }
+    let links = if metadata.is_dir() { 1 } else { metadata.nlink().max(1) };
+    metadata.blocks() * 512 / links
 }
 
 /// Reasons why a walk was incomplete.
@@ -137,10 +145,15 @@ impl WalkErrors {
 /// Calls `visit` for every entry of a directory tree, including the root. Does not follow symlinks.
 fn walk(path: &Path, stop: &impl Fn() -> bool, mut visit: impl FnMut(&Metadata)) -> WalkErrors {
     let mut errors = WalkErrors::default();
+    let Some(root) = errors.record(fs::symlink_metadata(path)) else { return errors };
+    visit(&root);
+
+    // The stack of directories that are being read, with the deepest last.
     let mut open = Vec::new();
-    if errors.record(fs::symlink_metadata(path)).inspect(&mut visit).is_some_and(|top| top.is_dir()) {
+    if root.is_dir() {
         open.extend(errors.record(fs::read_dir(path)));
     }
+
     while let Some(dir) = open.last_mut()
         && !stop()
     {
@@ -148,12 +161,16 @@ fn walk(path: &Path, stop: &impl Fn() -> bool, mut visit: impl FnMut(&Metadata))
             open.pop();
             continue;
         };
-        if errors.record(entry.metadata()).inspect(&mut visit).is_some_and(|metadata| metadata.is_dir()) {
-            if open.len() < DEPTH_MAX {
-                open.extend(errors.record(fs::read_dir(entry.path())))
-            } else {
-                errors.too_deep = true
-            }
+        let Some(metadata) = errors.record(entry.metadata()) else { continue };
+        visit(&metadata);
+        if !metadata.is_dir() {
+            continue;
+        }
+
+        if open.len() < DEPTH_MAX {
+            open.extend(errors.record(fs::read_dir(entry.path())));
+        } else {
+            errors.too_deep = true;
         }
     }
     errors
@@ -179,6 +196,7 @@ mod tests {
                 fs::rename(&own, outer.join(name)).unwrap();
                 fs::rename(&outer, &own).unwrap();
             }
+
             let bytes =
                 attempt_usage(&[(AttemptHandle(1), home.path().to_owned())], 0, &|| false)[&AttemptHandle(1)];
             let expected = if is_measured { 1 << 20..=2 << 20 } else { u64::MAX..=u64::MAX };

@@ -198,12 +198,13 @@ impl Root {
 
     /// Emits the entries of a directory, plus subdirectories and file contents if requested.
     fn walk(&self, from: String, request: &Wanted, emit: &mut impl FnMut(Part) -> bool) -> Result<(), Error> {
+        let top_len = from.len();
         let mut pending = vec![from];
         while let Some(relative) = pending.pop() {
             let display_path = join(&self.name, &relative);
             let found = match self.find(&relative, &display_path) {
-                // The task deleted the directory during the listing.
-                Err(Error::NotFound(_)) if !pending.is_empty() => continue,
+                // The task deleted a subdirectory during the listing.
+                Err(Error::NotFound(_)) if relative.len() > top_len => continue,
                 found => found?,
             };
 

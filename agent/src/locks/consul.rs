@@ -46,6 +46,7 @@ impl Call {
             percent_decode_str(uri.path()).decode_utf8().map_err(|_| invalid("the path is not UTF-8"))?;
         let mut query = Query::parse(uri.query().unwrap_or_default())?;
         let segments: Vec<&str> = path.split('/').skip(1).collect();
+
         let call = match (method.as_str(), segments.as_slice()) {
             ("GET", ["v1", "kv", key @ ..]) => get(key.join("/"), &mut query)?,
             ("PUT", ["v1", "kv", key @ ..]) => Call::Write(put(key.join("/"), body, &mut query)?),
@@ -61,6 +62,8 @@ impl Call {
             ("PUT", ["v1", "session", "destroy", id]) => Call::Write(Write::DestroySession(parse_id(id)?)),
             _ => return Err(Error::Unsupported(format!("{method} {}", uri.path()))),
         };
+
+        // Each supported parameter has been removed from the query by now.
         match query.0.keys().next() {
             Some(name) => {
                 Err(invalid(format!("the parameter `{name}` is not supported in this request; remove it")))
@@ -74,10 +77,12 @@ fn get(key: String, query: &mut Query) -> Result<Call, Error> {
     // Every read is linearizable, which satisfies both modes.
     query.flag("consistent")?;
     query.flag("stale")?;
+
     let recurse = query.flag("recurse")?;
     let index = query.number("index")?.unwrap_or(0);
     let wait_ms = query.0.remove("wait").map(|wait| parse_millis(&wait)).transpose()?;
     let wait_ms = wait_ms.filter(|wait| *wait > 0).unwrap_or(DEFAULT_WAIT_MS).min(WAIT_MAX.0);
+
     let request = KvReadRequest { attempt: 0, restarts: 0, key, recurse, index, wait_ms };
     Ok(Call::Read { request, raw: !recurse && query.flag("raw")? })
 }
@@ -100,6 +105,7 @@ fn session_options(body: &[u8]) -> Result<SessionOptions, Error> {
             .map_err(|error| invalid(format!("cannot parse the session: {error}")))?,
         _ => return Err(invalid(format!("the session exceeds {SESSION_BYTES_MAX} bytes; shorten its name"))),
     };
+
     let mut options = SessionOptions::default();
     for (name, value) in &fields {
         match (name.to_ascii_lowercase().as_str(), value.as_str()) {
@@ -118,6 +124,7 @@ fn session_options(body: &[u8]) -> Result<SessionOptions, Error> {
             }
         }
     }
+
     if options.ttl_ms == 0 {
         return Err(invalid(r#"a session needs a TTL; send a body such as {"TTL": "10s"}"#));
     }
@@ -157,25 +164,40 @@ impl Query {
 
 /// Parses a duration in Go's format, and rounds it up. Patroni sends more decimals than Rust's libraries accept.
 fn parse_millis(text: &str) -> Result<u64, Error> {
+    let millis = parse_duration(text).and_then(|duration| {
+        let rounded_up = duration.as_nanos().div_ceil(1_000_000);
+        u64::try_from(rounded_up).ok()
+    });
+    millis.ok_or_else(|| invalid(format!("invalid duration `{text}`; write one such as `10s` or `1m30s`")))
+}
+
+/// Adds up one or more terms, each a number and a unit, as in `1m30s`.
+fn parse_duration(text: &str) -> Option<Duration> {
     let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
-    let parse = || {
-        let mut rest = text;
-        let mut seconds = 0.0;
-        loop {
-            let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character))?);
-            let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-            let units = [("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3_600.0)];
-            seconds += number.parse::<f64>().ok()? * units.iter().find(|(name, _)| *name == unit)?.1;
-            if tail.is_empty() {
-                return u64::try_from(
-                    Duration::try_from_secs_f64(seconds).ok()?.as_nanos().div_ceil(1_000_000),
-                )
-                .ok();
-            }
-            rest = tail;
+    let mut rest = text;
+    let mut seconds = 0.0;
+    loop {
+        let number_end = rest.find(|character| !is_numeric(character))?;
+        let (number, tail) = rest.split_at(number_end);
+        let unit_end = tail.find(is_numeric).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_end);
+
+        let unit_seconds: f64 = match unit {
+            "ns" => 1e-9,
+            "us" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3_600.0,
+            _ => return None,
+        };
+        seconds += number.parse::<f64>().ok()? * unit_seconds;
+
+        if tail.is_empty() {
+            return Duration::try_from_secs_f64(seconds).ok();
         }
-    };
-    parse().ok_or_else(|| invalid(format!("invalid duration `{text}`; write one such as `10s` or `1m30s`")))
+        rest = tail;
+    }
 }
 
 /// Parses a UUID. One that Berth cannot have issued becomes 0, which no session has.
@@ -201,6 +223,7 @@ pub(super) fn entries(read: &KvReadReply, raw: bool) -> Reply {
         Some(entry) if raw => response(StatusCode::OK, "application/octet-stream", entry.value.clone()),
         Some(_) => json_response(&read.entries.iter().map(entry).collect()),
     };
+
     let headers = reply.headers_mut();
     headers.insert("x-consul-index", read.index.into());
     headers.insert("x-consul-knownleader", HeaderValue::from_static("true"));

@@ -103,12 +103,14 @@ impl Servers {
         Servers { dir, keys, pool: Mutex::default(), watches: Semaphore::new(WATCHES_MAX) }
     }
 
+    /// Keeps reloading the settings that the agent saves, and closes idle connections.
     pub(super) async fn follow(&self) {
         for reloads in 0_u64.. {
             if reloads.is_multiple_of(RELOADS_PER_PREFERENCE) {
                 self.pool().preferred.clear();
             }
             self.pool().clients.retain(|_, (_, used)| used.elapsed() < IDLE_TIMEOUT);
+
             if let Err(error) = self.reload().await {
                 self.pool().last_error = Some(format!("cannot load the node's settings: {error}"));
             }
@@ -120,16 +122,22 @@ impl Servers {
         let dir = self.dir.clone();
         let keys = self.keys.clone();
         let read = move || {
-            let keys =
-                keys.map(|keys| Credentials::open(&keys).map_err(io::Error::other)).transpose()?.flatten();
-            io::Result::Ok((servers_in(&dir)?, keys, dir.parent().map(load_signed_epoch).unwrap_or_default()))
+            let keys = match keys {
+                Some(path) => Credentials::open(&path).map_err(io::Error::other)?,
+                None => None,
+            };
+            let addresses = servers_in(&dir)?;
+            let epoch = dir.parent().map(load_signed_epoch).unwrap_or_default();
+            io::Result::Ok((addresses, keys, epoch))
         };
         let (addresses, keys, epoch) = spawn_blocking(read).await??;
+
         let certificate = keys.as_ref().map(Credentials::certificate_der);
         let settings = Settings { addresses, certificate, epoch: epoch.text() };
         if self.pool().settings == settings {
             return Ok(());
         }
+
         let dialer = match &keys {
             Some(keys) => berth_tls::dialer(keys.fingerprint(), Some(keys))?,
             None if self.keys.is_some() => return Err(io::ErrorKind::NotFound.into()),
@@ -137,6 +145,7 @@ impl Servers {
         };
         let mut bearer = Bearer::default();
         bearer.epoch = epoch;
+
         let permits = |address: &String| (address.clone(), Arc::new(Semaphore::new(CALLS_MAX)));
         let mut pool = self.pool();
         pool.calls = settings.addresses.iter().map(permits).collect();
@@ -176,6 +185,7 @@ impl Pool {
         } else {
             endpoint.connect_with_connector_lazy(Connector(dialer))
         };
+
         Some(Client {
             locks: LocksClient::with_interceptor(channel, bearer),
             calls: Arc::clone(self.calls.get(address)?),
@@ -187,14 +197,9 @@ impl Connections<'_> {
     pub(super) async fn renew(&self, attempt: u64, restarts: u32, session: u64) -> Result<Renewal, Error> {
         self.hedge(|mut client| async move {
             let sent = Now::read().boot;
-            Ok(Renewal {
-                sent,
-                reply: client
-                    .locks
-                    .renew(RenewSessionRequest { attempt, session, restarts })
-                    .await?
-                    .into_inner(),
-            })
+            let request = RenewSessionRequest { attempt, session, restarts };
+            let reply = client.locks.renew(request).await?.into_inner();
+            Ok(Renewal { sent, reply })
         })
         .await
     }
@@ -205,6 +210,7 @@ impl Connections<'_> {
         {
             return Ok(reply);
         }
+
         self.hedge(|mut client| {
             let request = KvReadRequest { index: 0, wait_ms: 0, ..request.clone() };
             async move { Ok(client.locks.read(request).await?.into_inner()) }
@@ -219,8 +225,11 @@ impl Connections<'_> {
             sleep(wait.min(DEGRADED_WAIT)).await;
             return None;
         };
+
         let mut client = self.find_server(request.attempt, request.restarts).await.ok()?;
-        Some(timeout(wait + HEDGE_DELAY, client.locks.read(request)).await.ok()?.ok()?.into_inner())
+        let answer = timeout(wait + HEDGE_DELAY, client.locks.read(request)).await;
+        let Ok(Ok(reply)) = answer else { return None };
+        Some(reply.into_inner())
     }
 
     /// Sends a write once, unless it is idempotent.
@@ -234,12 +243,14 @@ impl Connections<'_> {
                 result => result,
             };
         }
+
         self.write_once(request).await
     }
 
     async fn write_once(&self, request: KvWriteRequest) -> Result<KvWriteReply, Error> {
         let mut client = self.find_server(request.attempt, request.restarts).await?;
         let _permit = client.calls.acquire().await;
+
         match timeout(CALL_TIMEOUT, client.locks.write(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) if is_final(&status) || error_code(&status).is_some() => {
@@ -276,11 +287,14 @@ impl Connections<'_> {
             }
             select_all(calls).await.0
         };
+
         timeout(CALL_TIMEOUT, race).await.unwrap_or_else(|_| {
-            Err(Error::Unavailable(self.pool().last_error.clone().unwrap_or_else(|| "timed out".to_owned())))
+            let last_error = self.pool().last_error.clone();
+            Err(Error::Unavailable(last_error.unwrap_or_else(|| "timed out".to_owned())))
         })
     }
 
+    /// After `delay`, repeats a call to one server until it succeeds or is rejected for good.
     async fn retry<T, F>(
         &self,
         address: String,
@@ -291,6 +305,7 @@ impl Connections<'_> {
         F: Future<Output = Result<T, Status>>,
     {
         sleep(delay).await;
+
         loop {
             let client = self.pool().client(self.tenant, &address);
             if let Some(client) = client {
@@ -298,13 +313,15 @@ impl Connections<'_> {
                 match call(client.clone()).await {
                     Ok(reply) => {
                         let mut pool = self.pool();
-                        (pool.preferred, pool.last_error) = (address, None);
+                        pool.preferred = address;
+                        pool.last_error = None;
                         return Ok(reply);
                     }
                     Err(status) if is_final(&status) => return Err(Error::Rejected(status)),
                     Err(status) => self.pool().last_error = Some(status.message().to_owned()),
                 }
             }
+
             sleep(RETRY_DELAY).await;
         }
     }
@@ -318,6 +335,7 @@ impl Connections<'_> {
                 addresses.sort_by_key(|address| *address != pool.preferred);
                 return addresses;
             }
+
             sleep(RETRY_DELAY).await;
         }
     }

@@ -48,14 +48,18 @@ impl Shipper {
         for (attempt, location) in attempts {
             match self.due.get_mut(&attempt).or(self.waiting.get_mut(&attempt)) {
                 Some(track) => track.location = location,
-                None => drop(self.waiting.insert(attempt, UploadCursor::new(attempt, location))),
+                None => {
+                    self.waiting.insert(attempt, UploadCursor::new(attempt, location));
+                }
             }
         }
+
         self.deferred_runs.retain(|_, until| now < *until);
         let include_running = self.next_running_upload.is_none_or(|due| now >= due);
         if include_running {
             self.next_running_upload = Some(now + UPLOAD_INTERVAL);
         }
+
         // Queue the newest attempts first, because users look for recent logs after a long outage.
         for (attempt, track) in
             self.waiting.extract_if(.., |_, track| include_running || track.location.finished)
@@ -63,7 +67,9 @@ impl Shipper {
             self.queue.push_front(attempt);
             self.due.insert(attempt, track);
         }
-        for attempt in self.queue.drain(WAITING_MAX.min(self.queue.len())..) {
+
+        let kept = WAITING_MAX.min(self.queue.len());
+        for attempt in self.queue.drain(kept..) {
             self.due.remove(&attempt);
         }
     }
@@ -77,11 +83,9 @@ impl Shipper {
         let mut parts = Vec::new();
         let mut bytes = 0;
         for _ in 0..ATTEMPTS_MAX {
-            let Some((attempt, mut track)) =
-                self.queue.pop_front().and_then(|next| self.due.remove_entry(&next))
-            else {
-                break;
-            };
+            let Some(attempt) = self.queue.pop_front() else { break };
+            let Some(mut track) = self.due.remove(&attempt) else { break };
+
             if !self.deferred_runs.contains_key(track.run()) {
                 parts.extend(track.read(now).into_iter().inspect(|part| bytes += part.encoded_len()));
             }
@@ -103,12 +107,16 @@ impl Shipper {
             let Some(track) = self.waiting.get_mut(&attempt) else { continue };
             match receipt.accepted_bytes {
                 Some(taken) => track.advance(part, taken),
-                None => drop(self.deferred_runs.insert(track.run().to_owned(), now + UPLOAD_INTERVAL)),
+                None => {
+                    self.deferred_runs.insert(track.run().to_owned(), now + UPLOAD_INTERVAL);
+                }
             }
             if receipt.accepted_bytes > Some(PART_BYTES_MAX as u64 / 2) {
                 backlogged.push(attempt);
             }
         }
+
+        // An attempt that sent a large part probably has more, so it does not wait for the next interval.
         for (attempt, track) in backlogged.iter().filter_map(|attempt| self.waiting.remove_entry(attempt)) {
             self.queue.push_back(attempt);
             self.due.insert(attempt, track);

@@ -88,16 +88,21 @@ impl ProxyProcess {
     }
 
     pub(super) fn ensure_running(&mut self) -> Result<(), NotRunning> {
-        self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        self.reap_children();
         match &self.running {
             Ok(running) if !running.process.exits_within(Duration::ZERO) => return Ok(()),
             Ok(_) => tracing::warn!("the service proxy has exited; restarting it"),
             Err(_) => {}
         }
+
         // The agents on a host may compete for the default port, and the loser then picks another.
         let started = self.adopt_or_start().or_else(|_| self.adopt_or_start());
         self.running = started.map_err(|error| NotRunning::StartFailed(Arc::new(error)));
         self.running().map(drop)
+    }
+
+    fn reap_children(&mut self) {
+        self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
     }
 
     fn adopt_or_start(&mut self) -> io::Result<Running> {
@@ -112,6 +117,7 @@ impl ProxyProcess {
             }),
             None => self.spawn(&wanted)?,
         };
+
         Ok(Running {
             process: Process::from_pid(status.pid.cast_signed())?.open()?,
             redirect_port: status.redirect_address.map(|address| address.port()),
@@ -128,16 +134,10 @@ impl ProxyProcess {
             && route_virtual_ips()
                 .inspect_err(|error| tracing::warn!(%error, "tasks cannot reach services by name"))
                 .is_ok();
+
         let current = running.and_then(|status| status.config.peer_listen);
-        let peer_listen = config.peer_listen.map(|listen| {
-            let default = SocketAddr::new(listen.ip(), PEER_PORT);
-            let is_settled = listen.port() != 0 || current == Some(listen);
-            if !is_settled && (current == Some(default) || TcpListener::bind(default).is_ok()) {
-                default
-            } else {
-                listen
-            }
-        });
+        let peer_listen = config.peer_listen.map(|listen| choose_peer_listen(listen, current));
+
         berth_proxy::Config {
             dir: self.dir.clone(),
             node: config.node.clone(),
@@ -162,18 +162,23 @@ impl ProxyProcess {
             Format::Json => "json",
         };
         command.env("BERTH_LOG_FILTER", &self.config.log.filter).env("BERTH_LOG_FORMAT", format);
+
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         if !self.config.ends_with_agent {
             cgroups::move_to_shims(&self.config.cgroup_root, child.id());
         }
+
         let started = Instant::now();
         while child.try_wait()?.is_none() && started.elapsed() < START_TIMEOUT {
-            if let Some(status) = self.client().status().ok().filter(|status| status.pid == child.id()) {
+            if let Ok(status) = self.client().status()
+                && status.pid == child.id()
+            {
                 self.children.push(child);
                 return Ok(status);
             }
             thread::sleep(POLL_INTERVAL);
         }
+
         child.kill()?;
         Err(io::Error::other(format!("it ended with {}; see the agent's log", child.wait()?)))
     }
@@ -186,7 +191,8 @@ impl ProxyProcess {
                 servers.filter(|server| !server.ip().is_loopback() && (server.is_ipv4() || bound.is_ipv6()));
             remote.chain([ELSEWHERE]).find_map(source_toward)
         };
-        let listening = Some(bound.ip()).filter(|ip| !ip.is_unspecified());
+
+        let listening = if bound.ip().is_unspecified() { None } else { Some(bound.ip()) };
         let ip = self.config.advertise.or(listening).or_else(detect);
         SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), bound.port())
     }
@@ -221,6 +227,8 @@ impl ProxyProcess {
         if task.address.is_some() {
             self.ensure_redirected()?;
         }
+
+        // If the call fails, the proxy's tasks stay unknown, so `set_tasks` sends all of them again.
         let mut known = self.running()?.tasks.take();
         self.call(|client| client.add_task(task.clone()))?;
         if let Some(known) = &mut known {
@@ -237,6 +245,7 @@ impl ProxyProcess {
         if let Some(known) = &mut running.tasks {
             known.remove(&attempt);
         }
+
         if let Err(error) = removed {
             tracing::error!(%error, "cannot remove a task from the service proxy; restarting the proxy");
             self.kill();
@@ -267,9 +276,20 @@ impl ProxyProcess {
             }
             running.process.exits_within(START_TIMEOUT);
         }
-        self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        self.reap_children();
         log_failure(fs::remove_dir_all(&self.dir), "remove", &self.dir);
     }
+}
+
+/// Replaces port 0 with [`PEER_PORT`] if that is available. `current` is the setting of the running proxy.
+fn choose_peer_listen(configured: SocketAddr, current: Option<SocketAddr>) -> SocketAddr {
+    if configured.port() != 0 || current == Some(configured) {
+        return configured;
+    }
+
+    let default = SocketAddr::new(configured.ip(), PEER_PORT);
+    let is_available = current == Some(default) || TcpListener::bind(default).is_ok();
+    if is_available { default } else { configured }
 }
 
 /// Returns the address from which this host reaches `target`. Connecting a UDP socket sends nothing.

@@ -49,9 +49,10 @@ impl EffectThread {
         let mut health_at = Instant::now();
         let mut offers = self.offers();
         let mut network_problem = None;
+
         loop {
             let pause = probe_at.min(sweep_at).min(health_at).saturating_duration_since(Instant::now());
-            let sent = match self.batches.recv_timeout(pause) {
+            let is_driver_alive = match self.batches.recv_timeout(pause) {
                 Ok(effects) => {
                     let results = self.effect_runner.run(effects)?;
                     self.send(Request::EffectsDone(results))
@@ -59,26 +60,34 @@ impl EffectThread {
                 Err(RecvTimeoutError::Timeout) => true,
                 Err(RecvTimeoutError::Disconnected) => false,
             };
-            if !sent {
+            if !is_driver_alive {
                 return Ok(());
             }
+
             if Instant::now() >= health_at {
                 health_at = Instant::now() + HEALTH_INTERVAL;
-                if std::mem::replace(&mut offers, self.offers()) != offers {
+                let current_offers = self.offers();
+                if current_offers != offers {
                     probe_at = Instant::now();
                 }
+                offers = current_offers;
             }
+
             if let Some(network) = &self.network {
-                let has_new_problem =
-                    std::mem::replace(&mut network_problem, network.problem()) != network_problem;
+                let current_problem = network.problem();
+                let has_new_problem = current_problem != network_problem;
+                network_problem = current_problem;
                 if network.advertise(&mut self.inventory.attributes) || has_new_problem {
                     probe_at = Instant::now();
                 }
             }
+
             if Instant::now() >= probe_at {
                 let healthy = self.probe();
-                probe_at = Instant::now() + if healthy { PROBE_INTERVAL } else { PROBE_RETRY_INTERVAL };
+                let interval = if healthy { PROBE_INTERVAL } else { PROBE_RETRY_INTERVAL };
+                probe_at = Instant::now() + interval;
             }
+
             if Instant::now() >= sweep_at {
                 self.sweep();
                 sweep_at = Instant::now() + SWEEP_INTERVAL;
@@ -107,7 +116,12 @@ impl EffectThread {
         let ready = self.executors().all(|executor| matches!(executor.health(), Health::Ready { .. }));
         let offers = self.offers();
         let mut facts = Box::new(self.inventory.facts(offers.into_iter()));
-        facts.unhealthy = facts.unhealthy.take().or_else(|| self.network.as_ref()?.problem());
+        if facts.unhealthy.is_none()
+            && let Some(network) = &self.network
+        {
+            facts.unhealthy = network.problem();
+        }
+
         let healthy = ready && facts.unhealthy.is_none();
         self.send(Request::Input(Box::new(Input::Facts(facts))));
         healthy

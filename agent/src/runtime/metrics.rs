@@ -65,6 +65,8 @@ impl Metrics {
         self.reports.set(number(stats.reports));
         self.connected.set(i64::from(stats.connected));
         self.orphans.set(number(stats.orphans));
+
+        // The supervisor reports totals, but a counter can only be incremented.
         self.sessions.inc_by(stats.sessions.saturating_sub(self.last.sessions));
         self.rejected.inc_by(stats.rejected.saturating_sub(self.last.rejected));
         self.started.inc_by(stats.started.saturating_sub(self.last.started));
@@ -83,6 +85,7 @@ mod tests {
         let mut metrics = Metrics::new(&registry);
         metrics.update(Stats { live: 3, started: 5, orphans: 1, ..Stats::default() });
         metrics.update(Stats { live: 2, started: 6, ..Stats::default() });
+
         let text = registry.encode();
         let lines = [
             "berth_agent_running_attempts 2",
@@ -92,6 +95,7 @@ mod tests {
         for line in lines {
             assert!(text.lines().any(|found| found == line), "{line} in:\n{text}");
         }
+
         let named = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         for name in named.filter_map(|line| line.split(' ').next()) {
             assert!(name.starts_with("berth_agent_"), "{name}");

@@ -23,6 +23,7 @@ pub(super) async fn report(monitors: Monitors) {
     let mut totals = Totals::new();
     let mut next_report = Instant::now();
     let mut was_empty = true;
+
     loop {
         sleep(POLL_INTERVAL).await;
         let mut services = monitors.counters().await.unwrap_or_default().services;
@@ -30,13 +31,18 @@ pub(super) async fn report(monitors: Monitors) {
         if Instant::now() < next_report && services.iter().all(|service| service.waiting == 0) {
             continue;
         }
+
         next_report = Instant::now() + REPORT_INTERVAL;
         let report = LoadReport { instances: instances(&monitors), traffic: traffic(services, &mut totals) };
+
         // One empty report tells the leader that the traffic has ended.
         let is_empty = report == LoadReport::default();
-        if std::mem::replace(&mut was_empty, is_empty) && is_empty {
+        let is_still_empty = was_empty && is_empty;
+        was_empty = is_empty;
+        if is_still_empty {
             continue;
         }
+
         if monitors.handle.requests.send(Request::Load(report)).await.is_err() {
             return;
         }
@@ -53,15 +59,19 @@ fn instances(monitors: &Monitors) -> Vec<InstanceLoad> {
     loads.collect()
 }
 
+/// Returns the traffic since the previous report, without idle services, and updates `totals`.
 fn traffic(services: Vec<ServiceCounters>, totals: &mut Totals) -> Vec<ServiceTraffic> {
     let previous = std::mem::take(totals);
     let traffic = services.into_iter().map(|counters| {
         let ServiceCounters { tenant, name: service, active, waiting, .. } = counters;
         let key = (tenant.clone(), service.clone());
         let total = counters.connections_total + counters.requests_total;
+
         // The totals start over in a new proxy process.
-        let started = previous.get(&key).and_then(|before| total.checked_sub(*before)).unwrap_or(total);
+        let previous_total = previous.get(&key).copied().unwrap_or(0);
+        let started = total.checked_sub(previous_total).unwrap_or(total);
         totals.insert(key, total);
+
         ServiceTraffic {
             tenant: berth_shares::name_in(&tenant).to_owned(),
             service,

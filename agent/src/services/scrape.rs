@@ -29,18 +29,21 @@ pub(super) async fn scrape(instance: &Instance, counters: impl Future<Output = O
         instance.reported_metrics(),
         application
     );
+
     let mut text = String::new();
     if let Ok(Some(used)) = usage {
         text += &format_metric("cpu_seconds_total", used.usage.cpu_us as f64 / 1e6);
         text += &format_metric("processes", used.usage.pids);
         text.extend(used.unreclaimable_memory.map(|bytes| format_metric("memory_bytes", bytes)));
     }
+
     if let Ok(Some(counters)) = counters
         && let Some(task) = counters.tasks.get(&AttemptId(instance.attempt.0))
     {
         text += &format_metric("open_connections", task.connections);
         text += &format_metric("connections_total", task.connections_total);
     }
+
     text += &format_reported(&reported);
     if let Some(response) = application {
         text += &format_metric("endpoint_up", u8::from(response.is_ok()));
@@ -54,10 +57,13 @@ async fn read_text(response: Response<Incoming>) -> Result<String, Error> {
     if response.status() != StatusCode::OK {
         return Err(Error::Unexpected(format!("it returned {}", response.status())));
     }
+
     let mut body = response.into_body();
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
-        bytes.extend_from_slice(&frame.map_err(Error::Body)?.into_data().unwrap_or_default());
+        // A frame of trailers has no data.
+        let data = frame.map_err(Error::Body)?.into_data().unwrap_or_default();
+        bytes.extend_from_slice(&data);
         if bytes.len() > RESPONSE_BYTES_MAX {
             return Err(Error::Unexpected("the response exceeds 2 MiB".to_owned()));
         }
@@ -77,9 +83,11 @@ fn format_reported(metrics: &[(String, f64)]) -> String {
             && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
             && !name.starts_with(PREFIX)
     };
+
     let valid = metrics.iter().filter(|(name, value)| is_name(name) && value.is_finite());
     let lines: Vec<String> = valid.map(|(name, value)| format!("{name} {value}\n")).collect();
-    lines.concat() + &format_metric("invalid_metrics", metrics.len() - lines.len())
+    let invalid_count = metrics.len() - lines.len();
+    lines.concat() + &format_metric("invalid_metrics", invalid_count)
 }
 
 #[cfg(test)]

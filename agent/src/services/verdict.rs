@@ -32,7 +32,7 @@ pub(super) struct Verdict {
 
 impl Verdict {
     pub(super) fn new(health: &Health, started: BootTime) -> Verdict {
-        // A watchdog's deadline is its tolerance.
+        // A `notify` check fails at the first miss, because its watchdog deadline already allows for delays.
         let is_notify = matches!(health.check, HealthCheck::Notify { .. });
         Verdict {
             interval: if is_notify { NOTIFY_INTERVAL } else { health.interval },
@@ -72,13 +72,17 @@ impl Verdict {
         if !is_due || self.current.as_ref() == Some(&outcome) {
             return None;
         }
+
+        // The attempt is becoming unready. Each time that happens, it has to wait longer to be ready again.
         if self.current == Some(Ok(())) {
             let hold = if now.since(self.changed) >= STABLE_AFTER { Millis(0) } else { self.next_hold };
             self.held_until = now + hold;
             self.next_hold = Millis(hold.0 * 2).clamp(HOLD_MIN, HOLD_MAX);
         }
+
         self.was_ready |= outcome.is_ok();
-        (self.current, self.changed) = (Some(outcome), now);
+        self.current = Some(outcome);
+        self.changed = now;
         self.current.clone()
     }
 

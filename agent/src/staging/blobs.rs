@@ -76,25 +76,19 @@ impl BlobClient {
             io::Result::Ok((blobs, Arc::new(contents)))
         };
         let (blobs, contents) = spawn_blocking(hash).await.map_err(io::Error::other)??;
+
+        // The replies to both `reserve` and `commit` list the blobs that the servers still lack.
         let all = AttemptBlobsRequest { attempt: attempt.0, blobs: convert::to_proto(&blobs) };
         let mut missing = self
             .call(&all, RESPONSE_TIMEOUT, |channel, all| async move {
                 AttemptBlobsClient::new(channel).reserve(all).await
             })
             .await?;
+
         for _ in 0..ROUNDS_MAX {
             let wanted = convert::from_proto(&missing.blobs).map_err(io::Error::other)?;
-            for ranges in batches(&wanted) {
-                let contents = Arc::clone(&contents);
-                let parts = spawn_blocking(move || read_parts(&contents, &ranges))
-                    .await
-                    .map_err(io::Error::other)??;
-                let write = WriteAttemptBlobsRequest { attempt: attempt.0, parts };
-                self.call(&write, RESPONSE_TIMEOUT, |channel, write| async move {
-                    AttemptBlobsClient::new(channel).write(write).await
-                })
-                .await?;
-            }
+            self.write(attempt, &contents, &wanted).await?;
+
             missing = self
                 .call(&all, commit_timeout(&blobs), |channel, all| async move {
                     AttemptBlobsClient::new(channel).commit(all).await
@@ -104,7 +98,29 @@ impl BlobClient {
                 return Ok(blobs);
             }
         }
+
         Err(Error::Unreachable("too few of them stayed up".to_owned()))
+    }
+
+    /// Sends the contents of the `wanted` blobs to the servers, one batch at a time.
+    async fn write(
+        &self,
+        attempt: AttemptHandle,
+        contents: &Arc<BTreeMap<Digest, Content>>,
+        wanted: &[Blob],
+    ) -> Result<(), Error> {
+        for ranges in batches(wanted) {
+            let contents = Arc::clone(contents);
+            let read = move || read_parts(&contents, &ranges);
+            let parts = spawn_blocking(read).await.map_err(io::Error::other)??;
+
+            let write = WriteAttemptBlobsRequest { attempt: attempt.0, parts };
+            self.call(&write, RESPONSE_TIMEOUT, |channel, write| async move {
+                AttemptBlobsClient::new(channel).write(write).await
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Reads one batch of ranges of the attempt's upload. The caller checks the digests, and sets `verify` to have the
@@ -116,12 +132,12 @@ impl BlobClient {
         verify: bool,
     ) -> Result<Vec<Bytes>, Error> {
         let read = ReadUploadRequest { attempt: attempt.0, ranges: convert::ranges_to_proto(ranges), verify };
-        Ok(self
+        let reply = self
             .call(&read, RESPONSE_TIMEOUT, |channel, read| async move {
                 AttemptBlobsClient::new(channel).read_upload(read).await
             })
-            .await?
-            .data)
+            .await?;
+        Ok(reply.data)
     }
 
     /// Sends an idempotent request, with retries.
@@ -133,6 +149,7 @@ impl BlobClient {
     ) -> Result<R, Error> {
         let mut sessions = self.sessions.clone();
         let deadline = Instant::now() + RETRY_PERIOD;
+
         loop {
             let channel = sessions.borrow_and_update().clone();
             let cause = match channel {
@@ -151,6 +168,7 @@ impl BlobClient {
                     Ok(()) = sessions.changed() => "the session was replaced".to_owned(),
                 },
             };
+
             if Instant::now() >= deadline {
                 return Err(Error::Unreachable(cause));
             }
@@ -197,6 +215,7 @@ fn read_parts(contents: &BTreeMap<Digest, Content>, ranges: &[BlobRange]) -> io:
         }
         Ok(convert::part_to_proto(*range, data))
     };
+
     ranges.iter().map(read).collect()
 }
 

@@ -27,6 +27,8 @@ pub(super) async fn fetch(blobs: &BlobClient, attempt: AttemptHandle, dir: &Path
     let channel = blobs.channel().ok_or_else(|| unreachable("the agent has no session with a server"))?;
     let mut client = AgentsClient::new(channel);
     let mut parts = receive(client.inputs(InputsRequest { attempt: attempt.0 })).await?.into_inner();
+
+    // Each file arrives as a header followed by its data. The launch spec ends the stream.
     let mut current: Option<File> = None;
     loop {
         let part = receive(parts.message()).await?.and_then(|part| part.part);
@@ -59,15 +61,19 @@ async fn receive<T>(response: impl Future<Output = Result<T, Status>>) -> Result
     }
 }
 
-fn create(dir: &Path, InputFile { position, name }: &InputFile) -> io::Result<File> {
+/// Creates the file `POSITION` in `dir`, or `POSITION/NAME` if the input has a name.
+fn create(dir: &Path, input: &InputFile) -> io::Result<File> {
+    let InputFile { position, name } = input;
     if !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err(io::Error::other("the server sent an unsafe file name"));
     }
+
     let entry = dir.join(position.to_string());
-    let (parent, path) =
-        if name.is_empty() { (dir, entry.clone()) } else { (entry.as_path(), entry.join(name)) };
+    let parent = if name.is_empty() { dir } else { entry.as_path() };
+    let path = if name.is_empty() { entry.clone() } else { entry.join(name) };
     fs::create_dir_all(parent)?;
     let file = File::create(path)?;
+
     // The agent's umask could exclude the task's user.
     file.set_permissions(Permissions::from_mode(0o644))?;
     Ok(file)

@@ -24,6 +24,7 @@ use prost::bytes::Bytes;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore};
 
 use super::{BlobClient, Error, blocking, lock};
+use crate::disk::log_failure;
 use crate::journal::UPLOADS;
 
 /// An unused upload is deleted after this long, or once this many others have been used more recently.
@@ -165,7 +166,7 @@ impl Download {
     fn start(mut self) -> io::Result<Download> {
         let dir = self.layout.root.join(&self.name);
         let files = upload_dir(&self.layout.root, &self.name);
-        if dir.exists() {
+        if dir.try_exists()? {
             fs::remove_dir_all(&dir)?;
         }
         berth_durable::create_private_dir(&self.layout.root)?;
@@ -271,8 +272,8 @@ fn by_last_use(root: &Path) -> Vec<(String, SystemTime)> {
         Some((name, last_used))
     };
 
-    let mut uploads: Vec<_> =
-        fs::read_dir(root).into_iter().flatten().flatten().filter_map(describe).collect();
+    let entries = log_failure(fs::read_dir(root), "list", root);
+    let mut uploads: Vec<_> = entries.into_iter().flatten().flatten().filter_map(describe).collect();
     uploads.sort_by_key(|(_, used)| Reverse(*used));
     uploads
 }

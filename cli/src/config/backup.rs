@@ -36,6 +36,7 @@ impl Backup {
         if *self == Backup::default() {
             return Ok(());
         }
+
         let to = self.to.as_deref().ok_or(("server.backup.to", "scheduled backups require this setting"))?;
         let has_connection = connection_of(to).is_some();
         let is_usable =
@@ -46,12 +47,14 @@ impl Backup {
                 "use an absolute path or an az, s3, gs, sftp or hdfs URI that ends in `/`",
             ));
         }
+
         if has_connection != self.connection_file.is_some() {
             return Err((
                 "server.backup.connection_file",
                 "set it if `to` is a URI, and omit it if `to` is a path",
             ));
         }
+
         // Agents retain the attempt records that a restore needs for seven days.
         let intervals = Duration::from_secs(1)..=Duration::from_secs(7 * 86_400);
         if self.interval.is_some_and(|interval| !intervals.contains(&interval.get())) {
@@ -67,18 +70,21 @@ impl Backup {
     /// at startup, because a follower would otherwise only find out after a failover.
     pub(crate) fn load(&self) -> Result<Option<Config>, Failure> {
         let Some(to) = &self.to else { return Ok(None) };
-        let connection = connection_of(to).zip(self.connection_file.as_deref()).map(|((_, name), path)| {
+
+        let mut connection = None;
+        if let Some((_, name)) = connection_of(to)
+            && let Some(path) = &self.connection_file
+        {
             let file = File::open(path).and_then(|_| path::absolute(path)).map_err(|error| {
-                Failure::usage(format!(
-                    "server.backup.connection_file: cannot read {}: {error}",
-                    path.display()
-                ))
-            });
-            file.map(|file| Connection { name: name.to_owned(), file })
-        });
+                let path = path.display();
+                Failure::usage(format!("server.backup.connection_file: cannot read {path}: {error}"))
+            })?;
+            connection = Some(Connection { name: name.to_owned(), file });
+        }
+
         Ok(Some(Config {
             to: to.clone(),
-            connection: connection.transpose()?,
+            connection,
             interval: self.interval.unwrap_or(DEFAULT_INTERVAL).millis(),
             generations: self.generations.unwrap_or(DEFAULT_GENERATIONS),
             program: transfer_program::require()?,

@@ -25,6 +25,7 @@ fn all_command_lines_parse() {
         let lines = block.code.lines().filter(move |line| all_are_commands || line.starts_with("$ "));
         lines.flat_map(commands).map(|words| (block.page, words))
     });
+
     assert_all_pass(100, lines, |words| match Cli::try_parse_from(&words) {
         Err(error) if error.use_stderr() => Err(format!("{}: {error}", words.join(" "))),
         _ => Ok(()),
@@ -34,9 +35,15 @@ fn all_command_lines_parse() {
 #[test]
 fn all_specs_and_task_lists_are_valid() {
     let specs = blocks(&["yaml"]).into_iter().filter_map(|Block { page, code, .. }| {
-        let head = if code.contains("apiVersion") { "" } else { SPEC_HEAD };
-        (head.is_empty() || code.starts_with("tasks:")).then(|| (page, format!("{head}{code}")))
+        if code.contains("apiVersion") {
+            Some((page, code))
+        } else if code.starts_with("tasks:") {
+            Some((page, format!("{SPEC_HEAD}{code}")))
+        } else {
+            None
+        }
     });
+
     assert_all_pass(10, specs, |spec| {
         let spec = spec.replace("sha256:...", &format!("sha256:{:064}", 0));
         let text = with_spec_dir(spec.into(), Path::new("/jobs")).unwrap();
@@ -52,6 +59,7 @@ fn all_config_files_parse() {
         ["[server", "[agent", "[policy]", "[log]"].iter().any(|head| block.code.contains(head))
     };
     let files = blocks(&["toml"]).into_iter().filter(is_berth_config).map(|block| (block.page, block.code));
+
     assert_all_pass(5, files, |text| {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, text).unwrap();
@@ -85,6 +93,7 @@ fn blocks(languages: &[&str]) -> Vec<Block> {
             let Event::Start(Tag::CodeBlock(kind)) = event else { continue };
             let language =
                 if let CodeBlockKind::Fenced(name) = kind { name.to_string() } else { String::new() };
+
             let mut code = String::new();
             while let Some(Event::Text(text)) = events.next() {
                 code += &text;
@@ -92,6 +101,7 @@ fn blocks(languages: &[&str]) -> Vec<Block> {
             blocks.push(Block { page, language, code: code.replace("\\\n", "") });
         }
     }
+
     blocks.retain(|block| languages.contains(&block.language.as_str()));
     blocks
 }
@@ -107,11 +117,14 @@ fn commands(line: &str) -> Vec<Vec<String>> {
             .map_or(word.as_str(), |(_, value)| value)
             .to_owned()
     };
+    let ends_command = |word: &String| {
+        let is_separator = ["$", ";", "|", "||", "&", "&&"].contains(&word.as_str());
+        let is_redirection = word.trim_start_matches('2').starts_with(['<', '>']);
+        is_separator || is_redirection
+    };
+
     words
-        .split(|word| {
-            ["$", ";", "|", "||", "&", "&&"].contains(&word.as_str())
-                || word.trim_start_matches('2').starts_with(['<', '>'])
-        })
+        .split(ends_command)
         .map(|call| call.iter().skip_while(|word| word.contains('=')).map(substitute).collect::<Vec<_>>())
         .filter(|call| call.first().is_some_and(|program| program == "berth") && !call.concat().contains('$'))
         .collect()
@@ -125,6 +138,7 @@ fn assert_all_pass<T>(
     let results: Vec<_> =
         cases.map(|(page, case)| check(case).map_err(|error| format!("docs/{page}: {error}\n"))).collect();
     assert!(results.len() >= at_least, "only {} cases were found", results.len());
+
     let errors: String = results.into_iter().filter_map(Result::err).collect();
     assert!(errors.is_empty(), "{errors}");
 }

@@ -35,18 +35,22 @@ pub(super) fn page() -> String {
     for (section, source) in SECTIONS {
         text += &format!("\n## [{section}]\n\n| Key | Default | Description |\n|---|---|---|\n");
         for (key, default, _) in defaults.settings() {
-            let Some((_, field)) = key.rsplit_once('.').filter(|(parent, _)| *parent == section) else {
+            let Some((parent, field)) = key.rsplit_once('.') else { continue };
+            if parent != section {
                 continue;
-            };
+            }
+
             let default = default.map(|value| format!("`{value}`")).unwrap_or_default();
             text += &format!("| `{field}` | {default} | {} |\n", comment(source, field));
             rows += 1;
         }
     }
+
     assert_eq!(rows, defaults.settings().count(), "a section is missing from SECTIONS");
     text.replace(local_socket::own_socket().to_str().unwrap(), "/run/berth/server.sock")
 }
 
+/// Returns the doc comment of a struct field in `source`, as one line of Markdown.
 fn comment(source: &str, field: &str) -> String {
     let declares =
         |line: &str| line.starts_with("pub") && line.split(' ').nth(1) == Some(&format!("{field}:"));
@@ -54,6 +58,7 @@ fn comment(source: &str, field: &str) -> String {
     let mut lines: Vec<_> =
         above.filter(|line| !line.starts_with("#[")).map_while(|line| line.strip_prefix("///")).collect();
     assert!(!lines.is_empty(), "setting `{field}` has no doc comment");
+
     lines.reverse();
     markdown_line(&lines.concat()).replace(". `None`", ". Unset").replace("`None`", "unset")
 }

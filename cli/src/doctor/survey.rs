@@ -80,28 +80,27 @@ impl Survey {
         let config = client.config();
         let stale_members = client.with_stale_reads().members().await?;
         let client = Client::connect(config.clone().deadline(config.deadline.min(REQUEST_TIMEOUT)))?;
+
         let mut survey = Survey { has_leader: true, members: stale_members, ..Survey::default() };
         match client.members().await {
             Ok(members) => survey.members = members,
             Err(Error::NoLeader { .. } | Error::Unreachable { .. }) => survey.has_leader = false,
             Err(error) => survey.record_error("the servers", &error, CollectError::Failed),
         }
+
         survey.query_servers(client.config(), config.endpoints.clone()).await;
-        let others = survey.members.iter().filter(|member| !survey.has_responded(member.id));
-        let others = others
-            .filter(|member| member.reachable != Some(false))
-            .map(|member| member.client_address.clone());
-        let others =
-            others.filter(|address| !address.is_empty() && !config.endpoints.contains(address)).collect();
+        let others = survey.other_addresses(&config.endpoints);
         survey.query_servers(client.config(), others).await;
         survey.servers.sort_by_key(|server| server.status.member_id);
 
         if survey.has_leader {
             survey.upgrade = survey.ok_or_record("the releases", client.upgrade_status().await);
         }
+
         let reader = if survey.has_leader { client } else { client.with_stale_reads() };
         survey.nodes = survey.ok_or_record("the nodes", reader.nodes().collect().await);
-        survey.pools = reader.pools().await.unwrap_or_default();
+        survey.pools = survey.ok_or_record("the pools", reader.pools().await).unwrap_or_default();
+
         // The list omits the instances, which have the errors of failed terminations.
         for pool in survey.pools.iter_mut().filter(|pool| pool.terminating > 0) {
             if let Some(spec) = &pool.spec
@@ -110,6 +109,7 @@ impl Survey {
                 pool.instances = detailed.instances;
             }
         }
+
         survey.tokens = survey.ok_or_record("the tokens", reader.tokens("").await).unwrap_or_default();
         let failed =
             reader.notifications(NotificationFilter { failed_only: true, ..NotificationFilter::default() });
@@ -121,14 +121,23 @@ impl Survey {
         Ok(survey)
     }
 
+    /// Returns the addresses of the members that may be up but have not responded, except those already `tried`.
+    fn other_addresses(&self, tried: &[String]) -> Vec<String> {
+        self.members
+            .iter()
+            .filter(|member| !self.has_responded(member.id) && member.reachable != Some(false))
+            .map(|member| member.client_address.clone())
+            .filter(|address| !address.is_empty() && !tried.contains(address))
+            .collect()
+    }
+
     async fn query_leader_services(&mut self, client: &Client) {
         for service in self.read_prefix("the services", client.services(None, None)).await {
-            if service.leader.is_some()
-                && matches!(
-                    service.status(),
-                    ServiceStatus::Degraded | ServiceStatus::Failing | ServiceStatus::Paused
-                )
-            {
+            let is_unhealthy = matches!(
+                service.status(),
+                ServiceStatus::Degraded | ServiceStatus::Failing | ServiceStatus::Paused
+            );
+            if service.leader.is_some() && is_unhealthy {
                 // The service may have been deleted since it was listed.
                 self.leader_services.extend(client.service(&service.tenant, &service.name).await.ok());
             }

@@ -66,10 +66,12 @@ impl Table {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
+
         // `comfy-table` gives even an empty column a width of one.
         let is_empty: Vec<bool> = (0..table.column_count())
             .map(|index| self.rows.iter().all(|row| row[index].is_empty()))
             .collect();
+
         let mut text = String::new();
         for line in table.lines() {
             let cells = line.split(SEPARATOR).enumerate();
@@ -84,8 +86,13 @@ impl Table {
 
     /// Adds the column's color to a padded cell.
     fn colorize(&self, column: usize, cell: &str) -> String {
+        let Some((colored_column, color_of)) = self.colored else { return cell.to_owned() };
+        if column != colored_column {
+            return cell.to_owned();
+        }
+
         let word = cell.trim();
-        match self.colored.filter(|(colored, _)| *colored == column).map_or("", |(_, color)| color(word)) {
+        match color_of(word) {
             "" => cell.to_owned(),
             color => cell.replacen(word, &format!("{color}{word}\x1b[0m"), 1),
         }
@@ -94,18 +101,9 @@ impl Table {
 
 /// Renders names and values in two columns, omitting empty values. The names must be ASCII.
 pub(crate) fn key_values<'a>(key_values: impl IntoIterator<Item = (&'a str, String)>) -> String {
-    let key_values = Vec::from_iter(key_values);
-    let width = key_values
-        .iter()
-        .filter(|(_, value)| !value.is_empty())
-        .map(|(name, _)| name.len())
-        .max()
-        .unwrap_or(0);
-    key_values
-        .iter()
-        .filter(|(_, value)| !value.is_empty())
-        .map(|(name, value)| format!("{name:width$}  {}\n", escape(value)))
-        .collect()
+    let rows: Vec<_> = key_values.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+    let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    rows.iter().map(|(name, value)| format!("{name:width$}  {}\n", escape(value))).collect()
 }
 
 #[cfg(test)]

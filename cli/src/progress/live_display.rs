@@ -21,7 +21,11 @@ pub(crate) fn size() -> (usize, usize) {
 /// Creates a progress bar on stderr. Returns `None` unless stderr is a terminal that can move its cursor.
 fn on_stderr() -> Option<ProgressBar> {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(REFRESH_HZ));
-    (!bar.is_hidden()).then(|| bar.with_finish(ProgressFinish::AndClear))
+    if bar.is_hidden() {
+        return None;
+    }
+
+    Some(bar.with_finish(ProgressFinish::AndClear))
 }
 
 fn style(template: &str) -> ProgressStyle {
@@ -81,6 +85,7 @@ impl Bar {
         let template =
             if left.is_some() { format!("[{{bar:{BAR_COLUMNS}}}] {{msg}}") } else { "{msg}".to_owned() };
         let text = simplify_emoji(&escape(&view::details(progress)));
+
         self.0.set_style(style(&template));
         self.0.set_message(truncate(&text, left.unwrap_or(columns.saturating_sub(1))).to_owned());
         self.0.update(|state| {
@@ -93,12 +98,16 @@ impl Bar {
 /// Reduces each emoji sequence to its first character. `indicatif` computes a line's width by adding up the
 /// widths of its characters, which is wrong for such sequences and would misalign every later frame.
 fn simplify_emoji(text: &str) -> String {
-    let clusters = text.graphemes(true).flat_map(|cluster| {
-        let is_additive =
-            cluster.chars().filter_map(UnicodeWidthChar::width).sum::<usize>() == cluster.width();
-        cluster.chars().take(if is_additive { usize::MAX } else { 1 })
-    });
-    clusters.collect()
+    let mut simplified = String::new();
+    for cluster in text.graphemes(true) {
+        let summed_width: usize = cluster.chars().filter_map(UnicodeWidthChar::width).sum();
+        if summed_width == cluster.width() {
+            simplified.push_str(cluster);
+        } else {
+            simplified.extend(cluster.chars().next());
+        }
+    }
+    simplified
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ impl Pinner {
         if declarations.is_empty() {
             return Ok(());
         }
+
         let job = &mut spec.parsed.job;
         let registered = or_absent(client.job(&job.tenant, &job.name, 0).await)?.and_then(|job| job.spec);
         if let Some(upload) = registered.map(|spec| spec.upload).filter(|name| !name.is_empty()) {
@@ -43,12 +44,15 @@ impl Pinner {
                 declaration["previous"] = String::from_utf8_lossy(&previous).into();
             }
         }
+
         let request = json!({ "root": spec.root, "declarations": declarations });
-        let pinned = match self.by_request.get(&request.to_string()) {
+        let cache_key = request.to_string();
+        let pinned = match self.by_request.get(&cache_key) {
             Some(known) => known.clone(),
             None => self.python.pin(&request, &spec.file)?,
         };
-        self.by_request.insert(request.to_string(), pinned.clone());
+        self.by_request.insert(cache_key, pinned.clone());
+
         spec.warnings.extend(pinned.warnings);
         for (path, text) in pinned.files {
             let upload = Arc::make_mut(spec.upload.get_or_insert_default());
@@ -69,13 +73,14 @@ fn declarations(job: &JobSpec, has_upload: bool) -> BTreeMap<String, Value> {
             PythonEntry::Code(text) => (None, Some(text)),
             PythonEntry::Module(_) => (None, None),
         };
-        // Such a job can be applied from a machine that has no Python.
-        if !has_upload
-            && python.requirements.is_empty()
-            && !code.is_some_and(|code| code.contains("# /// script"))
-        {
+
+        // Skip a task that has nothing to pin, so that its job can be applied from a machine without Python.
+        let has_inline_metadata = code.is_some_and(|code| code.contains("# /// script"));
+        if !has_upload && python.requirements.is_empty() && !has_inline_metadata {
             continue;
         }
+
+        let uv_variables = task.env.iter().map(|(name, _)| name).filter(|name| name.starts_with("UV_"));
         let declaration = json!({
             "script": script,
             "code": code,
@@ -83,7 +88,7 @@ fn declarations(job: &JobSpec, has_upload: bool) -> BTreeMap<String, Value> {
             "requirements": python.requirements,
             "index_url": python.index.as_ref().map(|index| &index.url),
             "has_password": python.index_secret().is_some(),
-            "variables": Vec::from_iter(task.env.iter().map(|(name, _)| name).filter(|name| name.starts_with("UV_"))),
+            "variables": Vec::from_iter(uv_variables),
         });
         found.entry(python.pins_path()).or_insert(declaration);
     }

@@ -107,10 +107,12 @@ impl Python {
         if text.lines().any(|line| line.trim_end() == MARKER) {
             return Ok(true);
         }
-        if is_test(file, &text) || !text.lines().any(|line| line.contains("import") && line.contains("berth"))
-        {
+
+        let imports_berth = |line: &str| line.contains("import") && line.contains("berth");
+        if is_test(file, &text) || !text.lines().any(imports_berth) {
             return Ok(false);
         }
+
         let inspect =
             |python: PathBuf| run(Command::new(python).args(["-I", "-c", DEFINES_JOBS, file]), file);
         // Parsing needs no dependencies, but it may need the project's version of Python.
@@ -127,7 +129,8 @@ impl Python {
 
     /// Resolves the dependencies that `file` declares. The request and the reply are those of `berth._cli.pin`.
     pub(super) fn pin<T: DeserializeOwned>(&mut self, request: &Value, file: &str) -> Result<T, Failure> {
-        Ok(self.call(&default_interpreter(), "pin", request, file)?.0)
+        let (reply, _printed) = self.call(&default_interpreter(), "pin", request, file)?;
+        Ok(reply)
     }
 
     /// Returns an interpreter that has the dependencies of `file`, as far as that is possible.
@@ -136,8 +139,10 @@ impl Python {
         if let Some(python) = configured_interpreter() {
             return Ok(python);
         }
+
         let request = json!({ "file": file, "environments": self.scratch()?.join("environments") });
-        Ok(self.call(&default_interpreter(), "interpreter", &request, file)?.0)
+        let (python, _printed) = self.call(&default_interpreter(), "interpreter", &request, file)?;
+        Ok(python)
     }
 
     /// Calls a function of `berth._cli`. Returns its reply and what it printed.
@@ -151,6 +156,7 @@ impl Python {
         let scratch = self.scratch()?;
         let dir = tempfile::tempdir_in(scratch)?;
         fs::write(dir.path().join("request.json"), request.to_string())?;
+
         let mut command = Command::new(interpreter);
         command.args(["-m", "berth._cli", function]).arg(dir.path());
         // Tasks cannot import from the caller's PYTHONPATH or working directory, so neither may the file.
@@ -158,6 +164,7 @@ impl Python {
         // A file that iterates over a set must yield the same spec each time.
         command.env("PYTHONHASHSEED", "0");
         let printed = printed(&run(&mut command, file)?);
+
         let json = fs::read(dir.path().join("reply.json"));
         let json = json.map_err(|_| cannot_load(file, "it exited while it was imported"))?;
         let reply: Result<T, String> =
@@ -166,7 +173,10 @@ impl Python {
     }
 
     fn scratch(&mut self) -> Result<&Path, Failure> {
-        let dir = self.scratch.take().map_or_else(unpack_sdk, Ok)?;
+        let dir = match self.scratch.take() {
+            Some(dir) => dir,
+            None => unpack_sdk()?,
+        };
         Ok(self.scratch.insert(dir).path())
     }
 }
@@ -175,8 +185,11 @@ fn unpack_sdk() -> Result<TempDir, Failure> {
     let dir = tempfile::Builder::new().prefix("berth-python-").tempdir()?;
     for (path, text) in SDK {
         let path = dir.path().join("sdk").join(path);
-        let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));
-        written.map_err(|error| Failure::cannot_write(&path, &error))?;
+        let cannot_write = |error: std::io::Error| Failure::cannot_write(&path, &error);
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent).map_err(cannot_write)?;
+        }
+        fs::write(&path, text).map_err(cannot_write)?;
     }
     Ok(dir)
 }
@@ -194,11 +207,14 @@ fn default_interpreter() -> PathBuf {
 /// Returns true for the files in which pytest finds tests or fixtures. Their jobs are not meant for a cluster.
 fn is_test(file: &str, text: &str) -> bool {
     let name = Path::new(file).file_name().unwrap_or_default().to_string_lossy();
+
     // The name alone is not enough: `ab_test.py` may be a job, with a task named `test_variant`.
-    let has_tests = text.lines().zip(std::iter::once("").chain(text.lines())).any(|(line, previous)| {
+    let previous_lines = std::iter::once("").chain(text.lines());
+    let has_tests = text.lines().zip(previous_lines).any(|(line, previous)| {
         line.trim_start().trim_start_matches("async ").starts_with("def test")
             && !previous.trim_start().starts_with("@berth.")
     });
+
     name == "conftest.py" || (has_tests && (name.starts_with("test_") || name.ends_with("_test.py")))
 }
 
@@ -212,6 +228,7 @@ fn run(command: &mut Command, file: &str) -> Result<Output, Failure> {
     if output.status.success() {
         return Ok(output);
     }
+
     Err(cannot_load(file, &format!("{program} failed ({})\n{}", output.status, printed(&output))))
 }
 

@@ -19,6 +19,7 @@ pub(crate) fn with_spec_dir(text: Vec<u8>, dir: &Path) -> Result<Vec<u8>, Error>
     if !plain.contains(SPEC_DIR) {
         return Ok(text);
     }
+
     let path = dir.to_str().filter(|path| dir.is_absolute() && path.chars().all(is_safe_path_char));
     let Some(path) = path else {
         let message = format!(
@@ -27,13 +28,14 @@ pub(crate) fn with_spec_dir(text: Vec<u8>, dir: &Path) -> Result<Vec<u8>, Error>
         );
         return Err(Error::Invalid { message, violations: Vec::new() });
     };
+
     let mut replaced = String::with_capacity(plain.len());
     let mut rest = plain;
-    while let Some(at) = rest.find(SPEC_DIR) {
-        let escaped = rest[..at].ends_with('$');
-        replaced.push_str(&rest[..at]);
-        replaced.push_str(if escaped { SPEC_DIR } else { path });
-        rest = &rest[at + SPEC_DIR.len()..];
+    while let Some((before, after)) = rest.split_once(SPEC_DIR) {
+        let is_escaped = before.ends_with('$');
+        replaced.push_str(before);
+        replaced.push_str(if is_escaped { SPEC_DIR } else { path });
+        rest = after;
     }
     replaced.push_str(rest);
     Ok(replaced.into_bytes())

@@ -55,26 +55,32 @@ pub(crate) fn show(batch: &BatchView) -> String {
         }
         (true, _) => format!("a {kind} {subject} would rebuild {}, {max_parallel} at a time", total(batch)),
         (false, _) => {
-            let took = batch
-                .ended_at
-                .map(time::timestamp_ms)
-                .map(|end| units::duration(end.saturating_sub(time::timestamp_ms(batch.created_at))));
-            let took = took.map(|took| format!(" after {took}")).unwrap_or_default();
+            let took = match batch.ended_at.map(time::timestamp_ms) {
+                Some(ended_ms) => {
+                    let elapsed_ms = ended_ms.saturating_sub(time::timestamp_ms(batch.created_at));
+                    format!(" after {}", units::duration(elapsed_ms))
+                }
+                None => String::new(),
+            };
             format!("{kind} {id} {subject}: {state}{took}, {}", counts(batch))
         }
     };
+
     let details = if kind == BatchKind::Backfill { dates(batch) } else { jobs(batch) };
     let mut text = format!("{}\n{details}{}{}", escape(&head), note(batch), hidden(batch.hidden));
     if is_planned && batch.hidden > 0 {
         text.push_str("those time windows would be marked stale, and their tenants would be notified\n");
     }
-    if time::duration_ms(batch.estimated) > 0 {
+
+    let estimated_ms = time::duration_ms(batch.estimated);
+    if estimated_ms > 0 {
         let what = if is_planned { "estimated duration" } else { "estimated time remaining" };
         text.push_str(&format!(
             "\n{what}: about {}, based on past runs and assuming free capacity\n",
-            units::duration(time::duration_ms(batch.estimated))
+            units::duration(estimated_ms)
         ));
     }
+
     match state {
         BatchState::Running | BatchState::Waiting => {
             text + &format!("to wait for it: berth batch wait {id}\n")
@@ -112,6 +118,7 @@ fn dates(batch: &BatchView) -> String {
             .map(|date| units::timestamp(time::timestamp_ms(date.logical_date)) + "\n")
             .collect();
     }
+
     let line = |state: DateState, label: &str| {
         let mut dates = batch.dates.iter().filter(|date| date.state() == state);
         let shown: Vec<_> = dates

@@ -1,3 +1,5 @@
+//! Renders node pools and their instances.
+
 use berth_client::api::{InstanceView, PoolView, Scaling};
 use berth_client::time;
 use berth_types::resources::{CPU, MEMORY};
@@ -33,11 +35,13 @@ pub(crate) fn show(pool: &PoolView, now_ms: u64) -> String {
     let policy = spec.policy().to_string();
     let size = spec.scaling.as_ref().map(|scaling| size(pool, scaling));
     let shape = spec.scaling.as_ref().map(|scaling| units::limits(&scaling.shape));
+
     let scaling = spec.scaling.unwrap_or_default();
     let duration = |ms: Option<u64>| ms.map(|ms| Millis(ms).to_string()).unwrap_or_default();
     let attributes: Vec<_> =
         scaling.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let executors: Vec<String> = scaling.executors().map(|kind| kind.to_string()).collect();
+
     let settings = key_values([
         ("pool", spec.name),
         ("policy", policy),
@@ -54,6 +58,7 @@ pub(crate) fn show(pool: &PoolView, now_ms: u64) -> String {
         ("cool-down", duration(scaling.cool_down.map(time::duration_ms))),
         ("start timeout", duration(scaling.start_timeout.map(time::duration_ms))),
     ]);
+
     if pool.instances.is_empty() {
         settings
     } else {
@@ -64,21 +69,22 @@ pub(crate) fn show(pool: &PoolView, now_ms: u64) -> String {
 fn instances(instances: &[InstanceView], now_ms: u64) -> String {
     let mut table = Table::new(["INSTANCE", "STATE", "REQUESTED", "STARTUP TIME", "REASON"]);
     for instance in instances {
+        let requested_ms = time::timestamp_ms(instance.requested_at);
+        let startup_time = match instance.registered_at.map(time::timestamp_ms) {
+            Some(registered_ms) => units::duration(registered_ms.saturating_sub(requested_ms)),
+            None => String::new(),
+        };
+        let reason = match &instance.error {
+            Some(error) => format!("{}; {error}", instance.reason),
+            None => instance.reason.clone(),
+        };
+
         table.row([
             instance.name.clone(),
             instance.state().to_string(),
-            units::relative(now_ms, time::timestamp_ms(instance.requested_at)),
-            instance
-                .registered_at
-                .map(time::timestamp_ms)
-                .map(|registered| {
-                    units::duration(registered.saturating_sub(time::timestamp_ms(instance.requested_at)))
-                })
-                .unwrap_or_default(),
-            instance
-                .error
-                .as_ref()
-                .map_or_else(|| instance.reason.clone(), |error| format!("{}; {error}", instance.reason)),
+            units::relative(now_ms, requested_ms),
+            startup_time,
+            reason,
         ]);
     }
     table.render()

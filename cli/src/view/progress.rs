@@ -20,8 +20,11 @@ pub(crate) fn lines(tasks: &[TaskUsage], rows: usize) -> Vec<String> {
     let progress = tasks.iter().filter_map(|task| {
         Some((labels::task(&task.task, task.index, &task.value, task.array), task.progress.as_ref()?))
     });
+
     let mut table = Table::without_header();
-    progress.take(rows).for_each(|(name, progress)| table.row([name, line(progress)]));
+    for (name, progress) in progress.take(rows) {
+        table.row([name, line(progress)]);
+    }
     table.render().lines().map(str::to_owned).collect()
 }
 
@@ -54,6 +57,7 @@ pub(crate) fn details(progress: &Progress) -> String {
     } else {
         format!(" {}", progress.unit)
     };
+
     let mut text = String::new();
     let mut parts = Vec::new();
     match total(progress) {
@@ -64,7 +68,10 @@ pub(crate) fn details(progress: &Progress) -> String {
         None if progress.done > 0 => parts.push(format!("{}{unit}", amount(progress.done))),
         None => {}
     }
+
     if let Some(rate) = progress.per_1000_s.filter(|rate| *rate > 0) {
+        // The rate counts units per 1,000 seconds. Below about one unit per second, it is shown per hour, and below
+        // ten, with one decimal.
         parts.push(match rate {
             0..950 => format!("{}/h", amount(rate * 36 / 10)),
             950..9_950 if progress.unit != BYTES => {
@@ -72,6 +79,7 @@ pub(crate) fn details(progress: &Progress) -> String {
             }
             rate => format!("{}/s", amount((rate + 500) / 1000)),
         });
+
         let left = progress.total.unwrap_or(0).saturating_sub(progress.done);
         if left > 0 {
             let seconds = (u128::from(left) * 1_000).div_ceil(u128::from(rate));
@@ -81,8 +89,11 @@ pub(crate) fn details(progress: &Progress) -> String {
             });
         }
     }
+
     parts.extend(progress.metrics.iter().map(|(name, value)| format!("{name} {value}")));
-    parts.extend(Some(progress.note.clone()).filter(|note| !note.is_empty()));
+    if !progress.note.is_empty() {
+        parts.push(progress.note.clone());
+    }
     text + &parts.join(", ")
 }
 
@@ -103,10 +114,8 @@ impl Milestones {
         let mut changed = Vec::new();
         for task in tasks {
             let Some(progress) = &task.progress else { continue };
-            let tenth = progress
-                .total
-                .filter(|total| *total > 0)
-                .map(|total| progress.done.saturating_mul(10) / total);
+            let tenth = total(progress).map(|total| progress.done.saturating_mul(10) / total);
+
             let key = (task.task.clone(), task.index);
             let is_due = self
                 .last_reported
@@ -117,6 +126,7 @@ impl Milestones {
                 changed.push(task.clone());
             }
         }
+
         let time = units::time_of_day(now_ms);
         lines(&changed, MAX_BARS).iter().map(|line| format!("{time} {line}")).collect()
     }

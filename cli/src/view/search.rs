@@ -19,8 +19,9 @@ pub(crate) fn hits(hits: &[Hit], with_context: bool) -> String {
         if !with_context {
             return format!("{} | {}\n", source(hit), escape(&hit.text));
         }
-        let [before, after] = [&hit.before, &hit.after]
-            .map(|lines| lines.iter().map(|text| marked(' ', text)).collect::<String>());
+
+        let before: String = hit.before.iter().map(|text| marked(' ', text)).collect();
+        let after: String = hit.after.iter().map(|text| marked(' ', text)).collect();
         format!("{}\n{before}{}{after}", source(hit), marked('>', &hit.text))
     };
     hits.iter().rev().map(show).collect()
@@ -30,11 +31,9 @@ pub(crate) fn groups(groups: &[ErrorGroup]) -> String {
     let now = units::now_ms();
     let mut table = Table::new(["COUNT", "JOBS", "FIRST", "LAST", "GROUP", "ERROR"]).right([0, 1]);
     for group in groups {
-        let [first, last] = [
-            time::timestamp_ms(group.oldest_at),
-            group.newest.as_ref().map_or(0, |hit| time::timestamp_ms(hit.time)),
-        ]
-        .map(|ms| units::relative(now, ms));
+        let newest_ms = group.newest.as_ref().map_or(0, |hit| time::timestamp_ms(hit.time));
+        let first = units::relative(now, time::timestamp_ms(group.oldest_at));
+        let last = units::relative(now, newest_ms);
         table.row([
             group.lines.to_string(),
             group.jobs.to_string(),
@@ -55,6 +54,7 @@ pub(crate) fn summary(found: &FindReply, shows_hits: bool) -> Vec<String> {
     if found.lines == 0 {
         return vec!["no matches; terms match whole words, so use `word*` to match a prefix".to_owned()];
     }
+
     let at_least = if found.partial.is_empty() { "" } else { "at least " };
     let mut count = format!("{at_least}{}", pluralize(found.lines, "line"));
     if !shows_hits {
@@ -72,6 +72,7 @@ fn source(hit: &Hit) -> String {
     let attempt = if hit.attempt > 1 { format!("attempt {}", hit.attempt) } else { String::new() };
     let kind =
         if hit.stream() == LogStream::Unspecified { format!("({})", hit.kind()) } else { String::new() };
+
     let parts = [
         &units::timestamp(time::timestamp_ms(hit.time)),
         &job,
@@ -89,6 +90,8 @@ fn histogram(found: &FindReply) -> Option<String> {
     let [first, .., last] = &found.histogram[..] else { return None };
     let from = time::timestamp_ms(first.start_time);
     let until = time::timestamp_ms(last.start_time) + time::duration_ms(found.bucket);
+
+    // Each column covers as many whole buckets as it takes to fit the width.
     let bucket_ms = time::duration_ms(found.bucket).max(1);
     let step = bucket_ms * (until - from).div_ceil(bucket_ms * WIDTH_MAX);
     let lines_of = |column| {
@@ -100,6 +103,8 @@ fn histogram(found: &FindReply) -> Option<String> {
             .sum()
     };
     let columns: Vec<u64> = (0..(until - from).div_ceil(step)).map(lines_of).collect();
+
+    // Heights are rounded up, so that a column with any match is visible.
     let peak = columns.iter().copied().max()?.max(1);
     let bars: String =
         columns.iter().map(|lines| BARS[usize::try_from((lines * 8).div_ceil(peak)).unwrap_or(0)]).collect();

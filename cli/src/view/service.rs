@@ -21,17 +21,17 @@ pub(crate) fn list(services: &[ServiceView], now_ms: u64) -> String {
         .right([3, 4])
         .colored(2, color);
     for service in services {
+        let updated = match &service.update {
+            Some(update) => units::relative(now_ms, time::timestamp_ms(update.started_at)),
+            None => String::new(),
+        };
         table.row([
             service.name.clone(),
             service.tenant.clone(),
             service.status().to_string(),
             format!("{}/{}", service.ready, service.desired),
             service.version.to_string(),
-            service
-                .update
-                .iter()
-                .map(|update| units::relative(now_ms, time::timestamp_ms(update.started_at)))
-                .collect(),
+            updated,
             ports(service),
         ]);
     }
@@ -63,6 +63,7 @@ pub(crate) fn show(service: &ServiceView, now_ms: u64) -> String {
             .chain(super::image::fields(&service.images))
             .chain(service.warnings.iter().map(|warning| ("warning", warning.clone()))),
     );
+
     let history = &service.history[..service.history.len().min(HISTORY_SHOWN)];
     for (title, instances) in [("INSTANCE", service.instances.as_slice()), ("EARLIER", history)] {
         let mut table = Table::new([title, "STATE", "SINCE", "VERSION", "RESTARTS", "NODE", "RUN", "WHY"])
@@ -105,7 +106,8 @@ pub(crate) fn status(service: &ServiceView) -> String {
 }
 
 /// Formats a line such as `db-1 (lock service/db/leader, changed 5m ago)`.
-fn leader(ServiceLeaderView { lock, instance, since, .. }: &ServiceLeaderView, now_ms: u64) -> String {
+fn leader(view: &ServiceLeaderView, now_ms: u64) -> String {
+    let ServiceLeaderView { lock, instance, since, .. } = view;
     let holder = if instance.is_empty() { "none" } else { instance.as_str() };
     let changed =
         since.map(time::timestamp_ms).map(|since| format!(", changed {}", units::relative(now_ms, since)));
@@ -129,10 +131,12 @@ pub(crate) fn update(update: &ServiceUpdateView) -> String {
 pub(crate) fn next_step(service: &ServiceView) -> Option<String> {
     let update = service.update.as_ref()?;
     let name = format!("{}/{}", service.tenant, service.name);
-    let rollback = update
-        .stable_version
-        .map(|_| format!(", or undo it with `berth service rollback {name}`"))
-        .unwrap_or_default();
+    let rollback = if update.stable_version.is_some() {
+        format!(", or undo it with `berth service rollback {name}`")
+    } else {
+        String::new()
+    };
+
     match service.status() {
         ServiceStatus::Canary => {
             Some(format!("continue the update with `berth service promote {name}`{rollback}"))
@@ -211,17 +215,16 @@ impl Progress {
         let mut lines = Vec::new();
         for view in &service.instances {
             let now = (view.state(), view.message.clone());
-            if self
-                .previous
-                .as_ref()
-                .map_or(view.state() != ServiceInstanceState::Ready || !view.message.is_empty(), |previous| {
-                    previous.get(&view.run) != Some(&now)
-                })
-            {
+            let is_news = match &self.previous {
+                Some(previous) => previous.get(&view.run) != Some(&now),
+                None => view.state() != ServiceInstanceState::Ready || !view.message.is_empty(),
+            };
+            if is_news {
                 lines.push(escape(&instance(view)));
             }
             current.insert(view.run.clone(), now);
         }
+
         self.previous = Some(current);
         lines
     }

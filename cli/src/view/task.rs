@@ -31,6 +31,7 @@ impl LastLines {
         if self.stdout.is_none() && self.stderr.is_none() {
             return vec!["its logs are currently unavailable".to_owned()];
         }
+
         let mut rendered = Vec::new();
         for (stream, lines) in [("stdout", &self.stdout), ("stderr", &self.stderr)] {
             let Some(lines) = lines.as_ref().filter(|lines| !lines.is_empty()) else { continue };
@@ -48,6 +49,7 @@ pub(super) fn failure(failed: &FailedTask) -> String {
     let location = attempt.map(|a| format!(", attempt {} on {}", a.number, a.node)).unwrap_or_default();
     let reason = labels::reason(task.reason.as_ref());
     let mut text = format!("{}\n", escape(&format!("{name}{location}: {reason}")));
+
     if reason == "oom_killed" {
         text.push_str(&oom_hint(task));
     }
@@ -60,6 +62,7 @@ pub(super) fn failure(failed: &FailedTask) -> String {
             "  delete a volume (`berth volume list`), or ask an operator to raise `agent.tenant_disk_quota`\n",
         );
     }
+
     for line in failed.lines.iter().flat_map(LastLines::render) {
         text.push_str(&format!("  {}\n", escape(&line)));
     }
@@ -94,6 +97,7 @@ fn node_with_details(attempt: &AttemptView) -> String {
     if attempt.runtime() != ContainerRuntime::Unspecified {
         details.insert(0, attempt.runtime().to_string());
     }
+
     if details.is_empty() {
         attempt.node.clone()
     } else {
@@ -118,12 +122,25 @@ fn task_state(task: &TaskView) -> String {
 /// Formats an attempt's duration, measured from placement so that it includes pulling the image and starting
 /// the container. Docker often reports a run time of zero for short commands.
 fn attempt_duration(attempt: &AttemptView, now_ms: u64) -> String {
-    units::duration(
-        attempt
-            .ended_at
-            .map_or(now_ms, time::timestamp_ms)
-            .saturating_sub(time::timestamp_ms(attempt.placed_at)),
-    )
+    let placed_ms = time::timestamp_ms(attempt.placed_at);
+    let ended_ms = attempt.ended_at.map_or(now_ms, time::timestamp_ms);
+    units::duration(ended_ms.saturating_sub(placed_ms))
+}
+
+/// Returns why a task is disconnected, waiting or unsuccessful, followed by the progress that it has reported.
+fn explain_state(task: &TaskView, now_ms: u64) -> String {
+    let disconnection = labels::disconnection(task.disconnection.as_ref(), now_ms);
+    let wait = labels::wait(task.wait.as_ref(), now_ms);
+    let reason = labels::reason(task.reason.as_ref());
+    let why = [disconnection, wait, reason].into_iter().find(|text| !text.is_empty() && text != "succeeded");
+
+    let reported = task.attempts.last().and_then(|attempt| attempt.progress.as_ref());
+    let progress_line = reported.map(progress::line).unwrap_or_default();
+    match why {
+        Some(why) if progress_line.is_empty() => why,
+        Some(why) => format!("{why}: {progress_line}"),
+        None => progress_line,
+    }
 }
 
 pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
@@ -131,24 +148,15 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
     for task in tasks {
         let attempt = task.attempts.last();
         let took = attempt.map(|attempt| attempt_duration(attempt, now_ms)).unwrap_or_default();
-        let disconnection = labels::disconnection(task.disconnection.as_ref(), now_ms);
-        let wait = labels::wait(task.wait.as_ref(), now_ms);
-        let reason = labels::reason(task.reason.as_ref());
-        let progress_line = attempt.and_then(|a| a.progress.as_ref()).map(progress::line).unwrap_or_default();
-        let why =
-            [disconnection, wait, reason].into_iter().find(|text| !text.is_empty() && text != "succeeded");
-        let why = match why {
-            Some(why) if !progress_line.is_empty() => Some(format!("{why}: {progress_line}")),
-            why => why.or(Some(progress_line).filter(|progress_line| !progress_line.is_empty())),
-        };
         table.row([
             labels::task(&task.name, task.index, &task.value, task.array),
             task_state(task),
             attempt.map_or_else(|| "-".to_owned(), |a| a.number.to_string()),
             attempt.map_or_else(|| "-".to_owned(), node_with_details),
             took,
-            why.unwrap_or_default(),
+            explain_state(task, now_ms),
         ]);
+
         // Earlier attempts, newest first, each with its end reason.
         for earlier in task.attempts.iter().rev().skip(1) {
             table.row([

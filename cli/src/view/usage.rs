@@ -24,6 +24,7 @@ pub(crate) fn top(tasks: &[TaskSample], reply: &UsageReply, rows: usize) -> Stri
         ];
         table.row(cells(names, task, *rate));
     }
+
     let mut text = if tasks.is_empty() { "no tasks are running\n".to_owned() } else { table.render() };
     let omitted = tasks.len().saturating_sub(rows);
     if omitted > 0 || reply.truncated {
@@ -41,13 +42,14 @@ pub(crate) fn running(tasks: &[TaskUsage], rows: usize) -> String {
     let mut table = table(["RUNNING", "NODE", "FOR"]);
     for task in tasks.iter().take(rows) {
         let Some(used) = &task.usage else { continue };
-        let ran = time::timestamp_ms(used.time).saturating_sub(time::timestamp_ms(task.started_at));
+        let elapsed_ms = time::timestamp_ms(used.time).saturating_sub(time::timestamp_ms(task.started_at));
         let names = [
             labels::task(&task.task, task.index, &task.value, task.array),
             task.node.clone(),
-            units::duration(ran),
+            units::duration(elapsed_ms),
         ];
-        table.row(cells(names, task, Some(time::duration_ms(used.cpu) * 1000 / ran.max(1))));
+        let average_millicores = time::duration_ms(used.cpu) * 1000 / elapsed_ms.max(1);
+        table.row(cells(names, task, Some(average_millicores)));
     }
     table.render()
 }

@@ -52,15 +52,18 @@ pub fn files() -> BTreeMap<String, Vec<u8>> {
 fn pages(sources: &[(&str, &str)]) -> Vec<Page> {
     let mut pages: Vec<_> = sources.iter().map(|(path, text)| Page::render(path, text)).collect();
     let navigation = Navigation::new(&pages);
-    let mut lists = BTreeMap::new();
+
+    let mut indexes = BTreeMap::new();
     for ((source, _), page) in sources.iter().zip(&pages) {
         let Some((dir, name)) = source.rsplit_once('/') else { continue };
         let title = navigation.label(&link::parent_index(source)).unwrap_or(dir);
-        let list = lists.entry(format!("{dir}/README.md")).or_insert_with(|| format!("# {title}\n"));
-        list.push_str(&format!("- [{}]({name})\n", page.title()));
+        let index = indexes.entry(format!("{dir}/README.md")).or_insert_with(|| format!("# {title}\n"));
+        index.push_str(&format!("- [{}]({name})\n", page.title()));
     }
-    lists.retain(|readme, _| sources.iter().all(|(source, _)| source != readme));
-    pages.extend(lists.iter().map(|(path, text)| Page::render(path, text)));
+
+    // A directory's own README takes the place of the generated index.
+    indexes.retain(|readme, _| sources.iter().all(|(source, _)| source != readme));
+    pages.extend(indexes.iter().map(|(path, text)| Page::render(path, text)));
     pages
 }
 

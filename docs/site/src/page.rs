@@ -26,12 +26,14 @@ pub(crate) struct Section {
 impl Page {
     pub(crate) fn render(source: &str, markdown: &str) -> Page {
         let mut page = Page { path: link::page_path(source), html: String::new(), sections: Vec::new() };
+
         // Treat raw HTML as text, so that a placeholder such as <NAME> is displayed and no file can inject
         // markup.
         let mut events = Parser::new_ext(markdown, Options::ENABLE_TABLES).map(|event| match event {
             Event::Html(text) | Event::InlineHtml(text) => Event::Text(text),
             other => other,
         });
+
         let mut output = Vec::new();
         while let Some(event) = events.next() {
             let mut up_to =
@@ -41,10 +43,12 @@ impl Page {
                     Event::Html(page.heading(level, up_to(TagEnd::Heading(level))).into())
                 }
                 Event::Start(Tag::Link { dest_url, .. }) => {
-                    Event::Html(page.link(Target::resolve(&dest_url, source), up_to(TagEnd::Link)).into())
+                    let target = Target::resolve(&dest_url, source);
+                    Event::Html(page.link(target, up_to(TagEnd::Link)).into())
                 }
                 Event::Start(Tag::Image { dest_url, .. }) => {
-                    Event::Html(page.image(Target::resolve(&dest_url, source), up_to(TagEnd::Image)).into())
+                    let target = Target::resolve(&dest_url, source);
+                    Event::Html(page.image(target, up_to(TagEnd::Image)).into())
                 }
                 Event::Start(Tag::CodeBlock(kind)) => {
                     Event::Html(page.code(&kind, &up_to(TagEnd::CodeBlock)).into())
@@ -60,6 +64,7 @@ impl Page {
                 }
             });
         }
+
         // Make tables focusable so that wide ones can be scrolled with the keyboard.
         page.html = to_html(output).replace("<table>", r#"<table tabindex="0">"#);
         page
@@ -86,6 +91,7 @@ impl Page {
     fn new_anchor(&self, heading: &str) -> String {
         let mut stem = heading.to_lowercase().replace(' ', "-");
         stem.retain(|c| c.is_alphanumeric() || "-_".contains(c));
+
         let mut anchor = stem.clone();
         let mut number = 0;
         while self.has_anchor(&anchor) {
@@ -135,7 +141,12 @@ impl Page {
     fn code(&mut self, kind: &CodeBlockKind<'_>, inner: &[Event<'_>]) -> String {
         let code: String = inner.iter().map(plain).collect();
         self.index(&code);
-        code_block(if let CodeBlockKind::Fenced(language) = kind { language } else { "" }, &code)
+
+        let language: &str = match kind {
+            CodeBlockKind::Fenced(language) => language,
+            CodeBlockKind::Indented => "",
+        };
+        code_block(language, &code)
     }
 
     fn index(&mut self, text: &str) {

@@ -46,10 +46,12 @@ async fn main() -> Result<()> {
             Some(done) = logs.next(), if !logs.is_empty() => done?,
         }
     }
+
     // Drain the remaining task output.
     while let Some(done) = logs.next().await {
         done?;
     }
+
     match ended.and_then(|event| event.now) {
         Some(Now::RunView(run)) => {
             print_line(&format!("{} of {} tasks succeeded", run.tasks_succeeded, run.tasks))
@@ -72,7 +74,11 @@ fn print_event(event: &RunEvent) -> Result<()> {
 fn log_to_follow(event: &RunEvent) -> Option<LogQuery> {
     let Some(Now::Task(task)) = &event.now else { return None };
     let is_attempt_event = matches!(event.kind(), Kind::AttemptStarted | Kind::AttemptEnded);
-    let attempt = task.attempts.last().filter(|attempt| is_attempt_event && attempt.started_at.is_some())?;
+    let attempt = task.attempts.last()?;
+    if !is_attempt_event || attempt.started_at.is_none() {
+        return None;
+    }
+
     Some(LogQuery {
         index: task.index,
         attempt: Some(attempt.number),
@@ -87,7 +93,9 @@ async fn follow(client: Client, query: LogQuery) -> Result<()> {
     let mut decoder = LogDecoder::default();
     while let Some(chunk) = logs.next().await {
         if let Some(decoded) = decoder.text(&chunk?) {
-            decoded.text.lines().try_for_each(|line| print_line(&format!("{name} | {line}")))?;
+            for line in decoded.text.lines() {
+                print_line(&format!("{name} | {line}"))?;
+            }
         }
     }
     Ok(())

@@ -37,12 +37,14 @@ impl Cassandra {
                 "use cassandra://CONNECTION/TABLE; the connection names the keyspace",
             ));
         }
+
         let is_select = |query: &str| {
             query.trim_start().get(..6).is_some_and(|start| start.eq_ignore_ascii_case("SELECT"))
         };
         if !hello.query.as_deref().is_none_or(is_select) {
             return Err(Error::invalid("invalid `query`: use a CQL statement that starts with SELECT"));
         }
+
         let client = Rc::new(Client::connect(&hello.connection)?);
         Ok(Cassandra { client, table_name: hello.table.clone(), query: hello.query.clone() })
     }
@@ -58,26 +60,31 @@ impl Cassandra {
 
     /// Prepares the statement that returns all rows, or those of one split.
     fn select(&self, split: Option<&str>) -> Result<PreparedStatement> {
-        match (&self.query, split) {
-            (Some(query), None) => self.client.prepare(query),
-            (Some(_), Some(_)) => Err(server::unsupported("split")),
-            (None, _) => {
-                let table = self.existing_table()?;
-                let range =
-                    split.map(|split| token_condition(&table, split)).transpose()?.unwrap_or_default();
-                self.client.prepare(&format!("SELECT * FROM {}{range}", table.quoted_name()))
+        if let Some(query) = &self.query {
+            if split.is_some() {
+                return Err(server::unsupported("split"));
             }
+            return self.client.prepare(query);
         }
+
+        let table = self.existing_table()?;
+        let range = match split {
+            Some(split) => token_condition(&table, split)?,
+            None => String::new(),
+        };
+        self.client.prepare(&format!("SELECT * FROM {}{range}", table.quoted_name()))
     }
 
     /// Returns the columns of a result. They have a key if they include the whole primary key of their table.
     fn columns(&self, select: &PreparedStatement) -> Result<Vec<Column>> {
         let result = select.get_current_result_set_col_specs();
         let specs = result.get();
+
         let origin = specs.iter().next().map(|spec| spec.table_spec());
         let table = origin.filter(|origin| origin.ks_name() == self.client.keyspace);
         let table = table.and_then(|origin| Table::find(&self.client, origin.table_name()));
         let table = table.filter(|table| table.key().all(|name| specs.get_by_name(name).is_some()));
+
         let column = |name: &str, returned| {
             // Only the schema records which types are frozen.
             let declared = match &table {
@@ -110,6 +117,7 @@ impl Connector for Cassandra {
         if self.query.is_none() && self.table().is_none() {
             return Ok(None);
         }
+
         let mut columns = self.columns(&self.select(None)?)?;
         if self.query.is_none() {
             // This is the order in the files of `cqlsh`, which have no header by default.
@@ -135,6 +143,7 @@ impl Connector for Cassandra {
             Some(query) => self.client.prepare(query)?,
             None => self.client.prepare(&self.existing_table()?.select_partition_keys())?,
         };
+
         let mut count = 0;
         self.client.scan(select, |_| {
             count += 1;
@@ -144,25 +153,25 @@ impl Connector for Cassandra {
     }
 
     fn has_rows(&self) -> Result<bool> {
-        Ok(if self.query.is_some() {
-            self.count()? > 0
-        } else {
-            !self.existing_table()?.is_empty(&self.client)?
-        })
+        if self.query.is_some() {
+            return Ok(self.count()? > 0);
+        }
+
+        let is_empty = self.existing_table()?.is_empty(&self.client)?;
+        Ok(!is_empty)
     }
 
     /// Divides the token ring evenly. A split is `START END`, and excludes its start.
     fn plan(&self, count: u32) -> Result<Vec<String>> {
         let partitioner = self.client.first_value("SELECT partitioner FROM system.local", ())?;
-        if !partitioner
-            .and_then(CqlValue::into_string)
-            .is_some_and(|name| name.ends_with("Murmur3Partitioner"))
-        {
+        let partitioner = partitioner.and_then(CqlValue::into_string);
+        if !partitioner.is_some_and(|name| name.ends_with("Murmur3Partitioner")) {
             return Err(Error::invalid(
                 "only a cluster with Murmur3Partitioner can be split; remove `count` and `splits`",
             ));
         }
-        // No partition has the lowest token.
+
+        // No partition has the lowest token, so the first split can exclude its start too.
         let bound = |index: u32| {
             i128::from(i64::MIN) + i128::from(u64::MAX) * i128::from(index) / i128::from(count.max(1))
         };
@@ -173,13 +182,18 @@ impl Connector for Cassandra {
         let Selection { columns, since, split, mapped } = selection;
         let select = self.select(split.as_deref())?;
         let current = self.columns(&select)?;
+
         let find = |wanted: &Column| {
             current
                 .iter()
                 .position(|column| column.name == wanted.name && (*mapped || column.kind == wanted.kind))
         };
         let indexes: Option<Vec<usize>> = columns.iter().map(find).collect();
-        let indexes = indexes.filter(|found| *mapped || found.len() == current.len()).ok_or_else(changed)?;
+        let indexes = indexes.ok_or_else(changed)?;
+        if !*mapped && indexes.len() != current.len() {
+            return Err(changed());
+        }
+
         let since = since.as_ref().map(|since| LowerBound::new(columns, since)).transpose()?;
         self.client.scan(select, |mut values| {
             if values.len() != current.len() {
@@ -188,6 +202,7 @@ impl Connector for Cassandra {
             if *mapped {
                 values.iter_mut().flatten().for_each(value::sort);
             }
+
             let text = |index: &usize| {
                 let value = values[*index].as_ref();
                 value
@@ -209,6 +224,7 @@ impl Connector for Cassandra {
                 (None, None) => types::for_column(&source, &self.client.user_types())?,
             };
             let stored = types::column(&source.name, &cql_type)?;
+
             // Text can hold JSON, and arrays must arrive in that form.
             let kind =
                 if (source.kind, stored.kind) == (Type::Json, Type::Text) { Type::Json } else { stored.kind };
@@ -233,7 +249,8 @@ impl Connector for Cassandra {
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {
-        self.table().map_or_else(|| Ok(Checkpoints::new()), |table| checkpoints::read(&self.client, &table))
+        let Some(table) = self.table() else { return Ok(Checkpoints::new()) };
+        checkpoints::read(&self.client, &table)
     }
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {
@@ -247,9 +264,11 @@ impl Connector for Cassandra {
 }
 
 fn token_condition(table: &Table, split: &str) -> Result<String> {
-    let bounds =
-        split.split_once(' ').and_then(|(start, end)| start.parse::<i64>().ok().zip(end.parse::<i64>().ok()));
-    let (start, end) = bounds.ok_or_else(|| Error::invalid(format!("`{split}` is not a token range")))?;
+    let invalid = || Error::invalid(format!("`{split}` is not a token range"));
+    let (start, end) = split.split_once(' ').ok_or_else(invalid)?;
+    let start: i64 = start.parse().map_err(|_| invalid())?;
+    let end: i64 = end.parse().map_err(|_| invalid())?;
+
     let token = format!("token({})", table::quoted_list(&table.partition_key));
     Ok(format!(" WHERE {token} > {start} AND {token} <= {end}"))
 }
@@ -263,20 +282,18 @@ struct LowerBound {
 
 impl LowerBound {
     fn new(columns: &[Column], Since { column: name, value }: &Since) -> Result<LowerBound> {
-        let bound = columns.iter().enumerate().find(|(_, column)| column.name == *name).and_then(
-            |(index, column)| {
-                Some(LowerBound {
-                    index,
-                    kind: column.kind,
-                    bound: LowerBound::position(column.kind, value)?,
-                })
-            },
-        );
-        bound.ok_or_else(|| {
+        let incomparable = || {
             Error::invalid(format!("cannot compare `{name}` with {value}; use another column for `newer_by`"))
-        })
+        };
+
+        let index = columns.iter().position(|column| column.name == *name).ok_or_else(incomparable)?;
+        let kind = columns[index].kind;
+        let bound = LowerBound::position(kind, value).ok_or_else(incomparable)?;
+        Ok(LowerBound { index, kind, bound })
     }
 
+    /// Converts a value to a number for comparison.
+    ///
     /// Rounding keeps the order, so it can admit a value just below the bound, but never drops one above it.
     fn position(kind: Type, text: &str) -> Option<f64> {
         match kind {

@@ -52,12 +52,16 @@ impl Parquet {
 
     /// Calls `visit` for each file, in the order of their names.
     fn each_file(&self, mut visit: impl FnMut(&Path, Reader) -> Result<(), String>) -> Result<()> {
-        self.files()?.iter().try_for_each(|path| {
-            let reader = open(File::open(path).map_err(disk_failure)?).map_err(damaged);
-            reader.and_then(|reader| visit(path, reader)).map_err(|cause| {
+        for path in &self.files()? {
+            let rejected = |cause: String| {
                 Error::new(ErrorKind::Rejected, format!("{}: {cause}", self.relative(path).display()))
-            })
-        })
+            };
+
+            let file = File::open(path).map_err(disk_failure)?;
+            let reader = open(file).map_err(|error| rejected(damaged(error)))?;
+            visit(path, reader).map_err(rejected)?;
+        }
+        Ok(())
     }
 
     /// Returns the names and origins of a file's columns. A stored column hides any other with its name.
@@ -65,13 +69,22 @@ impl Parquet {
         let file = reader.metadata().file_metadata();
         let names = reader.schema().fields().iter().map(|field| field.name().clone());
         let mut layout: Vec<_> = names.zip((0..).map(Origin::Stored)).collect();
-        let index = RangeIndex::of(file).filter(|index| index.fits(file));
-        let index = index.map(|index| (index.name.clone(), Origin::Index(index)));
-        let constants =
-            partitions::parse(self.relative(path)).map(|(name, value)| (name, Origin::Constant(value)));
-        layout
-            .extend(constants.chain(index).filter(|(name, _)| reader.schema().fields().find(name).is_none()));
-        if layout.iter().map(|(name, _)| name).collect::<HashSet<_>>().len() < layout.len() {
+
+        let is_stored = |name: &str| reader.schema().fields().find(name).is_some();
+        for (name, value) in partitions::parse(self.relative(path)) {
+            if !is_stored(&name) {
+                layout.push((name, Origin::Constant(value)));
+            }
+        }
+        if let Some(index) = RangeIndex::of(file)
+            && index.fits(file)
+            && !is_stored(&index.name)
+        {
+            layout.push((index.name.clone(), Origin::Index(index)));
+        }
+
+        let distinct_names = layout.iter().map(|(name, _)| name).collect::<HashSet<_>>().len();
+        if distinct_names < layout.len() {
             return Err("two of its columns have the same name; write the file again".to_owned());
         }
         Ok(layout)
@@ -82,7 +95,9 @@ impl Parquet {
 enum Origin {
     /// The field of the file's schema at this position.
     Stored(usize),
+    /// The same in every row: a partition value from the path, or NULL if the file lacks the column.
     Constant(Option<String>),
+    /// A pandas index, which is computed from the row number.
     Index(RangeIndex),
 }
 
@@ -105,6 +120,7 @@ impl Connector for Parquet {
 
     fn describe(&self, _: Option<&Since>) -> Result<Option<Vec<Column>>> {
         let partition_types = partitions::types(self.files()?.iter().map(|path| self.relative(path)));
+
         let mut all = None;
         self.each_file(|path, reader| {
             let populated = populated_fields(&reader);
@@ -122,8 +138,10 @@ impl Connector for Parquet {
                     Origin::Index(_) => Found { column: Column::new(&name, Type::Int64), has_values: true },
                 });
             }
+
             merge_columns(all.get_or_insert_with(|| own.clone()), own)
         })?;
+
         Ok(all.map(|all| all.into_iter().map(|found| found.column).collect()))
     }
 
@@ -135,6 +153,7 @@ impl Connector for Parquet {
                 let reason = "only its internal representation is read; write it as a plain type";
                 found.insert(Omission::of_column(&name, &format!("the type {kind}"), reason));
             }
+
             if let Some(RangeIndex { name, .. }) = RangeIndex::of(file).filter(|index| !index.fits(file))
                 && reader.schema().fields().find(&name).is_none()
             {
@@ -160,9 +179,11 @@ impl Connector for Parquet {
         self.each_file(|path, reader| {
             check_codecs(&reader)?;
             decode::check_int96(path, &reader)?;
+
             let mut layout = BTreeMap::from_iter(self.layout(path, &reader)?);
             let origin = |column: &Column| layout.remove(&column.name).unwrap_or(Origin::Constant(None));
             let origins: Vec<Origin> = selection.columns.iter().map(origin).collect();
+
             let mut row_numbers = 0..;
             for batch in reader.with_batch_size(BATCH_ROWS).build().map_err(damaged)? {
                 let batch = batch.map_err(damaged)?;
@@ -198,6 +219,7 @@ impl Connector for Parquet {
 fn open(file: File) -> parquet::errors::Result<Reader> {
     let mut metadata =
         ArrowReaderMetadata::load(&file, ArrowReaderOptions::new().with_skip_arrow_metadata(true))?;
+
     // The library trusts the footer, and reads nothing if that says 0.
     let declared = metadata.metadata().file_metadata().num_rows();
     let rows: i128 = metadata.metadata().row_groups().iter().map(|group| i128::from(group.num_rows())).sum();
@@ -206,6 +228,7 @@ fn open(file: File) -> parquet::errors::Result<Reader> {
             "the footer counts {declared} rows, but the row groups {rows}"
         )));
     }
+
     if let Some(schema) = metadata::restore_durations(&metadata) {
         let options = ArrowReaderOptions::new().with_schema(schema.into());
         metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
@@ -217,21 +240,30 @@ fn find_files(path: &Path, into: &mut Vec<PathBuf>) -> io::Result<()> {
     if path.is_dir() {
         return fs::read_dir(path)?.try_for_each(|entry| find_files(&entry?.path(), into));
     }
-    into.extend(path.exists().then(|| path.to_owned()));
+
+    if path.exists() {
+        into.push(path.to_owned());
+    }
     Ok(())
 }
 
 /// Returns the positions of the fields that may have a value, according to their types and statistics.
 fn populated_fields(reader: &Reader) -> HashSet<usize> {
-    let chunks = reader.metadata().row_groups().iter().flat_map(|group| group.columns().iter().enumerate());
-    let populated = chunks.filter_map(|(leaf, chunk)| {
-        let position = reader.parquet_schema().get_column_root_idx(leaf);
-        let data_type = reader.schema().fields().get(position)?.data_type();
-        let nulls = chunk.statistics().and_then(|statistics| statistics.null_count_opt()).unwrap_or(0);
-        let is_null = data_type.is_null() || nulls == chunk.num_values().unsigned_abs();
-        (data_type.is_nested() || !is_null).then_some(position)
-    });
-    populated.collect()
+    let mut populated = HashSet::new();
+    for group in reader.metadata().row_groups() {
+        for (leaf, chunk) in group.columns().iter().enumerate() {
+            let position = reader.parquet_schema().get_column_root_idx(leaf);
+            let Some(field) = reader.schema().fields().get(position) else { continue };
+
+            let nulls = chunk.statistics().and_then(|statistics| statistics.null_count_opt()).unwrap_or(0);
+            let is_all_null = field.data_type().is_null() || nulls == chunk.num_values().unsigned_abs();
+            // A nested value, such as an empty list, can exist although all its leaves are null.
+            if field.data_type().is_nested() || !is_all_null {
+                populated.insert(position);
+            }
+        }
+    }
+    populated
 }
 
 /// Adds a file's columns to those of the earlier files. A column is required only if it is in all files.
@@ -239,19 +271,22 @@ fn merge_columns(all: &mut Vec<Found>, own: Vec<Found>) -> Result<(), String> {
     for Found { column, .. } in all.iter_mut() {
         column.required &= own.iter().any(|other| other.column.name == column.name && other.column.required);
     }
+
     for Found { column, has_values } in own {
-        match all.iter_mut().find(|known| known.column.name == column.name) {
-            None => all.push(Found { column: Column { required: false, ..column }, has_values }),
-            Some(known) if has_values => {
-                let Column { name, kind, .. } = column;
-                let earlier = if known.has_values { known.column.kind } else { kind };
-                known.has_values = true;
-                known.column.kind = infer::widen(earlier, kind).ok_or_else(|| {
-                    format!("its column `{name}` is {kind}, but {earlier} in an earlier file; load them separately")
-                })?;
-            }
-            Some(_) => {}
+        let Some(known) = all.iter_mut().find(|known| known.column.name == column.name) else {
+            all.push(Found { column: Column { required: false, ..column }, has_values });
+            continue;
+        };
+        if !has_values {
+            continue;
         }
+
+        let Column { name, kind, .. } = column;
+        let earlier = if known.has_values { known.column.kind } else { kind };
+        known.has_values = true;
+        known.column.kind = infer::widen(earlier, kind).ok_or_else(|| {
+            format!("its column `{name}` is {kind}, but {earlier} in an earlier file; load them separately")
+        })?;
     }
     Ok(())
 }

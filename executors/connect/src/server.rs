@@ -171,6 +171,7 @@ pub(crate) fn serve(
         Err(error) => return respond(Err(error), output),
     };
     respond(Ok(Reply::Hello { version: VERSION, capabilities: session.connector.capabilities() }), output)?;
+
     while let Some(frame) = Frame::read(input)? {
         let request = name_of(&frame);
         tracing::debug!(request, "received a request");
@@ -210,12 +211,18 @@ fn name_of(frame: &Frame<'_, Request>) -> &'static str {
 }
 
 fn respond(result: Result<Reply>, output: &mut impl Write) -> io::Result<()> {
-    result.map_or_else(Frame::Error, Frame::Control).write(output)
+    let frame = match result {
+        Ok(reply) => Frame::Control(reply),
+        Err(error) => Frame::Error(error),
+    };
+    frame.write(output)
 }
 
 struct Session {
     connector: Box<dyn Connector>,
+    /// The last batch of a stream. While it is set, reads return its rows.
     batch: Option<Replay>,
+    /// The load between a `write` request and its `commit`.
     load: Option<Box<dyn Load>>,
 }
 
@@ -224,8 +231,12 @@ impl Session {
         let Session { connector, batch, load } = self;
         let misplaced =
             || Error::invalid("a frame is out of order; install the same release of both binaries");
+
         Ok(match frame {
-            Frame::Control(Request::Check) => connector.check().map(|()| Reply::Done)?,
+            Frame::Control(Request::Check) => {
+                connector.check()?;
+                Reply::Done
+            }
             Frame::Control(Request::Describe { since }) => {
                 Reply::Columns { columns: connector.describe(since.as_ref())? }
             }
@@ -272,17 +283,20 @@ impl Session {
                 Reply::Written { rejected: load.add(&rows)?, retyped: load.retyped() }
             }
             Frame::Control(Request::Delete { keys }) => {
-                load.as_mut().ok_or_else(misplaced)?.delete(&keys).map(|()| Reply::Done)?
+                load.as_mut().ok_or_else(misplaced)?.delete(&keys)?;
+                Reply::Done
             }
             Frame::Control(Request::Commit(commit)) => {
-                load.take().ok_or_else(misplaced)?.commit(&commit).map(|()| Reply::Done)?
+                load.take().ok_or_else(misplaced)?.commit(&commit)?;
+                Reply::Done
             }
             Frame::Control(Request::Begin { receipt }) => {
                 Reply::Receipt { outputs: connector.begin(&receipt)? }
             }
             Frame::Control(Request::Execute(statement)) => Reply::Executed(connector.execute(&statement)?),
             Frame::Control(Request::End { receipt, outputs }) => {
-                connector.end(&receipt, &outputs).map(|()| Reply::Done)?
+                connector.end(&receipt, &outputs)?;
+                Reply::Done
             }
             Frame::Control(Request::Hello(_)) | Frame::Error(_) => return Err(misplaced()),
         })
@@ -302,12 +316,15 @@ impl<W: Write> RowSender<'_, W> {
         self.bytes += row.len() * VALUE_OVERHEAD + row.iter().flatten().map(String::len).sum::<usize>();
         self.total += 1;
         self.rows.push(row);
+
         if self.bytes >= FRAME_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<()> {
         self.bytes = 0;
-        Frame::<Reply>::Rows(mem::take(&mut self.rows).into()).write(self.output).map_err(|error| {
+        let frame = Frame::<Reply>::Rows(mem::take(&mut self.rows).into());
+
+        frame.write(self.output).map_err(|error| {
             Error::new(
                 ErrorKind::Rejected,
                 format!("row {}: {error}; leave out its largest values", self.total),

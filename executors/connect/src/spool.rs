@@ -11,14 +11,14 @@ pub(crate) struct Spool(BufWriter<File>);
 
 impl Spool {
     pub(crate) fn new() -> Result<Spool> {
-        Ok(Spool(BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile().map_err(disk_failure)?)))
+        let file = tempfile::tempfile().map_err(disk_failure)?;
+        Ok(Spool(BufWriter::with_capacity(BUFFER_BYTES, file)))
     }
 
     pub(crate) fn push(&mut self, record: &[u8]) -> Result<()> {
-        self.0
-            .write_all(&record.len().to_le_bytes())
-            .and_then(|()| self.0.write_all(record))
-            .map_err(disk_failure)
+        let length = record.len().to_le_bytes();
+        self.0.write_all(&length).map_err(disk_failure)?;
+        self.0.write_all(record).map_err(disk_failure)
     }
 
     /// Calls `visit` for each record, in order. No record may be pushed afterwards.
@@ -27,10 +27,12 @@ impl Spool {
         file.rewind().map_err(disk_failure)?;
         // The last bytes are still in the writer's buffer.
         let mut file = BufReader::with_capacity(BUFFER_BYTES, file.chain(self.0.buffer()));
+
         let mut record = Vec::new();
         while !file.fill_buf().map_err(disk_failure)?.is_empty() {
             let mut length = 0_usize.to_le_bytes();
             file.read_exact(&mut length).map_err(disk_failure)?;
+
             record.resize(usize::from_le_bytes(length), 0);
             file.read_exact(&mut record).map_err(disk_failure)?;
             visit(&record)?;

@@ -21,6 +21,8 @@ pub const PROBE: &str = "--probe";
 /// Runs the shim as a helper that creates an ID-mapped mount of a volume for a container engine. Passed
 /// instead of the usual attempt directory argument, and followed by an [`EngineMount`] as JSON.
 pub const VOLUME: &str = "--volume";
+/// The exit code for missing or malformed arguments.
+const USAGE_ERROR: u8 = 2;
 
 /// Returns true if this process was started as a shim. Call this first in `main`.
 pub fn is_shim(args: &[OsString]) -> bool {
@@ -33,52 +35,53 @@ pub fn is_shim(args: &[OsString]) -> bool {
 pub fn main(args: &[OsString]) -> ExitCode {
     // File descriptors leaked by the agent must not reach the task.
     sys::close_others(3, None);
-    let Some(dir) = args.get(2) else { return ExitCode::from(2) };
-    if dir == PROBE {
-        let Some(root) = args.get(3) else { return ExitCode::from(2) };
+
+    let Some(flag_or_dir) = args.get(2) else { return ExitCode::from(USAGE_ERROR) };
+    if flag_or_dir == PROBE {
+        let Some(root) = args.get(3) else { return ExitCode::from(USAGE_ERROR) };
         return Probe::run(Path::new(root), args.get(4).map(Path::new)).exit_code();
     }
-    if dir == FORK_SERVER_FLAG {
+    if flag_or_dir == FORK_SERVER_FLAG {
         // Compile the seccomp filter once here, so that every forked shim inherits it.
         seccomp::program();
-        return if fork_server::run(run_shim).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        return exit_code(fork_server::run(run_shim).is_ok());
     }
-    if dir == image::IMAGE_FLAG {
+    if flag_or_dir == image::IMAGE_FLAG {
         return image::serve();
     }
-    if dir == VOLUME {
+    if flag_or_dir == VOLUME {
         return mount_volume(&args[3..]);
     }
-    if dir == exec::EXEC_FLAG {
-        let Some(dir) = args.get(3) else { return ExitCode::from(2) };
-        return if exec::serve(Path::new(dir)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    if flag_or_dir == exec::EXEC_FLAG {
+        let Some(dir) = args.get(3) else { return ExitCode::from(USAGE_ERROR) };
+        return exit_code(exec::serve(Path::new(dir)).is_ok());
     }
-    if dir == fence::WATCHDOG_FLAG {
-        let Some(dir) = args.get(3) else { return ExitCode::from(2) };
-        return if fence::run_watchdog(Path::new(dir)).is_ok() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
+    if flag_or_dir == fence::WATCHDOG_FLAG {
+        let Some(dir) = args.get(3) else { return ExitCode::from(USAGE_ERROR) };
+        return exit_code(fence::run_watchdog(Path::new(dir)).is_ok());
+    }
+    if flag_or_dir == MONITOR_FLAG {
+        let (Some(dir), Some(socket)) = (args.get(3), args.get(4)) else {
+            return ExitCode::from(USAGE_ERROR);
         };
-    }
-    if dir == MONITOR_FLAG {
-        let (Some(dir), Some(socket)) = (args.get(3), args.get(4)) else { return ExitCode::from(2) };
         // Detach from the agent's session, because the monitor must outlive the agent.
         let _ = setsid();
-        return if containers::monitor(Path::new(dir), Path::new(socket)).is_ok() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        };
+        return exit_code(containers::monitor(Path::new(dir), Path::new(socket)).is_ok());
     }
-    if run_shim(Path::new(dir), None) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+
+    exit_code(run_shim(Path::new(flag_or_dir), None))
+}
+
+fn exit_code(has_succeeded: bool) -> ExitCode {
+    if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn mount_volume(args: &[OsString]) -> ExitCode {
-    let [request] = args else { return ExitCode::from(2) };
+    let [request] = args else { return ExitCode::from(USAGE_ERROR) };
     let Ok(mount) = serde_json::from_slice::<EngineMount>(request.as_encoded_bytes()) else {
-        return ExitCode::from(2);
+        return ExitCode::from(USAGE_ERROR);
     };
+
     match mount.create() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -84,11 +84,13 @@ impl Fence {
         let dir = self.dir();
         let init = self.init.open()?;
         self.check_share()?;
+
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let Some(lock) = try_lock(File::open(&dir)?)? else { return Ok(None) };
         if !dir.join(RECORD_FILE).try_exists()? {
             FenceRecord { fence: self.clone(), deadline: None }.save()?;
         }
+
         let record = FenceRecord::load(&dir)?;
         if let Some(watchdog) = record.spawn_watchdog()? {
             record.spawn_thread(init, Some(watchdog))?;
@@ -101,6 +103,7 @@ impl Fence {
         if self.exists() {
             return Ok(());
         }
+
         let entries = fs::read_dir(ROOT).into_iter().flatten().flatten();
         let fences: Vec<String> =
             entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
@@ -108,6 +111,7 @@ impl Fence {
         if berth_shares::has_room(berth_shares::name_in(&self.tenant), owners, FENCES_PER_TENANT_MAX) {
             return Ok(());
         }
+
         Err(io::Error::new(
             io::ErrorKind::QuotaExceeded,
             format!(
@@ -148,7 +152,13 @@ impl FenceGuard {
 /// Enforces the fences that earlier proxies have left, and restarts their watchdogs if necessary.
 pub fn recover() -> io::Result<()> {
     let mut result = Ok(());
-    let adopt = |record: FenceRecord| record.spawn_thread(record.fence.open()?, record.spawn_watchdog()?);
+    let adopt = |record: FenceRecord| {
+        let init = record.fence.open()?;
+        let watchdog = record.spawn_watchdog()?;
+        record.spawn_thread(init, watchdog)
+    };
+
+    // One failure must not leave the other fences unenforced.
     for entry in fs::read_dir(ROOT).into_iter().flatten().flatten() {
         if let Err(error) = FenceRecord::load(&entry.path()).and_then(adopt)
             && error.kind() != io::ErrorKind::NotFound
@@ -182,6 +192,8 @@ impl FenceRecord {
     fn spawn_watchdog(&self) -> io::Result<Option<Child>> {
         let dir = self.fence.dir();
         let Some(lock) = try_lock(File::create(dir.join(WATCHDOG_FILE))?)? else { return Ok(None) };
+
+        // The watchdog inherits the lock as its stdin, and so holds it until it exits.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("berth").args([SHIM, WATCHDOG_FLAG]).arg(dir).env_clear().process_group(0);
         command.stdin(lock).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Some)
@@ -204,13 +216,19 @@ impl FenceRecord {
         while !init.exits_within(POLL_INTERVAL) {
             // Reading the clock first keeps a pause from comparing an old deadline with a new time.
             let now_ms = clock::boot_ms();
-            deadline = FenceRecord::load(&dir).map_or(deadline, |record| record.deadline);
+            // If the record cannot be read, the last known deadline still applies.
+            if let Ok(record) = FenceRecord::load(&dir) {
+                deadline = record.deadline;
+            }
+
             if deadline.is_some_and(|deadline| deadline.at_ms <= now_ms) {
                 mark_as_fenced(&self.fence.attempt_dir);
+                // Repeat until the signal is sent, or the task is gone anyway.
                 while init.signal(Signal::SIGKILL as i32).is_err() && !init.exits_within(POLL_INTERVAL) {}
                 break;
             }
         }
+
         let _ = fs::remove_dir_all(dir);
     }
 }
@@ -278,9 +296,11 @@ mod tests {
         let dirs =
             Vec::from_iter((0..FENCES_PER_TENANT_MAX).map(|number| format!("{ROOT}/{tenant}@{number}")));
         dirs.iter().try_for_each(fs::create_dir_all).unwrap();
+
         let refused = fence(&tenant).try_lock().map(drop);
         let of_other = fence(&format!("{tenant}-other")).check_share();
         dirs.iter().try_for_each(fs::remove_dir).unwrap();
+
         assert!(refused.unwrap_err().to_string().contains("which is the limit"));
         of_other.unwrap();
     }

@@ -82,6 +82,7 @@ fn segments(dir: &Path, stream: Stream) -> io::Result<Vec<Segment>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
+
     let mut found = Vec::new();
     for entry in entries {
         let name = entry?.file_name();
@@ -90,13 +91,15 @@ fn segments(dir: &Path, stream: Stream) -> io::Result<Vec<Segment>> {
             .and_then(|name| name.strip_prefix(stream.as_str())?.strip_prefix('.'))
             .and_then(|number| number.parse().ok());
         let Some(number) = number else { continue };
-        let index = File::open(Segment::index_path(dir, stream, number));
-        let Some((base, _)) = index.ok().and_then(|index| entry_at(&index, 0)) else { continue };
+
+        let Ok(index) = File::open(Segment::index_path(dir, stream, number)) else { continue };
+        let Some((base, _)) = entry_at(&index, 0) else { continue };
         let Ok(data) = fs::symlink_metadata(Segment::path(dir, stream, number)) else { continue };
         if data.is_file() {
             found.push(Segment { number, base, length: data.len() });
         }
     }
+
     found.sort_by_key(|segment| segment.number);
     Ok(found)
 }

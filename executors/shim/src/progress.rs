@@ -118,6 +118,7 @@ impl Update {
         if datagram.trim_start().starts_with('{') {
             return lines.map(Update::from_json).collect();
         }
+
         let status = lines.filter_map(|line| line.strip_prefix("STATUS="));
         Ok(status.map(|text| Update::note(text.to_owned())).collect())
     }
@@ -133,6 +134,7 @@ impl Update {
             Some(Value::String(text)) => Ok(Some(text.clone())),
             Some(_) => Err(format!("`{name}` must be a string")),
         };
+
         let update = Update {
             done: number("done")?,
             total: number("total")?,
@@ -148,10 +150,10 @@ impl Update {
             },
         };
         if update == Update::default() {
-            Err("empty progress update: set `done`, `total`, `unit`, `note` or `metrics`".to_owned())
-        } else {
-            Ok(update)
+            return Err("empty progress update: set `done`, `total`, `unit`, `note` or `metrics`".to_owned());
         }
+
+        Ok(update)
     }
 
     /// Parses a progress update in short form (`42/100 cleaning`, `42%` or `42`) or as a JSON object.
@@ -163,12 +165,14 @@ impl Update {
         if text.starts_with('{') {
             return Update::from_json(text);
         }
+
         let (counts, note) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let (done, total) = match (counts.split_once('/'), counts.strip_suffix('%')) {
             (Some((done, total)), _) => (done, Some(total)),
             (None, Some(percent)) => (percent, Some("100")),
             (None, None) => (counts, None),
         };
+
         let number = |text: &str| {
             text.parse().map_err(|_| format!("`{text}` is not a number: use `42/100`, `42%` or `42`"))
         };
@@ -199,6 +203,7 @@ impl Update {
             ("remote_job", self.remote_job.as_deref().map(Value::from)),
             ("metrics", (!self.metrics.is_empty()).then(|| Value::Object(metrics.collect()))),
         ];
+
         let fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         Value::Object(fields.collect()).to_string()
     }
@@ -265,7 +270,11 @@ impl Tracker {
     /// Applies a datagram from the task, unless it is invalid.
     fn receive(&mut self, datagram: &str) {
         self.notified.apply(datagram, clock::boot_ms());
-        Update::parse(datagram).into_iter().flatten().for_each(|update| self.apply(update));
+
+        let Ok(updates) = Update::parse(datagram) else { return };
+        for update in updates {
+            self.apply(update);
+        }
     }
 
     pub fn apply(&mut self, update: Update) {
@@ -279,11 +288,13 @@ impl Tracker {
             if done < current.done {
                 // The count went down, so the task has started counting something else.
                 self.samples.clear();
-                (current.total, current.per_1000_s) = (None, None);
+                current.total = None;
+                current.per_1000_s = None;
             }
             current.done = done;
             self.update_rate(boot_ms);
         }
+
         let current = &mut self.current;
         // Mask first, because a truncated secret would no longer be recognized.
         let clean = |text: &str, max| truncate_line(&self.secrets.mask(text), max);
@@ -298,6 +309,7 @@ impl Tracker {
             // The keyword is never displayed, and masking could make it unrecognizable.
             current.remote_job = Some(truncate_line(&state, KEYWORD_MAX));
         }
+
         for (name, value) in update.metrics {
             let name = clean(&name, METRIC_NAME_MAX).replace('=', "_");
             let value = clean(&value, UNIT_MAX);
@@ -307,6 +319,7 @@ impl Tracker {
                 None => current.count_dropped_value(),
             }
         }
+
         self.dirty = true;
     }
 
@@ -314,14 +327,19 @@ impl Tracker {
         let done = self.current.done;
         if self.samples.back().is_none_or(|(at, _)| boot_ms >= at + SAMPLE_INTERVAL_MS) {
             self.samples.push_back((boot_ms, done));
+
+            // Drop the oldest sample as long as the others still cover the window.
             while self.samples.len() > 2 && self.samples[1].0 + RATE_WINDOW_MS <= boot_ms {
                 self.samples.pop_front();
             }
         }
-        let Some((since, before)) = self.samples.front().filter(|(at, _)| boot_ms >= at + SAVE_INTERVAL_MS)
-        else {
+
+        // A rate over a very short time would be misleading.
+        let Some(&(since, before)) = self.samples.front() else { return };
+        if boot_ms < since + SAVE_INTERVAL_MS {
             return;
-        };
+        }
+
         let rate = u128::from(done - before) * 1_000_000 / u128::from(boot_ms - since);
         self.current.per_1000_s = Some(u64::try_from(rate).unwrap_or(u64::MAX));
     }
@@ -329,21 +347,28 @@ impl Tracker {
     /// Returns the milliseconds until the progress file is next due to be written, or `None` if nothing has
     /// changed.
     pub fn due_in_ms(&self) -> Option<u64> {
-        (self.dirty || self.notified != self.notified_saved)
-            .then(|| (self.saved_at + SAVE_INTERVAL_MS).saturating_sub(clock::boot_ms()))
+        if !self.dirty && self.notified == self.notified_saved {
+            return None;
+        }
+
+        let due_at = self.saved_at + SAVE_INTERVAL_MS;
+        Some(due_at.saturating_sub(clock::boot_ms()))
     }
 
     /// Saves the progress if it has changed and the save interval has passed. If `last` is set, the interval
     /// is ignored. The write is not fsynced.
     pub fn save(&mut self, dir: &Path, last: bool) {
-        if !self.due_in_ms().is_some_and(|due| last || due == 0) {
+        let Some(due_in_ms) = self.due_in_ms() else { return };
+        if due_in_ms > 0 && !last {
             return;
         }
+
         self.saved_at = clock::boot_ms();
         if std::mem::take(&mut self.dirty) {
             // Progress is informational, so errors are ignored.
             let _ = replace(dir, PROGRESS_FILE, &self.current);
         }
+
         if self.notified != self.notified_saved && replace(dir, notify::NOTIFY_FILE, &self.notified).is_ok() {
             self.notified_saved = self.notified;
         }

@@ -65,7 +65,8 @@ impl TokenMask {
     /// Returns `None` if the task has no tokens.
     pub(crate) fn of(secrets: Option<&SecretDir>) -> Option<TokenMask> {
         let path = secrets?.0.join(TOKENS_FILE);
-        path.exists().then(|| TokenMask { path, ..TokenMask::default() })
+        let may_have_tokens = path.try_exists().unwrap_or(true);
+        may_have_tokens.then(|| TokenMask { path, ..TokenMask::default() })
     }
 
     /// Returns the next bytes, masked. It holds back what could be the start of a token.

@@ -39,13 +39,13 @@ impl Lease {
     pub(crate) fn pending_build(&self) -> io::Result<Option<Build>> {
         let venv = self.entry.join(VENV_DIR);
         let lock = self.entry.join(BUILD_LOCK);
-        if venv.exists() {
+        if venv.try_exists()? {
             return Ok(None);
         }
         // The builder gets a descriptor that cannot write.
         let lock = OpenOptions::new().read(true).custom_flags(libc::O_CREAT).mode(0o400).open(lock)?;
         // Another shim may have published the environment, and unlinked the previous lock file, in between.
-        Ok((!venv.exists()).then(|| Build { entry: self.entry.clone(), lock }))
+        Ok((!venv.try_exists()?).then(|| Build { entry: self.entry.clone(), lock }))
     }
 }
 
@@ -62,7 +62,7 @@ impl Build {
     /// Moves the builder's result into the cache, unless another build was first.
     pub(crate) fn publish(self) -> io::Result<()> {
         let venv = self.entry.join(VENV_DIR);
-        if !venv.exists() {
+        if !venv.try_exists()? {
             // Check the result only once it is out of the builder's reach. A symlink would mount a host directory.
             fs::rename(Path::new(BUILDER_DIR).join(BUILD_DIR), VENV_DIR)?;
             if !fs::symlink_metadata(VENV_DIR)?.is_dir() {

@@ -30,7 +30,10 @@ struct Group<'a> {
 
 /// Returns the task's or the image's user, in the syntax of `docker run --user`.
 pub(crate) fn requested(launch: &Launch, image: &ImageConfig) -> String {
-    launch.params.security.user.map_or_else(|| image.user.clone(), |id| id.to_string())
+    match launch.params.security.user {
+        Some(id) => id.to_string(),
+        None => image.user.clone(),
+    }
 }
 
 impl ImageUser {
@@ -73,6 +76,7 @@ impl ImageUser {
     }
 }
 
+/// Parses `NAME:PASSWORD:UID:GID:COMMENT:HOME:SHELL`.
 fn parse_account(line: &str) -> Option<Account<'_>> {
     let mut fields = line.trim().split(':');
     let name = fields.next()?;
@@ -80,6 +84,7 @@ fn parse_account(line: &str) -> Option<Account<'_>> {
     Some(Account { name, owner, home: fields.nth(1).unwrap_or_default() })
 }
 
+/// Parses `NAME:PASSWORD:GID:MEMBERS`.
 fn parse_group(line: &str) -> Option<Group<'_>> {
     let mut fields = line.trim().split(':');
     Some(Group {

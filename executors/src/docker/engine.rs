@@ -166,24 +166,26 @@ impl Connection {
     /// Checks the engine's health. Reconnects and renegotiates the API version each time, because the engine
     /// may have been started, stopped or replaced.
     pub(super) async fn probe(&self) -> Health {
-        match self.connect().await {
-            Ok((client, detail, driver)) => {
-                self.limit_processes(driver).await;
-                self.client.send_replace(Some(client));
-                self.has_responded.store(true, Ordering::Relaxed);
-                let rules = self.install_firewall().await;
-                if self.firewall.has_lost_engine_rules() {
-                    let reason = "the Docker engine's firewall rules were removed, so containers cannot reach other \
-                                  hosts; restart the engine";
-                    return Health::Unavailable { reason: reason.to_owned() };
-                }
-                health(detail, rules, self.host_network)
-            }
+        let (client, detail, driver) = match self.connect().await {
+            Ok(connected) => connected,
             Err(error) => {
                 self.client.send_replace(None);
-                Health::Unavailable { reason: error.to_string() }
+                return Health::Unavailable { reason: error.to_string() };
             }
+        };
+
+        // The parent cgroup must be known before attempts can use the client to create containers.
+        self.limit_processes(driver).await;
+        self.client.send_replace(Some(client));
+        self.has_responded.store(true, Ordering::Relaxed);
+
+        let rules = self.install_firewall().await;
+        if self.firewall.has_lost_engine_rules() {
+            let reason = "the Docker engine's firewall rules were removed, so containers cannot reach other \
+                          hosts; restart the engine";
+            return Health::Unavailable { reason: reason.to_owned() };
         }
+        health(detail, rules, self.host_network)
     }
 
     /// Sets up the containers' parent cgroup, unless that was already tried for this driver.
@@ -191,6 +193,7 @@ impl Connection {
         if self.parent.borrow().driver == driver || !Uid::effective().is_root() {
             return;
         }
+
         let limiting = spawn_blocking(move || match driver {
             Some(CgroupDriver::CGROUPFS) => containers::limit_cgroup().map_err(|error| error.to_string()),
             Some(CgroupDriver::SYSTEMD) => containers::limit_slice().map_err(|error| error.to_string()),
@@ -202,6 +205,7 @@ impl Connection {
             Ok(result) => result.expect("the blocking task does not panic"),
             Err(elapsed) => Err(elapsed.to_string()),
         };
+
         if let Err(error) = &name {
             tracing::warn!(%error, "cannot limit the processes of all containers; each has only its own limit");
         }
@@ -214,10 +218,12 @@ impl Connection {
         if !Uid::effective().is_root() {
             return FirewallStatus::NotRoot;
         }
+
         let firewall = Arc::clone(&self.firewall);
         let Ok(installed) = timeout(WRITE_TIMEOUT, spawn_blocking(move || firewall.install())).await else {
             return FirewallStatus::Failed("firewall setup timed out".to_owned());
         };
+
         let installed = installed.expect("the blocking task does not panic");
         match installed {
             Ok(()) => FirewallStatus::Installed,
@@ -225,6 +231,7 @@ impl Connection {
         }
     }
 
+    /// Returns a client, a description of the engine for the health report, and the engine's cgroup driver.
     async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), ConnectError> {
         let socket = self.socket.clone().map_err(ConnectError::InvalidHost)?;
         if !socket.exists() {
@@ -240,6 +247,7 @@ impl Connection {
             let client = client.negotiate_version().await?;
             let version = client.version().await?;
             let info = client.info().await?;
+
             let api = client.client_version();
             let name = version.version.unwrap_or_default();
             let restart_note = match info.live_restore_enabled {
@@ -294,17 +302,17 @@ impl Engine {
         let (sender, client) = watch::channel(None);
         let (parent_sender, parent) = watch::channel(CgroupParent::default());
         let has_responded = Arc::default();
-        (
-            Engine { client, parent, has_responded: Arc::clone(&has_responded) },
-            Connection {
-                socket: socket_path(host),
-                client: sender,
-                parent: parent_sender,
-                has_responded,
-                firewall,
-                host_network,
-            },
-        )
+
+        let engine = Engine { client, parent, has_responded: Arc::clone(&has_responded) };
+        let connection = Connection {
+            socket: socket_path(host),
+            client: sender,
+            parent: parent_sender,
+            has_responded,
+            firewall,
+            host_network,
+        };
+        (engine, connection)
     }
 
     /// Returns the parent cgroup for containers, or `None` to use the engine's default.
@@ -327,6 +335,7 @@ impl Engine {
         self.client.borrow().clone().ok_or(Error::Unreachable)
     }
 
+    /// Sends a request with a timeout. In errors, `what` follows the word "cannot".
     async fn call<T, F>(
         &self,
         what: &'static str,
@@ -343,10 +352,8 @@ impl Engine {
 
     /// Inspects an image, given its canonical name or its ID. Returns `None` if the engine does not have it.
     pub(super) async fn image(&self, name: &str) -> Result<Option<ImageInspect>, Error> {
-        match self
-            .call("inspect the image", READ_TIMEOUT, async |client| client.inspect_image(name).await)
-            .await
-        {
+        let send = async |client: Docker| client.inspect_image(name).await;
+        match self.call("inspect the image", READ_TIMEOUT, send).await {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
@@ -370,6 +377,7 @@ impl Engine {
         let options = CreateImageOptions { from_image: Some(image.to_string()), ..Default::default() };
         let client = self.client()?;
         let mut stream = client.create_image(Some(options), None, login);
+
         let mut progress = PullProgress::default();
         let mut digest = None;
         while let Some(update) = next_item(&mut stream, "download the image").await? {
@@ -405,8 +413,11 @@ impl Engine {
         let inspect = async |client: Docker| client.inspect_network(NETWORK, options).await;
         match self.call("inspect the task network", READ_TIMEOUT, inspect).await {
             Err(error) if error.is_not_found() => {}
-            other => return other.map(|_| Ok(())),
+            Err(error) => return Err(error),
+            Ok(_) => return Ok(Ok(())),
         }
+
+        // Disabling inter-container communication (ICC) keeps tasks from reaching each other.
         let no_icc = ("com.docker.network.bridge.enable_icc".to_owned(), "false".to_owned());
         let bridge_name =
             ("com.docker.network.bridge.name".to_owned(), networks::CONTAINER_BRIDGE.to_owned());
@@ -416,12 +427,14 @@ impl Engine {
             options: Some(HashMap::from([no_icc, bridge_name])),
             ..Default::default()
         };
+
         let send = async |client: Docker| client.create_network(request).await;
         match self.call("create the task network", WRITE_TIMEOUT, send).await {
             // Another attempt created the network first.
             Err(Error::Refused { status: 409, .. }) => Ok(Ok(())),
             Err(rejected @ Error::Refused { .. }) => Ok(Err(rejected)),
-            other => other.map(|_| Ok(())),
+            Err(error) => Err(error),
+            Ok(_) => Ok(Ok(())),
         }
     }
 
@@ -433,10 +446,8 @@ impl Engine {
 
     pub(super) async fn start(&self, name: &str) -> Result<(), Error> {
         let options = None::<StartContainerOptions>;
-        self.call("start the container", WRITE_TIMEOUT, async |client| {
-            client.start_container(name, options).await
-        })
-        .await
+        let send = async |client: Docker| client.start_container(name, options).await;
+        self.call("start the container", WRITE_TIMEOUT, send).await
     }
 
     pub(super) async fn inspect(&self, name: &str) -> Result<ContainerInspectResponse, Error> {

@@ -81,6 +81,7 @@ impl Lookup<'_> {
             Err(error) => error,
         };
 
+        // An earlier pull stands in only while the registry cannot be reached.
         let outage = match &error {
             Error::Image(images::Error::NotPulled { failure, .. })
                 if failure.kind == FailureKind::Unreachable =>
@@ -184,12 +185,12 @@ impl Lookup<'_> {
         };
         let digest = match reported_digest {
             Some(digest) => digest,
-            None => self
-                .inspect(reference)
-                .await?
-                .and_then(|image| repository_digest(&image, reference))
-                .ok_or_else(gone)?,
+            None => {
+                let image = self.inspect(reference).await?.ok_or_else(gone)?;
+                repository_digest(&image, reference).ok_or_else(gone)?
+            }
         };
+
         // The tag may already have moved again.
         let by_digest = reference.with_digest(&digest).map_err(images::Error::from)?;
         let image = self.inspect(&by_digest).await?.ok_or_else(gone)?;
@@ -199,17 +200,16 @@ impl Lookup<'_> {
         let is_removable =
             previous.is_none() || images.pulled(&reference.to_string()).is_some_and(|old| old.is_removable);
         for name in [&by_digest, reference] {
-            let mut pulled = images
-                .pulled(&name.to_string())
-                .filter(|old| old.digest == digest)
-                .unwrap_or_else(|| PulledImage {
-                    id: image.id.clone().unwrap_or_default(),
-                    digest: digest.clone(),
-                    // An image has two names, but takes its space once.
-                    bytes: if *name == by_digest { image.size.unwrap_or(0).unsigned_abs() } else { 0 },
-                    is_removable,
-                    ..PulledImage::default()
-                });
+            let recorded = images.pulled(&name.to_string()).filter(|old| old.digest == digest);
+            let mut pulled = recorded.unwrap_or_else(|| PulledImage {
+                id: image.id.clone().unwrap_or_default(),
+                digest: digest.clone(),
+                // An image has two names, but takes its space once.
+                bytes: if *name == by_digest { image.size.unwrap_or(0).unsigned_abs() } else { 0 },
+                is_removable,
+                ..PulledImage::default()
+            });
+
             pulled.is_public |= access.is_public;
             pulled.tenants.insert(self.tenant_key());
             images.record_pull(&name.to_string(), &pulled);
@@ -221,6 +221,7 @@ impl Lookup<'_> {
     async fn download(&self, reference: &Reference, access: &Access) -> Result<Option<String>, Error> {
         let engine = &self.shared.engine;
         let login = access.credentials.as_ref().map(|credentials| login(credentials, &reference.registry));
+
         let mut tracker = Tracker::default();
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
@@ -238,10 +239,10 @@ impl Lookup<'_> {
             if failure.kind == FailureKind::Denied {
                 self.forget(reference, access);
             }
+
+            let is_transient = failure.kind != FailureKind::Denied && !error.is_permanent();
             match delays.next() {
-                Some(delay) if failure.kind != FailureKind::Denied && !error.is_permanent() => {
-                    sleep(delay).await
-                }
+                Some(delay) if is_transient => sleep(delay).await,
                 _ => return Err(images::Error::not_pulled(reference, failure).into()),
             }
         }

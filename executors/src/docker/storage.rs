@@ -15,11 +15,14 @@ pub const ENGINE_DIRS_FILE: &str = "engine-dirs";
 pub(super) fn record(launch: &Launch, container: &ContainerInspectResponse) {
     let driver = container.graph_driver.as_ref();
     let layer = driver.and_then(|driver| driver.data.get("UpperDir"));
+
     // Berth's own mounts are bind mounts, which have no name.
     let mounts = container.mounts.iter().flatten();
     let volumes = mounts.filter(|mount| mount.name.as_ref().is_some_and(|name| !name.is_empty()));
+
     let dirs = volumes.filter_map(|volume| volume.source.as_ref()).chain(layer);
     let text: String = dirs.flat_map(|dir| [dir.as_str(), "\n"]).collect();
+
     let file = launch.dir.join(ENGINE_DIRS_FILE);
     if fs::read_to_string(&file).unwrap_or_default() != text
         && let Err(error) = fs::write(&file, text)

@@ -21,12 +21,16 @@ pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Res
         spec.environment.retain(|(name, _)| *name != variable);
         spec.environment.push((variable, ports[&port.name].to_string()));
     }
-    if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, spec)) {
+
+    if let Some(endpoint) = endpoint(launch, spec)
+        && let Some(registry) = &host.config.registry
+    {
         let hosts = registry.attach(launch, endpoint).map_err(Error::Registry)?;
         if let Some(sandbox) = &mut spec.sandbox {
             sandbox.hosts = hosts;
         }
     }
+
     if let Some(sandbox) = &mut spec.sandbox {
         sandbox.hostname = Some(hostname(launch, sandbox));
     }
@@ -54,15 +58,20 @@ fn hostname(launch: &Launch, sandbox: &SandboxSpec) -> String {
 pub(super) fn recover(host: &Host, running: &[(&Launch, LaunchSpec)]) {
     let mut used = HashMap::new();
     for (launch, spec) in running {
-        if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, spec))
+        if let Some(endpoint) = endpoint(launch, spec)
+            && let Some(registry) = &host.config.registry
             && let Err(error) = registry.attach(launch, endpoint)
         {
             tracing::warn!(attempt = launch.name, %error, "cannot reconnect a task to services");
         }
-        used.extend(
-            spec.sandbox.as_ref().and_then(|sandbox| Some((spec.slot.clone(), sandbox.network.clone()?))),
-        );
+
+        if let Some(sandbox) = &spec.sandbox
+            && let Some(namespace) = &sandbox.network
+        {
+            used.insert(spec.slot.clone(), namespace.clone());
+        }
     }
+
     if let Some(networks) = &host.isolation.networks {
         networks.recover(used);
     }
@@ -74,6 +83,7 @@ fn endpoint(launch: &Launch, spec: &LaunchSpec) -> Option<Endpoint> {
         None if launch.service_ports().next().is_some() => TaskNetwork::Host,
         None => return None,
     };
+
     let ports = launch.service_ports().filter_map(|port| {
         let variable = port.env_name();
         let (_, number) = spec.environment.iter().find(|(name, _)| *name == variable)?;

@@ -128,16 +128,18 @@ impl Cache {
         {
             return Ok(token.clone());
         }
-        Err(self
-            .error
-            .clone()
-            .unwrap_or_else(|| TokenError::Temporary("the token service has not responded".to_owned())))
+
+        match &self.error {
+            Some(error) => Err(error.clone()),
+            None => Err(TokenError::Temporary("the token service has not responded".to_owned())),
+        }
     }
 
     fn update(&mut self, fetched: Result<String, TokenError>) {
-        let interval = fetched.as_ref().map_or(FAILURE_INTERVAL, |token| {
-            (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL)
-        });
+        let interval = match &fetched {
+            Ok(token) => (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL),
+            Err(_) => FAILURE_INTERVAL,
+        };
         self.refresh_at = Some(Instant::now() + interval);
         self.is_fetching = false;
 
@@ -213,6 +215,7 @@ impl Identities {
             executable: false,
             source: FileSource::SecretText(vec![Part::Secret(format!("{CONNECTION_PREFIX}{name}"))]),
         }));
+
         let dir = spec.attempt_dir(&launch.dir).join(WORK_DIR).join(CONNECTIONS_DIR).display().to_string();
         spec.command.splice(..0, [program.display().to_string(), "--with-connections".to_owned(), dir]);
         // The interpreter is no longer the first process.
@@ -235,9 +238,11 @@ impl Identities {
     ) -> Result<(), Error> {
         let mut grants = Vec::new();
         let mut issued = Vec::new();
-        for (connection, settings) in
-            cloud_connections(launch, &values).filter(|(_, settings)| uses_node_identity(settings))
-        {
+        for (connection, settings) in cloud_connections(launch, &values) {
+            if !uses_node_identity(&settings) {
+                continue;
+            }
+
             let grant = TokenGrant::new(launch, &settings, spec.files.len());
             let token = self
                 .token(&grant)
@@ -257,6 +262,7 @@ impl Identities {
         if grants.is_empty() {
             return Ok(());
         }
+
         values.0.extend(issued);
         dir.set_values(&values).map_err(Error::Store)?;
         let grants = serde_json::to_vec(&grants).map_err(|error| Error::Store(error.into()))?;
@@ -274,6 +280,7 @@ impl Identities {
                  `[[policy.identities]]` in the agent's configuration"
             )));
         };
+
         // Blobs, tables and queues accept the same token.
         let audience = |kind| if matches!(kind, "aztable" | "azqueue") { "az" } else { kind };
         if audience(identity.kind.as_str()) != audience(kind.as_str()) {
@@ -380,10 +387,12 @@ fn cloud_connections<'a>(
         launch.params.program == Program::Transfer
             || values.0.iter().any(|(key, _)| Some(key) == password.as_ref())
     };
-    let connections = values
-        .0
-        .iter()
-        .filter_map(|(name, text)| Some((name.strip_prefix(CONNECTION_PREFIX)?, connection::parse(text).0)));
+
+    let connections = values.0.iter().filter_map(|(secret, text)| {
+        let name = secret.strip_prefix(CONNECTION_PREFIX)?;
+        let settings = connection::parse(text).0;
+        Some((name, settings))
+    });
     connections.filter(move |(name, settings)| Cloud::of(settings).is_some() && is_requested(name))
 }
 
@@ -447,7 +456,11 @@ async fn look_up_grants(host: &Host, launch: &Launch) -> Vec<TokenGrant> {
 pub(super) fn renew_tokens(host: &Weak<Host>) {
     while let Some(host) = host.upgrade() {
         host.identities.refresh();
-        host.config.secrets.dirs(Kind::Exec).iter().for_each(|dir| host.identities.renew(dir));
+        for dir in &host.config.secrets.dirs(Kind::Exec) {
+            host.identities.renew(dir);
+        }
+
+        // This thread must not keep the executor alive while it sleeps.
         drop(host);
         thread::sleep(CHECK_INTERVAL);
     }
@@ -471,16 +484,21 @@ fn run_fetch(program: &Path, identity: &Identity) -> Result<String, TokenError> 
     let mut command = Command::new(program);
     command.arg("--fetch-token").env_remove("BERTH_TASK");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+
     let settings: String =
         identity.connection().iter().map(|(name, value)| format!("{name}={value}\n")).collect();
     // The settings and the token both fit into a pipe's buffer. A failed write shows in the exit status.
-    let _ = child.stdin.take().map(|mut stdin| writeln!(stdin, "{settings}"));
+    if let Some(mut stdin) = child.stdin.take() {
+        let _ = writeln!(stdin, "{settings}");
+    }
+
     let handle = i32::try_from(child.id()).map_err(io::Error::other).and_then(Pidfd::of_child);
     if !handle.is_ok_and(|handle| handle.exits_within(FETCH_TIMEOUT)) {
         let _ = child.kill();
         let _ = child.wait();
         return Err(TokenError::Temporary(format!("no response within {} s", FETCH_TIMEOUT.as_secs())));
     }
+
     let output = child.wait_with_output()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match output.status.code() {

@@ -38,6 +38,7 @@ impl Inspector for ExecInspector {
         Box::pin(async move {
             let output = channels.output.clone();
             if let Err(error) = run_exec(program, &dir, spec, channels).await {
+                // This fails only if the client has gone.
                 let _ = output.send(Frame::Failed(format!("exec session failed: {error}"))).await;
             }
         })
@@ -54,6 +55,7 @@ impl Inspector for ExecInspector {
     }
 }
 
+/// Starts the helper process, and relays frames between it and the client until either side ends.
 async fn run_exec(
     program: PathBuf,
     dir: &Path,
@@ -71,8 +73,10 @@ async fn run_exec(
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
+
     let (mut reader, mut writer) = tokio::net::UnixStream::from_std(ours)?.into_split();
     writer.write_all(&Frame::Spec(spec).encode()).await?;
+
     let forward_input = async {
         while let Some(frame) = channels.input.recv().await {
             if writer.write_all(&frame.encode()).await.is_err() {
@@ -90,11 +94,13 @@ async fn run_exec(
         }
         Ok(())
     };
+
     let result = tokio::select! {
         result = forward_output => result,
         () = forward_input => Ok(()),
         () = channels.output.closed() => Ok(()),
     };
+
     // When the connection closes, the helper kills the command and its descendants, then exits.
     drop((reader, writer));
     let _ = timeout(HELPER_EXIT_TIMEOUT, process.wait()).await;
@@ -108,6 +114,7 @@ async fn read_frame(from: &mut OwnedReadHalf) -> io::Result<Option<Frame>> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         read => read?,
     };
+
     let mut body = vec![0; Frame::length(head)?];
     from.read_exact(&mut body).await?;
     Frame::decode(head, body).map(Some)

@@ -72,6 +72,8 @@ impl LaunchQueue {
             if let Some(queued) = state.stopped.pop().or_else(|| state.take(self.starts_per_tenant)) {
                 return Some(queued);
             }
+
+            // Starts also make room by timing out, which nothing signals.
             state = if state.waiting.is_empty() {
                 self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
             } else {
@@ -85,7 +87,8 @@ impl LaunchQueue {
     pub(super) fn stop(&self, attempt: AttemptHandle) {
         let mut state = self.lock();
         let found = state.waiting.iter_mut().find_map(|(_, launches)| {
-            launches.remove(launches.iter().position(|queued| queued.launch.attempt == attempt)?)
+            let position = launches.iter().position(|queued| queued.launch.attempt == attempt)?;
+            launches.remove(position)
         });
         let Some(queued) = found else { return };
 
@@ -140,7 +143,8 @@ impl State {
         if !launches.is_empty() {
             self.waiting.push_back((tenant.clone(), launches));
         }
-        // This was the turn of the tenant's whole group. The sort is stable.
+
+        // This was the turn of the tenant's whole group, so a stable sort moves its members to the back.
         let group = berth_shares::holder(&tenant);
         self.waiting.make_contiguous().sort_by_key(|(other, _)| berth_shares::is_member(other, group));
 

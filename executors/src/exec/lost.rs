@@ -27,8 +27,10 @@ const KILL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Returns the boot ID under which an attempt was started, if recorded. Falls back to `run.rec`, because a
 /// power loss may have discarded the launch spec.
 pub(super) fn recorded_boot_id(dir: &Path) -> Option<String> {
-    let spec = read::<LaunchSpec>(dir, LAUNCH_SPEC_FILE).map(|spec| spec.boot_id);
-    spec.or_else(|| read::<RunRecord>(dir, RUN_FILE).map(|run| run.boot_id))
+    if let Some(spec) = read::<LaunchSpec>(dir, LAUNCH_SPEC_FILE) {
+        return Some(spec.boot_id);
+    }
+    read::<RunRecord>(dir, RUN_FILE).map(|run| run.boot_id)
 }
 
 /// Cleans up an attempt whose shim exited without writing an exit record since the host last booted. Kills
@@ -51,11 +53,17 @@ pub(super) fn clean_up(
     let run = read::<RunRecord>(dir, RUN_FILE);
     let spec = read::<LaunchSpec>(dir, LAUNCH_SPEC_FILE);
     let earlier_cpu_us = spec.as_ref().map_or(0, |spec| spec.earlier_cpu_us);
-    let groups = spec.map(|spec| spec.cgroups);
-    let groups = groups.or_else(|| run.as_ref().map(|run| run.cgroups.clone())).unwrap_or_default();
+    let groups = match (spec, &run) {
+        (Some(spec), _) => spec.cgroups,
+        (None, Some(run)) => run.cgroups.clone(),
+        (None, None) => CgroupSet::default(),
+    };
+
     // Ignore a run record from an earlier boot, because its PIDs now belong to unrelated processes.
-    let leftover = !kill_remaining(&groups, run.as_ref().filter(|run| run.boot_id == boot_id));
+    let current_run = run.as_ref().filter(|run| run.boot_id == boot_id);
+    let has_survivors = !kill_remaining(&groups, current_run);
     let usage = groups.usage();
+
     // The shim reports the start time before it writes the run record, so use whichever of the two is
     // available.
     let started_ms = run.as_ref().map(|run| run.started_ms).or(started.map(|started| started.0));
@@ -66,19 +74,22 @@ pub(super) fn clean_up(
             let shim_log = fs::read_to_string(dir.join("shim.log")).unwrap_or_default();
             let last_status = shim_log.lines().next().or(last_status).unwrap_or("no reason was reported");
             let cause = format!("the supervisor process exited before starting the task: {last_status}");
+
             // The shim creates this file before starting the task. If it exists, the task may have started,
             // which counts against its retries.
-            let fault = if dir.join(RUN_FILE).exists() { FailureSource::Task } else { fault };
+            let may_have_started = dir.join(RUN_FILE).try_exists().unwrap_or(true);
+            let fault = if may_have_started { FailureSource::Task } else { fault };
             Outcome::NotStarted { cause, source: fault }
         }
     };
+
     let record = ExitRecord {
         oom: usage.oom_kills > 0,
         started_ms,
         ran_ms: run.as_ref().map_or(0, |run| clock::boot_ms().saturating_sub(run.started_boot_ms)),
         memory_peak: usage.memory_peak,
         cpu_ms: usage.cpu_us.saturating_sub(earlier_cpu_us) / 1000,
-        has_survivors: leftover,
+        has_survivors,
         ..ExitRecord::new(outcome, clock::wall_ms())
     };
     write(dir, &record);
@@ -109,6 +120,7 @@ fn kill_remaining(groups: &CgroupSet, run: Option<&RunRecord>) -> bool {
         }
         return true;
     }
+
     groups.kill(KILL_TIMEOUT).unwrap_or_else(|error| {
         tracing::error!(?groups, %error, "cannot kill the processes left behind by a dead shim");
         false

@@ -68,6 +68,7 @@ impl Straggler {
         };
         // Assume that an unreadable cgroup is populated.
         let is_populated = *seen.as_ref().unwrap_or(&true);
+
         if is_populated && !self.stuck && now >= self.since + STUCK_AFTER {
             self.stuck = true;
             let name = &self.name;
@@ -108,12 +109,12 @@ impl Stragglers {
 
     /// Removes and returns the attempts that have no processes left.
     pub(super) fn take_finished(&mut self, host: &Host, now: Instant) -> Vec<Straggler> {
-        let gone = self
-            .0
-            .extract_if(.., |straggler| {
-                host.groups_of(&straggler.name).is_none_or(|groups| !straggler.has_processes(&groups, now))
-            })
-            .collect();
+        let is_finished = |straggler: &mut Straggler| {
+            let Some(groups) = host.groups_of(&straggler.name) else { return true };
+            !straggler.has_processes(&groups, now)
+        };
+        let gone = self.0.extract_if(.., is_finished).collect();
+
         let stuck = self.0.iter().filter(|straggler| straggler.stuck).count();
         host.stuck.0.store(stuck, Ordering::Relaxed);
         gone

@@ -37,8 +37,10 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Outcome::NotStarted { source: fault, .. } => convert_failure_source(*fault),
         Outcome::Exited(_) | Outcome::Signaled(_) | Outcome::Disconnected => FailureSource::Task,
     };
+
+    let has_failed = record.oom || record.outcome != Outcome::Exited(0);
     let mut reason = match record.outcome {
-        _ if (record.oom || record.outcome != Outcome::Exited(0)) && was_fenced(dir) => EndReason::Fenced,
+        _ if has_failed && was_fenced(dir) => EndReason::Fenced,
         // Report an OOM kill regardless of the exit code. In `a | b`, the shell succeeds even if `a` was
         // OOM-killed, but the output is incomplete.
         Outcome::Exited(_) | Outcome::Signaled(_) if record.oom => EndReason::OomKilled,
@@ -48,6 +50,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Outcome::Disconnected => EndReason::NodeLost,
         Outcome::NotStarted { cause, .. } => EndReason::StartFailed(cause.into()),
     };
+
     let output = output(dir).unwrap_or_else(|error| {
         // If the task failed anyway, its own failure is the more useful reason.
         if reason.is_success() {
@@ -55,6 +58,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         }
         Vec::new()
     });
+
     if reason.is_success()
         && let Some(cause) = function::failure(dir)
     {
@@ -66,6 +70,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         reason = EndReason::StartFailed(cause.into_owned().into());
         fault = FailureSource::MissingProgram;
     }
+
     AttemptResult {
         reason,
         started: record.started_ms.map(Timestamp),
@@ -107,6 +112,7 @@ fn output(dir: &Path) -> io::Result<Vec<u8>> {
     if let Some(file) = fsync::open_output(dir) {
         file.take(OUTPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     }
+
     if bytes.starts_with(REJECTED_OUTPUT) {
         return Err(io::Error::other("it was discarded, because it contained a connection's token"));
     }

@@ -390,7 +390,8 @@ impl Inner {
         let last_ran = self.works.get(&attempt).map_or(at, |work| work.freezes.min(at));
 
         let mut executions = self.history.iter_mut().flatten().rev();
-        let unfinished = executions.find(|execution| execution.attempt == attempt && execution.ended.is_none());
+        let unfinished =
+            executions.find(|execution| execution.attempt == attempt && execution.ended.is_none());
         if let Some(execution) = unfinished {
             execution.ended = Some(last_ran);
             execution.stopped = stopped;

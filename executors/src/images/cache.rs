@@ -208,7 +208,7 @@ pub struct CacheEntry {
 /// entries that have been evicted.
 pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
     let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    for link in list(&dir.join(PUBLIC_DIR)).filter(|link| !link.exists()) {
+    for link in list(&dir.join(PUBLIC_DIR)).filter(|link| matches!(link.try_exists(), Ok(false))) {
         let _ = fs::remove_file(link);
     }
 

@@ -221,10 +221,10 @@ impl Firewall {
 
         self.check_engine_rules(&installed);
         Ok(())
-        }
+    }
 
-        /// Records whether the Docker engine once had rules for the container bridge that are now missing.
-        fn check_engine_rules(&self, installed: &Installed) {
+    /// Records whether the Docker engine once had rules for the container bridge that are now missing.
+    fn check_engine_rules(&self, installed: &Installed) {
         let has_engine_rules =
             installed.has_rule_ending_with(&format!("! -o {CONTAINER_BRIDGE} -j MASQUERADE"));
         // An engine can be configured to have no rules. The bridge's alias tells the next agent process that this one had some.

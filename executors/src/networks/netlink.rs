@@ -30,6 +30,7 @@ pub(super) fn add_veth(name: &str, peer: &str, peer_namespace: &File) -> io::Res
     let header = Ifinfomsg::default();
     let mut request = rt_link::Request::new().set_create().set_excl().op_newlink_do(&header);
     let mut info = request.encode().push_ifname_bytes(name.as_bytes()).nested_linkinfo().push_kind(c"veth");
+
     // The bindings have no type for the peer, which is a link message of its own.
     let buffer = info.as_vec_mut();
     let data_start = push_nested_header(buffer, libc::IFLA_INFO_DATA);
@@ -38,9 +39,12 @@ pub(super) fn add_veth(name: &str, peer: &str, peer_namespace: &File) -> io::Res
     PushLinkAttrs::new(&mut *buffer)
         .push_ifname_bytes(peer.as_bytes())
         .push_net_ns_fd(peer_namespace.as_raw_fd().cast_unsigned());
+
+    // The lengths in the headers are known only now.
     finalize_nested_header(buffer, peer_start);
     finalize_nested_header(buffer, data_start);
     info.end_nested();
+
     send(&request, &format!("create the veth interface {name}"))
 }
 
@@ -78,6 +82,7 @@ impl<'a> Link<'a> {
             ifa_index: self.index,
             ..Ifaddrmsg::default()
         };
+
         let mut request = rt_addr::Request::new().set_create().set_excl().op_newaddr_do(&header);
         request.encode().push_local(address.into());
         send(&request, &format!("add the address {address} to {}", self.name))
@@ -91,6 +96,7 @@ impl<'a> Link<'a> {
             rtm_scope: if gateway.is_some() { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_LINK },
             ..route_header(destination)
         };
+
         let mut request = rt_route::Request::new().set_create().set_excl().op_newroute_do(&header);
         request.encode().push_dst(destination.addr().into()).push_oif(self.index);
         if let Some(gateway) = gateway {
@@ -107,6 +113,7 @@ impl<'a> Link<'a> {
             rtm_scope: libc::RT_SCOPE_HOST,
             ..route_header(destination)
         };
+
         let mut request = rt_route::Request::new().set_create().set_replace().op_newroute_do(&header);
         request.encode().push_dst(destination.addr().into()).push_oif(self.index);
         send(&request, &format!("add a local route to {destination}"))
@@ -197,6 +204,7 @@ pub(super) fn list_rule_destinations(priority: u32, input_interface: &str) -> io
         let request = rt_rule::Request::new().op_getrule_dump(&header);
         let mut socket = NetlinkSocket::new();
         let mut replies = socket.request(&request)?;
+
         let mut destinations = Vec::new();
         while let Some((header, rule)) = replies.recv().transpose()? {
             if header.dst_len == 32
@@ -209,6 +217,7 @@ pub(super) fn list_rule_destinations(priority: u32, input_interface: &str) -> io
         }
         Ok(destinations)
     };
+
     list().map_err(|error| explain(&error, "list the routing rules"))
 }
 
@@ -221,7 +230,11 @@ fn send(request: &impl NetlinkRequest, operation: &str) -> io::Result<()> {
 /// Names the failed operation, and adds the kernel's explanation if it gave one.
 pub(super) fn explain(error: &ReplyError, operation: &str) -> io::Error {
     let cause = error.as_io_error();
-    let detail = error.ext_ack().and_then(|attributes| attributes.get_msg().ok());
-    let detail = detail.map(|text| format!(": {}", text.to_string_lossy())).unwrap_or_default();
+    let explanation = error.ext_ack().and_then(|attributes| attributes.get_msg().ok());
+    let detail = match explanation {
+        Some(text) => format!(": {}", text.to_string_lossy()),
+        None => String::new(),
+    };
+
     io::Error::new(cause.kind(), format!("cannot {operation}: {cause}{detail}"))
 }

@@ -66,8 +66,11 @@ impl Installed {
     /// Returns the table, the comment and the text of each rule with this tag. The text starts with the chain.
     fn tagged<'a>(&'a self, tag: &'a str) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
         self.lines().filter_map(move |(table, line)| {
-            let comment = line.split_once(" --comment ")?.1.split(' ').next()?.trim_matches('"');
-            (comment.rsplit_once(':')?.0 == tag).then_some((table, comment, line.strip_prefix("-A ")?))
+            let rule = line.strip_prefix("-A ")?;
+            let (_, rest) = line.split_once(" --comment ")?;
+            let comment = rest.split(' ').next()?.trim_matches('"');
+            let (found_tag, _checksum) = comment.rsplit_once(':')?;
+            (found_tag == tag).then_some((table, comment, rule))
         })
     }
 }
@@ -90,10 +93,12 @@ impl Ruleset {
             installed.tagged(&self.tag).map(|(table, comment, text)| ((table, chain_of(text)), comment));
         let wanted =
             self.rules.iter().map(|rule| ((rule.table, rule.chain.to_owned()), rule.comment.as_str()));
-        let [found, wanted] = [Vec::from_iter(found), Vec::from_iter(wanted)].map(|mut rules| {
-            rules.sort_by(|one, other| one.0.cmp(&other.0));
-            rules
-        });
+
+        // A stable sort by table and chain keeps the order within each chain.
+        let mut found = Vec::from_iter(found);
+        let mut wanted = Vec::from_iter(wanted);
+        found.sort_by(|(one, _), (other, _)| one.cmp(other));
+        wanted.sort_by(|(one, _), (other, _)| one.cmp(other));
         found == wanted
     }
 
@@ -103,12 +108,15 @@ impl Ruleset {
         if script.is_empty() {
             return Ok(());
         }
+
         run_tool(&format!("{}-restore", installed.program), &["--noflush", "-w"], &script).map(drop)
     }
 
+    /// Returns the input for `iptables-restore`.
     fn script(&self, installed: &Installed) -> String {
         let old_tables = installed.tagged(&self.tag).map(|(table, ..)| table);
         let tables: BTreeSet<&str> = old_tables.chain(self.rules.iter().map(|rule| rule.table)).collect();
+
         let mut script = String::new();
         for table in tables {
             let rules = || self.rules.iter().filter(|rule| rule.table == table);
@@ -116,14 +124,17 @@ impl Ruleset {
             let line = |action, rule: &Rule| {
                 format!("{action} {} -m comment --comment {} {}\n", rule.chain, rule.comment, rule.text)
             };
+
             let chains: BTreeSet<&str> = rules().map(|rule| rule.chain).collect();
             let missing = chains
                 .iter()
                 .filter(|chain| chain.starts_with("BERTH") && !installed.has_chain(table, chain));
             let old = installed.tagged(&self.tag).filter(|(found, ..)| *found == table);
+
             script.push_str(&format!("*{table}\n"));
             script.extend(missing.map(|chain| format!("-N {chain}\n")));
             script.extend(old.map(|(_, _, text)| format!("-D {text}\n")));
+            // `-I` inserts at the top of a chain, so the last rule goes first.
             script.extend(at(Position::First).rev().map(|rule| line("-I", rule)));
             script.extend(at(Position::Last).map(|rule| line("-A", rule)));
             script.push_str("COMMIT\n");

@@ -25,8 +25,12 @@ impl HostPath {
         if !self.has_placeholder() {
             return Some(self.value.clone());
         }
+
         // The name comes from a server, which must not be able to widen the policy.
-        NameKind::Object.is_valid(tenant).then(|| self.value.to_string_lossy().replace(TENANT, tenant).into())
+        if !NameKind::Object.is_valid(tenant) {
+            return None;
+        }
+        Some(self.value.to_string_lossy().replace(TENANT, tenant).into())
     }
 
     fn has_placeholder(&self) -> bool {
@@ -41,10 +45,15 @@ impl HostPath {
     fn can_be_below(&self, outer: &HostPath) -> bool {
         let is_variable = |name: Component<'_>| name.as_os_str().to_string_lossy().contains(TENANT);
         let mut names = self.value.components();
-        let mut has_same_start = outer.value.components().map(|outer| {
-            names.next().is_some_and(|name| name == outer || is_variable(name) || is_variable(outer))
-        });
-        has_same_start.all(|is_same| is_same) && names.next().is_some()
+        for outer_name in outer.value.components() {
+            let Some(name) = names.next() else { return false };
+            let can_match = name == outer_name || is_variable(name) || is_variable(outer_name);
+            if !can_match {
+                return false;
+            }
+        }
+
+        names.next().is_some()
     }
 }
 
@@ -95,11 +104,13 @@ impl Policy {
             if entry.value.iter().nth(1).is_some_and(|name| name.to_string_lossy().contains(TENANT)) {
                 return Some(format!("{path} would give a tenant named `etc` or `root` that directory; add a parent"));
             }
+
             let exposes = |outer: &&HostPath| entry.is_per_tenant() && !outer.is_per_tenant() && entry.can_be_below(outer);
             if let Some(outer) = self.host_paths.iter().find(exposes) {
                 let outer = outer.value.display();
                 return Some(format!("{path} is inside the host path {outer}, which all tenants can read; move one of them"));
             }
+
             let is_outer = |outer: &&HostPath| {
                 (entry.is_per_tenant() || outer.is_per_tenant()) && entry.can_be_below(outer)
             };

@@ -46,16 +46,19 @@ impl Charge {
             FileSource::SecretText(parts) => Some(parts.iter().map(length).sum()),
             FileSource::Text(_) | FileSource::Download { .. } | FileSource::Output { .. } => None,
         });
+
         let stored = secrets.encode().len() as u64;
         let has_connections = values.iter().any(|(name, _)| name.starts_with(CONNECTION_PREFIX));
         let tokens = if has_connections { TOKEN_BYTES } else { 0 };
-        // A container reads its variables from a file.
+
+        // A container reads its variables from a file. Each takes two more bytes, for `=` and NUL.
         let environment = matches!(launch.program, Program::Container { .. }).then(|| {
             let entry = |(name, parts): &(String, Vec<Part>)| {
                 name.len() as u64 + 2 + parts.iter().map(length).sum::<u64>()
             };
             launch.secret_env.iter().map(entry).sum()
         });
+
         let sizes = files
             .chain([stored, tokens])
             .chain(environment)
@@ -129,6 +132,7 @@ mod tests {
         let tmpfs = tempfile::tempdir().unwrap();
         let mut shares = Shares::default();
         assert_eq!(shares.check(&charge("evil", 70_000)), Err(SecretError::OverShare));
+
         let dir = |number: usize| SecretDir(tmpfs.path().join(number.to_string()));
         while shares.check(&charge("evil", 16)).is_ok() {
             let dir = dir(shares.0.len());
@@ -136,10 +140,12 @@ mod tests {
             charge("evil", 16).save(&dir).unwrap();
             shares.insert(&dir, charge("evil", 16));
         }
+
         let mut shares = Shares::load(tmpfs.path());
         assert_eq!(shares.check(&charge("evil", 16)), Err(SecretError::OverShare));
         assert_eq!(shares.check(&charge("evil--child", 16)), Err(SecretError::OverShare));
         assert_eq!(shares.check(&charge("good", 16)), Ok(()));
+
         shares.remove(&dir(0).0);
         assert_eq!(shares.check(&charge("evil", 16)), Ok(()));
     }

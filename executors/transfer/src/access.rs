@@ -57,6 +57,7 @@ impl Access {
     pub(crate) fn new(store: Store, connection: &Connection) -> Result<Access, Error> {
         let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
         tracing::debug!(?store, provider = auth.name(), "selected the credential provider");
+
         if auth.is_ambient() && is_task() {
             let message = format!(
                 "cannot use `auth={}` in a task: a node's identity belongs to no tenant; have it listed in \
@@ -65,12 +66,14 @@ impl Access {
             );
             return Err(Error::new(Kind::AccessDenied, message));
         }
+
         let credentials = if auth.is_renewable() || auth == Auth::Node {
             let connection = connection.clone();
             Credentials::Renewing(Arc::new(Renewing::new(move || providers::fetch(auth, &connection))))
         } else {
             Credentials::Fixed(Arc::new(Credential::from_secret(store, auth, connection)?))
         };
+
         Ok(Access {
             store,
             account: connection.get("account").unwrap_or_default().to_owned(),
@@ -97,9 +100,14 @@ impl Access {
     pub(crate) fn explain_expiry(&self) -> Option<String> {
         let Credentials::Fixed(credential) = &self.credentials else { return None };
         let text = credential.sas_field("se")?;
+
         // The expiry may be just a date.
         let expiry: jiff::Timestamp = text.parse().or_else(|_| format!("{text}T00:00Z").parse()).ok()?;
-        (expiry <= jiff::Timestamp::now()).then(|| format!("the SAS expired at {expiry}; use a new one"))
+        if expiry > jiff::Timestamp::now() {
+            return None;
+        }
+
+        Some(format!("the SAS expired at {expiry}; use a new one"))
     }
 
     /// Adds the current credential, or a signature made with it, to a complete request.
@@ -138,9 +146,11 @@ pub fn fetch_token(text: &str) -> Result<String, Error> {
     let connection = Connection::parse(text);
     let kind = connection.require("kind")?;
     connection::check_identity(kind, connection.settings()).map_err(Error::invalid)?;
+
     let store = Store::from_scheme(kind).ok_or_else(|| Error::invalid(format!("unknown kind `{kind}`")))?;
     let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
-    serde_json::to_string(&providers::fetch(auth, &connection)?).map_err(Error::invalid)
+    let token = providers::fetch(auth, &connection)?;
+    serde_json::to_string(&token).map_err(Error::invalid)
 }
 
 fn is_task() -> bool {
@@ -155,12 +165,14 @@ fn sign(
 ) -> Result<(), Error> {
     // The library panics on a URL that this parser rejects.
     let url = Url::parse(&request.uri().to_string()).map_err(cannot_sign)?;
+
     // The library would sign the normalized path, which names another object.
     if url.path() != request.uri().path() {
         let message =
             format!("cannot access {}: the name has a `.` or `..` segment; exclude it", request.uri().path());
         return Err(Error::new(Kind::Rejected, message));
     }
+
     let mut head = HttpRequest::new(HttpRequestBody::empty());
     *head.method_mut() = request.method().clone();
     *head.uri_mut() = request.uri().clone();
@@ -168,6 +180,7 @@ fn sign(
     if !request.body().is_empty() {
         head.headers_mut().insert(CONTENT_LENGTH, request.body().len().into());
     }
+
     authorize(&mut head).map_err(cannot_sign)?;
     *request.headers_mut() = head.into_parts().0.headers;
     Ok(())

@@ -32,7 +32,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum size of a response body other than file content.
 const MAX_BODY_SIZE: u64 = 64 << 20;
-/// Number of internal server errors after which a caller that has another way takes it.
+/// Number of internal server errors after which [`Service::try_request`] stops retrying.
 const MAX_INTERNAL_ERRORS: u32 = 3;
 
 /// A client for one service, with its concurrency limiter.
@@ -123,7 +123,7 @@ impl Service {
         self.send(build, Response::is_transient, |_| None)
     }
 
-    /// Like [`Service::request`], but returns a repeated internal server error, for a caller that has another way.
+    /// Like [`Service::request`], but returns a repeated internal server error, for a caller that has a fallback.
     pub(crate) fn try_request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
         let mut internal_errors = 0;
         let should_retry = |response: &Response| {
@@ -159,6 +159,7 @@ impl Service {
         Ok((response, unread))
     }
 
+    /// Sends a request with retries. If `read_body` returns `None`, the body is read into the response.
     fn send<'a>(
         &self,
         build: impl Fn() -> PreparedRequest<'a>,
@@ -170,6 +171,7 @@ impl Service {
             if !should_retry(&response) {
                 return Ok(response);
             }
+
             let seconds = response.header("retry-after").and_then(|text| text.trim().parse().ok());
             *retry_after = seconds.map(Duration::from_secs);
             let message = format!("{} returned {}", self.name, ErrorResponse::of(&response));
@@ -194,6 +196,7 @@ impl Service {
             let mut retry_after = None;
             let result = attempt(&mut retry_after);
             drop(permit);
+
             match result {
                 Err(Error { kind: Kind::Unavailable, origin, message }) => {
                     let pause = self.limiter.record_failure(&mut backoff, retry_after, &message);
@@ -223,6 +226,7 @@ impl Service {
         for (name, value) in call.headers {
             request = request.header(name, value);
         }
+
         let invalid = |error| Error::invalid(format!("cannot build a request for {}: {error}", self.name));
         let mut request = request.body(call.body).map_err(invalid)?;
         if let Some(access) = &self.access {
@@ -261,19 +265,25 @@ impl Service {
     ) -> Result<Response, ureq::Error> {
         let requested = request.uri().clone();
         let response = logged::run(&self.agent, request)?;
-        let target = Some(response.get_uri()).filter(|uri| **uri != requested).map(|uri| {
+        let final_uri = response.get_uri();
+        let target = if *final_uri == requested {
+            None
+        } else {
             // The query of a redirect is usually a signature, which differs each time.
-            format!("//{}{}", uri.host().unwrap_or_default(), uri.path())
-        });
+            Some(format!("//{}{}", final_uri.host().unwrap_or_default(), final_uri.path()))
+        };
+
         let (mut head, mut body) = response.into_parts();
         // This header names the resource that a redirect has led to (RFC 9110, section 8.7).
         if let Some(target) = target.and_then(|target| target.try_into().ok()) {
             head.headers.insert("content-location", target);
         }
+
         let status = head.status.as_u16();
         let read = if head.status.is_success() { read_body(&mut body) } else { None };
         let text = match read {
-            Some(read) => read.map(|()| Vec::new())?,
+            Some(Ok(())) => Vec::new(),
+            Some(Err(error)) => return Err(error.into()),
             None => body.with_config().limit(MAX_BODY_SIZE).read_to_vec()?,
         };
         Ok(Response { status, headers: head.headers, body: text })
@@ -285,7 +295,9 @@ static ONE_SHOT_AGENT: LazyLock<Agent> = LazyLock::new(|| agent(1, None));
 
 /// Sends a single GET request and returns its status code.
 pub(crate) fn status(url: &str) -> Result<u16, ureq::Error> {
-    Ok(logged::run(&ONE_SHOT_AGENT, Request::get(url).body(())?)?.status().as_u16())
+    let request = Request::get(url).body(())?;
+    let response = logged::run(&ONE_SHOT_AGENT, request)?;
+    Ok(response.status().as_u16())
 }
 
 /// Returns `true` if the status code indicates a transient failure.
@@ -300,6 +312,7 @@ fn agent(concurrency: usize, tls: Option<&Tls>) -> Agent {
         Some(tls) => Agent::config_builder().tls_config(tls.http_config()).max_redirects(0),
         None => Agent::config_builder().tls_config(Tls::default().http_config()),
     };
+
     let config = config
         .http_status_as_error(false)
         .max_idle_connections(concurrency)

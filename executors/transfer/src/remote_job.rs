@@ -125,17 +125,27 @@ impl RemoteJob {
     /// Returns [`Kind::Failed`] if the job failed, [`Kind::Conflict`] if the service has forgotten it, and
     /// [`Kind::Stopped`] if shutdown was requested.
     pub fn run(&self) -> Result<Finished, Error> {
-        let id = if self.is_submitted && self.api.can_find() {
-            self.find_patiently()?.ok_or_else(|| forgotten(&self.key))?
-        } else {
-            let may_be_in_flight = self.is_inherited && self.api.can_find();
-            let found = if may_be_in_flight { self.find_patiently()? } else { self.find()? };
-            found.map_or_else(|| self.submit(), Ok)?
-        };
+        let id = self.find_or_submit()?;
         progress::remote_job(RemoteJobState::Submitted, &format!("job {id} was submitted"));
+
         match self.wait(&id) {
             Err(error) if error.kind == Kind::Stopped => self.cancel(&id),
             result => result,
+        }
+    }
+
+    /// Returns the ID of an earlier attempt's job, or submits the job if there is none.
+    fn find_or_submit(&self) -> Result<String, Error> {
+        // Submitting a job that the service has forgotten could run it twice.
+        if self.is_submitted && self.api.can_find() {
+            return self.find_patiently()?.ok_or_else(|| forgotten(&self.key));
+        }
+
+        let may_be_in_flight = self.is_inherited && self.api.can_find();
+        let found = if may_be_in_flight { self.find_patiently()? } else { self.find()? };
+        match found {
+            Some(id) => Ok(id),
+            None => self.submit(),
         }
     }
 
@@ -150,6 +160,7 @@ impl RemoteJob {
             if error.kind != Kind::Unavailable || started.elapsed() > RETRY_TIMEOUT {
                 return Err(error);
             }
+
             progress::note(&format!("{error}; retrying"));
             shutdown::sleep(self.poll_interval)?;
         }
@@ -161,9 +172,11 @@ impl RemoteJob {
             if let Some(found) = lookup()? {
                 return Ok(Some(found));
             }
+
             // On shutdown, look once more, so that a job that has just started is cancelled.
             if let Err(stopped) = shutdown::sleep(self.poll_interval) {
-                return lookup()?.map(Some).ok_or(stopped);
+                let found = lookup()?.ok_or(stopped)?;
+                return Ok(Some(found));
             }
         }
         lookup()
@@ -194,12 +207,14 @@ impl RemoteJob {
                 });
                 return found.ok().flatten().ok_or(error);
             }
+
             progress::note(&format!("{error}; checking whether it was started"));
             if !self.api.can_find() {
                 shutdown::sleep(self.poll_interval)?;
             } else if let Some(id) = self.find_patiently()? {
                 return Ok(id);
             }
+
             if started.elapsed() > RETRY_TIMEOUT {
                 return Err(error);
             }
@@ -210,6 +225,7 @@ impl RemoteJob {
     fn find_accepted(&self) -> Result<String, Error> {
         let job = format!("job {} was accepted", self.key);
         progress::remote_job(RemoteJobState::Submitted, &job);
+
         let found =
             self.find_patiently().map_err(|error| Error::new(error.kind, format!("{job}: {error}")))?;
         found.ok_or_else(|| {
@@ -223,7 +239,8 @@ impl RemoteJob {
         let context = format!("job {id}: cannot get its status");
         loop {
             let status = self.look_up(|| self.retry(&context, || self.api.status(id)))?;
-            if let Some(result) = status.ok_or_else(|| forgotten(id))?.report(id) {
+            let status = status.ok_or_else(|| forgotten(id))?;
+            if let Some(result) = status.report(id) {
                 return result;
             }
             shutdown::sleep(self.poll_interval)?;
@@ -236,6 +253,7 @@ impl RemoteJob {
         // such a kill comes before the cancellation: in that case, the job should keep running so that
         // another node can reattach to it.
         thread::sleep(KILL_DELAY);
+
         let left_running =
             |error: Error| Error::new(Kind::Stopped, format!("job {id} may still be running: {error}"));
         // This also makes sure that the ID has not passed to someone else's job.
@@ -243,7 +261,9 @@ impl RemoteJob {
         if let Some(result) = status.report(id) {
             return result;
         }
+
         self.api.cancel(id).map_err(left_running)?;
+
         // The loop needs no timeout, because the task is killed when its grace period expires.
         loop {
             match self.api.status(id) {

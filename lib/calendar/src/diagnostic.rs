@@ -69,13 +69,19 @@ pub fn warnings(when: &Recurrence) -> Vec<ScheduleDiagnostic> {
         Pattern::Iso(text) => warn_conflicting_offset(text, &when.timezone),
         Pattern::At(_) | Pattern::Quartz(_) => None,
     };
-    let found = |patterns: &[Pattern], part: fn(usize) -> Part| {
-        let found = patterns.iter().enumerate();
-        found
-            .filter_map(|(at, pattern)| Some(warn(pattern)?.at(part(at))))
-            .collect::<Vec<ScheduleDiagnostic>>()
-    };
-    [found(&when.patterns, Part::Pattern), found(&when.except, Part::Except)].concat()
+
+    let mut found = Vec::new();
+    for (index, pattern) in when.patterns.iter().enumerate() {
+        if let Some(warning) = warn(pattern) {
+            found.push(warning.at(Part::Pattern(index)));
+        }
+    }
+    for (index, exception) in when.except.iter().enumerate() {
+        if let Some(warning) = warn(exception) {
+            found.push(warning.at(Part::Except(index)));
+        }
+    }
+    found
 }
 
 /// Warns if an interval of whole hours seems to start at local midnight, but does not. Intervals are aligned in UTC.
@@ -115,12 +121,14 @@ fn warn_ambiguous_days(text: &str) -> Option<ScheduleDiagnostic> {
     let fields = fields::split(text).ok()?;
     let day = &fields[DAY];
     let weekday = &fields[WEEKDAY];
+
     // A leading `+` on the weekday explicitly selects AND.
     let is_unambiguous = |field: &str| matches!(field, "*" | "?") || field.starts_with('+');
-    if is_unambiguous(day) || is_unambiguous(weekday) || !(day.starts_with("*/") || weekday.starts_with("*/"))
-    {
+    let has_step = day.starts_with("*/") || weekday.starts_with("*/");
+    if is_unambiguous(day) || is_unambiguous(weekday) || !has_step {
         return None;
     }
+
     let message = format!("{} runs on every day that matches either of its two day fields", quote(text));
     let help = format!("to require both, use `+{weekday}` as the weekday");
     Some(ScheduleDiagnostic::new(Code::Schedule, message, help))
@@ -135,6 +143,7 @@ fn warn_conflicting_offset(text: &str, name: &str) -> Option<ScheduleDiagnostic>
     if zone_offset == offset? {
         return None;
     }
+
     let message = format!("the start of {} is interpreted in {name}, and its offset is ignored", quote(text));
     Some(ScheduleDiagnostic::new(
         Code::TimeZone,

@@ -66,6 +66,7 @@ impl DataDir {
         let path = path.into();
         create_private(&path).map_err(|source| Error::Create { path: path.clone(), source })?;
         let failed = |source| Error::Lock { path: path.clone(), source };
+
         // Do not truncate yet: until the lock is acquired, the contents belong to the current owner.
         let mut lock = OpenOptions::new()
             .read(true)
@@ -75,16 +76,13 @@ impl DataDir {
             .mode(0o600)
             .open(path.join(LOCK_FILE))
             .map_err(failed)?;
+
         match lock_with_timeout(&lock) {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let mut text = String::new();
-                // Best effort: the PID only improves the error message.
-                let pid = lock.read_to_string(&mut text).ok().and_then(|_| text.trim().parse().ok());
-                return Err(Error::InUse { path, pid });
-            }
+            Err(TryLockError::WouldBlock) => return Err(Error::InUse { path, pid: read_pid(&mut lock) }),
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
+
         lock.set_len(0).map_err(failed)?;
         lock.rewind().map_err(failed)?;
         writeln!(lock, "{}", std::process::id()).map_err(failed)?;
@@ -109,6 +107,13 @@ pub fn is_released(path: &Path) -> bool {
     File::open(path.join(LOCK_FILE)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
 }
 
+/// Reads the owner's PID from the lock file. A failure is ignored, because the PID only improves an error message.
+fn read_pid(lock: &mut File) -> Option<u32> {
+    let mut text = String::new();
+    lock.read_to_string(&mut text).ok()?;
+    text.trim().parse().ok()
+}
+
 /// Locks the file, retrying for up to [`LOCK_TIMEOUT`].
 fn lock_with_timeout(file: &File) -> Result<(), TryLockError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
@@ -124,7 +129,9 @@ fn lock_with_timeout(file: &File) -> Result<(), TryLockError> {
 /// unchanged, with a warning if other users can access it.
 fn create_private(path: &Path) -> io::Result<()> {
     berth_durable::create_private_dir(path)?;
-    if fs::metadata(path)?.permissions().mode() & 0o077 != 0 {
+
+    let is_open_to_others = fs::metadata(path)?.permissions().mode() & 0o077 != 0;
+    if is_open_to_others {
         tracing::warn!(path = %path.display(), "the data directory is accessible to other users; restrict it with chmod 700");
     }
     Ok(())

@@ -128,11 +128,13 @@ impl Tasks {
         let guard = self.running.register(name);
         let id = guard.id;
         let process = Arc::clone(&self.process);
+
         let supervised = async move {
             let _guard = guard;
             let result = catch_panic(future).await;
             process.handle_exit(name, on_failure, result);
         };
+
         let span = tracing::info_span!("task", name);
         let join = start(self.tracker.track_future(supervised.instrument(span)));
         self.running.set_abort_handle(id, join.abort_handle());
@@ -170,13 +172,17 @@ impl Tasks {
         let guard = self.running.register(name);
         let tracked = self.tracker.token();
         let process = Arc::clone(&self.process);
+
         let run = move || {
+            // The thread counts as running until it drops these two guards.
             let _tracked = tracked;
             let _guard = guard;
             let result = catch_unwind(AssertUnwindSafe(work));
             process.handle_exit(name, OnFailure::StopProcess, result);
         };
-        std::thread::Builder::new().name(name.to_owned()).spawn(run).map(|_| ())
+
+        std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        Ok(())
     }
 
     /// Spawns a task that runs for the life of the process. [`Tasks::shutdown`] does not wait for it.
@@ -199,6 +205,7 @@ impl Tasks {
         if tokio::time::timeout(deadline, self.tracker.wait()).await.is_ok() {
             return Ok(());
         }
+
         let names = self.running.abort_all();
         if names.is_empty() {
             // The last task finished just after the timeout.

@@ -38,16 +38,27 @@ impl Type {
     /// Returns an error message if `node` is a literal that no value of this type equals.
     fn literal_error(&self, node: &IdedExpr) -> Option<String> {
         match (self, &node.expr) {
-            (Type::Choice(choices), _) => string_literal(node)
-                .filter(|text| choices.iter().all(|choice| choice != text))
-                .map(|text| format!("`{text}` is not one of {}", choices.join(", "))),
-            (Type::Date, _) => string_literal(node)
-                .filter(|text| !text.parse::<Date>().is_ok_and(|date| date.to_string() == *text))
-                .map(|text| format!("`{text}` is not a date such as `2026-01-31`")),
+            (Type::Choice(choices), _) => {
+                let text = string_literal(node)?;
+                if choices.iter().any(|choice| choice == text) {
+                    return None;
+                }
+                Some(format!("`{text}` is not one of {}", choices.join(", ")))
+            }
+            (Type::Date, _) => {
+                // Dates are compared as strings, so only the canonical notation can match.
+                let text = string_literal(node)?;
+                if text.parse::<Date>().is_ok_and(|date| date.to_string() == text) {
+                    return None;
+                }
+                Some(format!("`{text}` is not a date such as `2026-01-31`"))
+            }
             (Type::Range(range), Expr::Literal(LiteralValue::Int(number))) => {
                 let number: i64 = *number.inner();
-                (!range.contains(&number))
-                    .then(|| format!("{number} is not between {} and {}", range.start(), range.end()))
+                if range.contains(&number) {
+                    return None;
+                }
+                Some(format!("{number} is not between {} and {}", range.start(), range.end()))
             }
             _ => None,
         }
@@ -153,7 +164,8 @@ impl Expression {
     /// # Errors
     /// Returns the first type error.
     pub fn check(&self, types: &[Type]) -> Result<(), Error> {
-        match (Scope { types, locals: &[] }).type_of(&self.root)? {
+        let scope = Scope { types, locals: &[] };
+        match scope.type_of(&self.root)? {
             Type::Bool => Ok(()),
             other => Err(Error::Type(format!(
                 "the result has type {}, not bool; compare it with a value",
@@ -194,12 +206,14 @@ impl Scope<'_> {
                 if types.len() > 1 {
                     return Err(Error::Type("the elements of a list must have the same type".to_owned()));
                 }
+
                 Type::List(Box::new(types.pop().unwrap_or(Type::String)))
             }
             Expr::Comprehension(fold) => {
                 let Type::List(item) = self.type_of(&fold.iter_range)? else {
                     return Err(Error::Type("`all`, `exists` and `exists_one` require a list".to_owned()));
                 };
+
                 let locals = [(&*fold.iter_var, *item), (&*fold.accu_var, self.type_of(&fold.accu_init)?)];
                 Scope { types: self.types, locals: &locals }.type_of(&fold.loop_step)?;
                 Type::Bool
@@ -212,6 +226,7 @@ impl Scope<'_> {
         let function = Function::named(&call.func_name)?;
         let operands = call.target.as_deref().into_iter().chain(&call.args);
         let types = operands.map(|operand| self.type_of(operand)).collect::<Result<Vec<_>, _>>()?;
+
         if let (Function::Equality | Function::Order | Function::In, [left, right]) =
             (&function, &call.args[..])
         {
@@ -221,6 +236,7 @@ impl Scope<'_> {
                 self.check_string_order([left, right])?;
             }
         }
+
         function.result(&types, call.target.is_some()).ok_or_else(|| {
             let remedy = match function {
                 Function::Convert(_) => "use a comparison such as `x != 0`, or `x ? 1 : 0`",
@@ -249,10 +265,13 @@ impl Scope<'_> {
             Expr::List(list) => &list.elements[..],
             _ => std::slice::from_ref(other),
         };
-        compared
-            .iter()
-            .find_map(|node| declared.literal_error(node))
-            .map_or(Ok(()), |error| Err(Error::Type(error)))
+
+        for node in compared {
+            if let Some(error) = declared.literal_error(node) {
+                return Err(Error::Type(error));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects the ordering of strings that may both be numbers, unless each is wrapped in `string(...)`.
@@ -266,6 +285,7 @@ impl Scope<'_> {
         if operands.into_iter().any(is_text) || operands.into_iter().all(is_explicit) {
             return Ok(());
         }
+
         Err(Error::Type(
             "strings are ordered alphabetically, so '9' > '10'; compare numbers as in `int(x) > 10`, or text as in \
              `string(x) > string(y)`"

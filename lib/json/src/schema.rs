@@ -25,15 +25,17 @@ impl Schemas {
             Layout::Object(properties) => properties,
             Layout::Transparent(property) => return self.describe_field(&property.field),
         };
+
         let name =
             message.full_name().trim_start_matches("berth.v1.").trim_start_matches("berth.internal.v1.");
         if !self.components.contains_key(name) {
             // Insert a placeholder first, because messages can be recursive.
             self.components.insert(name.to_owned(), Value::Null);
             let object = self.describe_object(properties);
-            self.components
-                .insert(name.to_owned(), documented(object, comment(&message.parent_file(), message.path())));
+            let docs = comment(&message.parent_file(), message.path());
+            self.components.insert(name.to_owned(), documented(object, docs));
         }
+
         json!({ "$ref": format!("#/components/schemas/{name}") })
     }
 
@@ -49,12 +51,14 @@ impl Schemas {
             let field = &property.field;
             let schema = self.describe_field(field);
             let schema = if property.is_nullable() { nullable(schema) } else { schema };
-            schemas.insert(
-                property.key().to_owned(),
-                documented(schema, description(&field.parent_file(), field.path(), &field.options())),
-            );
-            required.extend((!property.is_variant()).then(|| property.key()));
+            let docs = description(&field.parent_file(), field.path(), &field.options());
+            schemas.insert(property.key().to_owned(), documented(schema, docs));
+
+            if !property.is_variant() {
+                required.push(property.key());
+            }
         }
+
         json!({ "type": "object", "properties": schemas, "required": required })
     }
 
@@ -75,24 +79,28 @@ impl Schemas {
             Kind::Float | Kind::Double => json!({ "type": "number" }),
             _ => json!({ "type": "integer", "format": "int64" }),
         };
+
         if field.is_list() { json!({ "type": "array", "items": single }) } else { single }
     }
 }
 
 /// Replaces each flattened property with the properties of its message.
 fn flatten(properties: &[Property]) -> Vec<&Property> {
-    let expanded =
-        properties.iter().flat_map(|property| match property.field.kind().as_message().map(Layout::of) {
-            Some(Layout::Object(inner)) if property.is_flattened() => flatten(inner),
-            _ => vec![property],
-        });
-    expanded.collect()
+    let mut expanded = Vec::new();
+    for property in properties {
+        match property.field.kind().as_message().map(Layout::of) {
+            Some(Layout::Object(inner)) if property.is_flattened() => expanded.extend(flatten(inner)),
+            _ => expanded.push(property),
+        }
+    }
+    expanded
 }
 
 fn nullable(mut schema: Value) -> Value {
     if schema.get("$ref").is_some() || schema.get("enum").is_some() {
         return json!({ "anyOf": [schema, { "type": "null" }] });
     }
+
     schema["type"] = json!([schema["type"], "null"]);
     schema
 }

@@ -37,12 +37,14 @@ fn executors(field: &str) -> &'static [&'static str] {
 
 /// Returns the document with its defaults applied, or `None` after reporting that it would be too large.
 pub(crate) fn apply(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Node>> {
+    let Some(defaults) = root.get("defaults") else { return Some(Arc::clone(root)) };
+
     // Errors in the defaults are reported when the job is read, and not again for each task.
     let mut trial = Reader::new(reader.source);
-    let valid = root
-        .get("defaults")
-        .filter(|node| DefaultsFields::read(node, &mut trial).is_some() && !trial.has_errors());
-    let Some(defaults) = valid else { return Some(Arc::clone(root)) };
+    if DefaultsFields::read(defaults, &mut trial).is_none() || trial.has_errors() {
+        return Some(Arc::clone(root));
+    }
+
     let mut merger =
         Merger { defaults: defaults.entries(), used: BTreeSet::new(), nodes: root.nodes, bytes: root.bytes };
     let Some(merged) = merger.apply_to_lists(root) else {
@@ -55,9 +57,9 @@ pub(crate) fn apply(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Nod
             diagnostic.at_path("defaults").help("set large values only in the tasks that need them"),
         );
     };
-    for Entry { key, key_span, .. } in
-        merger.defaults.iter().filter(|entry| !merger.used.contains(&*entry.key))
-    {
+
+    let unused = merger.defaults.iter().filter(|entry| !merger.used.contains(&*entry.key));
+    for Entry { key, key_span, .. } in unused {
         let message = format!("the default for {} applies to none of the job's tasks", quote(key));
         let diagnostic = Diagnostic::new(Code::IllegalValue, *key_span, message)
             .why(format!("it applies to these executors: {}", list(executors(key).iter().copied())))
@@ -65,6 +67,7 @@ pub(crate) fn apply(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Nod
             .at_path(format!("defaults.{key}"));
         reader.report(Diagnostic { severity: Severity::Warning, ..diagnostic });
     }
+
     Some(root.with_value(Value::Map(merged)))
 }
 
@@ -93,9 +96,11 @@ impl Merger<'_> {
         Some(fields)
     }
 
+    /// Returns the task with the defaults that it inherits, or `None` once the document is too large.
     fn apply_to_task(&mut self, task: &Arc<Node>, is_service: bool) -> Option<Arc<Node>> {
         let Value::Map(_) = task.value else { return Some(Arc::clone(task)) };
         let mut fields = self.apply_to_lists(task)?;
+
         let applies = |default: &&Entry| {
             executors(&default.key).iter().any(|executor| task.get(executor).is_some())
                 && (!is_service || entry_layout().field(&default.key).is_some())
@@ -104,19 +109,25 @@ impl Merger<'_> {
             self.used.insert(&default.key);
             self.nodes += default.value.nodes;
             self.bytes += default.value.bytes;
+
             match fields.iter_mut().find(|own| own.key == default.key) {
                 None => fields.push(default.clone()),
                 Some(own) if MERGED.contains(&&*own.key) => own.value = merge(&default.value, &own.value),
                 Some(_) => {}
             }
         }
-        (self.nodes <= NODES_MAX && self.bytes <= EXPANDED_BYTES_MAX)
-            .then(|| task.with_value(Value::Map(fields)))
+
+        if self.nodes > NODES_MAX || self.bytes > EXPANDED_BYTES_MAX {
+            return None;
+        }
+        Some(task.with_value(Value::Map(fields)))
     }
 }
 
+/// Adds the keys of a default map that the task's own map does not set.
 fn merge(default: &Node, own: &Arc<Node>) -> Arc<Node> {
     let Value::Map(fields) = &own.value else { return Arc::clone(own) };
+
     let keys: BTreeSet<&String> = fields.iter().map(|field| &field.key).collect();
     let inherited = default.entries().iter().filter(|field| !keys.contains(&field.key));
     own.with_value(Value::Map(inherited.chain(fields).cloned().collect()))

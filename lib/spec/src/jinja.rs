@@ -34,11 +34,17 @@ pub(crate) fn warnings(root: &Node, source: &Source) -> Vec<Diagnostic> {
 }
 
 fn visit(node: &Node, path: &mut Vec<String>, source: &Source, warnings: &mut Vec<Diagnostic>) {
+    if warnings.len() >= DIAGNOSTICS_MAX {
+        return;
+    }
+
     let children: Vec<(String, &Node)> = match &node.value {
-        _ if warnings.len() >= DIAGNOSTICS_MAX => return,
         Value::Scalar(scalar) => {
             let found = scalar.text.split("{{").skip(1).find_map(|rest| warning(rest, node, source));
-            return warnings.extend(found.map(|found| found.at_path(path.concat().trim_start_matches('.'))));
+            if let Some(found) = found {
+                warnings.push(found.at_path(path.concat().trim_start_matches('.')));
+            }
+            return;
         }
         Value::List(items) => {
             items.iter().enumerate().map(|(index, item)| (format!("[{index}]"), &**item)).collect()
@@ -48,6 +54,7 @@ fn visit(node: &Node, path: &mut Vec<String>, source: &Source, warnings: &mut Ve
             rendered.map(|entry| (format!(".{}", entry.key), &*entry.value)).collect()
         }
     };
+
     for (segment, child) in children {
         path.push(segment);
         visit(child, path, source, warnings);
@@ -58,11 +65,14 @@ fn visit(node: &Node, path: &mut Vec<String>, source: &Source, warnings: &mut Ve
 /// Checks the text that follows a `{{`.
 fn warning(rest: &str, node: &Node, source: &Source) -> Option<Diagnostic> {
     let (expression, _) = rest.split_once("}}")?;
+
+    // A name must be a whole word, so that `ds` does not match `ds_nodash`.
     let is_used = |name: &&&str| {
         let suffix = expression.trim_start().strip_prefix(**name);
         suffix.is_some_and(|suffix| !suffix.starts_with(|c: char| c.is_alphanumeric() || c == '_'))
     };
     let (name, own) = VARIABLES.iter().find_map(|(names, own)| Some((names.iter().find(is_used)?, own)))?;
+
     let span = source.find_from(node.span, &["{{", expression, "}}"].concat()).unwrap_or(node.span);
     let diagnostic =
         Diagnostic::new(Code::Variable, span, format!("`{{{{ {name} }}}}` is passed on as text"))

@@ -111,14 +111,17 @@ impl<'s> Reader<'s> {
 
     /// Records a diagnostic. Its path defaults to the current path.
     pub(crate) fn report(&mut self, mut diagnostic: Diagnostic) {
+        // The first error is kept even beyond the limit, so that warnings cannot hide it.
         let first_error = diagnostic.severity == Severity::Error && !self.failed;
-        if self.diagnostics.len() < COLLECTED_MAX || first_error {
-            if diagnostic.path.is_empty() {
-                diagnostic.path.clone_from(&self.path);
-            }
-            self.failed |= first_error;
-            self.diagnostics.push(diagnostic);
+        if self.diagnostics.len() >= COLLECTED_MAX && !first_error {
+            return;
         }
+
+        if diagnostic.path.is_empty() {
+            diagnostic.path.clone_from(&self.path);
+        }
+        self.failed |= first_error;
+        self.diagnostics.push(diagnostic);
     }
 
     /// Records a diagnostic and returns `None`.
@@ -167,12 +170,14 @@ impl<'s> Reader<'s> {
     pub(crate) fn inside<R>(&mut self, step: &str, read: impl FnOnce(&mut Self) -> R) -> R {
         let length = self.path.len();
         let field_start = self.field_start;
+
         if length > 0 && !step.starts_with('[') {
             self.path.push('.');
         }
         // List items have no field name.
         self.field_start = self.path.len() + if step.starts_with('[') { step.len() } else { 0 };
         self.path.push_str(shorten(step));
+
         let result = read(self);
         self.path.truncate(length);
         self.field_start = field_start;
@@ -205,7 +210,8 @@ impl<'s> Reader<'s> {
             };
             return self.reject(self.type_error(node, expected).maybe_help(help));
         };
-        let read = (0usize..).zip(items).filter_map(|(index, item)| {
+
+        let read = items.iter().enumerate().filter_map(|(index, item)| {
             self.inside(&format!("[{index}]"), |reader| {
                 let value = T::read(item, reader)?;
                 Some(Spanned { value, span: item.span, key: item.span, path: reader.spanned_path() })
@@ -232,8 +238,10 @@ impl<'s> Reader<'s> {
 
     /// Reads any scalar except null, exactly as written.
     pub(crate) fn scalar<'n>(&mut self, node: &'n Node, expected: &str) -> Option<&'n Scalar> {
-        let scalar = node.scalar().filter(|scalar| scalar.kind() != ScalarKind::Null);
-        scalar.or_else(|| self.reject(self.type_error(node, expected)))
+        match node.scalar() {
+            Some(scalar) if scalar.kind() != ScalarKind::Null => Some(scalar),
+            _ => self.reject(self.type_error(node, expected)),
+        }
     }
 
     /// Creates an "expected X, found Y" diagnostic.

@@ -11,7 +11,7 @@ use berth_types::code::{Code, catalog};
 use serde_json::{Value, json};
 
 use crate::fields::{JobFields, layouts, service};
-use crate::reader::object::{Object, Presence};
+use crate::reader::object::{Field, Object, Presence};
 use crate::shape::job::API_VERSION;
 
 pub fn json_schema() -> Value {
@@ -43,6 +43,7 @@ pub fn reference() -> String {
         fields_markdown(),
         variables_markdown()
     );
+
     for (code, title) in catalog() {
         let _ = writeln!(text, "| {code} | {title} | {} |", code.remedy());
     }
@@ -101,6 +102,7 @@ fn variables_markdown() -> String {
 fn fields_markdown() -> String {
     let mut text = String::new();
     let mut first_titles: BTreeMap<String, &str> = BTreeMap::new();
+
     for layout in layouts() {
         let mut repeated: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         let _ = write!(
@@ -109,14 +111,9 @@ fn fields_markdown() -> String {
             layout.title,
             layout.summary()
         );
+
         for field in layout.public_fields() {
-            let default = match (field.presence, field.default) {
-                (Presence::Required, _) => "required".to_owned(),
-                (Presence::Executor | Presence::Hidden, _) => "one executor required".to_owned(),
-                (Presence::Optional, Some("{}")) => "see nested fields".to_owned(),
-                (Presence::Optional, Some(default)) => format!("`{default}`"),
-                (Presence::Optional, None) => String::new(),
-            };
+            let default = describe_default(field);
             let row = format!("| `{}` | {default} | {} |\n", field.name, field.summary());
             if let Some(&title) = first_titles.get(&row) {
                 repeated.entry(title).or_default().push(field.name);
@@ -125,6 +122,7 @@ fn fields_markdown() -> String {
                 first_titles.insert(row, layout.title);
             }
         }
+
         for (title, names) in repeated {
             let anchor = title.replace(' ', "-").replace('.', "");
             let _ = writeln!(text, "| `{}` |  | As in [{title}](#{anchor}). |", names.join("`, `"));
@@ -132,6 +130,17 @@ fn fields_markdown() -> String {
         text.push('\n');
     }
     text
+}
+
+/// Returns the entry of a field in the "Default" column.
+fn describe_default(field: &Field) -> String {
+    match (field.presence, field.default) {
+        (Presence::Required, _) => "required".to_owned(),
+        (Presence::Executor | Presence::Hidden, _) => "one executor required".to_owned(),
+        (Presence::Optional, Some("{}")) => "see nested fields".to_owned(),
+        (Presence::Optional, Some(default)) => format!("`{default}`"),
+        (Presence::Optional, None) => String::new(),
+    }
 }
 
 #[cfg(test)]

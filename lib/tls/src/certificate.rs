@@ -57,8 +57,11 @@ impl CertificateRequest<'_> {
 
         let expiry = format!("{EXPIRY_PREFIX}{}", unix_seconds(expires));
         let claims = format!("{CLAIMS_PREFIX}{}", URL_SAFE_NO_PAD.encode(self.claims));
-        params.subject_alt_names =
-            vec![SanType::URI(subject.try_into()?), SanType::URI(expiry.try_into()?), SanType::URI(claims.try_into()?)];
+        params.subject_alt_names = vec![
+            SanType::URI(subject.try_into()?),
+            SanType::URI(expiry.try_into()?),
+            SanType::URI(claims.try_into()?),
+        ];
 
         if let Identity::Server(_) = self.identity {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);

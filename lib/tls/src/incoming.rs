@@ -157,13 +157,13 @@ async fn accept(
         }
     };
     let (stream, peer): (Stream, _) = match &keys {
-        Some(keys) => connection
-            .run(Box::pin(handshake(stream, keys, &policy, plain)))
-            .await?
-            .inspect_err(report)
-            .ok()?,
+        Some(keys) => {
+            let outcome = connection.run(Box::pin(handshake(stream, keys, &policy, plain))).await?;
+            outcome.inspect_err(report).ok()?
+        }
         None => (Box::new(stream), plain),
     };
+
     if !policy.allows(&peer) {
         connection.reject(&"the peer did not present a server certificate");
         return None;
@@ -171,6 +171,8 @@ async fn accept(
     if matches!(policy, AcceptPolicy::Servers { .. }) {
         connection.authenticate(None);
     }
+
+    // The connection closes as soon as plaintext is no longer allowed, or its CA is no longer trusted.
     let issuer = peer.certificate.as_ref().map(|certificate| certificate.issuer);
     let mut accepted = Accepted::new(connection.guard(stream), peer);
     if let AcceptPolicy::Servers { plain } = policy
@@ -178,9 +180,12 @@ async fn accept(
     {
         accepted.keep_open_while(move || plain.load(Ordering::Relaxed));
     }
-    if let Some((issuer, keys)) = issuer.zip(keys.as_deref().map(Credentials::live)) {
+    if let Some(issuer) = issuer
+        && let Some(keys) = keys.as_deref().map(Credentials::live)
+    {
         accepted.keep_open_while(move || keys.trusts(issuer));
     }
+
     Some(accepted)
 }
 
@@ -247,7 +252,8 @@ impl<P> Accepted<P> {
     }
 
     fn checked_stream(&mut self) -> io::Result<Pin<&mut Guarded<Stream>>> {
-        self.conditions.check().map(|()| Pin::new(&mut self.stream))
+        self.conditions.check()?;
+        Ok(Pin::new(&mut self.stream))
     }
 }
 

@@ -117,6 +117,7 @@ impl CredentialsFile {
         let certificate = keyring
             .verify(&self.certificate)
             .ok_or_else(|| invalid_key("the certificate has an unknown issuer"))?;
+
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(self.key.clone()));
         let key = ring::sign::any_supported_type(&key).map_err(invalid_key)?;
         let chain = [self.certificate.clone().into()].into_iter().chain(keyring.chain()).collect();
@@ -158,6 +159,7 @@ impl LiveKeys {
     /// Waits until the credentials have changed since this handle was created or last waited.
     pub async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
+            // The credentials were dropped, so they never change again.
             std::future::pending().await
         }
     }
@@ -211,14 +213,14 @@ impl Credentials {
     /// Fails if a file cannot be written or the directory already contains credentials.
     pub fn bootstrap(dir: &Path, member: u64) -> Result<Credentials, Error> {
         // Replacing the encryption key would make the existing secrets permanently unreadable.
-        if dir.join(CREDENTIALS).exists() {
-            return Err(Error::File {
-                path: dir.join(CREDENTIALS),
-                source: io::ErrorKind::AlreadyExists.into(),
-            });
+        let path = dir.join(CREDENTIALS);
+        if path.try_exists().map_err(|source| Error::File { path: path.clone(), source })? {
+            return Err(Error::File { path, source: io::ErrorKind::AlreadyExists.into() });
         }
+
         let key = HostKey::create()?;
-        Credentials::install(dir, &key, &CredentialBundle::for_server(member, &key, Keyring::create()?)?)
+        let bundle = CredentialBundle::for_server(member, &key, Keyring::create()?)?;
+        Credentials::install(dir, &key, &bundle)
     }
 
     /// Stores the credentials received from the cluster.
@@ -228,11 +230,13 @@ impl Credentials {
     pub fn install(dir: &Path, key: &HostKey, bundle: &CredentialBundle) -> Result<Credentials, Error> {
         let file = CredentialsFile::new(key, bundle);
         let current = file.parse()?;
+
         berth_durable::create_private_dir(dir)
             .map_err(|source| Error::File { path: dir.to_owned(), source })?;
         if let Some(signed_epoch) = &bundle.signed_epoch {
             write(&dir.join(epoch::EPOCH), signed_epoch.to_string().as_bytes())?;
         }
+
         // Write this file last, because its presence marks the credentials as complete.
         write(&dir.join(CREDENTIALS), &file.encode_to_vec())?;
         Credentials::load(dir, current)
@@ -315,6 +319,7 @@ impl Credentials {
         if certificate.is_some_and(|certificate| certificate.expires_soon(SystemTime::now())) {
             return Err(Error::ExpiresSoon);
         }
+
         self.replace(&CredentialsFile::new(key, bundle))
     }
 
@@ -345,16 +350,19 @@ impl Credentials {
     fn reissue(&self, keyring: Keyring) -> Result<(), Error> {
         let Identity::Server(member) = self.certificate().identity else { return Err(Error::NotAServer) };
         let key = HostKey::create()?;
-        self.replace(&CredentialsFile::new(&key, &CredentialBundle::for_server(member, &key, keyring)?))
+        let bundle = CredentialBundle::for_server(member, &key, keyring)?;
+        self.replace(&CredentialsFile::new(&key, &bundle))
     }
 
     fn replace(&self, file: &CredentialsFile) -> Result<(), Error> {
         let current = file.parse()?;
         let path = self.dir.join(CREDENTIALS);
-        // They can hold keys that this write retires.
+
+        // The temporary files of interrupted writes can hold keys that this write retires.
         berth_durable::remove_temporary_files(&path)
             .map_err(|source| Error::File { path: path.clone(), source })?;
         write(&path, &file.encode_to_vec())?;
+
         self.current.send_replace(current);
         Ok(())
     }

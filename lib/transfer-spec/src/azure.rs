@@ -66,6 +66,7 @@ impl Address {
         let authority =
             authority.replace(".dfs.core.", ".blob.core.").replace(".dfs.storage.", ".blob.storage.");
         let endpoint = format!("{scheme}://{authority}");
+
         let service = SERVICES.into_iter().find(|(service, _)| {
             ["core", "storage.azure"]
                 .iter()
@@ -106,10 +107,12 @@ impl Address {
         let name = self.account.as_deref().unwrap_or("lake");
         let mut command = format!("berth connection set {name}");
         let kind = self.kind.filter(|kind| *kind != "az");
-        for (flag, value) in
-            [("kind", kind), ("account", self.account.as_deref()), ("endpoint", self.endpoint.as_deref())]
-        {
-            command.extend(value.map(|value| format!(" --{flag} {value}")));
+        let flags =
+            [("kind", kind), ("account", self.account.as_deref()), ("endpoint", self.endpoint.as_deref())];
+        for (flag, value) in flags {
+            if let Some(value) = value {
+                command.push_str(&format!(" --{flag} {value}"));
+            }
         }
 
         let container = if self.path.is_empty() { "CONTAINER/PATH" } else { "" };
@@ -149,7 +152,8 @@ impl<'a> SasUrl<'a> {
 
     /// Returns a name that differs between the two sides of a transfer, and stays the same with a new SAS.
     pub fn connection_name(&self) -> String {
-        let digest = blake3::hash(self.url.split('?').next().unwrap_or_default().as_bytes()).to_hex();
+        let without_token = self.url.split('?').next().unwrap_or_default();
+        let digest = blake3::hash(without_token.as_bytes()).to_hex();
         format!("{}-{}", self.address.account.as_deref().unwrap_or_default(), &digest[..8])
     }
 
@@ -172,6 +176,7 @@ impl<'a> SasUrl<'a> {
 fn split_sas_url(url: &str) -> Option<(Address, String)> {
     let (base, query) = url.split('#').next()?.split_once('?')?;
     parameter(query, "sig")?;
+
     let mut address = Address::parse(base)?;
     if parameter(query, "tn").is_some() {
         address.kind = Some("aztable");
@@ -266,11 +271,12 @@ pub(crate) fn expand_secret(settings: &mut Settings, secret: &str) -> Result<Str
         return Err(Error::new("auth", "Azure Files is not supported; mount the share and use its path"));
     }
 
-    for (name, value) in [
+    let implied = [
         ("kind", address.kind.map(str::to_owned)),
         ("account", address.account),
         ("endpoint", address.endpoint),
-    ] {
+    ];
+    for (name, value) in implied {
         let Some(value) = value else { continue };
         if settings.get(name).is_some_and(|set| !set.is_empty() && set.trim_end_matches('/') != value) {
             let message =
@@ -308,6 +314,7 @@ pub fn location_error(location: &str) -> Option<String> {
     } else {
         return None;
     };
+
     Some(redact(&message))
 }
 
@@ -322,6 +329,7 @@ pub fn redact(text: &str) -> String {
     let mut word_start = 0;
     let mut is_secret = false;
     for (at, c) in text.char_indices() {
+        // A secret ends at the first character that cannot be part of percent-encoded Base64.
         is_secret &= c.is_ascii_alphanumeric() || "+/=%".contains(c);
         redacted.push(if is_secret { '*' } else { c });
 

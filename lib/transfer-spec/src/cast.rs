@@ -57,6 +57,7 @@ impl Cast {
         if text.len() > MAX_LEN {
             return Err(invalid(format!("it is longer than {MAX_LEN} bytes")));
         }
+
         let mut cast = Cast::default();
         let mut rest = Some(text);
         while let Some(text) = rest.map(str::trim) {
@@ -67,10 +68,15 @@ impl Cast {
                 cast.format = Some(format.to_owned());
                 break;
             }
-            let (rule, others) = text.split_once(',').map_or((text, None), |(rule, rest)| (rule, Some(rest)));
+
+            let (rule, others) = match text.split_once(',') {
+                Some((rule, others)) => (rule, Some(others)),
+                None => (text, None),
+            };
             cast.add(rule.trim())?;
             rest = others;
         }
+
         if cast.format.as_ref().is_some_and(|format| format.contains("zone=")) {
             return Err(invalid("`format` must be the last rule".to_owned()));
         }
@@ -87,6 +93,7 @@ impl Cast {
             ("nonzero_is_true", _) => std::mem::replace(&mut self.nonzero_is_true, true),
             _ => return Err(invalid(format!("unknown rule `{rule}`; use {RULES}"))),
         };
+
         if is_repeated {
             return Err(invalid(format!("`{rule}` repeats or contradicts an earlier rule")));
         }
@@ -100,6 +107,7 @@ impl Zone {
             part.starts_with(|c: char| c.is_ascii_alphabetic())
                 && part.chars().all(|c| c.is_ascii_alphanumeric() || "_+-".contains(c))
         };
+
         match Zone::parse_offset(text) {
             Some(seconds) => Ok(Zone::Offset(seconds)),
             None if text == "UTC" => Ok(Zone::Offset(0)),
@@ -109,12 +117,22 @@ impl Zone {
     }
 
     fn parse_offset(text: &str) -> Option<i32> {
-        let (sign, rest) = text.split_at_checked(1).filter(|(sign, _)| ["+", "-"].contains(sign))?;
+        let (sign, rest) = text.split_at_checked(1)?;
+        let sign = match sign {
+            "+" => 1,
+            "-" => -1,
+            _ => return None,
+        };
+
         let (hours, minutes) = rest.split_once(':')?;
         let hours = hours.parse::<u8>().ok()?;
         let minutes = minutes.parse::<u8>().ok()?;
+        if hours >= 24 || minutes >= 60 {
+            return None;
+        }
+
         let seconds = i32::from(hours) * 3600 + i32::from(minutes) * 60;
-        (hours < 24 && minutes < 60).then_some(if sign == "-" { -seconds } else { seconds })
+        Some(sign * seconds)
     }
 }
 
@@ -125,28 +143,31 @@ fn invalid(reason: String) -> Error {
 /// Checks the value of one entry of `types`. It becomes part of a statement, so it must not be able to end the
 /// definition of its column.
 pub(crate) fn parse_sql_type(text: &str) -> Result<String, Error> {
-    let mut depth = 0_usize;
-    let is_allowed = |c: char| {
-        match c {
-            '(' => depth += 1,
-            ')' if depth > 0 => depth -= 1,
-            ',' if depth > 0 => {}
-            _ => return c.is_alphanumeric() || " _.[]".contains(c),
-        }
-        true
-    };
     // A CQL type such as `map<text, int>`. Anywhere else, `<` would be an operator that hides commas.
     let is_generic = text.split_once('<').is_some_and(|(name, parameters)| {
         name.chars().all(char::is_alphabetic)
             && parameters.chars().all(|c| c.is_alphanumeric() || " _,<>".contains(c))
     });
-    if text.len() <= MAX_LEN
-        && text.starts_with(char::is_alphabetic)
-        && (is_generic || (text.chars().all(is_allowed) && depth == 0))
-    {
+    if text.len() <= MAX_LEN && text.starts_with(char::is_alphabetic) && (is_generic || is_plain_type(text)) {
         return Ok(text.to_owned());
     }
+
     Err(Error::new("types", "invalid `types`: use the name of an SQL type, such as numeric(12,2)".to_owned()))
+}
+
+/// Returns `true` for a type such as `numeric(12, 2)[]`, whose parentheses are balanced and enclose every comma.
+fn is_plain_type(text: &str) -> bool {
+    let mut depth = 0_usize;
+    for c in text.chars() {
+        match c {
+            '(' => depth += 1,
+            ')' if depth > 0 => depth -= 1,
+            ',' if depth > 0 => {}
+            _ if c.is_alphanumeric() || " _.[]".contains(c) => {}
+            _ => return false,
+        }
+    }
+    depth == 0
 }
 
 #[cfg(test)]

@@ -124,6 +124,8 @@ impl FromStr for TenantId {
 
     fn from_str(text: &str) -> Result<Self, ParseTenantIdError> {
         let id = u64::from_str_radix(text, 16).map(TenantId).map_err(|_| ParseTenantIdError)?;
+
+        // Only one spelling is valid, although the parser also accepts a sign, upper case and fewer digits.
         if id.to_string() == text { Ok(id) } else { Err(ParseTenantIdError) }
     }
 }
@@ -272,6 +274,7 @@ impl FromStr for IdPrefix {
         if text.is_empty() || text.len() > BASE32_DIGITS {
             return Err(ParseIdError);
         }
+
         let mut value = 0u128;
         for byte in text.bytes() {
             let digit = BASE32.iter().position(|&d| d == byte.to_ascii_lowercase()).ok_or(ParseIdError)?;
@@ -281,14 +284,18 @@ impl FromStr for IdPrefix {
             }
             value = (value << 5) | digit as u128;
         }
-        let missing = (BASE32_DIGITS - text.len()) * 5;
-        if missing >= 128
-            || (value != 0 && value.leading_zeros() < u32::try_from(missing).unwrap_or(u32::MAX))
+
+        // The prefix supplies the high bits of an ID, and must not overflow when it is shifted there.
+        let missing_bits = (BASE32_DIGITS - text.len()) * 5;
+        if missing_bits >= 128
+            || (value != 0 && value.leading_zeros() < u32::try_from(missing_bits).unwrap_or(u32::MAX))
         {
             return Err(ParseIdError);
         }
-        let low = value << missing;
-        Ok(IdPrefix { digits: text.len(), low, high: low | ((1u128 << missing) - 1) })
+
+        // The remaining bits range from all zeros to all ones.
+        let low = value << missing_bits;
+        Ok(IdPrefix { digits: text.len(), low, high: low | ((1u128 << missing_bits) - 1) })
     }
 }
 

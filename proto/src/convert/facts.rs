@@ -64,7 +64,9 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
     })
 }
 
-fn executors_from_proto(statuses: Vec<v1::ExecutorStatus>) -> Result<BTreeMap<ExecutorKind, ExecutorStatus>, Error> {
+fn executors_from_proto(
+    statuses: Vec<v1::ExecutorStatus>,
+) -> Result<BTreeMap<ExecutorKind, ExecutorStatus>, Error> {
     let mut executors = BTreeMap::new();
     for (index, status) in statuses.into_iter().enumerate() {
         let locate = |error: Error| error.at_index(index).in_field("executors");

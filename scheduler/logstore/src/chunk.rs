@@ -110,7 +110,12 @@ impl Source {
     /// Returns the key that identifies this attempt's stream in a segment's chunk list, or `None` if this is
     /// not task output.
     pub fn stream_key(&self) -> Option<u64> {
-        self.kind().stream().map(|_| self.attempt_handle << 1 | u64::from(self.kind() == Kind::Stderr))
+        let stream_bit = match self.kind() {
+            Kind::Stdout => 0,
+            Kind::Stderr => 1,
+            Kind::Event | Kind::Error | Kind::Audit => return None,
+        };
+        Some((self.attempt_handle << 1) | stream_bit)
     }
 }
 
@@ -145,7 +150,10 @@ impl Chunk {
                 bytes = 0;
             }
         }
-        chunks.extend((bytes > 0).then_some(chunk));
+
+        if bytes > 0 {
+            chunks.push(chunk);
+        }
         chunks
     }
 
@@ -157,6 +165,7 @@ impl Chunk {
 
     /// Decompresses and decodes a chunk. Returns `None` if the data is corrupt.
     pub(crate) fn decompress(compressed: &[u8]) -> Option<Chunk> {
-        Chunk::decode(&zstd::bulk::decompress(compressed, DECOMPRESSED_BYTES_MAX).ok()?[..]).ok()
+        let encoded = zstd::bulk::decompress(compressed, DECOMPRESSED_BYTES_MAX).ok()?;
+        Chunk::decode(encoded.as_slice()).ok()
     }
 }

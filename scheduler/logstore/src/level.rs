@@ -27,11 +27,19 @@ impl Level {
         let after_key = |key: &str| Level::from_word(Words(text.split_once(key)?.1).next()?);
         // Check with `contains` first, which is much faster than finding the position.
         let keyed = KEYS.into_iter().filter(|key| text.contains(key)).find_map(after_key);
-        let mut before = "";
-        let mut words = Words(text)
-            .take(WORDS_MAX)
-            .filter(|word| !matches!(std::mem::replace(&mut before, word), "no" | "No" | "without"));
-        keyed.or_else(|| Level::from_glog(text)).or_else(|| words.find_map(Level::from_word))
+        if let Some(level) = keyed.or_else(|| Level::from_glog(text)) {
+            return Some(level);
+        }
+
+        let mut previous = "";
+        for word in Words(text).take(WORDS_MAX) {
+            let is_negated = matches!(previous, "no" | "No" | "without");
+            if !is_negated && let Some(level) = Level::from_word(word) {
+                return Some(level);
+            }
+            previous = word;
+        }
+        None
     }
 
     /// Parses a glog prefix: a level letter followed by month and day, as in `E1225 10:00:00`.
@@ -78,6 +86,7 @@ pub fn pattern(text: &str) -> String {
     let text = MESSAGE_KEYS.into_iter().find_map(|key| text.find(key)).map_or(text, |at| &text[at..]);
     let mut before = "";
     let is_delimiter = |ch: char| ch.is_whitespace() || "\"'`,;=()[]{}<>".contains(ch);
+
     let mut pattern = String::new();
     for part in text.trim().split_inclusive(is_delimiter) {
         let value = part.trim_end_matches(is_delimiter);
@@ -87,12 +96,14 @@ pub fn pattern(text: &str) -> String {
         if value.contains(char::is_alphanumeric) {
             before = value.trim_end_matches(':');
         }
+
         if varies && !is_code {
             pattern.push('*');
             pattern.push_str(&part[value.len()..]);
         } else if part != " " || !pattern.ends_with(' ') {
             pattern.push_str(part);
         }
+
         if pattern.len() >= PATTERN_BYTES_MAX {
             pattern.truncate(pattern.floor_char_boundary(PATTERN_BYTES_MAX));
             break;

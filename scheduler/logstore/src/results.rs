@@ -67,15 +67,14 @@ pub struct Group {
 impl SearchResults {
     /// Creates an empty result set that retains the newest `limit` lines, starting at `first`.
     pub fn new(limit: usize, first: Option<LineId>) -> SearchResults {
-        let (hits, buckets, groups) = Default::default();
         SearchResults {
             limit,
             first,
-            hits,
+            hits: BTreeSet::new(),
             lines: 0,
             bucket_ms: 1000,
-            buckets,
-            groups,
+            buckets: BTreeMap::new(),
+            groups: BTreeMap::new(),
             incomplete_until_ms: None,
             has_unreadable: false,
         }
@@ -87,6 +86,7 @@ impl SearchResults {
         if self.first.is_some_and(|first| time_ms >= first.time_ms && id() > first) {
             return;
         }
+
         self.lines += 1;
         if self.could_be_hit(time_ms) {
             self.hits.insert(id());
@@ -94,10 +94,19 @@ impl SearchResults {
                 self.hits.pop_first();
             }
         }
-        if self.add_to_bucket(time_ms, Bucket { lines: 1, errors: error.is_some().into() }) {
+
+        let is_new_bucket = self.add_to_bucket(time_ms, Bucket { lines: 1, errors: error.is_some().into() });
+        if is_new_bucket {
             self.widen_buckets();
         }
-        let Some((group, job)) = error else { return };
+
+        if let Some((group, job)) = error {
+            self.count_error(time_ms, group, job, id);
+        }
+    }
+
+    /// Adds an error line to its group, and keeps the number of groups within [`GROUPS_MAX`].
+    fn count_error(&mut self, time_ms: u64, group: u32, job: u32, id: impl Fn() -> LineId) {
         let group =
             self.groups.entry(group).or_insert_with(|| Group { oldest_ms: time_ms, ..Group::default() });
         group.lines += 1;
@@ -108,6 +117,7 @@ impl SearchResults {
         if job != 0 && group.jobs.len() < JOBS_MAX {
             group.jobs.insert(job);
         }
+
         if self.groups.len() >= GROUPS_MAX {
             self.groups =
                 self.largest_groups().take(GROUPS_MAX / 2).map(|(key, group)| (key, group.clone())).collect();
@@ -133,7 +143,8 @@ impl SearchResults {
     /// Adds counts to the histogram bucket that contains `time_ms`. Returns whether the bucket is new.
     fn add_to_bucket(&mut self, time_ms: u64, more: Bucket) -> bool {
         let bucket = self.buckets.entry(time_ms - time_ms % self.bucket_ms).or_default();
-        *bucket = Bucket { lines: bucket.lines + more.lines, errors: bucket.errors + more.errors };
+        bucket.lines += more.lines;
+        bucket.errors += more.errors;
         *bucket == more
     }
 
@@ -144,6 +155,7 @@ impl SearchResults {
             let wider =
                 BUCKET_SECONDS.into_iter().map(|seconds| seconds * 1000).find(|ms| *ms > self.bucket_ms);
             self.bucket_ms = wider.unwrap_or(self.bucket_ms * 2);
+
             for (time_ms, bucket) in std::mem::take(&mut self.buckets) {
                 self.add_to_bucket(time_ms, bucket);
             }

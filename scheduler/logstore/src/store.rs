@@ -103,7 +103,7 @@ impl Store {
         // Drop an externally deleted segment from the catalog, so that it is replicated again from the start.
         let dir = &self.catalog.dir;
         if let Some(segment) = self.catalog.segment(name.id)
-            && (!segment.name.list_path(dir).exists() || !segment.name.path(dir).exists())
+            && (!segment.name.list_path(dir).try_exists()? || !segment.name.path(dir).try_exists()?)
         {
             self.catalog.segments.remove(&name.id);
             return Err(io::Error::other(format!("{name} was deleted")));

@@ -29,11 +29,12 @@ impl Stream {
     pub fn find(catalog: &Catalog, tenant_key: &str, source: &Source, since_ms: u64) -> Stream {
         let group = RetentionGroup::Output(tenant_key.to_owned());
         let stream_key = source.stream_key();
-        let mut spans = Vec::new();
-        for segment in catalog
+        let segments = catalog
             .segments()
-            .filter(|segment| segment.name.group == group && segment.last.newest_ms >= since_ms)
-        {
+            .filter(|segment| segment.name.group == group && segment.last.newest_ms >= since_ms);
+
+        let mut spans = Vec::new();
+        for segment in segments {
             for row in list::read_reversed(&segment.name.list_path(catalog.dir())).into_iter().flatten() {
                 match row {
                     Row::Chunk(chunk) if chunk.newest_ms < since_ms => break,
@@ -46,6 +47,7 @@ impl Stream {
                 }
             }
         }
+
         spans.sort_by_key(|span| (span.offsets.start, span.offsets.end));
         Stream { catalog: catalog.clone(), source: source.clone(), spans }
     }
@@ -74,6 +76,7 @@ impl Stream {
             let seen = length_before(&fragment, next);
             fragment.text.drain(..seen);
             fragment.offset = fragment.offset.saturating_add(seen as u64);
+
             next = next.max(fragment.end());
             (!fragment.text.is_empty()).then_some(fragment)
         })
@@ -84,6 +87,7 @@ impl Stream {
         let mut next = offset;
         let mut spans: Vec<&Span> = self.spans.iter().filter(|span| span.offsets.start < offset).collect();
         spans.sort_by_key(|span| span.offsets.end);
+
         let fragments = spans.into_iter().flat_map(|span| self.fragments(span));
         fragments.rev().filter_map(move |mut fragment| {
             fragment.text.truncate(length_before(&fragment, next));
@@ -100,6 +104,8 @@ impl Stream {
                 .map(|at| fragment.offset.saturating_add(at as u64 + 1))
                 .collect()
         };
+
+        // Leave out the last byte, because a newline there does not start another line.
         self.before(self.end().saturating_sub(1)).flat_map(line_starts).nth(skipped).unwrap_or(0)
     }
 
@@ -113,6 +119,7 @@ impl Stream {
     fn fragments(&self, span: &Span) -> Vec<Fragment> {
         let mut chunk =
             self.catalog.chunk(span.segment, span.chunk.start, span.chunk.end).unwrap_or_default();
+
         // Segments imported from another cluster may use the same handle for a different attempt.
         let is_same_stream =
             |other: &Source| other.stream_key() == self.source.stream_key() && other.run == self.source.run;
@@ -123,5 +130,6 @@ impl Stream {
 
 /// Returns the number of bytes of a fragment that precede `offset`.
 fn length_before(fragment: &Fragment, offset: u64) -> usize {
-    usize::try_from(offset.saturating_sub(fragment.offset)).unwrap_or(usize::MAX).min(fragment.text.len())
+    let distance = offset.saturating_sub(fragment.offset);
+    usize::try_from(distance).unwrap_or(usize::MAX).min(fragment.text.len())
 }

@@ -16,10 +16,12 @@ pub struct ClusterId(pub u128);
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
-        (0..26).rev().try_for_each(|position| {
+
+        for position in (0..26).rev() {
             let digit = usize::try_from((self.0 >> (5 * position)) & 31).expect("5 bits fit");
-            write!(f, "{}", char::from(DIGITS[digit]))
-        })
+            write!(f, "{}", char::from(DIGITS[digit]))?;
+        }
+        Ok(())
     }
 }
 
@@ -67,6 +69,7 @@ impl Identity {
         if proto.member_id == 0 {
             return Err(InvalidIdentityError);
         }
+
         Ok(Self {
             cluster: ClusterId(u128::from_be_bytes(cluster)),
             member: proto.member_id,
@@ -79,7 +82,8 @@ impl Identity {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, InvalidIdentityError> {
-        Self::from_proto(&peer::Identity::decode(bytes).map_err(|_| InvalidIdentityError)?)
+        let proto = peer::Identity::decode(bytes).map_err(|_| InvalidIdentityError)?;
+        Self::from_proto(&proto)
     }
 }
 
@@ -88,6 +92,7 @@ impl Identity {
 pub fn cluster_id(name: &str, members: &[Member]) -> ClusterId {
     let mut hasher = blake3::Hasher::new_derive_key("berth cluster id v1");
     hasher.update(name.as_bytes());
+
     let mut sorted: Vec<_> = members.iter().map(|member| (member.id, member.address.as_str())).collect();
     sorted.sort_unstable();
     for (id, address) in sorted {
@@ -95,6 +100,7 @@ pub fn cluster_id(name: &str, members: &[Member]) -> ClusterId {
         hasher.update(&id.to_be_bytes());
         hasher.update(address.as_bytes());
     }
+
     let mut bytes = [0; 16];
     hasher.finalize_xof().fill(&mut bytes);
     ClusterId(u128::from_be_bytes(bytes))

@@ -121,7 +121,9 @@ impl Node {
         // If the marker file exists but the log is empty, the member has lost its persisted votes. If there
         // is no marker file, the first start was merely interrupted and can be repeated.
         let marker = config.directory.join(INITIALIZED_MARKER);
-        let mode = if marker.exists() { &StartMode::Existing } else { &config.mode };
+        let is_initialized =
+            marker.try_exists().map_err(|source| StartError::File { path: marker.clone(), source })?;
+        let mode = if is_initialized { &StartMode::Existing } else { &config.mode };
         let mut opened = recovery::open(
             open_backend(&config.directory.join(LOG), log_file::LogFile::new)?,
             open_backend(&config.directory.join(SNAPSHOTS), FileBackend::new)?,

@@ -269,7 +269,10 @@ impl Transport {
         let response =
             self.peer(member)?.requests.try_enqueue(request).ok_or(Error::Overloaded { member })?;
         let Ok(reply) = response.await else {
-            return Err(failed(member, tonic::Status::unavailable("the connection to the server was closed")));
+            return Err(failed(
+                member,
+                tonic::Status::unavailable("the connection to the server was closed"),
+            ));
         };
 
         reply.map_err(|status| failed(member, status))

@@ -113,8 +113,9 @@ fn matching(
             }
 
             // A scorer can only seek forward.
-            let has_term =
-                terms.iter_mut().any(|term| term.doc() == line || (term.doc() < line && term.seek(line) == line));
+            let has_term = terms
+                .iter_mut()
+                .any(|term| term.doc() == line || (term.doc() < line && term.seek(line) == line));
             has_term != is_negated
         });
     }

@@ -27,6 +27,8 @@ use snapshot::Snapshot;
 
 /// Nice value for indexing, which gives it a lower CPU priority than the server and searches.
 const NICENESS: i32 = 10;
+/// `EX_USAGE` in sysexits(3).
+const EXIT_USAGE: u8 = 64;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = env::args_os().skip(1).collect();
@@ -37,15 +39,17 @@ fn main() -> ExitCode {
                 "this binary is started automatically by the server; install it in the same directory as the \
             `berth` binary of the same version",
             );
-            return ExitCode::from(64);
+            return ExitCode::from(EXIT_USAGE);
         }
     };
+
     // Exit the process as soon as any thread finishes.
     let exit = |result: tantivy::Result<()>| process::exit(result.map_err(log).map_or(1, |()| 0));
     panic::set_hook(Box::new(|info| {
         log(info);
         process::abort()
     }));
+
     let latest = ArcSwapOption::empty();
     thread::scope(|threads| {
         threads.spawn(|| {
@@ -61,15 +65,14 @@ fn main() -> ExitCode {
 fn serve(latest: &ArcSwapOption<Snapshot>) -> tantivy::Result<()> {
     for line in io::stdin().lines() {
         let request: IndexRequest = serde_json::from_str(&line?)?;
+
         // The index rejects a wildcard that expands to too many words. The server then scans the chunks
         // instead.
         let response =
             latest.load_full().and_then(|snapshot| lookup::search(&snapshot, &request).map_err(log).ok());
-        writeln!(
-            io::stdout(),
-            "{}",
-            serde_json::to_string(&response.unwrap_or_else(|| request.empty_response()))?
-        )?;
+        let response = response.unwrap_or_else(|| request.empty_response());
+
+        writeln!(io::stdout(), "{}", serde_json::to_string(&response)?)?;
     }
     Ok(())
 }

@@ -92,6 +92,7 @@ impl Authorizer {
         if let Resource::Tenant(tenant) = resource {
             span.record("tenant", tenant);
         }
+
         let grant = authorize(&caller, access.action(), resource)
             .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
         span.record("caller", &grant.caller().subject);
@@ -159,14 +160,15 @@ impl Authorized<'_> {
 
     /// Returns the tenant whose descendants the caller may change, or `None` for an operator, who may change all.
     pub(super) fn delegated_admin(&self) -> Result<Option<String>, Status> {
-        match (check_role(self.grant.caller(), Action::Operate), self.caller_scope().top()) {
-            (Ok(()), _) => Ok(None),
-            (Err(_), Some(tenant)) => Ok(Some(tenant.to_owned())),
-            (Err(denied), None) => Err(error_status(
+        let Err(denied) = check_role(self.grant.caller(), Action::Operate) else { return Ok(None) };
+        let Some(tenant) = self.caller_scope().top() else {
+            return Err(error_status(
                 ErrorCode::Denied,
                 format!("{denied}, or an admin token of a parent tenant"),
-            )),
-        }
+            ));
+        };
+
+        Ok(Some(tenant.to_owned()))
     }
 
     /// Returns `true` if the caller's role also permits `action`.
@@ -226,6 +228,7 @@ impl Authorized<'_> {
         let log = self.server.log.clone();
         let token = self.grant.caller().token;
         let granted = self.scope().clone();
+
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
             let tenant_records = || log.latest().state.tables().tenants().len();
@@ -281,6 +284,7 @@ impl Authorized<'_> {
     ) -> Result<(u64, Reply), Status> {
         let span = Span::current();
         span.record("key", key.map(display));
+
         let key = key.map(|key| self.scoped_key(key));
         let written = self.grant.write(&self.server.log, self.deadlines, key, command).await;
         let (index, reply) = written.map_err(|error| match error.error() {
@@ -289,6 +293,7 @@ impl Authorized<'_> {
             }
             _ => failed(&error),
         })?;
+
         span.record("run", run_logging::run_of_reply(&reply).map(display));
         Ok((index, reply))
     }

@@ -109,8 +109,8 @@ impl<'a> TenantBlobs<'a> {
             None => state.stored_blob(key).is_some(),
         };
 
-        let has_manifest =
-            manifest.is_none_or(|manifest| state.tables().manifests().get(&(self.tenant, manifest)).is_some());
+        let has_manifest = manifest
+            .is_none_or(|manifest| state.tables().manifests().get(&(self.tenant, manifest)).is_some());
         has_manifest && blobs.iter().all(|blob| is_committed((self.tenant, blob.digest)))
     }
 
@@ -167,7 +167,10 @@ impl<'a> TenantBlobs<'a> {
 async fn read_manifest(admitted: &Authorized<'_>, key: (TenantHandle, Digest)) -> Result<Manifest, Status> {
     let file = admitted.server.blobs.open_verified(key).await?;
     // This runs on the tenant's threads, whose number also bounds the memory for manifests.
-    let text = std::io::read_to_string(file).map_err(|_| rejected(&upload::Error::Encoding))?;
+    let text = std::io::read_to_string(file).map_err(|error| match error.kind() {
+        std::io::ErrorKind::InvalidData => rejected(&upload::Error::Encoding),
+        _ => error_status(ErrorCode::Internal, format!("cannot read the upload's manifest: {error}")),
+    })?;
     Manifest::decode(text.as_bytes()).map_err(|error| rejected(&error))
 }
 

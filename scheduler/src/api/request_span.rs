@@ -53,9 +53,12 @@ where
             key = Empty,
             run = Empty
         );
+
+        // With debug logging off, avoid the cost of boxing the future.
         if span.is_disabled() {
             return Either::Left(self.inner.call(request));
         }
+
         let started = Instant::now();
         let pending = span.in_scope(|| self.inner.call(request));
         let logged = async move {
@@ -65,6 +68,7 @@ where
             tracing::debug!(?code, duration_ms = started.elapsed().as_millis(), "response sent");
             Ok(response)
         };
+
         Either::Right(Box::pin(logged.instrument(span)))
     }
 }

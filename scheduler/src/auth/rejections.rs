@@ -69,17 +69,18 @@ impl Rejections {
             tokio::time::sleep(POLL_INTERVAL).await;
             let reports = self.tallies().take_due(Instant::now());
             reports.iter().for_each(Report::log);
+
             for report in reports {
                 let request = report.into_request(&log.latest().state);
-                if let Err(error) = log.write(Deadlines::from_now(), request).await {
-                    tracing::debug!(error = error.message, "cannot audit rejected requests");
-                    // Without a leader, the remaining writes would fail too. Their log lines already exist.
-                    if matches!(
-                        error.error(),
-                        ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::OutcomeUnknown
-                    ) {
-                        break;
-                    }
+                let Err(error) = log.write(Deadlines::from_now(), request).await else { continue };
+                tracing::debug!(error = error.message, "cannot audit rejected requests");
+
+                // Without a leader, the remaining writes would fail too. Their log lines already exist.
+                if matches!(
+                    error.error(),
+                    ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::OutcomeUnknown
+                ) {
+                    break;
                 }
             }
         }
@@ -128,6 +129,7 @@ impl Tallies {
         };
         let tally = self.0.entry(self.key_for(&sender)).or_default();
         tally.count += 1;
+
         let method = sanitize(rejection.method);
         let reason = sanitize(rejection.reason);
         let token = rejection.caller.and_then(|caller| caller.token);
@@ -136,16 +138,19 @@ impl Tallies {
 
     /// Returns the sender itself if there is room for it, and otherwise a key that it shares with others.
     fn key_for(&self, sender: &Sender) -> Sender {
-        let group = || self.0.keys().filter(|known| known.tenant == sender.tenant);
         if self.0.contains_key(sender) {
-            sender.clone()
-        } else if self.0.len() >= SENDERS_MAX {
-            Sender::default()
-        } else if group().count() >= SENDERS_PER_GROUP_MAX {
-            Sender { tenant: sender.tenant.clone(), ..Sender::default() }
-        } else {
-            sender.clone()
+            return sender.clone();
         }
+        if self.0.len() >= SENDERS_MAX {
+            return Sender::default();
+        }
+
+        let group_size = self.0.keys().filter(|known| known.tenant == sender.tenant).count();
+        if group_size >= SENDERS_PER_GROUP_MAX {
+            return Sender { tenant: sender.tenant.clone(), ..Sender::default() };
+        }
+
+        sender.clone()
     }
 
     /// Returns the reports that are due, and forgets senders that were quiet for a whole interval.
@@ -155,6 +160,7 @@ impl Tallies {
             if tally.next_report.is_some_and(|at| now < at) {
                 return true;
             }
+
             let Some(latest) = tally.latest.take() else { return false };
             reports.push(Report { count: tally.count, is_shared: *key != latest.sender, latest });
             *tally = Tally { next_report: Some(now + REPORT_INTERVAL), ..Tally::default() };
@@ -164,6 +170,7 @@ impl Tallies {
     }
 }
 
+/// Truncates text from a request and replaces its control characters, which could forge log lines.
 fn sanitize(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -71,11 +71,13 @@ impl Maintenance {
         sleep(started.elapsed() * PAUSE_FACTOR).await;
     }
 
+    /// While this server leads, proposes the deletion of expired records.
     async fn collect(&self) {
         let log = &self.store.log;
         loop {
             sleep(POLL_INTERVAL).await;
-            let (term, view) = (log.node().status().borrow().leader_ready_term, log.latest());
+            let term = log.node().status().borrow().leader_ready_term;
+            let view = log.latest();
             if let Some(term) = term
                 && view.state.expired_blob(log.clocks().cluster_time(&view.state)).is_some()
                 && let Err(error) = log.propose(term, Request::from_leader(Command::CollectBlobs)).await
@@ -85,12 +87,14 @@ impl Maintenance {
         }
     }
 
+    /// Deletes unrecorded files and fetches missing ones, whenever the records change or a copy is found corrupt.
     async fn reconcile(&self) {
         let BlobStore { log, replica, .. } = &self.store;
         // After a restart the disk is ahead of the state, which must catch up before anything counts as garbage.
         while log.read(false).await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
+
         let version = || (log.latest().state.tables().blobs().hash(), replica.corrupt.get());
         let mut has_warned = false;
         loop {
@@ -101,6 +105,7 @@ impl Maintenance {
             let position = (view.applied.index, view.state.tables().blobs().hash());
             let Ok(missing) = spawn_blocking(move || scan(&store, &view)).await else { return };
             let pause = started.elapsed() * PAUSE_FACTOR;
+
             let repaired = match missing {
                 Ok(missing) => self.repair(missing).await,
                 Err(error) => Err(error.into()),
@@ -108,11 +113,15 @@ impl Maintenance {
             if matches!(repaired, Ok(()) | Err(Error::Lost(_))) {
                 self.store.reconciled.send_replace(Some(position));
             }
+
+            // Warn only about the first of consecutive failures.
             if !has_warned && let Err(error) = &repaired {
                 tracing::warn!(%error, "cannot bring this server's blobs up to date; retrying");
             }
             has_warned = repaired.is_err();
-            let due = Instant::now() + if has_warned { RETRY_DELAY } else { SCAN_INTERVAL };
+
+            let interval = if repaired.is_err() { RETRY_DELAY } else { SCAN_INTERVAL };
+            let due = Instant::now() + interval;
             sleep(pause.clamp(POLL_INTERVAL, SCAN_INTERVAL)).await;
             while version() == scanned && Instant::now() < due {
                 sleep(POLL_INTERVAL).await;
@@ -121,11 +130,14 @@ impl Maintenance {
     }
 
     async fn repair(&self, missing: BTreeMap<TenantHandle, Vec<Blob>>) -> Result<(), Error> {
-        self.missing.set(i64::try_from(missing.values().map(Vec::len).sum::<usize>()).unwrap_or(i64::MAX));
+        let count: usize = missing.values().map(Vec::len).sum();
+        self.missing.set(i64::try_from(count).unwrap_or(i64::MAX));
+
         let mut result = Ok(());
         for (tenant, blobs) in missing {
             result = combine(result, self.store.fetch(tenant, &blobs).await);
         }
+
         if result.is_ok() {
             self.missing.set(0);
         }
@@ -137,16 +149,18 @@ impl Maintenance {
 fn scan(store: &BlobStore, view: &View) -> io::Result<BTreeMap<TenantHandle, Vec<Blob>>> {
     let disk = &store.replica.disk;
     let files = disk.list()?;
+
     // Until a restored cluster resumes, its operator may still choose another backup.
     if !view.state.is_frozen() {
-        for key in
-            files.complete.union(&files.partial).filter(|key| view.state.tables().blobs().get(key).is_none())
-        {
+        let on_disk = files.complete.union(&files.partial);
+        let unrecorded = on_disk.filter(|key| view.state.tables().blobs().get(key).is_none());
+        for key in unrecorded {
             // The blob may have been reserved again. A writer waits until the latest view shows that.
             disk.remove_unless(*key, || store.log.latest().state.tables().blobs().get(key).is_some())?;
         }
     }
-    Ok(by_tenant(
-        view.state.stored_blobs().filter(|(tenant, blob)| !files.complete.contains(&(*tenant, blob.digest))),
-    ))
+
+    let missing =
+        view.state.stored_blobs().filter(|(tenant, blob)| !files.complete.contains(&(*tenant, blob.digest)));
+    Ok(by_tenant(missing))
 }

@@ -40,6 +40,7 @@ impl Replica {
 
     pub(super) async fn serve(&self, request: BlobRequest) -> Result<BlobReply, Error> {
         self.log.views().at_least(request.min_index).await.ok_or(Error::Unavailable)?;
+
         let tenant = TenantHandle(request.tenant);
         let present = match request.operation {
             Some(Operation::Confirm(confirm)) => {
@@ -61,6 +62,7 @@ impl Replica {
         if self.log.disk_space() != DiskSpace::Enough {
             return Err(Error::DiskFull);
         }
+
         let view = self.log.latest();
         let mut batch = Vec::new();
         for (range, part) in convert::ranges_of_parts(&parts)?.into_iter().zip(parts) {
@@ -93,11 +95,13 @@ impl Replica {
         ranges: Vec<BlobRange>,
         verify: bool,
     ) -> Result<BlobReply, Error> {
+        // Verification reads the whole blob, so only a blob's first range triggers it.
         for range in &ranges {
             if verify && range.offset == 0 {
                 self.verify((tenant, range.digest)).await?;
             }
         }
+
         let keys: Vec<BlobKey> = ranges.iter().map(|range| (tenant, range.digest)).collect();
         self.on_disk(tenant, move |disk| {
             let mut reply = BlobReply::default();
@@ -153,12 +157,9 @@ impl Replica {
     fn threads_of(&self, tenant: TenantHandle) -> Arc<Semaphore> {
         let view = self.log.latest();
         // A peer that is ahead may read the blobs of a tenant that this member does not know yet.
-        let top = view
-            .state
-            .tables()
-            .tenants()
-            .get(&tenant)
-            .map_or(tenant, |_| view.state.index().quotas.top(tenant));
+        let is_known = view.state.tables().tenants().get(&tenant).is_some();
+        let top = if is_known { view.state.index().quotas.top(tenant) } else { tenant };
+
         let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(threads.entry(top).or_insert_with(|| Arc::new(Semaphore::new(THREADS_PER_TENANT))))
     }

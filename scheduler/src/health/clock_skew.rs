@@ -49,16 +49,19 @@ impl ClockSkewMonitor {
                 () = stop.cancelled() => return,
                 _ = ticker.tick() => {}
             }
+
             let samples = poll_peers(&log).await;
             if !samples.is_empty() && !has_samples {
                 has_samples = true;
                 ticker = interval(POLL_INTERVAL);
                 ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
             }
-            for (peer, sent, received, wall) in samples {
+
+            for Sample { peer, sent, received, wall } in samples {
                 self.clock.record_sample(peer, sent, received, wall);
             }
             self.calibrate(StateTime::of(&log.latest().state));
+
             let alarm = log.time_ahead_alarm();
             if !self.is_ahead
                 && let Some(alarm) = &alarm
@@ -73,26 +76,37 @@ impl ClockSkewMonitor {
         let now = now();
         let calibration = self.clock.calibrate(now, state_time);
         let skew = calibration.read(now).skew.filter(ClockSkew::is_alarm);
+
         match (&skew, &self.skew) {
             (Some(skew), None) => tracing::error!(wall = now.wall.0, "{skew}"),
             (None, Some(_)) => tracing::info!("the wall clock is back in sync"),
             (Some(_), Some(_)) | (None, None) => {}
         }
+
         self.skew = skew;
         self.calibration.send_replace(calibration);
     }
 }
 
-/// Queries every peer's clock. Returns `(peer, request time, response time, wall clock)` for each response.
-async fn poll_peers(log: &Log) -> Vec<(MemberId, BootTime, BootTime, Timestamp)> {
+/// A peer's wall clock, with the local times of the request and the response.
+struct Sample {
+    peer: MemberId,
+    sent: BootTime,
+    received: BootTime,
+    wall: Timestamp,
+}
+
+/// Queries every peer's clock, and returns the responses that arrive in time.
+async fn poll_peers(log: &Log) -> Vec<Sample> {
     let own = log.node().identity().member;
     // The standbys share a time source that may be wrong, and could outnumber the other peers.
     let peers = log.active_members().into_iter().filter(|id| *id != own);
+
     let queries: FuturesUnordered<_> = peers
         .map(|peer| async move {
             let sent = now().boot;
             let wall = timeout(RESPONSE_TIMEOUT, log.time_of(peer, GetTime { raw: false })).await.ok()??;
-            Some((peer, sent, now().boot, wall))
+            Some(Sample { peer, sent, received: now().boot, wall })
         })
         .collect();
     queries.filter_map(|sample| async move { sample }).collect().await

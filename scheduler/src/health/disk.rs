@@ -46,16 +46,20 @@ impl DiskMonitor {
                 _ = ticker.tick() => {}
             }
             self.check();
+
             let recently_transferred = last_transfer.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL_MIN);
-            if *self.space.borrow() == DiskSpace::Exhausted && log.is_leader() && !recently_transferred {
-                match log.node().transfer_leadership(None).await {
-                    Ok(to) => {
-                        last_transfer = Some(Instant::now());
-                        tracing::warn!(to, "disk full; transferring leadership");
-                    }
-                    Err(TransferError::NoSuccessor | TransferError::NotLeader { .. }) => {}
-                    Err(TransferError::Stopped) => return,
+            let is_full = *self.space.borrow() == DiskSpace::Exhausted;
+            if !is_full || !log.is_leader() || recently_transferred {
+                continue;
+            }
+
+            match log.node().transfer_leadership(None).await {
+                Ok(to) => {
+                    last_transfer = Some(Instant::now());
+                    tracing::warn!(to, "disk full; transferring leadership");
                 }
+                Err(TransferError::NoSuccessor | TransferError::NotLeader { .. }) => {}
+                Err(TransferError::Stopped) => return,
             }
         }
     }
@@ -69,11 +73,13 @@ impl DiskMonitor {
             }
         };
         self.free.set(i64::try_from(free).unwrap_or(i64::MAX));
+
         let now = DiskSpace::of(free, total);
         let before = self.space.send_replace(now);
         if before == now {
             return;
         }
+
         let dir = self.dir.display();
         let free_mib = free >> 20;
         match now.alarm() {

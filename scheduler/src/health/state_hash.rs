@@ -63,9 +63,11 @@ impl StateHashCheck {
         let mut views = self.log.views();
         let mut compared = 0;
         while let Some(view) = views.changed().await {
-            let Some((index, hash)) = view.checkpoint.filter(|(index, _)| *index > compared) else {
+            let Some((index, hash)) = view.checkpoint else { continue };
+            if index <= compared {
                 continue;
-            };
+            }
+
             compared = index;
             drop(view);
             self.compare(index, hash).await?;
@@ -73,6 +75,14 @@ impl StateHashCheck {
         Ok(())
     }
 
+    /// Writes the marker that keeps this member from restarting with its current state.
+    fn mark_diverged(&self, index: u64) {
+        if let Err(error) = berth_durable::write_private_file(&self.marker, index.to_string().as_bytes()) {
+            tracing::error!(%error, "cannot mark the data directory as diverged");
+        }
+    }
+
+    /// Asks the other voters for their hashes at `index`, until one hash has a majority or the rounds run out.
     async fn compare(&self, index: u64, own: u128) -> Result<(), DivergedError> {
         let me = self.log.node().identity().member;
         let mut others = BTreeMap::new();
@@ -85,21 +95,19 @@ impl StateHashCheck {
                     others.insert(voter, hash);
                 }
             }
+
             let voters: Vec<MemberId> = membership.voters().collect();
             match verdict(me, own, &others, &voters) {
                 Verdict::Consistent => return Ok(()),
                 Verdict::Diverged => {
                     tracing::error!(log.index = index, "state diverged from the majority; stopping");
-                    if let Err(error) =
-                        berth_durable::write_private_file(&self.marker, index.to_string().as_bytes())
-                    {
-                        tracing::error!(%error, "cannot mark the data directory as diverged");
-                    }
+                    self.mark_diverged(index);
                     return Err(DivergedError);
                 }
                 Verdict::Undecided => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
+
         if others.values().any(|hash| *hash != own) {
             tracing::error!(log.index = index, "server states have diverged, and no hash has a majority");
         }
@@ -116,6 +124,7 @@ fn verdict(me: MemberId, own: u128, others: &BTreeMap<MemberId, u128>, voters: &
             *votes.entry(*hash).or_default() += 1;
         }
     }
+
     match votes.into_iter().find(|(_, count)| *count >= majority) {
         Some((hash, _)) if hash == own => Verdict::Consistent,
         Some(_) => Verdict::Diverged,

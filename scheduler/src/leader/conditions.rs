@@ -9,7 +9,7 @@ use berth_types::time::Millis;
 use crate::shared_rate::{RateLimit, WorkShares};
 
 const LIMIT: RateLimit = RateLimit { per_second: 32 << 20, burst: 32 << 20 };
-/// The remaining conditions wait for the next command after this much.
+/// Once a command's conditions have cost this much, the remaining ones wait for the next command.
 const PER_COMMAND_MAX: u64 = 4 << 20;
 /// The cost of any result, which also limits a command to 1,024 of them.
 const RESULT_COST: u64 = 4 << 10;
@@ -30,6 +30,7 @@ impl ConditionEvaluator {
     pub(super) fn evaluate(&mut self, state: &State, now: Millis) -> Vec<ConditionResult> {
         let mut tenants: Vec<TenantHandle> = conditions::tenants(state).collect();
         tenants.sort_by_cached_key(|tenant| self.shares.usage(state, *tenant, now));
+
         let mut results = Vec::new();
         let mut spent = 0;
         for tenant in tenants {

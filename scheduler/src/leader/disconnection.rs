@@ -77,8 +77,11 @@ impl Disconnections {
             }
             return;
         };
+
+        // Within one epoch, the disconnection is the same one, so its timer keeps running.
         let known = self.nodes.get(&node).filter(|disconnection| disconnection.epoch == record.epoch);
         let since = known.map_or(now, |disconnection| disconnection.since);
+
         let attempts = state.index().attempts_on(node);
         let next = attempts.filter_map(|attempt| state.abandon_after(state.attempt(attempt))).min();
         self.nodes.insert(node, Disconnection { epoch: record.epoch, since, next });
@@ -96,7 +99,8 @@ impl Disconnections {
         now: Millis,
     ) {
         // No window is longer, and a larger claim would keep the node's attempts from ever being rescheduled.
-        self.in_maintenance.insert(node, now + reported.min(MaintenanceWindow::LENGTH_MAX).max(announced));
+        let reported = reported.min(MaintenanceWindow::LENGTH_MAX);
+        self.in_maintenance.insert(node, now + reported.max(announced));
     }
 
     /// Records that the welcome message told an agent about a maintenance window with `announced` time
@@ -145,18 +149,24 @@ impl Disconnections {
                 disconnection.since = disconnection.since.max(now.monotonic + Millis(1));
             }
         }
-        let due = self.nodes.iter().find_map(|(node, disconnection)| {
+
+        for (node, disconnection) in &self.nodes {
+            if now.monotonic < disconnection.since {
+                continue;
+            }
+
             let disconnected_for = Millis(now.monotonic.0.saturating_sub(disconnection.since.0));
-            let is_due = now.monotonic >= disconnection.since
-                && disconnection.next.is_some_and(|next| next <= disconnected_for);
-            is_due.then_some(Command::AbandonAttempts {
-                node: *node,
-                epoch: disconnection.epoch,
-                disconnected_for,
-            })
-        });
-        self.settled = due.is_none();
-        due
+            if disconnection.next.is_some_and(|next| next <= disconnected_for) {
+                return Some(Command::AbandonAttempts {
+                    node: *node,
+                    epoch: disconnection.epoch,
+                    disconnected_for,
+                });
+            }
+        }
+
+        self.settled = true;
+        None
     }
 }
 

@@ -49,6 +49,7 @@ impl HealthReports {
             Pending::default()
         });
         pending.epoch = epoch;
+
         let statuses = report.attempts.into_iter().map(health::from_proto);
         pending.statuses.extend(statuses.filter(|(attempt, _)| is_service_on(state, *attempt, node)));
     }
@@ -57,14 +58,18 @@ impl HealthReports {
     pub(super) fn due(&mut self, state: &State, now: Millis) -> Option<HealthReport> {
         let expired = self.throttled.partition_point(|(until, _)| *until <= now);
         self.waiting.extend(self.throttled.drain(..expired).map(|(_, node)| node));
+
         loop {
             let node = self.waiting.pop_front()?;
             let mut pending = self.nodes.remove(&node)?;
+
+            // Statuses are removed one at a time, so those beyond the batch stay pending.
             let changed = std::iter::from_fn(|| pending.statuses.pop_first()).filter(|(attempt, status)| {
                 state.tables().health().get(attempt).is_some_and(|health| health.status != *status)
             });
             let report =
                 HealthReport { node, epoch: pending.epoch, attempts: changed.take(BATCH_MAX).collect() };
+
             if !report.attempts.is_empty() {
                 self.nodes.insert(node, pending);
                 self.throttled.push_back((now + ENTRY_INTERVAL, node));
@@ -85,14 +90,17 @@ pub(super) fn resolve_load(state: &State, report: agent::LoadReport) -> LoadRepo
         let metric = target_metric(state, attempt).and_then(|name| load.metrics.get(name).copied());
         InstanceLoad { attempt, cpu_millis: load.cpu_milli, metric }
     });
+
     let traffic = report.traffic.into_iter().filter_map(|traffic| {
         let job = state.job_named(state.tenant_named(&traffic.tenant)?, &traffic.service)?;
         Some(Traffic { job, active: traffic.active, waiting: traffic.waiting, new: traffic.started })
     });
+
     LoadReport { instances: instances.collect(), traffic: traffic.collect() }
 }
 
 fn target_metric(state: &State, attempt: AttemptHandle) -> Option<&str> {
+    // Only the live attempts of services have a health record.
     state.tables().health().get(&attempt)?;
     let job = state.job(state.run(state.step_of_attempt(attempt).run).job);
     let service = state.tables().specs().get(job.spec)?.spec.service.as_ref()?;

@@ -31,6 +31,7 @@ impl SessionDeadlines {
         if self.deadlines.get(&(job, id)) == Some(&Deadline::Passed) {
             return false;
         }
+
         self.deadlines.insert((job, id), Deadline::At(now + session_lifetime(session.options.ttl)));
         true
     }
@@ -45,6 +46,7 @@ impl SessionDeadlines {
     }
 
     pub(super) fn check_expiry(&mut self, state: &State, now: Millis) {
+        // Start the lifetimes of new sessions, and forget those that have ended.
         let sessions = state.tables().sessions();
         if !sessions.iter().map(|(key, _)| key).eq(self.deadlines.keys()) {
             for (key, session) in sessions.iter() {
@@ -54,13 +56,16 @@ impl SessionDeadlines {
             }
             self.deadlines.retain(|key, _| sessions.get(key).is_some());
         }
+
         self.due.clear();
         for (key, deadline) in &mut self.deadlines {
-            if !matches!(*deadline, Deadline::At(at) if at > now) {
+            let is_alive = matches!(*deadline, Deadline::At(at) if at > now);
+            if !is_alive {
                 *deadline = Deadline::Passed;
                 self.due.push(*key);
             }
         }
+
         // Oldest first, so that a service that keeps creating sessions cannot delay another's failover.
         self.due.sort_unstable_by_key(|(_, id)| *id);
         self.due.truncate(TRANSITIONS_MAX);
@@ -68,6 +73,10 @@ impl SessionDeadlines {
 
     /// Returns the command that ends the expired sessions. The next check finds those that it leaves.
     pub(super) fn take_due(&mut self) -> Option<Command> {
-        (!self.due.is_empty()).then(|| Command::ExpireSessions(std::mem::take(&mut self.due)))
+        if self.due.is_empty() {
+            return None;
+        }
+
+        Some(Command::ExpireSessions(std::mem::take(&mut self.due)))
     }
 }

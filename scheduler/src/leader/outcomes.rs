@@ -15,12 +15,13 @@ use super::{Leader, Now, Purpose};
 impl Leader {
     pub(super) fn on_outcome(
         &mut self,
-        ticket: ProposalId,
+        proposal: ProposalId,
         outcome: Result<(EntryId, Arc<Applied>), NotApplied>,
         now: Now,
     ) {
-        self.load.on_outcome(ticket);
-        let Some(purpose) = self.proposed.remove(&ticket) else { return };
+        self.load.on_outcome(proposal);
+        let Some(purpose) = self.proposed.remove(&proposal) else { return };
+
         match (purpose, outcome) {
             (Purpose::LeaderTask(task), outcome) => {
                 self.tasks.on_outcome(task, outcome.map(|(entry, _)| entry), now);
@@ -32,6 +33,7 @@ impl Leader {
             }
             (Purpose::Reports(connection, mut report), Ok((_, applied))) => {
                 self.on_reported(connection, report.epoch, &applied.reply);
+
                 // Reports that exceeded the entry's work budget continue in another entry.
                 if let Reply::Reported { up_to } = applied.reply {
                     report.reports.retain(|report| report.sequence > up_to);
@@ -58,6 +60,8 @@ impl Leader {
             Reply::Registered { node, epoch } => {
                 session.registered(*node, *epoch);
                 self.tasks.leases.renew(*node, *epoch, now.monotonic);
+
+                // The welcome message is built from the view, so the view must include the registration.
                 if self.view.applied >= entry {
                     Action::Welcome
                 } else {
@@ -72,6 +76,7 @@ impl Leader {
             Reply::Rejected(rejection @ Rejection::NodeRemoved(_)) => Action::removed(&rejection.to_string()),
             other => Action::reject(Code::Invalid, &format!("the registration was rejected: {other:?}")),
         };
+
         self.perform(connection, action);
     }
 
@@ -89,6 +94,7 @@ impl Leader {
             }
             _ => Action::reject(Code::StaleEpoch, "the node's epoch has changed; register again"),
         };
+
         self.perform(connection, action);
     }
 }
@@ -102,6 +108,7 @@ fn rejection_for(error: NotApplied) -> Action {
         NotApplied::Busy { retry_after } => retry_after,
         NotApplied::Deposed => Millis(0),
     };
+
     // The agent reconnects, finds the new leader and resends unacknowledged messages.
     Action::reject_with_retry(
         Code::Closed,

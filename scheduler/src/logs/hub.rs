@@ -79,11 +79,13 @@ impl LogHub {
     /// Starts a read from a node. Returns `None` if the node is not connected to this server.
     pub async fn open(&self, node: &str, mut open: agent::LogOpen) -> Option<LogReader> {
         let link = lock(&self.links).get(node).cloned()?;
+
         let id = link.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
-        lock(&link.readers)
-            .insert(id, FrameQueue { frames: sender, room: Arc::new(Semaphore::new(BUFFERED_BYTES_MAX)) });
+        let room = Arc::new(Semaphore::new(BUFFERED_BYTES_MAX));
+        lock(&link.readers).insert(id, FrameQueue { frames: sender, room });
         let reader = LogReader { id, link, frames };
+
         open.credit_bytes = CREDIT;
         let request = LogRequest { id, message: Some(log_request::Message::Open(open)) };
         reader.link.requests.send(request).await.ok()?;
@@ -103,6 +105,7 @@ impl NodeLink {
     pub fn deliver(&self, frame: LogFrame) {
         let id = frame.id;
         let reader = lock(&self.link.readers).get(&id).cloned();
+
         // Drop a reader that is too slow. It can resume from its last offset.
         if reader.is_none_or(|reader| !reader.push(frame)) {
             lock(&self.link.readers).remove(&id);
@@ -114,11 +117,13 @@ impl NodeLink {
 
 impl Drop for NodeLink {
     fn drop(&mut self) {
+        // If the node has reconnected, its newer link must stay.
         let mut links = lock(&self.hub.links);
         if links.get(&self.node).is_some_and(|link| link.number == self.link.number) {
             links.remove(&self.node);
         }
         drop(links);
+
         lock(&self.link.readers).clear();
     }
 }

@@ -58,9 +58,12 @@ impl Searcher {
         render: impl FnOnce(&Catalog, &IndexRequest, &SearchResults) -> T + Send + 'static,
     ) -> Option<T> {
         let locks = async {
-            (self.tenant_lock(tenant).lock_owned().await, Arc::clone(&self.index).lock_owned().await)
+            let tenant_lock = self.tenant_lock(tenant).lock_owned().await;
+            let index = Arc::clone(&self.index).lock_owned().await;
+            (tenant_lock, index)
         };
         let (tenant_lock, mut index) = tokio::time::timeout(WAIT_MAX, locks).await.ok()?;
+
         let segments = self.segments.clone();
         let search = move || {
             let _tenant_guard = tenant_lock;
@@ -117,6 +120,7 @@ impl Searcher {
     fn supervise(&self) {
         let mut index = self.index.blocking_lock();
         let catalog = self.segments.catalog();
+
         // Once an index exists, keep the indexing process running so that it removes deleted segments from
         // the index.
         let index_dir = catalog.dir().join(berth_logstore::index::DIR);
@@ -133,10 +137,12 @@ impl Searcher {
                 }
             }
         }
+
         let covered = call_index(&mut index, Process::covered).unwrap_or_default();
-        let unindexed = catalog
-            .segments()
-            .map(|segment| segment.last.end.saturating_sub(*covered.get(&segment.name.id).unwrap_or(&0)));
+        let unindexed = catalog.segments().map(|segment| {
+            let indexed = covered.get(&segment.name.id).copied().unwrap_or(0);
+            segment.last.end.saturating_sub(indexed)
+        });
         self.unindexed.set(unindexed.map(i64::from).sum());
 
         // Without a working indexer, the only way to purge the index is to delete it.

@@ -59,7 +59,11 @@ pub(super) struct Writer {
 impl WriterHandle {
     /// Writes log fragments to the store. Returns `false` if they were not stored.
     pub(super) async fn add(&self, retention_group: RetentionGroup, pieces: Vec<Fragment>) -> bool {
-        pieces.is_empty() || self.write(Write::Add(retention_group, Chunk::batch(pieces))).await
+        if pieces.is_empty() {
+            return true;
+        }
+
+        self.write(Write::Add(retention_group, Chunk::batch(pieces))).await
     }
 
     /// See [`Store::extend`]. Returns `false` on failure.
@@ -105,6 +109,8 @@ impl Writer {
                 _ = trims.tick() => {}
                 1.. = self.queue.recv_many(&mut batch, QUEUE) => {}
             }
+
+            // The store blocks, so the writer moves to another thread and back. An empty batch means a tick.
             let work = move || {
                 if batch.is_empty() {
                     self.trim()
@@ -153,6 +159,8 @@ impl Writer {
         if Disk::of(self.store.catalog().dir()).is_full() {
             return self.complete(Err(io::Error::other("the disk is almost full")), []);
         }
+
+        // Collect the chunks of each group, so that they share one fsync.
         let mut retention_groups: BTreeMap<RetentionGroup, (Vec<Chunk>, Vec<Done>)> = BTreeMap::new();
         for (write, done) in batch {
             match write {
@@ -167,12 +175,14 @@ impl Writer {
                 }
             }
         }
+
         for (retention_group, (chunks, waiting)) in retention_groups {
             let result = self.store.add(&retention_group, chunks, self.log.time().time.0);
             self.complete(result, waiting);
         }
     }
 
+    /// Publishes and acknowledges a successful write. Of consecutive failures, only the first is logged.
     fn complete(&self, result: io::Result<()>, waiting: impl IntoIterator<Item = Done>) {
         let was_failing = self.failing.set(result.is_err().into()) > 0;
         match result {

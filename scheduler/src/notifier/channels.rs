@@ -146,6 +146,7 @@ pub(super) fn tenant_channel(
 ) -> Option<Result<Channel, String>> {
     let name = format!("{CHANNEL_PREFIX}{name}");
     let secret = state.tables().secrets().get(&(state.tenant_named(tenant)?, name.clone()))?;
+
     Some(match vault.and_then(|vault| vault.decrypt(tenant, &name, &secret.ciphertext)) {
         Some(definition) => parse_definition(&definition),
         None => Err("cannot decrypt the channel; set it again with `berth channel set`".to_owned()),
@@ -158,8 +159,13 @@ pub(crate) fn check_tenant_channel(name: &str, definition: &str, is_operator: bo
     if !NameKind::Object.is_valid(name) {
         return Err(format!("a channel name must have {}", NameKind::Object.rule()));
     }
-    let feature = match parse_definition(definition)? {
-        _ if is_operator => return Ok(()),
+
+    let channel = parse_definition(definition)?;
+    if is_operator {
+        return Ok(());
+    }
+
+    let feature = match channel {
         Channel::Email(_) => "an email channel",
         Channel::Webhook(Webhook { private: true, .. })
         | Channel::PagerDuty(PagerDuty { private: true, .. }) => "`private = true`",
@@ -172,6 +178,7 @@ fn parse_definition(definition: &str) -> Result<Channel, String> {
     if definition.matches(['.', '{', '[']).count() > NESTING_MARKS_MAX {
         return Err(format!("a channel can contain at most {NESTING_MARKS_MAX} dots and opening brackets"));
     }
+
     let section = toml::from_str(definition)
         .map_err(|error| format!("the channel is not valid TOML: {}", error.message()))?;
     parse_channel(&Value::Table(section))
@@ -183,6 +190,7 @@ fn read(path: &Path) -> Result<String, Error> {
     if file.metadata().map_err(read_error)?.permissions().mode() & GROUP_AND_OTHERS != 0 {
         return Err(Error::Permissive(path.to_owned()));
     }
+
     let mut text = String::new();
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(read_error)?;
     Ok(text)
@@ -202,6 +210,7 @@ fn parse_channel(section: &Value) -> Result<Channel, String> {
 pub(super) fn webhook(section: &Table) -> Result<Webhook, String> {
     const KEYS: [&str; 7] = ["kind", "url", "secret", "headers", "template", "body", "private"];
     check_keys(section, "a webhook", &KEYS)?;
+
     let private = private(section)?;
     Ok(Webhook {
         url: parse_url(required_str(section, "url")?, private)?,
@@ -219,10 +228,11 @@ pub(super) fn webhook(section: &Table) -> Result<Webhook, String> {
 
 pub(super) fn parse_url(url: &str, private: bool) -> Result<Uri, String> {
     let url: Uri = url.parse().map_err(|_| "`url` must be a URL such as https://example.org/hook")?;
+    if url.authority().is_none_or(|authority| authority.as_str().contains('@')) {
+        return Err("`url` must have a host and no user info; put credentials in `headers`".to_owned());
+    }
+
     match url.scheme() {
-        _ if url.authority().is_none_or(|authority| authority.as_str().contains('@')) => {
-            Err("`url` must have a host and no user info; put credentials in `headers`".to_owned())
-        }
         Some(scheme) if *scheme == Scheme::HTTPS => Ok(url),
         Some(scheme) if *scheme == Scheme::HTTP && private => Ok(url),
         Some(scheme) if *scheme == Scheme::HTTP => {
@@ -243,6 +253,7 @@ fn parse_secrets(value: Option<&Value>) -> Result<Vec<Secret>, String> {
         Some(Value::Array(list)) => list.iter().map(one).collect(),
         Some(value) => one(value).map(|secret| vec![secret]),
     };
+
     let help = "`secret` must be `whsec_` followed by at least 24 bytes in base64; generate one with `echo \
      whsec_$(openssl rand -base64 32)`";
     secrets.ok_or_else(|| help.to_owned())
@@ -251,14 +262,17 @@ fn parse_secrets(value: Option<&Value>) -> Result<Vec<Secret>, String> {
 fn parse_headers(value: Option<&Value>) -> Result<HeaderMap, String> {
     let Some(value) = value else { return Ok(HeaderMap::new()) };
     let table = value.as_table().ok_or("`headers` must be a table, such as { Name = \"value\" }")?;
+
     let mut headers = HeaderMap::new();
     for (name, value) in table {
-        let valid = HeaderName::try_from(name).ok().zip(value.as_str());
-        let valid = valid.and_then(|(name, value)| Some((name, HeaderValue::from_str(value).ok()?)));
-        let (header_name, mut value) = valid.ok_or_else(|| format!("invalid header `{name}`"))?;
+        let invalid = || format!("invalid header `{name}`");
+        let header_name = HeaderName::try_from(name).map_err(|_| invalid())?;
+        let text = value.as_str().ok_or_else(invalid)?;
+        let mut value = HeaderValue::from_str(text).map_err(|_| invalid())?;
         if header_name == CONTENT_LENGTH || header_name == TRANSFER_ENCODING {
             return Err(format!("the header `{name}` is set automatically; remove it"));
         }
+
         value.set_sensitive(true);
         headers.insert(header_name, value);
     }

@@ -84,6 +84,7 @@ impl FailureExcerpt {
             let (attempt, reason) = state.last_instance_failure(handle).or_else(latest)?;
             return Some(FailureExcerpt::with_reason(state, attempt, reason));
         }
+
         let tasks = state
             .task_steps(run)
             .filter(|step| step.failed > 0 && !state.is_tolerated(step))
@@ -145,8 +146,10 @@ impl FailureExcerpt {
                     mask.apply(stream);
                     stream.drain(..stream.len().saturating_sub(BYTES_MAX));
                 }
+
                 let [stdout, stderr] = output;
-                (self.stdout, self.stderr) = (last_lines(&stdout), last_lines(&stderr));
+                self.stdout = last_lines(&stdout);
+                self.stderr = last_lines(&stderr);
             }
             Err(error) => self.output_error = Some(error.to_string()),
         }
@@ -172,16 +175,18 @@ async fn tail(
     deadline: Instant,
 ) -> Result<[Vec<u8>; 2], Error> {
     let mut reader = open(hub, node, attempt, bytes, deadline).await?;
-    let mut output = [Vec::new(), Vec::new()];
+
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
     loop {
         let frame = reader.next().await.and_then(|frame| frame.message);
         match frame {
             Some(log_frame::Message::Data(data)) if data.stream() == LogStream::Stderr => {
-                output[1].extend_from_slice(&data.data);
+                stderr.extend_from_slice(&data.data);
             }
-            Some(log_frame::Message::Data(data)) => output[0].extend_from_slice(&data.data),
+            Some(log_frame::Message::Data(data)) => stdout.extend_from_slice(&data.data),
             Some(log_frame::Message::Gap(_)) => {}
-            Some(log_frame::Message::End(_)) => return Ok(output),
+            Some(log_frame::Message::End(_)) => return Ok([stdout, stderr]),
             Some(log_frame::Message::Error(error)) => return Err(Error::Node(error.message)),
             Some(log_frame::Message::Hello(_)) | None => return Err(Error::Closed),
         }
@@ -218,6 +223,7 @@ fn last_lines(bytes: &[u8]) -> Vec<String> {
     if bytes.len() >= BYTES_MAX && lines.len() > 1 {
         lines.remove(0);
     }
+
     let first = lines.len().saturating_sub(LINES_MAX);
     lines[first..].iter().map(|line| (*line).to_owned()).collect()
 }

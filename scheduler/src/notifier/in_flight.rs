@@ -33,40 +33,52 @@ impl InFlight {
         state: &State,
         now: Timestamp,
     ) -> Vec<(NotificationHandle, Arc<Notification>)> {
-        let top = |notification: &Notification| {
+        let top_tenant = |notification: &Notification| {
             state.tenant_named(&notification.tenant).map(|tenant| state.index().quotas.top(tenant))
         };
-        let mut by_tenant = BTreeMap::<_, usize>::new();
+
         // A tenant's own channel is unrelated to other channels of that name.
         let channel = |Notification { tenant, channel: name, .. }: &Notification| {
             let secret = |owner| state.tables().secrets().get(&(owner, format!("{CHANNEL_PREFIX}{name}")));
-            (state.tenant_named(tenant).filter(|owner| secret(*owner).is_some()), name.clone())
+            let owner = state.tenant_named(tenant).filter(|owner| secret(*owner).is_some());
+            (owner, name.clone())
         };
+
+        // Count the slots that are already taken.
+        let mut by_tenant = BTreeMap::<_, usize>::new();
         let mut by_channel = BTreeMap::<_, usize>::new();
         for sent in self.notifications.values() {
             *by_channel.entry(channel(sent)).or_default() += 1;
-            *by_tenant.entry(top(sent)).or_default() += 1;
+            *by_tenant.entry(top_tenant(sent)).or_default() += 1;
         }
+
         let mut started = Vec::new();
         let oldest = LazyCell::new(|| oldest_pending(state));
         for handle in state.index().notifications_due(now) {
             if self.notifications.len() >= IN_FLIGHT_MAX {
                 break;
             }
+
             let Some(notification) = state.tables().notifications().get(&handle) else { continue };
             let of_channel = by_channel.entry(channel(notification)).or_default();
-            let is_next = || {
-                Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle))
-            };
-            let of_tenant = by_tenant.entry(top(notification)).or_default();
+            let of_tenant = by_tenant.entry(top_tenant(notification)).or_default();
             let has_slot = *of_tenant == 0 || (*of_channel < PER_CHANNEL_MAX && *of_tenant < PER_TENANT_MAX);
-            if has_slot && !self.notifications.contains_key(&handle) && is_next() {
-                *of_tenant += 1;
-                *of_channel += 1;
-                self.notifications.insert(handle, Arc::clone(notification));
-                started.push((handle, Arc::clone(notification)));
+            if !has_slot || self.notifications.contains_key(&handle) {
+                continue;
             }
+
+            let is_next =
+                Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle));
+            if !is_next {
+                continue;
+            }
+
+            *of_tenant += 1;
+            *of_channel += 1;
+            self.notifications.insert(handle, Arc::clone(notification));
+            started.push((handle, Arc::clone(notification)));
         }
+
         started
     }
 

@@ -19,6 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Names an entry's command, its sender, and the tenants and jobs that it concerns, as far as `state` knows them.
 pub(super) fn describe(state: &State, envelope: &Envelope) -> String {
     let mut text = format!("{} from {}", envelope.command.variant_name(), envelope.actor);
+
     let subjects = subjects(state, envelope);
     for subject in subjects.iter().take(LISTED_MAX) {
         text += &format!("; {subject}");
@@ -26,6 +27,7 @@ pub(super) fn describe(state: &State, envelope: &Envelope) -> String {
     if subjects.len() > LISTED_MAX {
         text += &format!("; and {} more", subjects.len() - LISTED_MAX);
     }
+
     berth_spec::escape(&text)
 }
 
@@ -36,6 +38,7 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
     let of_job =
         |job: JobHandle| tables.jobs().get(job).map(|job| named(&state.tenant(job.tenant).name, &job.name));
     let of_task = |task: TaskHandle| of_job(state.run(state.step(state.step_of(task)?).run).job);
+
     match &envelope.command {
         Command::Submit(Submit { tenant, job, .. }) => [named(tenant, job)].into(),
         Command::Emit(Emit { tenant, .. }) | Command::ReserveBlobs { tenant, .. } => {
@@ -58,10 +61,8 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
             steps.filter_map(|step| of_job(tables.runs().get(step.run)?.job)).collect()
         }
         Command::Advance => {
-            let with_timers =
-                due::timers_by_tenant(state, state.time().max(envelope.time - tables.header.clock.rewound))
-                    .into_keys()
-                    .flatten();
+            let now = state.time().max(envelope.time - tables.header.clock.rewound);
+            let with_timers = due::timers_by_tenant(state, now).into_keys().flatten();
             with_timers.chain(state.tenants_with_work()).map(of_tenant).collect()
         }
         // The audit event names the subject of any other command that concerns a tenant.
@@ -79,12 +80,14 @@ impl Log {
         let mut views = self.views();
         let mut confirmed = BTreeSet::new();
         loop {
-            match self.next_unconfirmed(&confirmed) {
-                Some(index) if self.confirm_skip(index).await => drop(confirmed.insert(index)),
-                Some(_) => {}
-                None if views.changed().await.is_none() => return,
-                None => {}
+            if let Some(index) = self.next_unconfirmed(&confirmed) {
+                if self.confirm_skip(index).await {
+                    confirmed.insert(index);
+                }
+            } else if views.changed().await.is_none() {
+                return;
             }
+
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

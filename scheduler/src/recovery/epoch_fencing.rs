@@ -30,7 +30,10 @@ pub struct FencedError(pub u64);
 
 /// Fails if this server has seen a later epoch.
 pub(crate) fn check(keys: Option<&Credentials>) -> Result<(), FencedError> {
-    keys.and_then(Credentials::fenced_by).map_or(Ok(()), |epoch| Err(FencedError(epoch)))
+    match keys.and_then(Credentials::fenced_by) {
+        Some(epoch) => Err(FencedError(epoch)),
+        None => Ok(()),
+    }
 }
 
 /// Stops the process when this server sees a later cluster epoch, and announces its own epoch to the servers
@@ -45,6 +48,7 @@ pub(crate) fn watch(
 ) {
     let former = read_former_servers(data_dir);
     let stop = tasks.token();
+
     if !former.is_empty()
         && let Some(signed_epoch) = keys.signed_epoch().map(ToString::to_string)
     {
@@ -60,6 +64,7 @@ pub(crate) fn watch(
             }
         });
     }
+
     tasks.spawn("epoch", OnFailure::StopProcess, async move {
         stop.run_until_cancelled(keys.wait_until_fenced()).await;
         check(Some(&keys))

@@ -73,7 +73,7 @@ fn read_and_extract(path: &Path, extract_to: Option<&Disk>) -> Result<Backup, Er
 }
 
 pub(crate) fn check_finished(data_dir: &Path) -> Result<(), Error> {
-    if data_dir.join(UNFINISHED).exists() { Err(Error::Unfinished) } else { Ok(()) }
+    if exists(&data_dir.join(UNFINISHED))? { Err(Error::Unfinished) } else { Ok(()) }
 }
 
 impl Plan {
@@ -92,13 +92,13 @@ impl Plan {
     ) -> Result<Plan, Error> {
         let dir = DataDir::open(data_dir)?;
         let own_keys = dir.join(KEYS);
-        let is_retry = dir.join(UNFINISHED).exists();
+        let is_retry = exists(&dir.join(UNFINISHED))?;
 
         // Never overwrite existing keys with different ones, because they may be the only remaining copy.
         let own = Credentials::open(&own_keys)?;
         let matches_backup = |keys: &Credentials| backup.metadata.is_covered_by(keys);
         let has_other_keys = own.is_some_and(|own| trial || !matches_backup(&own));
-        if !is_retry && (has_log(data_dir) || has_other_keys) {
+        if !is_retry && (has_log(data_dir)? || has_other_keys) {
             return Err(Error::Occupied(data_dir.to_owned()));
         }
 
@@ -121,7 +121,7 @@ impl Plan {
     pub fn recover(data_dir: &Path, even_if_fenced: bool) -> Result<Plan, Error> {
         let unfinished = data_dir.join(UNFINISHED);
         let no_state = || Error::NoState(data_dir.to_owned());
-        if !has_log(data_dir) && !unfinished.exists() {
+        if !has_log(data_dir)? && !exists(&unfinished)? {
             return Err(no_state());
         }
 
@@ -132,7 +132,7 @@ impl Plan {
             return Err(Error::Fenced(epoch));
         }
 
-        let backup = if unfinished.exists() {
+        let backup = if exists(&unfinished)? {
             read_backup(&unfinished)?
         } else {
             let (identity, applier) = offline::read(data_dir, ClusterStateMachine::new())?;
@@ -236,8 +236,11 @@ impl Plan {
         // be the only remaining copy.
         copy_missing_keys(&self.dir.join(KEYS), &before.join(KEYS))?;
 
-        for name in offline::FILES.into_iter().filter(|name| self.dir.join(name).exists()) {
-            fs::rename(self.dir.join(name), before.join(name)).map_err(file_error(&before))?;
+        for name in offline::FILES {
+            let path = self.dir.join(name);
+            if exists(&path)? {
+                fs::rename(path, before.join(name)).map_err(file_error(&before))?;
+            }
         }
 
         Ok(before)
@@ -255,7 +258,8 @@ fn copy_missing_keys(keys_dir: &Path, archive: &Path) -> Result<(), Error> {
         let entry = entry.map_err(file_error(keys_dir))?;
         let from = entry.path();
         let to = archive.join(entry.file_name());
-        if from.is_file() && !to.exists() {
+        let is_file = exists(&from)? && from.metadata().map_err(file_error(&from))?.is_file();
+        if is_file && !exists(&to)? {
             let bytes = fs::read(&from).map_err(file_error(&from))?;
             write_private_file(&to, &bytes).map_err(file_error(&to))?;
         }
@@ -264,8 +268,17 @@ fn copy_missing_keys(keys_dir: &Path, archive: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-fn has_log(data_dir: &Path) -> bool {
-    offline::FILES.iter().any(|name| data_dir.join(name).exists())
+fn has_log(data_dir: &Path) -> Result<bool, Error> {
+    for name in offline::FILES {
+        if exists(&data_dir.join(name))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn exists(path: &Path) -> Result<bool, Error> {
+    path.try_exists().map_err(file_error(path))
 }
 
 fn sync(dir: &Path) -> Result<(), Error> {

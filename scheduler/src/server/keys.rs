@@ -22,11 +22,13 @@ const KEYRING_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Loads this server's keys. A server that starts a new cluster on its own generates them.
 pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, berth_tls::Error> {
     let dir = config.data_dir.join(KEYS);
-    let had_log = config.data_dir.join(node::INITIALIZED_MARKER).exists();
+    let marker = config.data_dir.join(node::INITIALIZED_MARKER);
+    let had_log = marker.try_exists().map_err(|source| berth_tls::Error::File { path: marker, source })?;
     let member = match &config.bootstrap {
         Bootstrap::Standalone { .. } => 1,
         Bootstrap::Initial { id, .. } | Bootstrap::Join { id, .. } => *id,
     };
+
     let keys = match (Credentials::open(&dir)?, &config.bootstrap) {
         (None, Bootstrap::Standalone { .. }) if !had_log => Some(Credentials::bootstrap(&dir, member)?),
         // The cluster has been running without TLS and may include servers that have no certificates, so keep
@@ -38,8 +40,11 @@ pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, berth_tl
         }
         (keys, _) => keys,
     };
+
     // The last run may have had a wrong clock. If this fails, the renewal task retries and logs the error.
-    let _ = keys.as_ref().map(Credentials::renew_server);
+    if let Some(keys) = &keys {
+        let _ = keys.renew_server();
+    }
     Ok(keys.map(Arc::new))
 }
 
@@ -75,6 +80,7 @@ pub(super) async fn enforce_peer_tls(log: Log, keys: Option<Arc<Credentials>>, m
             return;
         }
     }
+
     if let Some(keys) = keys
         && mixed.swap(false, Ordering::Relaxed)
         && let Err(error) = keys.set_mixed(false)
@@ -132,6 +138,7 @@ pub(super) async fn renew(
         let is_skewed = disagrees_with_peers(&log);
         let renew = move || if is_skewed { Ok(false) } else { renewing.renew_server() };
         let Ok(renewed) = tokio::task::spawn_blocking(renew).await else { return };
+
         match &renewed {
             Ok(true) => tracing::info!("reissued the server's certificate"),
             Err(error) if !is_failing => tracing::error!(%error, "cannot renew the server's certificate"),
@@ -145,7 +152,7 @@ pub(super) async fn renew(
         metrics.expiry.set(i64::try_from(keys.certificate().expiry_seconds()).unwrap_or(i64::MAX));
         metrics.authorities.set(i64::try_from(keys.keyring().trusted().count()).unwrap_or(i64::MAX));
 
-        // Either way, check again.
+        // Check again after the interval, or as soon as the credentials change.
         let _ = tokio::time::timeout(RENEWAL_CHECK_INTERVAL, changes.changed()).await;
     }
 }

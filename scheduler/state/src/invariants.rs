@@ -26,16 +26,19 @@ pub fn check(state: &State) -> Check {
 /// Checks the invariants of a state transition.
 pub fn check_transition(before: &State, after: &State) -> Check {
     time_is_monotonic(before, after)?;
+
     // A clock reset moves cursors back and changes the timestamps of finished records.
     if after.time() < before.time() {
         return Ok(());
     }
+
     // Skip the limit check while a restored cluster is adopting the attempts found on its nodes. Those
     // attempts are already running, even if they exceed the limits in the backup.
     if !before.restore().is_some_and(|restore| restore.is_adopting()) {
         check_run_transition(before, after)?;
         services::disruptions_stay_within_budget(before, after)?;
     }
+
     epochs_and_reports_are_monotonic(before, after)?;
     cursors_are_monotonic(before, after)?;
     transitions_are_legal(before, after)
@@ -44,9 +47,9 @@ pub fn check_transition(before: &State, after: &State) -> Check {
 fn index_matches_tables(state: &State) -> Check {
     let rebuilt = State::from_tables(state.tables.clone());
     ensure("the index matches the tables", rebuilt.index == state.index, || {
-        let is = format!("{:#?}", state.index);
+        let actual = format!("{:#?}", state.index);
         let expected = format!("{:#?}", rebuilt.index);
-        let differs = is.lines().zip(expected.lines()).find(|(is, expected)| is != expected);
+        let differs = actual.lines().zip(expected.lines()).find(|(actual, expected)| actual != expected);
         format!("(actual, expected): {differs:?}")
     })
 }

@@ -134,10 +134,14 @@ impl State {
             self.tables.resources().iter().map(|(handle, name)| (name.clone(), *handle)).collect();
         self.index = Index { quotas: QuotaTree::from_tables(&self.tables, &resources), ..Index::default() };
         derive_declared_indexes(self);
+
+        // These are not declared with a table, so they are derived explicitly.
         self.index.count_resource_users(&self.tables);
         self.index.derive_run_joins(&self.tables);
         self.index.derive_links(&self.tables);
-        self.tables.services().iter().for_each(|(job, _)| self.index.charge_stable_spec(&self.tables, *job));
+        for (job, _) in self.tables.services().iter() {
+            self.index.charge_stable_spec(&self.tables, *job);
+        }
     }
 
     pub fn tables(&self) -> &Tables {

@@ -57,7 +57,10 @@ impl Cluster {
 
     pub fn apply_as(&mut self, actor: &str, request: Option<RequestId>, command: Command) -> Applied {
         self.index += 1;
-        let at = usize::try_from(self.index % 3).unwrap();
+
+        // The kinds take turns, so that tests exercise all three.
+        let audit_kinds = [AuditEventKind::Rule, AuditEventKind::Work, AuditEventKind::Run];
+        let kind = audit_kinds[usize::try_from(self.index % 3).unwrap()];
         let envelope = Envelope {
             feature_level: 1,
             cluster_epoch: self.state.tables().header.cluster_epoch,
@@ -68,11 +71,9 @@ impl Cluster {
             origin: Origin::Client,
             command,
             from: String::new(),
-            audit_event: Some(AuditEvent {
-                kind: [AuditEventKind::Rule, AuditEventKind::Work, AuditEventKind::Run][at],
-                ..AuditEvent::default()
-            }),
+            audit_event: Some(AuditEvent { kind, ..AuditEvent::default() }),
         };
+
         let before = self.state.clone();
         let applied = apply(&mut self.state, EntryId { term: 1, index: self.index }, envelope);
         invariants::check(&self.state).unwrap();
@@ -90,6 +91,7 @@ impl Cluster {
             contents.iter().chain(&manifest).map(|content| Blob::of(content.as_bytes())).collect();
         let digests = blobs.iter().map(|blob| blob.digest).collect();
         assert_eq!(self.execute(Command::ReserveBlobs { tenant: "default".into(), blobs }), Reply::Done);
+
         let manifest = manifest.map(|content| Digest::of(content.as_bytes()));
         let commit = CommitBlobs {
             tenant: "default".into(),
@@ -199,6 +201,7 @@ impl Cluster {
         self.state.step(self.step(run, position)).task(index)
     }
 
+    /// Places a task, and returns its new attempt, or `None` if the placement is rejected.
     pub fn place(&mut self, task: TaskHandle, node: NodeHandle) -> Option<AttemptHandle> {
         let epoch = self.state.tables().nodes().get(node).map(|node| node.epoch).unwrap_or_default();
         match self.execute(Command::Place(vec![Placement { task, node, epoch }])) {

@@ -46,8 +46,9 @@ impl Listener {
     pub async fn bind(config: Config) -> Result<Listener, Error> {
         config.validate()?;
         let certificate = config.read_certificate()?;
-        let (socket, address) =
-            listen::bind("the web UI", config.listen, config.insecure || certificate.is_some()).await?;
+
+        let may_be_public = config.insecure || certificate.is_some();
+        let (socket, address) = listen::bind("the web UI", config.listen, may_be_public).await?;
         let origins = Origins::new(config.origin()?, address, certificate.is_some());
         Ok(Listener { acceptor: Acceptor { socket, certificate }, origins })
     }
@@ -118,17 +119,13 @@ impl Acceptor {
                 accepted = limiter.accept(&self.socket) => accepted,
                 () = tasks.stopping() => return,
             };
+
             let router = router.clone();
             let certificate = self.certificate.clone();
             tasks.spawn_until_stop("web UI connection", OnFailure::Log, async move {
                 let served = Box::pin(async {
-                    serve_connection(
-                        handshake(stream, certificate).await?,
-                        &router,
-                        &connection,
-                        WRITE_TIMEOUT,
-                    )
-                    .await
+                    let stream = handshake(stream, certificate).await?;
+                    serve_connection(stream, &router, &connection, WRITE_TIMEOUT).await
                 });
                 if let Some(Err(error)) = connection.run(served).await {
                     tracing::debug!(from = %connection.source(), %error, "web UI connection closed");
@@ -154,10 +151,12 @@ async fn serve_connection(
 ) -> io::Result<()> {
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(write_timeout));
+
     let service = service_fn(|mut request: Request<_>| {
         request.extensions_mut().insert(connection.clone());
         router.clone().call(request)
     });
+
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
     http.serve_connection(TokioIo::new(Box::pin(stream)), service).await.map_err(io::Error::other)
@@ -176,8 +175,10 @@ mod tests {
         let (authenticator, _) = Authenticator::new(LoginMethods::default());
         let router = gateway::router(Origins::new(None, address, false), Arc::new(authenticator));
         let connection = Limiter::new("test", LIMITS).admit(address.ip().into());
+
         let (mut caller, stream) = duplex(64);
         caller.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+
         let served = serve_connection(Box::new(stream), &router, &connection, Duration::from_millis(10));
         let error = timeout(HEADER_READ_TIMEOUT / 2, served).await.unwrap().unwrap_err();
         assert!(format!("{error:?}").contains("TimedOut"), "{error:?}");

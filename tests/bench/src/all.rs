@@ -27,6 +27,7 @@ pub(crate) fn run(options: &[&str]) -> Result<ExitCode> {
         _ => bail!("usage: berth-bench all [--keep]"),
     };
     let page = Page(std::fs::read_to_string(PAGE).with_context(|| format!("cannot read {PAGE}"))?);
+
     let mut rows = Vec::new();
     let mut failed = Vec::new();
     for is_rerun in [false, true] {
@@ -36,12 +37,14 @@ pub(crate) fn run(options: &[&str]) -> Result<ExitCode> {
             if is_rerun && !own.any(|row| page.is_slower(row)) {
                 continue;
             }
+
             if let Err(error) = measure(name, &mut rows) {
                 println!("{name} failed: {error:#}");
                 failed.push(name);
             }
         }
     }
+
     let binary = std::env::current_exe()?;
     let target = binary.ancestors().nth(2).context("the binary is not in a target directory")?;
     for name in ["first-build", "tests"] {
@@ -68,6 +71,7 @@ fn measure(name: &str, rows: &mut Vec<Row>) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     let output = command.args([name, "--rows"]).stdin(Stdio::null()).stderr(Stdio::inherit()).output()?;
     ensure!(output.status.success(), "{}", output.status);
+
     for row in serde_json::from_slice::<Vec<Row>>(&output.stdout)? {
         let row = Row { name: title(name, &row.name), ..row };
         match rows.iter_mut().find(|old| old.name == row.name) {
@@ -87,13 +91,12 @@ fn cargo_row(file: &Path) -> Result<Option<Row>> {
     if !is_fresh().unwrap_or(false) {
         return Ok(None);
     }
+
     let text = std::fs::read_to_string(file)?;
     let seconds = text.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
     let [elapsed, reference] = seconds[..] else { bail!("{} must contain two numbers", file.display()) };
+
     let name = file.file_name().unwrap_or_default().to_string_lossy().replace('-', " ");
-    Ok(Some(Row::time(
-        &title("cargo", &name),
-        elapsed,
-        &Baseline::from_seconds("reference build", reference),
-    )))
+    let baseline = Baseline::from_seconds("reference build", reference);
+    Ok(Some(Row::time(&title("cargo", &name), elapsed, &baseline)))
 }

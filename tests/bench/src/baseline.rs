@@ -50,10 +50,12 @@ pub(crate) fn spawns(count: usize) -> Result<Baseline> {
 pub(crate) fn map_updates() -> Baseline {
     const KEYS: u64 = 1_000_000;
     const DURATION: Duration = Duration::from_millis(500);
+
     let mut map: BTreeMap<u64, u64> = (0..KEYS).map(|key| (key, key)).collect();
     let mut random = 1u64;
     let mut done = 0u64;
     let started = Instant::now();
+
     while started.elapsed() < DURATION {
         for _ in 0..1_000 {
             // Knuth's MMIX linear congruential generator. Its high bits are the most random.
@@ -78,6 +80,7 @@ pub(crate) fn syncs(directory: &Path, duration: Duration) -> Result<Baseline> {
     let files: Vec<File> = (0..3)
         .map(|number| preallocate(&directory.join(format!("writer-{number}"))))
         .collect::<Result<_>>()?;
+
     let start = Barrier::new(files.len());
     let rates = std::thread::scope(|threads| {
         let writers: Vec<_> =
@@ -85,7 +88,9 @@ pub(crate) fn syncs(directory: &Path, duration: Duration) -> Result<Baseline> {
         let joined = writers.into_iter().map(|writer| writer.join().ok().context("a writer panicked")?);
         joined.collect::<Result<Vec<f64>>>()
     })?;
-    Ok(Baseline { name: "4 KiB fdatasync", value: rates.iter().sum::<f64>() / rates.len() as f64 })
+
+    let mean_rate = rates.iter().sum::<f64>() / rates.len() as f64;
+    Ok(Baseline { name: "4 KiB fdatasync", value: mean_rate })
 }
 
 fn preallocate(path: &Path) -> Result<File> {
@@ -97,6 +102,7 @@ fn preallocate(path: &Path) -> Result<File> {
     Ok(file)
 }
 
+/// Overwrites and syncs blocks for `duration`, and returns their number per second.
 fn write(file: &File, start: &Barrier, duration: Duration) -> Result<f64> {
     start.wait();
     let started = Instant::now();

@@ -33,6 +33,8 @@ use crate::simulation::{EPOCH, Simulation};
 pub(crate) const AGENTS: usize = 5;
 /// Capacity of the executor's event channel, which exceeds the number of attempts on any node.
 const EVENTS_MAX: usize = 4_096;
+/// The reading of a host's boot clock at the moment when the simulation boots it.
+const INITIAL_UPTIME_MS: u64 = 1_000;
 
 /// An agent host. It outlives the agent process.
 #[derive(Debug)]
@@ -51,8 +53,11 @@ pub(crate) struct Agent {
     /// The time of the next scheduled `WorkEnds` event.
     work_scheduled: Option<u64>,
     pub(crate) boots: u64,
+    /// The time of the latest boot.
     booted: u64,
+    /// The minor version of the kernel that the host reports.
     kernel: u64,
+    /// The number of data directories that the host has had, each with its own journal ID.
     journals: u128,
     skew: u64,
     seed: u64,
@@ -64,6 +69,7 @@ pub(crate) struct Process {
     effect_runner: EffectRunner<SharedDisk>,
     /// Effects that will run once the current batch of effects has completed.
     pub(crate) effects: Vec<Effect>,
+    /// Whether a batch of effects is scheduled.
     performing: bool,
     /// The tenants of the latest erasure.
     erased: BTreeSet<TenantKey>,
@@ -147,7 +153,7 @@ impl Agent {
     }
 
     pub(crate) fn now(&self, at: u64) -> Now {
-        Now { boot: BootTime(1_000 + at - self.booted), wall: Timestamp(EPOCH + at + self.skew) }
+        Now { boot: BootTime(INITIAL_UPTIME_MS + at - self.booted), wall: Timestamp(EPOCH + at + self.skew) }
     }
 
     fn facts(&self) -> NodeFacts {
@@ -206,14 +212,17 @@ impl Agent {
         self.journals += 1;
     }
 
+    /// Recovers a process from the journal. Returns it with the number of attempts that are still live.
     fn open(&self, now: u64, servers: u64) -> Result<(Process, u64), String> {
         let failed = |error| format!("{} cannot recover from its journal: {error}", self.name);
         let opened = Recovery::open(self.config(servers), self.disk.clone()).map_err(failed)?;
+
         let (sink, events) = sync_channel(EVENTS_MAX);
         let mut executor = FakeExecutor::simulated(self.world.clone(), sink);
         let found = executor.recover(opened.launches(ExecutorKind::Fake));
         let (supervisor, journal) = opened.resume(found, self.world.contact(), self.now(now));
         let running = supervisor.attempts().iter().filter(|(_, attempt)| attempt.is_live()).count() as u64;
+
         let process = Process {
             supervisor,
             effect_runner: EffectRunner::new(journal, vec![Box::new(executor)], paths()),
@@ -245,6 +254,7 @@ impl Simulation {
         if agent.generation > 1 {
             agent.unsupervised.push((agent.down_since, now));
         }
+
         match agent.open(now, self.options.servers()) {
             Ok((process, running)) => {
                 agent.up = Some(process);
@@ -263,6 +273,7 @@ impl Simulation {
         let metrics = agent.up.take()?.supervisor.stats();
         self.counts.sessions += metrics.sessions;
         self.counts.fenced += metrics.rejected;
+
         agent.down_since = self.now;
         agent.disk.lock().repair();
         Some(agent.generation)
@@ -273,8 +284,10 @@ impl Simulation {
         let now = self.now;
         let Some(generation) = self.end_agent(number) else { return };
         self.counts.agent_crashes += 1;
+
         let crash = self.faults.agent_crash(&self.options, self.quiet);
         self.history.lock().log_event(|| format!("agent {number} crashed: {crash:?}"));
+
         if crash.facts_change {
             self.agents[number].change_facts();
         }
@@ -290,6 +303,7 @@ impl Simulation {
             self.agents[number].wipe();
             self.counts.agents_wiped += 1;
         }
+
         self.events.schedule(now + crash.downtime, Event::RestartAgent { agent: number, generation });
     }
 
@@ -300,6 +314,7 @@ impl Simulation {
         if agent.up.is_none() || agent.paused_until > self.now {
             return;
         }
+
         agent.change_facts();
         let generation = agent.generation;
         let facts = agent.facts();
@@ -307,6 +322,7 @@ impl Simulation {
         self.feed_agent(number, generation, Input::Facts(Box::new(facts)));
     }
 
+    /// Returns an agent's process, unless it has been restarted since `generation`.
     fn process(&mut self, number: usize, generation: Generation) -> Option<&mut Process> {
         let agent = &mut self.agents[number];
         if agent.generation != generation {
@@ -327,6 +343,7 @@ impl Simulation {
     pub(crate) fn on_agent_events(&mut self, number: usize, generation: Generation) {
         let Some(process) = self.process(number, generation) else { return };
         process.delivery_scheduled = false;
+
         while let Some(event) =
             self.process(number, generation).and_then(|process| process.pending.pop_front())
         {
@@ -336,7 +353,10 @@ impl Simulation {
 
     pub(crate) fn on_work_ends(&mut self, number: usize) {
         let agent = &mut self.agents[number];
-        agent.work_scheduled = agent.work_scheduled.filter(|planned| *planned > self.now);
+        if agent.work_scheduled.is_some_and(|planned| planned <= self.now) {
+            agent.work_scheduled = None;
+        }
+
         agent.world.advance(Timestamp(EPOCH + self.now));
         self.poll_executor(number);
     }
@@ -344,12 +364,14 @@ impl Simulation {
     /// Feeds an input to an agent and executes its outputs.
     pub(crate) fn feed_agent(&mut self, number: usize, generation: Generation, input: Input) {
         let now = self.agents[number].now(self.now);
-        let pending = if self.verbose { format!("{input:?}") } else { String::new() };
+        let input_text = if self.verbose { format!("{input:?}") } else { String::new() };
         let Some(process) = self.process(number, generation) else { return };
         let mut outputs = process.supervisor.handle(input, now);
         if self.verbose && !outputs.is_empty() {
-            self.history.lock().log_event(|| format!("agent {number} {pending}: {outputs:?}"));
+            self.history.lock().log_event(|| format!("agent {number} {input_text}: {outputs:?}"));
         }
+
+        // A doomed process executes only some of its outputs before it crashes.
         let Some(process) = self.process(number, generation) else { return };
         let dies = process.doomed && !outputs.is_empty();
         if dies {
@@ -362,6 +384,7 @@ impl Simulation {
         if dies {
             return self.crash_agent(number);
         }
+
         self.schedule_effects(number, generation);
         self.check_no_report_lost(number);
         self.poll_executor(number);
@@ -372,16 +395,21 @@ impl Simulation {
     /// that has finished on the agent must also be finished in the state.
     fn check_no_report_lost(&mut self, number: usize) {
         let agent = &self.agents[number];
-        let Some(process) = agent.up.as_ref().filter(|up| up.supervisor.all_reported()) else { return };
+        let Some(process) = &agent.up else { return };
+        if !process.supervisor.all_reported() {
+            return;
+        }
+
         let ended = process.supervisor.attempts().iter().filter(|(_, attempt)| attempt.end.is_some());
         let mut history = self.history.lock();
         // A restore loses acknowledged results until the agent resends them. If it does not, their runs never finish.
         let restore = history.latest().restore();
         let ended = ended.filter(|(handle, _)| restore.is_none_or(|restore| *handle >= restore.lost_until));
+
         let attempts = history.latest().tables().attempts();
-        let mut unknown =
+        let mut unreported =
             ended.filter(|(handle, _)| attempts.get(*handle).is_some_and(|known| known.is_live()));
-        if let Some((handle, attempt)) = unknown.next() {
+        if let Some((handle, attempt)) = unreported.next() {
             let name = &agent.name;
             history.record_violation(format!(
                 "{name} has no pending reports, but {handle:?} is still live in the state: {attempt:?}"
@@ -405,6 +433,7 @@ impl Simulation {
     fn handle_agent_output(&mut self, number: usize, output: Output) {
         self.agents[number].world.advance(Timestamp(EPOCH + self.now));
         let Some(process) = self.agents[number].up.as_mut() else { return };
+
         match output {
             Output::Dial { session, address } => self.dial(number, session, &address),
             Output::Send { session, message } => {
@@ -435,6 +464,7 @@ impl Simulation {
         if process.performing || (process.effects.is_empty() && !process.is_erasing_files) {
             return;
         }
+
         process.performing = true;
         let took = self.faults.agent_disk_time(self.quiet);
         self.events.schedule(self.now + took, Event::Performed { agent: number, generation });
@@ -445,12 +475,14 @@ impl Simulation {
         self.agents[number].world.advance(Timestamp(EPOCH + self.now));
         let Some(process) = self.process(number, generation) else { return };
         process.performing = false;
+
         let mut effects = std::mem::take(&mut process.effects);
         let dies = process.doomed;
         if dies {
             let done = self.faults.actions_before_crash(effects.len());
             effects.truncate(done);
         }
+
         let Some(process) = self.process(number, generation) else { return };
         let has_erased_files = std::mem::take(&mut process.is_erasing_files);
         let performed = process.effect_runner.run(effects);
@@ -480,6 +512,7 @@ impl Simulation {
                 self.events.schedule(at, Event::WorkEnds { agent: number });
             }
         }
+
         let generation = agent.generation;
         let Some(process) = agent.up.as_mut() else { return };
         process.pending.extend(process.events.try_iter());
@@ -493,7 +526,10 @@ impl Simulation {
         let now = self.now;
         let booted = self.agents[number].booted;
         let Some(process) = self.process(number, generation) else { return };
-        let at = (process.supervisor.next_wakeup().0 + booted).saturating_sub(1_000).max(now + 1);
+
+        // Convert from the host's boot clock to the simulation's time.
+        let wakeup = (process.supervisor.next_wakeup().0 + booted).saturating_sub(INITIAL_UPTIME_MS);
+        let at = wakeup.max(now + 1);
         if at < process.wake_at {
             process.wake_at = at;
             self.events.schedule(at, Event::AgentTick { agent: number, generation });

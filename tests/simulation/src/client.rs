@@ -82,7 +82,8 @@ pub(crate) struct Client {
     schedules_per_mille: u64,
     pub(crate) services: Phase,
     pending: Vec<PendingRequest>,
-    open: usize,
+    unacknowledged: usize,
+    /// The server that last applied a request. New requests go there first.
     preferred: u64,
     runs: Vec<RunId>,
     /// The most recently applied schedules, by tenant and job.
@@ -99,7 +100,7 @@ impl Client {
             schedules_per_mille: options.schedules_per_mille,
             services: if options.services { Phase::Changing } else { Phase::Absent },
             pending: Vec::new(),
-            open: 0,
+            unacknowledged: 0,
             preferred: 1,
             runs: Vec::new(),
             schedules: BTreeMap::new(),
@@ -121,12 +122,12 @@ impl Client {
 
     /// Returns true if every request has been acknowledged.
     pub(crate) fn is_idle(&self) -> bool {
-        self.open == 0
+        self.unacknowledged == 0
     }
 
     /// Returns the number of unacknowledged requests.
     pub(crate) fn pending_count(&self) -> usize {
-        self.open
+        self.unacknowledged
     }
 
     pub(crate) fn acknowledged(&self) -> impl Iterator<Item = (RequestId, &Command, u64, &Reply)> {
@@ -152,7 +153,7 @@ impl Client {
                 pending.response = Some((index, ABANDONED));
             }
         }
-        self.open = 0;
+        self.unacknowledged = 0;
     }
 
     pub(crate) fn is_abandoned(&self, request: usize) -> bool {
@@ -164,6 +165,7 @@ impl Client {
             Command::Submit(Submit { start: Some(key), .. }) => *key,
             _ => RequestId(self.random.next_u128()),
         };
+
         let retry = RetryState::new(self.preferred, true);
         self.pending.push(PendingRequest {
             key,
@@ -173,7 +175,7 @@ impl Client {
             deadline: now + DEADLINE_MS,
             response: None,
         });
-        self.open += 1;
+        self.unacknowledged += 1;
         self.pending.len() - 1
     }
 
@@ -186,6 +188,8 @@ impl Client {
         if self.services == Phase::Changing && self.random.chance(500) {
             return (services::next_command(&mut self.random), 0);
         }
+
+        // The width of each range is the percentage of commands of that kind.
         let node = format!("node-{}", self.random.below(AGENTS as u64));
         let command = match self.random.below(100) {
             0..=54 => {
@@ -258,8 +262,8 @@ impl Client {
     }
 
     /// Picks one of the most recent runs, some of which may still be active.
-    fn recent_run(&mut self, of: u64) -> RunId {
-        let behind = self.random.below(of).min(self.runs.len() as u64 - 1);
+    fn recent_run(&mut self, window: u64) -> RunId {
+        let behind = self.random.below(window).min(self.runs.len() as u64 - 1);
         self.runs[self.runs.len() - 1 - usize::try_from(behind).expect("the index is in bounds")]
     }
 
@@ -272,15 +276,18 @@ impl Client {
             self.schedules.remove(&key);
             return (Command::StopJob { tenant: key.0, job: key.1 }, 0);
         }
+
         let Some(schedule) = &spec.schedule else { unreachable!("the spec has a schedule") };
         let before = self.schedules.insert(key, schedule.when.clone());
         let wait = match before.as_ref().map(|when| &when.patterns[..]) {
             Some([Pattern::Every(Millis(period))]) => {
                 let early = self.random.between(1, 60);
-                (period - (EPOCH + now) % period).saturating_sub(early)
+                let until_next_fire = period - (EPOCH + now) % period;
+                until_next_fire.saturating_sub(early)
             }
             _ => 0,
         };
+
         let tenant = tenant.to_owned();
         let job = spec.name.clone();
         (Command::Submit(Submit { tenant, job, spec: Some(spec), start: None, ..Submit::default() }), wait)
@@ -323,6 +330,7 @@ impl Simulation {
         if self.options.has_pipelines() {
             return self.events.schedule(0, Event::NextRequest);
         }
+
         for (at, tenant) in (0u64..).zip(&TENANTS[1..]) {
             self.submit_request(limit(tenant, 6_000), 200 * (at + 1));
         }
@@ -333,12 +341,14 @@ impl Simulation {
             let child = self.client.apply_child(tenant);
             self.submit_request(child, 3_000);
         }
+
         let seconds = u32::try_from(self.client.random.between(5, 9)).expect("the value is small");
         self.submit_request(Command::SetStopAfter { seconds }, 100);
         // Only some clusters have guarantees.
         if seconds % 2 == 1 {
             self.submit_request(guarantees(), 3_000);
         }
+
         if self.options.services {
             self.apply_working_services(2_500);
         }
@@ -353,10 +363,12 @@ impl Simulation {
             self.operate_pipelines();
             return self.events.schedule(self.now + pipelines::TURN_MS, Event::NextRequest);
         }
+
         let (command, wait) = self.client.next_command(self.now);
         self.submit_request(command, wait);
         self.report_image();
         self.replace_tenant();
+
         let gap = self.client.random.gap(self.client.request_every);
         self.events.schedule(self.now + gap, Event::NextRequest);
     }
@@ -378,6 +390,7 @@ impl Simulation {
                 self.submit_request(semaphore(tenant, name, 16), 0);
             }
         }
+
         for node in 0..AGENTS {
             let node = format!("node-{node}");
             self.submit_request(Command::AdmitNode { node: node.clone() }, 0);
@@ -427,8 +440,10 @@ impl Simulation {
         if pending.response.is_some() || pending.attempts >= attempt {
             return;
         }
+
         pending.attempts = attempt;
         self.counts.repeated_requests += u64::from(attempt > 1);
+
         if !self.network.is_partitioned(Endpoint::Client, Endpoint::Server(server))
             && !self.network.drops_message()
         {
@@ -454,6 +469,7 @@ impl Simulation {
             next: retry.server() % self.options.servers() + 1,
             servers: usize::from(u8::try_from(self.options.servers()).expect("there are few servers")),
         };
+
         let pause = retry.fail_over(failure, options, remaining, chance);
         self.retry_request(request, pause);
     }
@@ -472,6 +488,7 @@ impl Simulation {
             pending.deadline = now + DEADLINE_MS;
             Duration::from_millis(100)
         });
+
         let attempt = pending.attempts + 1;
         let server = *pending.retry.server();
         let wait = u64::try_from(pause.as_millis()).expect("less than the deadline");
@@ -479,8 +496,10 @@ impl Simulation {
     }
 
     pub(crate) fn on_response(&mut self, request: usize, attempt: u32, server: u64, response: Response) {
+        // A failure of an earlier attempt needs no retry, because the client has already sent one.
         let late = self.client.pending[request].attempts != attempt;
         let leaderless = |maybe_applied| Failure { no_leader: true, maybe_applied };
+
         match response {
             Response::Applied(_, reply) if is_transient(&reply) => {
                 if !late {
@@ -489,7 +508,7 @@ impl Simulation {
             }
             Response::Applied(index, reply) => {
                 self.client.preferred = server;
-                self.acknowledged(request, index, *reply);
+                self.on_acknowledged(request, index, *reply);
             }
             Response::NotLeader(_) | Response::Busy(_) | Response::Unknown if late => {}
             Response::NotLeader(hint) => self.fail_over(request, leaderless(false), hint),
@@ -503,7 +522,8 @@ impl Simulation {
         }
     }
 
-    fn acknowledged(&mut self, request: usize, index: u64, reply: Reply) {
+    /// Records a reply, and checks it against earlier replies and against the state.
+    fn on_acknowledged(&mut self, request: usize, index: u64, reply: Reply) {
         let pending = &mut self.client.pending[request];
         let is_erased = self.history.lock().erased.requests.contains(&pending.key);
         if let Some((_, first)) = &pending.response {
@@ -519,12 +539,14 @@ impl Simulation {
             }
             return;
         }
+
         pending.response = Some((index, reply.clone()));
-        self.client.open -= 1;
+        self.client.unacknowledged -= 1;
         let command = pending.command.clone();
         if let Reply::Submitted { run: Some(run), .. } = reply {
             self.client.runs.push(run);
         }
+
         if is_erased {
             return;
         }
@@ -547,16 +569,18 @@ pub(crate) fn find_lost_write(state: &State, command: &Command, reply: &Reply) -
         let has_run = run.is_none_or(|run| {
             state.run_with_id(run).is_some() || state.tables().summaries().get(&run).is_some()
         });
-        return (!has_job || !has_run)
-            .then(|| format!("acknowledged write was lost: {command:?} as {reply:?}"));
+        if has_job && has_run {
+            return None;
+        }
+        return Some(format!("acknowledged write was lost: {command:?} as {reply:?}"));
     }
+
     if let (Command::CancelRun { run, .. }, Reply::Done) = (command, reply) {
         // A later request may have retried the run.
-        let active = state
-            .run_with_id(*run)
-            .map(|run| state.run(run))
-            .is_some_and(|run| run.state == RunState::Active && run.retries.is_none());
-        return active.then(|| format!("cancelled run {run} is still active"));
+        let cancelled = state.run(state.run_with_id(*run)?);
+        if cancelled.state == RunState::Active && cancelled.retries.is_none() {
+            return Some(format!("cancelled run {run} is still active"));
+        }
     }
     None
 }

@@ -163,11 +163,15 @@ impl Faults {
 
     pub(crate) fn agent_crash(&mut self, options: &Options, quiet: bool) -> AgentCrash {
         let lost = self.random.chance(options.agent_lost_per_mille) && !quiet;
-        let downtime = match (lost, self.random.chance(700)) {
-            (true, _) => self.random.between(5_500, 12_000),
-            (false, true) => self.random.between(2, 400),
-            (false, false) => self.random.between(400, 4_000),
+        let is_brief = self.random.chance(700);
+        let downtime = if lost {
+            self.random.between(5_500, 12_000)
+        } else if is_brief {
+            self.random.between(2, 400)
+        } else {
+            self.random.between(400, 4_000)
         };
+
         let wiped = self.random.chance(options.agent_wiped_per_mille) && !quiet;
         let seed = self.random.next();
         let power_loss = (wiped || self.random.chance(options.agent_reboot_per_mille)).then_some(seed);
@@ -175,7 +179,7 @@ impl Faults {
         AgentCrash { downtime, power_loss, wiped, facts_change }
     }
 
-    fn every(options: &Options, fault: Fault) -> u64 {
+    fn mean_interval_ms(options: &Options, fault: Fault) -> u64 {
         match fault {
             Fault::ServerCrash => options.server_crash_every,
             Fault::Partition => options.partition_every,
@@ -204,6 +208,7 @@ impl Faults {
         let server = self.pick_server();
         let other = server % self.servers + 1;
         let agent = Endpoint::Agent(self.pick_agent());
+
         match self.random.below(8) {
             0 => Partition::Outbound(Endpoint::Server(server)),
             1 => Partition::Inbound(Endpoint::Server(server)),
@@ -219,7 +224,7 @@ impl Faults {
 
 impl Simulation {
     pub(crate) fn schedule_fault(&mut self, fault: Fault) {
-        let gap = self.faults.random.gap(Faults::every(&self.options, fault));
+        let gap = self.faults.random.gap(Faults::mean_interval_ms(&self.options, fault));
         self.events.schedule(self.now + gap, Event::Fault(fault));
     }
 
@@ -227,20 +232,10 @@ impl Simulation {
         if self.quiet {
             return;
         }
+
         match fault {
             Fault::ServerCrash => self.crash_random_server(),
-            Fault::Partition => {
-                let partition = self.faults.pick_partition();
-                let duration = if self.faults.random.chance(200) {
-                    self.faults.random.between(3_000, 10_000)
-                } else {
-                    self.faults.random.between(100, 3_000)
-                };
-                let number = self.network.partition(partition);
-                self.counts.partitions += 1;
-                self.history.lock().log_event(|| format!("partition {number}: {partition:?} for {duration}"));
-                self.events.schedule(self.now + duration, Event::Heal(number));
-            }
+            Fault::Partition => self.start_random_partition(),
             Fault::Stall => {
                 let server = self.faults.pick_server();
                 let duration = self.faults.disk.between(100, 3_000);
@@ -253,20 +248,7 @@ impl Simulation {
                 self.counts.slow_disk_periods += 1;
             }
             Fault::Pause => self.pause_random_process(),
-            Fault::Transfer => {
-                let leaders = (1..=self.options.servers()).filter(|id| {
-                    let up = self.servers[usize::try_from(id - 1).expect("server IDs are small")].up.as_ref();
-                    up.is_some_and(|running| running.leader.is_some())
-                });
-                for id in leaders.collect::<Vec<_>>() {
-                    if let Some(running) = self.server(id).up.as_mut() {
-                        let held = running.member.buffered_proposals();
-                        running.member.step(Input::Transfer { request: 0, to: None });
-                        self.counts.batching_transfers += u64::from(held > 0);
-                    }
-                    self.drive(id);
-                }
-            }
+            Fault::Transfer => self.transfer_leadership(),
             Fault::AgentCrash => self.crash_random_agent(),
             Fault::Shutdown => {
                 let agent = self.faults.pick_agent();
@@ -289,7 +271,39 @@ impl Simulation {
                 self.skew_clock(server, by, duration);
             }
         }
+
         self.schedule_fault(fault);
+    }
+
+    fn start_random_partition(&mut self) {
+        let partition = self.faults.pick_partition();
+        let duration = if self.faults.random.chance(200) {
+            self.faults.random.between(3_000, 10_000)
+        } else {
+            self.faults.random.between(100, 3_000)
+        };
+
+        let number = self.network.partition(partition);
+        self.counts.partitions += 1;
+        self.history.lock().log_event(|| format!("partition {number}: {partition:?} for {duration}"));
+        self.events.schedule(self.now + duration, Event::Heal(number));
+    }
+
+    /// Asks every server that considers itself the leader to hand over to a peer.
+    fn transfer_leadership(&mut self) {
+        let leaders = (1..=self.options.servers()).filter(|id| {
+            let up = self.servers[usize::try_from(id - 1).expect("server IDs are small")].up.as_ref();
+            up.is_some_and(|running| running.leader.is_some())
+        });
+
+        for id in leaders.collect::<Vec<_>>() {
+            if let Some(running) = self.server(id).up.as_mut() {
+                let held = running.member.buffered_proposals();
+                running.member.step(Input::Transfer { request: 0, to: None });
+                self.counts.batching_transfers += u64::from(held > 0);
+            }
+            self.drive(id);
+        }
     }
 
     fn crash_random_server(&mut self) {
@@ -297,10 +311,12 @@ impl Simulation {
         if self.server(id).up.is_none() {
             return;
         }
+
         match self.faults.random.below(3) {
             0 => self.kill_server(id),
             1 => self.power_off_server(id),
             _ => {
+                // Power fails during one of the next writes, or after a second at the latest.
                 self.arm_power_failure(id);
                 let generation = self.server(id).generation;
                 self.events.schedule(self.now + 1_000, Event::CrashServer { server: id, generation });
@@ -317,6 +333,7 @@ impl Simulation {
         let faults = DiskFaults { capacity, fail_next_sync: capacity.is_none(), ..DiskFaults::default() };
         let is_log = random.chance(700);
         self.history.lock().log_event(|| format!("a disk of server {id} fails: {faults:?}"));
+
         let server = self.server(id);
         server.has_failing_disk = true;
         let disk = if is_log { &server.log } else { &server.snapshots };
@@ -339,6 +356,7 @@ impl Simulation {
     fn pause_random_process(&mut self) {
         let duration = self.faults.random.between(200, 7_000);
         self.counts.pauses += 1;
+
         if self.faults.random.chance(400) {
             let agent = self.faults.pick_agent();
             let until = self.now + duration;
@@ -362,6 +380,7 @@ impl Simulation {
         let random = &mut self.faults.random;
         let mut attempts = agent.world.running();
         attempts.retain(|attempt| self.history.lock().latest().is_service_attempt(*attempt));
+
         if !attempts.is_empty() && agent.paused_until <= self.now {
             let status = HealthStatus {
                 ready: random.chance(500),
@@ -380,6 +399,8 @@ impl Simulation {
         let how = self.faults.random.below(3);
         let writes = self.faults.disk.below(6);
         let Some(process) = self.agents[agent].up.as_mut() else { return };
+
+        // The agent dies at once, partway through its next actions, or when its disk fails.
         match how {
             0 => self.crash_agent(agent),
             1 => process.doomed = true,
@@ -392,6 +413,7 @@ impl Simulation {
         self.quiet = true;
         self.network.heal_all();
         self.faults.slow_until = 0;
+
         for id in 1..=self.options.servers() {
             self.correct_clock(id);
             let lies = self.options.disks_lie;
@@ -406,6 +428,7 @@ impl Simulation {
                 server.snapshots.set_faults(Default::default());
             }
         }
+
         for agent in &mut self.agents {
             agent.paused_until = 0;
             agent.disk.lock().repair();

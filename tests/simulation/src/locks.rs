@@ -149,8 +149,10 @@ impl Locks {
         if instance.pending.is_some() || now < instance.idle_until {
             return None;
         }
+
         let freezes = may_freeze && self.random.chance(15);
         instance.idle_until = now + self.random.below(if freezes { 12_000 } else { 400 });
+
         let request = match (instance.session, self.random.below(20)) {
             (None, _) => Request::Create,
             (Some(id), 0..=14) if now >= instance.renewed + RENEWAL_INTERVAL_MS => Request::Renew(id),
@@ -159,10 +161,12 @@ impl Locks {
             (Some(id), 3..=9) => Request::Acquire(id),
             (Some(_), _) => Request::Read,
         };
+
         self.calls += 1;
         let Instance { restarts, agent, job, server, .. } = *instance;
         let call = Call { id: self.calls, agent, attempt, restarts, job, server, sent: now, request };
         instance.pending = Some(call);
+
         match request {
             Request::Release(_) => instance.leads = false,
             Request::Destroy(_) => self.give_up_session(attempt, now),
@@ -175,9 +179,9 @@ impl Locks {
     fn give_up_session(&mut self, attempt: AttemptHandle, at: u64) {
         let Some(instance) = self.instances.get_mut(&attempt) else { return };
         instance.leads = false;
-        if let Some(session) =
-            instance.session.take().and_then(|id| self.sessions.get_mut(&(instance.job, id)))
-        {
+
+        let Some(id) = instance.session.take() else { return };
+        if let Some(session) = self.sessions.get_mut(&(instance.job, id)) {
             session.safe_until = session.safe_until.min(at);
         }
     }
@@ -188,11 +192,13 @@ impl Locks {
         if let (_, Response::Created(id)) | (Request::Renew(id), Response::Renewed { is_valid: true }) =
             (call.request, response)
         {
-            (instance.session, instance.renewed) = (Some(id), call.sent);
+            instance.session = Some(id);
+            instance.renewed = call.sent;
             let safe_until = call.sent + session_lifetime(TTL).0;
             self.sessions
                 .insert((call.job, id), Session { restarts: call.restarts, safe_until, gone_by: None });
         }
+
         let action = match (call.request, response) {
             (Request::Acquire(id), Response::Written(outcome)) => {
                 Action::Acquire { session: id.0, value: call.id, outcome }
@@ -209,6 +215,7 @@ impl Locks {
             returned: now,
             action,
         });
+
         match response {
             Response::Written(Outcome::Unknown) => self.give_up_session(call.attempt, call.sent),
             Response::Written(Outcome::InvalidSession) | Response::Renewed { is_valid: false } => {
@@ -225,6 +232,7 @@ impl Locks {
             let end = Operation { called, returned, action: Action::End { session: id.0 } };
             self.histories.entry(job).or_default().push(end);
         }
+
         self.histories.values().map(Vec::as_slice).try_for_each(berth_linearizability::check)
     }
 }
@@ -262,6 +270,7 @@ impl Simulation {
         for attempt in self.locks.instances.keys().copied().collect::<Vec<_>>() {
             self.run_instance(attempt);
         }
+
         let mut history = self.history.lock();
         let state = history.latest();
         for (key, session) in &mut self.locks.sessions {
@@ -269,6 +278,7 @@ impl Simulation {
                 session.gone_by = Some(self.now);
             }
         }
+
         let usurper = self.locks.instances.iter().find(|(attempt, instance)| {
             instance.leads && state.leader_session(instance.job, **attempt) != instance.session
         });
@@ -311,11 +321,14 @@ impl Simulation {
 
         let world = self.agents[agent].world.clone();
         let is_fenced = fence.is_some_and(|deadline| deadline.at_ms <= now);
-        if is_fenced || (leads && !self.quiet && self.locks.random.chance(5)) {
+        let crashes = !is_fenced && leads && !self.quiet && self.locks.random.chance(5);
+        if is_fenced || crashes {
             world.advance(Timestamp(EPOCH + now));
             if world.process(attempt) == Some(restarts) {
-                self.counts.fenced_leaders += u64::from(is_fenced);
-                self.locks.fenced.extend(is_fenced.then_some(attempt));
+                if is_fenced {
+                    self.counts.fenced_leaders += 1;
+                    self.locks.fenced.insert(attempt);
+                }
                 world.kill(attempt, if is_fenced { EndReason::Fenced } else { EndReason::OomKilled });
             }
             self.on_work_ends(agent);
@@ -325,6 +338,7 @@ impl Simulation {
         if let Some(call) = pending.filter(|call| has_exited || now >= call.sent + TIMEOUT_MS) {
             self.on_lock_response(call, Response::Written(Outcome::Unknown), None);
         }
+
         if has_exited {
             self.locks.give_up_session(attempt, now - TICK_MS);
             self.locks.instances.remove(&attempt);

@@ -63,6 +63,7 @@ impl Simulation {
         if self.recovery.is_over() {
             return;
         }
+
         let state = self.history.lock().latest().clone();
         let placed = state.tables().header.next.attempt;
         self.recovery.phase = match std::mem::replace(&mut self.recovery.phase, Phase::Over) {
@@ -80,7 +81,9 @@ impl Simulation {
                 Phase::Resuming
             }
             Phase::Collecting => {
-                (0..AGENTS).for_each(|agent| self.upload_attempts(agent, &state));
+                for agent in 0..AGENTS {
+                    self.upload_attempts(agent, &state);
+                }
                 Phase::Collecting
             }
             Phase::Resuming if !state.is_frozen() => Phase::Resumed { until: self.now + AFTERMATH_MS },
@@ -90,14 +93,20 @@ impl Simulation {
     }
 
     fn restore_from(&mut self, mut backup: Backup) {
-        (1..=SERVERS).for_each(|id| self.wipe_server(id));
+        for id in 1..=SERVERS {
+            self.wipe_server(id);
+        }
         self.client.abandon_requests_after(backup.entry.index);
+
+        // Half of the seeds treat the backup as the state of a promoted standby.
         backup.state = if self.options.seed.is_multiple_of(2) {
             backup.state.promoted(RESTORED_EPOCH, None)
         } else {
             backup.state.restored(RESTORED_EPOCH)
         };
         let entry = self.history.lock().continue_from(backup);
+
+        // The first server restarts as the only member.
         let next_id = self.servers.iter().map(|server| server.member_id).max().unwrap_or(0) + 1;
         let server = self.server(1);
         let membership = Membership::single(server.member_id, peer_address(1), next_id);
@@ -110,7 +119,9 @@ impl Simulation {
     /// Sends the attempts in an agent's journal, once the restored cluster has welcomed the agent and its effects have run.
     fn upload_attempts(&mut self, number: usize, state: &State) {
         let agent = &self.agents[number];
-        let Some((node, restore)) = state.node_named(&agent.name).zip(state.restore()) else { return };
+        let Some(node) = state.node_named(&agent.name) else { return };
+        let Some(restore) = state.restore() else { return };
+
         let is_ready = agent
             .up
             .as_ref()
@@ -120,6 +131,7 @@ impl Simulation {
         if !is_ready || is_sending || state.node(node).recovery != RecoveryState::Missing {
             return;
         }
+
         let earlier: BTreeSet<AttemptHandle> = state.index().attempts_on(node).collect();
         let is_wanted = |attempt: AttemptHandle| attempt >= restore.lost_from || earlier.contains(&attempt);
         // If its disk is failing, the agent tries again later.
@@ -128,6 +140,7 @@ impl Simulation {
         };
         let batch =
             RecoveredAttempts { node, epoch: state.node(node).epoch, attempts, volumes: Some(volumes) };
+
         // The delay lets the results of these attempts overtake the batch.
         let delay = self.recovery.random.below(1_000);
         self.recovery.uploads[number] = Some(self.client.request_count());

@@ -91,12 +91,17 @@ pub(crate) struct Running {
     pub(crate) late_reports: Vec<LateReport>,
     /// Open agent connections.
     pub(crate) agents: BTreeSet<ConnectionId>,
+    /// The proposals without an outcome, by request number.
     pub(crate) waiting: BTreeMap<u64, Waiter>,
+    /// The latest request number.
     pub(crate) requests: u64,
+    /// Whether a `LeaderTurn` event is scheduled.
     pub(crate) turning: bool,
     started: u64,
     last_tick: u64,
     batching: Batching,
+
+    // Each flag is set while the event that completes that kind of I/O is scheduled.
     writing: bool,
     applying: bool,
     building: bool,
@@ -132,6 +137,7 @@ impl Server {
             let membership = Membership::initial((1..=SERVERS).map(|id| (id, peer_address(id))));
             StartMode::Bootstrap { identity, membership }
         };
+
         Server {
             id,
             member_id: id,
@@ -179,13 +185,18 @@ impl Server {
             Member::open(self.log.backend(), self.snapshots.backend(), mode, initial, &settings, seed)
                 .map_err(|error| format!("server {} cannot recover from its disk: {error:?}", self.id))?;
         self.start_mode = Some(StartMode::Existing);
+
+        // Publish the recovered state. Recovery does not count as the installation of a snapshot.
         let (publisher, views) = Publisher::new();
         let mut watcher = Watcher { publisher, history: history.clone(), restored: 0 };
         watcher.on_restored(member.machine(), member.applied());
         watcher.restored = 0;
+
         let clocks = self.clocks(now);
-        let mut clock = Clock::new(clocks, member.status().membership.members().count() == 1);
+        let is_only_member = member.status().membership.members().count() == 1;
+        let mut clock = Clock::new(clocks, is_only_member);
         let frame = clock.calibrate(clocks, clock::StateTime::of(&views.latest().state));
+
         Ok(Running {
             member,
             watcher,
@@ -258,20 +269,25 @@ impl Simulation {
         let history = self.history.clone();
         let server = self.server(id);
         let Some(mode) = server.start_mode.clone() else { return };
+
         server.generation += 1;
         server.has_failing_disk = false;
+
         // Clear any power failure that was armed before the previous process was killed.
         server.log.set_faults(DiskFaults { ignores_fsync: options.disks_lie, ..DiskFaults::default() });
         server.snapshots.set_faults(DiskFaults::default());
         if mode == StartMode::Existing && self.faults.interrupts_recovery() {
             self.arm_power_failure(id);
         }
+
         let server = self.server(id);
         match server.open(&mode, &options, &history, now) {
             Ok(running) => server.up = Some(running),
             Err(_) if server.doomed => return self.power_off_server(id),
             Err(message) => return self.fail(message),
         }
+
+        // The offsets keep the servers from ticking in lockstep.
         let generation = server.generation;
         self.events.schedule(now + 7 * id, Event::RaftTick { server: id, generation });
         self.events.schedule(now + 11 * id, Event::LeaderTick { server: id, generation });
@@ -301,6 +317,7 @@ impl Simulation {
         let torn = server.log.unsynced() + server.snapshots.unsynced() > 0;
         server.log.crash();
         server.snapshots.crash();
+
         self.counts.torn_writes += u64::from(torn);
         self.on_server_down(id);
     }
@@ -321,6 +338,7 @@ impl Simulation {
         server.doomed = false;
         server.paused_until = 0;
         let generation = server.generation;
+
         self.counts.server_crashes += 1;
         self.close_server_connections(id);
         self.events.schedule(now + downtime, Event::RestartServer { server: id, generation });
@@ -336,13 +354,17 @@ impl Simulation {
     pub(crate) fn on_raft_tick(&mut self, id: u64, generation: Generation) {
         let now = self.now;
         let Some(running) = self.running(id, generation) else { return };
-        let elapsed_ticks = (now - std::mem::replace(&mut running.last_tick, now)) / TICK_MS;
+        let elapsed_ticks = (now - running.last_tick) / TICK_MS;
+        running.last_tick = now;
+
         let batching = &mut running.batching;
         batching.stranded_ticks =
             if batching.held > 0 && !batching.leads { batching.stranded_ticks + 1 } else { 0 };
         if batching.stranded_ticks > 2 {
             return self.fail(format!("server {id} still holds proposals after it stepped down"));
         }
+
+        // A process that was paused has missed ticks.
         if elapsed_ticks > 1 {
             running.member.step(Input::TicksMissed { ticks: elapsed_ticks - 1 });
         }
@@ -372,6 +394,7 @@ impl Simulation {
         if stalled_until > now {
             return self.events.schedule(stalled_until, Event::Written { server: id, generation });
         }
+
         running.writing = false;
         let written = running.member.write();
         self.finish_io(id, written.err());
@@ -405,6 +428,8 @@ impl Simulation {
             let abandoned = running.member.receive_chunk(entry, number, None);
             return self.finish_io(id, abandoned.err());
         };
+
+        // The fetch fails if the peer is unreachable, paused or down.
         let here = Endpoint::Server(id);
         let there = Endpoint::Server(from);
         let cut = self.network.is_partitioned(here, there)
@@ -414,11 +439,13 @@ impl Simulation {
         let source = if cut || paused { None } else { self.server(from).up.as_mut() };
         let chunk = source.and_then(|source| source.member.serve_chunk(member_id, entry.index, number));
         self.drive(from);
+
         let Some(running) = self.running(id, generation) else { return };
         let taken = running.member.receive_chunk(entry, number, chunk.as_ref());
         self.finish_io(id, taken.err());
     }
 
+    /// Continues after a disk operation. An error that no injected fault explains fails the simulation.
     fn finish_io(&mut self, id: u64, error: Option<berth_raft::storage::recovery::Error>) {
         match error {
             None => self.drive(id),
@@ -434,22 +461,26 @@ impl Simulation {
         if let Err(error) = running.member.turn() {
             return self.finish_io(id, Some(error));
         }
+
         let status = running.member.status().clone();
         let messages = running.member.take_messages();
         let responses = running.member.take_responses();
         let member_id = self.server(id).member_id;
+
         if status.removed {
             return self.wipe_server(id);
         }
         if status.role == Role::Leader {
             self.history.lock().record_leader(status.term, member_id);
         }
+
         for message in messages {
             self.send(id, message);
         }
         for response in responses {
             self.handle_response(id, response);
         }
+
         self.observe_batching(id);
         self.update_leadership(id, status.leader_ready_term);
         self.schedule_io(id);
@@ -465,13 +496,16 @@ impl Simulation {
         if running.waiting.len() != member.pending_proposals() {
             return self.fail(format!("server {id} dropped a proposal without responding"));
         }
+
         let held = member.buffered_proposals();
         let deadline = member.batch_deadline();
         let leads = member.status().role == Role::Leader;
         let current = Batching { held, leads, deadline, ..running.batching };
         let previous = std::mem::replace(&mut running.batching, current);
+
         self.counts.batched_proposals += held.saturating_sub(previous.held) as u64;
         self.counts.batching_step_downs += u64::from(previous.leads && !leads && held > 0);
+
         if deadline != previous.deadline
             && let Some(at) = deadline
         {
@@ -492,19 +526,23 @@ impl Simulation {
             }
             return;
         }
+
         let at = self.network.arrival_time(from, to, self.now);
         let generation = self.server(to).generation;
         self.events.schedule(at, Event::Raft { from, to, generation, message: Box::new(message) });
     }
 
-    fn handle_response(&mut self, id: u64, handle_response: Response<Arc<Applied>>) {
-        if let Response::Read { request, result } = handle_response {
+    fn handle_response(&mut self, id: u64, response: Response<Arc<Applied>>) {
+        if let Response::Read { request, result } = response {
             self.on_quorum_read(id, request, result.is_ok());
             return self.on_lock_read_index(request, result.ok());
         }
-        let Response::Proposal { request, result } = handle_response else { return };
-        self.counts.slow_commits +=
-            u64::from(result.is_ok() && self.faults.slow_fsync_ms(self.now).is_some());
+
+        let Response::Proposal { request, result } = response else { return };
+        if result.is_ok() && self.faults.slow_fsync_ms(self.now).is_some() {
+            self.counts.slow_commits += 1;
+        }
+
         let Some(running) = self.server(id).up.as_mut() else { return };
         match running.waiting.remove(&request) {
             Some(Waiter::Leader(term, ticket)) => {
@@ -522,43 +560,47 @@ impl Simulation {
 
     fn schedule_io(&mut self, id: u64) {
         let now = self.now;
-        let mut write = self.faults.write_time(self.options.write_max);
+        let mut write_ms = self.faults.write_time(self.options.write_max);
         let slow_fsync_ms = self.faults.slow_fsync_ms(now);
-        let apply = self.faults.short_delay(2);
-        let build = self.faults.short_delay(40);
-        let fetch = self.network.delay();
+        let apply_ms = self.faults.short_delay(2);
+        let build_ms = self.faults.short_delay(40);
+        let fetch_ms = self.network.delay();
         let server = self.server(id);
         let generation = server.generation;
         let disk_free = server.stalled_until.max(now);
         let Some(running) = server.up.as_mut() else { return };
+
         let wants_write = running.member.has_pending_write();
         let wants_apply = running.member.has_pending_apply();
         let wants_build = running.member.has_pending_snapshot();
         let wants_chunk = running.member.next_chunk().is_some();
+
         let write_now = claim(&mut running.writing, wants_write);
         if write_now
             && let Some(delay) = slow_fsync_ms
             && running.member.begin_write()
         {
-            write += delay;
+            write_ms += delay;
         }
+
         let apply_now = claim(&mut running.applying, wants_apply);
         let build_now = claim(&mut running.building, wants_build);
         let fetch_now = claim(&mut running.fetching, wants_chunk);
         let has_new_view = running.leader.is_some()
             && running.quorum == Quorum::Confirmed
             && running.views.latest().applied > running.seen;
+
         if write_now {
-            self.events.schedule(disk_free + write, Event::Written { server: id, generation });
+            self.events.schedule(disk_free + write_ms, Event::Written { server: id, generation });
         }
         if apply_now {
-            self.events.schedule(now + apply, Event::Apply { server: id, generation });
+            self.events.schedule(now + apply_ms, Event::Apply { server: id, generation });
         }
         if build_now {
-            self.events.schedule(now + build, Event::Build { server: id, generation });
+            self.events.schedule(now + build_ms, Event::Build { server: id, generation });
         }
         if fetch_now {
-            self.events.schedule(now + fetch, Event::Fetch { server: id, generation });
+            self.events.schedule(now + fetch_ms, Event::Fetch { server: id, generation });
         }
         if has_new_view {
             self.schedule_leader_turn(id);
@@ -569,5 +611,10 @@ impl Simulation {
 /// Sets `scheduled` if the work is `needed`. Returns true if it was not set before, in which case the caller
 /// must schedule the work.
 fn claim(scheduled: &mut bool, needed: bool) -> bool {
-    needed && !std::mem::replace(scheduled, true)
+    if !needed || *scheduled {
+        return false;
+    }
+
+    *scheduled = true;
+    true
 }

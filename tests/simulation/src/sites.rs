@@ -60,6 +60,7 @@ impl Simulation {
     pub(crate) fn on_sites_tick(&mut self) {
         self.events.schedule(self.now + TICK_MS, Event::Sites);
         self.count_switchover();
+
         self.sites.phase = match std::mem::replace(&mut self.sites.phase, Phase::Connected) {
             Phase::Connected => self.request_next_change(),
             Phase::Switching { .. } | Phase::Partitioned { .. } if self.quiet => Phase::Connected,
@@ -102,12 +103,15 @@ impl Simulation {
     }
 
     fn count_switchover(&mut self) {
-        if let Some((_, Status { membership, .. })) = self.serving_leader()
-            && !membership.is_switching_over()
-        {
-            let before = std::mem::replace(&mut self.sites.voters, membership.voters().collect());
-            self.counts.switchovers +=
-                u64::from(!before.is_empty() && before.is_disjoint(&self.sites.voters));
+        let Some((_, Status { membership, .. })) = self.serving_leader() else { return };
+        if membership.is_switching_over() {
+            return;
+        }
+
+        // A switchover replaces every voter.
+        let before = std::mem::replace(&mut self.sites.voters, membership.voters().collect());
+        if !before.is_empty() && before.is_disjoint(&self.sites.voters) {
+            self.counts.switchovers += 1;
         }
     }
 
@@ -115,6 +119,7 @@ impl Simulation {
         let Some((leader, Status { membership, .. })) = self.serving_leader() else {
             return Phase::Connected;
         };
+
         let change = if membership.next_id() <= self.options.servers() {
             ChangeRequest::AddStandby { address: peer_address(membership.next_id()) }
         } else if self.quiet {
@@ -126,6 +131,7 @@ impl Simulation {
         } else {
             ChangeRequest::SwitchOver { to: membership.standbys().collect() }
         };
+
         self.request_change(leader, change);
         Phase::Connected
     }
@@ -138,9 +144,11 @@ impl Simulation {
                 && running.member.status().membership.may_take_over(*id)
         });
         let (id, standby) = candidates.max_by_key(|(_, running)| running.member.status().last)?;
+
         let fence_after: Duration = standby.member.status().membership.fence_after()?;
         let promoted = Box::new(standby.views.latest().state.clone().promoted(2, Some(fence_after.into())));
         self.history.lock().log_event(|| format!("the sites are partitioned, and server {id} is promoted"));
+
         let resume_at = self.now + Millis::from(fence_wait(fence_after)).0;
         Some(Phase::Partitioned { partition: self.network.partition(Partition::Sites), promoted, resume_at })
     }
@@ -153,12 +161,14 @@ impl Simulation {
         while let Some(command) = berth_state::adoption(&state, berth_calendar::format_date) {
             simulate(&mut state, command, resumed);
         }
+
         let mut calendar = ScheduleCache::default();
         for now in (resume_at..=self.now).step_by(1_000).map(|at| Timestamp(EPOCH + at)) {
             let fires = due::fires(&state, &mut calendar, now, usize::MAX);
             simulate(&mut state, Command::Fire(fires), now);
         }
         invariants::check(&state).map_err(|violation| format!("after a promotion: {violation}"))?;
+
         let history = self.history.lock();
         let elsewhere = &history.fires.runs;
         for (handle, run) in state.tables().runs().iter() {
@@ -168,6 +178,7 @@ impl Simulation {
                 return Err(format!("{:?} ran for {:?} at both sites", run.job, run.logical_date));
             }
         }
+
         self.counts.promotions += 1;
         self.counts.unreplicated_fires +=
             elsewhere.iter().filter(|(_, at)| *at > before.time()).count() as u64;

@@ -19,10 +19,15 @@ const FUNCTIONS: usize = 1_000;
 pub(crate) fn measure_first_build() -> Result<()> {
     run_command(&mut cargo(&["fetch", "--locked"]))?;
     let dir = workspace::target().join("first-build");
+
+    // The directory exists only if an earlier measurement was interrupted.
     let _ = fs::remove_dir_all(&dir);
+
     let started = Instant::now();
     let built = run_command(cargo(&["build", "--quiet", "--bin", "berth"]).env("CARGO_TARGET_DIR", &dir));
     let elapsed = started.elapsed();
+
+    // Free the disk space even if the build has failed.
     fs::remove_dir_all(&dir)?;
     built?;
     record("first-build", elapsed)
@@ -32,6 +37,7 @@ pub(crate) fn measure_first_build() -> Result<()> {
 pub(crate) fn record(name: &str, elapsed: Duration) -> Result<()> {
     let dir = workspace::target().join("measured");
     fs::create_dir_all(&dir)?;
+
     let reference = reference_build()?;
     println!(
         "{name} took {:.1} s; the reference build takes {:.2} s",
@@ -49,15 +55,17 @@ fn reference_build() -> Result<Duration> {
     let source = dir.join("fixed.rs");
     let program = dir.join("fixed");
     fs::write(&source, reference_source())?;
-    let mut elapsed = Duration::MAX;
+
+    let mut shortest = Duration::MAX;
     for _ in 0..2 {
         let started = Instant::now();
         let options = ["--edition", "2024", "-C", "opt-level=0", "-o"];
         quiet(command("rustc", &options).arg(&program).arg(&source))?;
-        elapsed = elapsed.min(started.elapsed());
+        shortest = shortest.min(started.elapsed());
     }
+
     fs::remove_dir_all(&dir)?;
-    Ok(elapsed)
+    Ok(shortest)
 }
 
 /// Generates a chain of generic functions, instantiated for two types.
@@ -73,6 +81,7 @@ fn reference_source() -> String {
         )
         .expect("writing to a string cannot fail");
     }
+
     let last = FUNCTIONS - 1;
     writeln!(source, "fn main() {{ f{last}(0u64, &mut vec![]); f{last}(0f64, &mut vec![]); }}")
         .expect("writing to a string cannot fail");

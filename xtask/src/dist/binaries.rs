@@ -56,12 +56,15 @@ pub(crate) fn build(profile: &str, names: &[&str]) -> Result<PathBuf> {
         build.arg(format!("--target={target}.2.{GLIBC_MINOR}")).envs(connect::target_dir());
         build
     };
+
     let main = names.iter().filter(|name| **name != CONNECT);
     run(compile().arg("--workspace").args(main.flat_map(|name| ["--bin", name])))?;
     if names.contains(&CONNECT) {
         run(compile().args(CONNECT_ARGUMENTS))?;
     }
-    Ok(workspace::target().join(target).join(if profile == "dev" { "debug" } else { profile }))
+
+    let profile_dir = if profile == "dev" { "debug" } else { profile };
+    Ok(workspace::target().join(target).join(profile_dir))
 }
 
 /// Builds all packaged binaries, checks that they run on the oldest supported glibc, and returns their directory.
@@ -79,6 +82,7 @@ pub(crate) fn split(name: &str, built: &Path, bin: &Path, debug: &Path) -> Resul
     let original = built.join(name);
     let line_tables = debug.join(format!("{name}.debug"));
     quiet(command("objcopy", &["--only-keep-debug"]).args([&original, &line_tables]))?;
+
     let mut strip = command("objcopy", &["--strip-debug", "--add-gnu-debuglink"]);
     quiet(strip.args([line_tables, original, bin.join(name)])).map(drop)
 }
@@ -94,11 +98,12 @@ pub(super) fn glibc_minor(dir: &Path) -> Result<u32> {
 pub(super) fn libraries() -> Result<String> {
     let tree = ["tree", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}: {l}"];
     let trees = CRATES.iter().map(|crates| quiet(cargo(&tree).args(*crates))).collect::<Result<Vec<_>>>()?;
-    let others = trees
+
+    let third_party = trees
         .iter()
         .flat_map(|tree| tree.lines())
         .filter(|line| !line.is_empty() && !line.starts_with("berth-"));
-    let lines = others.map(with_license).collect::<Result<BTreeSet<_>>>()?;
+    let lines = third_party.map(with_license).collect::<Result<BTreeSet<_>>>()?;
     Ok(lines.into_iter().collect())
 }
 
@@ -106,6 +111,7 @@ pub(super) fn libraries() -> Result<String> {
 fn with_license(line: &str) -> Result<String> {
     let line = line.trim_end_matches("(*)").trim_end();
     let Some(package) = line.strip_suffix(':') else { return Ok(format!("{line}\n")) };
+
     let (_, license) = LICENSE_FILES.iter().find(|(known, _)| *known == package).with_context(|| {
         format!("cannot find the license of {package}; read its license file, and add it to LICENSE_FILES")
     })?;

@@ -17,12 +17,15 @@ pub(super) fn build(tree: &Path, packages: &Path) -> Result<()> {
     copy(tree, &usr)?;
     copy("packaging/berth.toml", &root.join("etc/berth/berth.toml"))?;
     copy("packaging/debian", &root.join("DEBIAN"))?;
+
+    // Adapt the tree to Debian's locations for packaged files.
     fs::rename(usr.join("share/zsh/site-functions"), usr.join("share/zsh/vendor-completions"))?;
     for unit in names(&usr.join(UNITS))? {
         replace(&usr.join(UNITS).join(unit), "/usr/local/bin/", "/usr/bin/")?;
     }
-    let kibibytes =
-        quiet(command("du", &["-sk"]).arg(&root))?.chars().take_while(char::is_ascii_digit).collect();
+
+    let disk_usage = quiet(command("du", &["-sk"]).arg(&root))?;
+    let kibibytes = disk_usage.chars().take_while(char::is_ascii_digit).collect();
     for (name, value) in [
         ("@VERSION@", VERSION.replace('-', "~")),
         ("@ARCHITECTURE@", architecture()?),
@@ -31,6 +34,7 @@ pub(super) fn build(tree: &Path, packages: &Path) -> Result<()> {
     ] {
         replace(&root.join("DEBIAN/control"), name, &value)?;
     }
+
     quiet(command("chmod", &["-R", MODES]).arg(&root))?;
     // dpkg before Debian 12 does not support zstd.
     quiet(command("dpkg-deb", &["--root-owner-group", "-Zxz", "-z2", "--build"]).args([&root, packages]))

@@ -23,27 +23,33 @@ const HOME: &str = "/var/lib/berth";
 
 pub(super) fn build(tree: &Path, packages: &Path) -> Result<()> {
     let dir = workspace::fresh_dir("packing/image")?;
-    layer(tree, &dir.join(LAYER))?;
+    build_layer(tree, &dir.join(LAYER))?;
+
     for (name, config) in configs() {
+        let layer_digest = format!("sha256:{}", sha256(&dir.join(LAYER))?);
         let image = json!({
             "architecture": architecture()?,
             "os": "linux",
             "config": config,
-            "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", sha256(&dir.join(LAYER))?)] },
+            "rootfs": { "type": "layers", "diff_ids": [layer_digest] },
         });
-        let manifest = json!([{ "Config": "config.json", "RepoTags": [format!("{name}:{VERSION}")], "Layers": [LAYER] }]);
+        let tag = format!("{name}:{VERSION}");
+        let manifest = json!([{ "Config": "config.json", "RepoTags": [tag], "Layers": [LAYER] }]);
         write(&dir.join("config.json"), image.to_string())?;
         write(&dir.join("manifest.json"), manifest.to_string())?;
+
         let archive = packages.join(format!("{name}-{VERSION}-{}.image.tar.gz", architecture()?));
         pack(&dir, &["manifest.json", "config.json", LAYER], &archive)?;
     }
     Ok(())
 }
 
+/// Returns the name and the runtime configuration of each image.
 fn configs() -> [(&'static str, Value); 2] {
     let user = format!("{USER}:{USER}");
     let path = "PATH=/usr/bin";
     let socket = "/tmp/server.sock";
+
     let server = json!({
         "User": user,
         "Entrypoint": ["berth", "server"],
@@ -61,12 +67,13 @@ fn configs() -> [(&'static str, Value); 2] {
     [("berth-server", server), ("berth-client", client)]
 }
 
-fn layer(tree: &Path, layer: &Path) -> Result<()> {
+fn build_layer(tree: &Path, layer: &Path) -> Result<()> {
     let root = workspace::fresh_dir("packing/root")?;
-    base(&root)?;
+    install_base(&root)?;
     for part in ["bin", "share/doc/berth/copyright", "share/doc/berth/LIBRARIES"] {
         copy(tree.join(part), &root.join("usr").join(part))?;
     }
+
     write(
         &root.join("etc/passwd"),
         format!("root:x:0:0::/:/bin/sh\nberth:x:{USER}:{USER}::{HOME}:/bin/sh\n"),
@@ -74,6 +81,8 @@ fn layer(tree: &Path, layer: &Path) -> Result<()> {
     write(&root.join("etc/group"), format!("root:x:0:\nberth:x:{USER}:\n"))?;
     fs::create_dir_all(root.join("var/lib"))?;
     pack(&root, &["."], layer)?;
+
+    // The writable directories are appended one by one, because each has its own owner and mode.
     for (dir, owner, mode) in [("/tmp", "0", "1777"), (HOME, USER, "755")] {
         let dir = format!(".{dir}");
         fs::create_dir(root.join(&dir))?;
@@ -84,26 +93,39 @@ fn layer(tree: &Path, layer: &Path) -> Result<()> {
 }
 
 /// Unpacks the base packages and emulates their maintainer scripts.
-fn base(root: &Path) -> Result<()> {
+fn install_base(root: &Path) -> Result<()> {
     for dir in ["bin", "lib", "lib64"] {
         fs::create_dir_all(root.join("usr").join(dir))?;
         symlink(Path::new("usr").join(dir), root.join(dir))?;
     }
+
     let downloads = workspace::fresh_dir("packing/base")?;
     quiet(command("apt-get", &["download"]).args(BASE).current_dir(&downloads))
         .context("cannot download the base packages for the images; run `apt-get update` and try again")?;
+
     let packages = names(&downloads)?;
     for package in &packages {
         let unpack = r#"dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink --exclude=gconv"#;
         quiet(command("sh", &["-c", unpack]).arg(downloads.join(package)).current_dir(root))?;
     }
     write(&root.join("usr/share/doc/berth/BASE"), packages.join("\n") + "\n")?;
+
+    link_busybox_applets(root)?;
+    bundle_certificates(root)
+}
+
+fn link_busybox_applets(root: &Path) -> Result<()> {
     let applets = quiet(&mut command(&root.join("bin/busybox").to_string_lossy(), &["--list"]))?;
+
     // The package contains `busybox` itself, and Ubuntu's also links `static-sh` to it.
     let links = applets.lines().map(|applet| root.join("bin").join(applet));
     for link in links.filter(|link| link.symlink_metadata().is_err()) {
         symlink("busybox", link)?;
     }
+    Ok(())
+}
+
+fn bundle_certificates(root: &Path) -> Result<()> {
     let ca_dir = root.join("usr/share/ca-certificates/mozilla");
     let bundle = quiet(command("cat", &[]).args(names(&ca_dir)?).current_dir(ca_dir))?;
     write(&root.join("etc/ssl/certs/ca-certificates.crt"), bundle)

@@ -16,18 +16,22 @@ use crate::command::{command, quiet};
 pub(super) fn write(packages: &Path) -> Result<()> {
     let mut contents = String::new();
     for name in names(packages)? {
-        let list = match name.rsplit('.').collect::<Vec<_>>()[..] {
+        let extensions_last_first: Vec<&str> = name.rsplit('.').collect();
+        let list = match extensions_last_first[..] {
             ["deb", ..] => r#"dpkg-deb --contents "$0""#,
             ["whl", ..] => r#"python3 -m zipfile --list "$0""#,
             [_, _, "image", ..] => &format!(r#"tar -xOf "$0" {LAYER} | tar -tv"#),
             _ => r#"tar -tvf "$0""#,
         };
-        contents +=
-            &format!("== {name}\n{}\n", quiet(command("sh", &["-c", list, &name]).current_dir(packages))?);
+        let listing = quiet(command("sh", &["-c", list, &name]).current_dir(packages))?;
+        contents += &format!("== {name}\n{listing}\n");
     }
     fs::write(packages.join(format!("CONTENTS-{ARCH}")), contents)?;
+
     let bill = bill_of_materials(&libraries()?)?;
     fs::write(packages.join(format!("berth-{VERSION}-{ARCH}.cdx.json")), format!("{bill:#}\n"))?;
+
+    // The checksums come last, so that they cover the two files above.
     let checksums = quiet(command("sha256sum", &[]).args(names(packages)?).current_dir(packages))?;
     Ok(fs::write(packages.join("SHA256SUMS"), checksums)?)
 }
@@ -38,6 +42,7 @@ fn bill_of_materials(libraries: &str) -> Result<Value> {
         .lines()
         .map(|line| component(line).with_context(|| format!("cannot parse the library `{line}`")))
         .collect::<Result<Vec<_>>>()?;
+
     Ok(json!({
         "bomFormat": "CycloneDX",
         "specVersion": "1.6",
@@ -53,6 +58,7 @@ fn component(line: &str) -> Option<Value> {
     let mut words = package.split(' ');
     let name = words.next()?;
     let version = words.next()?.strip_prefix('v')?;
+
     let purl = format!("pkg:cargo/{name}@{}", version.replace('+', "%2B"));
     // Older crates separate alternatives with a slash, which SPDX does not allow.
     let expression = license.split('/').map(str::trim).collect::<Vec<_>>().join(" OR ");

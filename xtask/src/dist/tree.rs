@@ -34,25 +34,32 @@ pub(super) fn build(binaries: &Path, tree: &Path, debug: &Path) -> Result<()> {
     let bin = tree.join("bin");
     let documents = tree.join("share/doc/berth");
     let manual = tree.join("share/man/man1");
+
     fs::create_dir_all(&bin)?;
     fs::create_dir_all(debug)?;
     for name in BINARIES {
         split(name, binaries, &bin, debug)?;
     }
-    FILES.into_iter().try_for_each(|(from, to)| copy(from, &tree.join(to)))?;
-    DOCUMENTS.into_iter().try_for_each(|name| copy(name, &documents.join(name)))?;
+
+    for (from, to) in FILES {
+        copy(from, &tree.join(to))?;
+    }
+    for name in DOCUMENTS {
+        copy(name, &documents.join(name))?;
+    }
     // The site generator is source code, not documentation.
     fs::remove_dir_all(documents.join("docs/site"))?;
+
     let notices = documents.join("LIBRARIES");
     write(&notices, libraries()?)?;
     quiet(command("python3", &["packaging/licenses"]).arg(notices))?;
+
     for (shell, path) in COMPLETIONS {
         // Set `argv[0]`, because the generated completion script uses it to invoke the binary.
-        write(
-            &tree.join(path),
-            quiet(Command::new(bin.join("berth")).arg0("berth").env("COMPLETE", shell))?,
-        )?;
+        let script = quiet(Command::new(bin.join("berth")).arg0("berth").env("COMPLETE", shell))?;
+        write(&tree.join(path), script)?;
     }
+
     quiet(Command::new(bin.join("berth")).env_clear().arg("manual").arg(&manual))?;
     quiet(command("gzip", &["-9nr"]).arg(manual)).map(drop)
 }

@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum length of the engine's socket path. Unix socket paths are limited to 108 bytes, and containerd
 /// appends its own suffix.
 const SOCKET_PATH_MAX: usize = 70;
+/// The number of lines of the engine's log that a startup error includes.
+const LOG_TAIL_LINES: usize = 20;
 
 /// The lifetime of a private engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +68,7 @@ impl Engine {
             ["BERTH_TEST_DOCKER_HOST", "DOCKER_HOST"].into_iter().filter_map(|name| env::var(name).ok());
         let named = named.filter_map(|host| host.strip_prefix("unix://").map(PathBuf::from));
         let defaults = [engine_dir().join("docker.sock"), "/var/run/docker.sock".into()];
+
         let socket = named.chain(defaults).find(|socket| is_responsive(socket))?;
         Some(Self { socket, child: None })
     }
@@ -76,9 +79,11 @@ impl Engine {
         let engine_dir = engine_dir();
         fs::create_dir_all(&engine_dir)?;
         clear_stale_pid(&engine_dir)?;
+
         let socket = engine_dir.join("docker.sock");
         let log_path = engine_dir.join("dockerd.log");
         let log = File::create(&log_path)?;
+
         let dockerd = find("dockerd").context("cannot find dockerd")?;
         let mut child = lifetime
             .program(&dockerd.to_string_lossy())
@@ -96,17 +101,8 @@ impl Engine {
             .stderr(log)
             .spawn()
             .context("cannot start dockerd")?;
-        let started = Instant::now();
-        while !is_responsive(&socket) {
-            if let Some(status) = child.try_wait()? {
-                bail!("dockerd exited during startup: {status}\n{}", tail(&log_path));
-            }
-            if started.elapsed() > START_TIMEOUT {
-                let _ = terminate(&mut child);
-                bail!("dockerd did not respond within {} s\n{}", START_TIMEOUT.as_secs(), tail(&log_path));
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
+
+        wait_until_responsive(&mut child, &socket, &log_path)?;
         println!("started a Docker engine (process {}, log {})", child.id(), log_path.display());
         Ok(Self { socket, child: Some(child) })
     }
@@ -131,12 +127,14 @@ impl Engine {
             println!("no private Docker engine is running");
             return Ok(());
         };
+
         quiet(&mut command("kill", &["-TERM", &pid.to_string()]))?;
         let started = Instant::now();
         while private_pid(&engine_dir()).is_some() {
             anyhow::ensure!(started.elapsed() < STOP_TIMEOUT, "process {pid} did not stop");
             thread::sleep(POLL_INTERVAL);
         }
+
         println!("stopped the Docker engine (process {pid})");
         Ok(())
     }
@@ -152,6 +150,24 @@ impl Drop for Engine {
             }
         }
     }
+}
+
+/// Waits for a newly started engine to answer on its socket, and stops it if that takes too long.
+fn wait_until_responsive(child: &mut Child, socket: &Path, log_path: &Path) -> Result<()> {
+    let started = Instant::now();
+    while !is_responsive(socket) {
+        if let Some(status) = child.try_wait()? {
+            bail!("dockerd exited during startup: {status}\n{}", tail(log_path));
+        }
+
+        if started.elapsed() > START_TIMEOUT {
+            // The timeout is the error to report, even if the engine has to be killed.
+            let _ = terminate(child);
+            bail!("dockerd did not respond within {} s\n{}", START_TIMEOUT.as_secs(), tail(log_path));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 /// Sends SIGTERM so that the engine stops its containers and containerd, then SIGKILL after a timeout.
@@ -184,7 +200,9 @@ fn is_responsive(socket: &Path) -> bool {
 
 /// Returns the PID from the private engine's PID file, if that process is still `dockerd`.
 fn private_pid(engine_dir: &Path) -> Option<u32> {
-    let pid = fs::read_to_string(engine_dir.join("dockerd.pid")).ok()?.trim().parse().ok()?;
+    let pid_file = fs::read_to_string(engine_dir.join("dockerd.pid")).ok()?;
+    let pid = pid_file.trim().parse().ok()?;
+
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     (name.trim() == "dockerd").then_some(pid)
 }
@@ -196,6 +214,7 @@ fn clear_stale_pid(engine_dir: &Path) -> Result<()> {
             {pid}`"
         );
     }
+
     match fs::remove_file(engine_dir.join("dockerd.pid")) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),
@@ -205,7 +224,7 @@ fn clear_stale_pid(engine_dir: &Path) -> Result<()> {
 fn tail(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(20)..].join("\n")
+    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
 /// Sends an HTTP request to the engine. Returns the status code and the raw response, including headers and chunk sizes.
@@ -214,6 +233,7 @@ pub(super) fn request(socket: &Path, method: &str, path: &str, body: &[u8]) -> R
         UnixStream::connect(socket).with_context(|| format!("cannot connect to {}", socket.display()))?;
     stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+
     let length = body.len();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\
@@ -221,9 +241,12 @@ pub(super) fn request(socket: &Path, method: &str, path: &str, body: &[u8]) -> R
     );
     stream.write_all(head.as_bytes())?;
     stream.write_all(body)?;
+
     let mut response = Vec::new();
     stream.read_to_end(&mut response)?;
     let response = String::from_utf8_lossy(&response).into_owned();
+
+    // The status line has the form `HTTP/1.1 200 OK`.
     let status = response.split_whitespace().nth(1).and_then(|code| code.parse().ok());
     Ok((status.context("invalid HTTP response")?, response))
 }

@@ -20,6 +20,7 @@ pub(crate) fn ensure_imported(socket: &Path) -> Result<()> {
     if status == 200 {
         return Ok(());
     }
+
     let root = workspace::target().join("docker/image");
     create_rootfs(&root)?;
     let packed = command("tar", &["--numeric-owner", "--owner=0", "--group=0", "-C"])
@@ -29,6 +30,7 @@ pub(crate) fn ensure_imported(socket: &Path) -> Result<()> {
         .output()
         .context("cannot start tar")?;
     ensure!(packed.status.success(), "tar failed: {}", packed.status);
+
     let (name, tag) = NAME.split_once(':').expect("the image name has a tag");
     let path = format!("/images/create?fromSrc=-&repo={name}&tag={tag}");
     let (status, response) = request(socket, "POST", &path, &packed.stdout)?;
@@ -41,6 +43,7 @@ pub(crate) fn ensure_imported(socket: &Path) -> Result<()> {
 /// Creates a root file system with busybox and symlinks for all its applets.
 fn create_rootfs(root: &Path) -> Result<()> {
     let busybox = find("busybox").context("cannot find busybox")?;
+
     if root.exists() {
         fs::remove_dir_all(root)?;
     }
@@ -48,18 +51,17 @@ fn create_rootfs(root: &Path) -> Result<()> {
         fs::create_dir_all(root.join(dir))?;
     }
     fs::set_permissions(root.join("tmp"), fs::Permissions::from_mode(0o1777))?;
+
     fs::copy(&busybox, root.join("bin/busybox"))?;
-    for applet in quiet(
-        command("busybox", &["--list"])
-            .env("PATH", busybox.parent().context("the busybox path has no parent directory")?),
-    )?
-    .lines()
-    {
+    let busybox_dir = busybox.parent().context("the busybox path has no parent directory")?;
+    let applets = quiet(command("busybox", &["--list"]).env("PATH", busybox_dir))?;
+    for applet in applets.lines() {
         if applet != "busybox" {
             symlink("busybox", root.join("bin").join(applet))?;
         }
     }
     symlink("/bin/env", root.join("usr/bin/env"))?;
+
     fs::write(root.join("etc/passwd"), "root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/sh\n")?;
     fs::write(root.join("etc/group"), "root:x:0:\nnogroup:x:65534:\n")?;
     Ok(())

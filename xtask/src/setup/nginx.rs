@@ -12,20 +12,22 @@ use crate::workspace;
 /// Returns the path of the program.
 pub(super) fn require(host: &Host) -> Result<PathBuf> {
     host.require(&[("openssl", "openssl")])?;
+
     let installed = PathBuf::from("/usr/sbin/nginx");
     if installed.exists() {
         return Ok(installed);
     }
+
     let dir = workspace::target().join("tools/nginx");
     let program = dir.join("usr/sbin/nginx");
-    if !program.exists() {
-        host.update_package_lists("nginx", &["nginx"])?;
-        fs::create_dir_all(&dir)?;
-        quiet(
-            command("apt-get", &["-qq", "-o", "APT::Sandbox::User=root", "download", "nginx"])
-                .current_dir(&dir),
-        )?;
-        quiet(command("sh", &["-c", "dpkg-deb -x *.deb . && rm *.deb"]).current_dir(&dir))?;
+    if program.exists() {
+        return Ok(program);
     }
+
+    host.update_package_lists("nginx", &["nginx"])?;
+    fs::create_dir_all(&dir)?;
+    let download = ["-qq", "-o", "APT::Sandbox::User=root", "download", "nginx"];
+    quiet(command("apt-get", &download).current_dir(&dir))?;
+    quiet(command("sh", &["-c", "dpkg-deb -x *.deb . && rm *.deb"]).current_dir(&dir))?;
     Ok(program)
 }

@@ -24,15 +24,19 @@ pub(super) fn cached(
 ) -> Result<PathBuf> {
     let dir = cache().join(name);
     let marker = cache().join(format!("{name}.installed"));
-    if !fs::read_to_string(&marker).is_ok_and(|installed| installed == version) {
-        println!("installing {version}");
-        if dir.exists() {
-            fs::remove_dir_all(&dir)?;
-        }
-        fs::create_dir_all(cache())?;
-        install(&dir)?;
-        fs::write(marker, version)?;
+    if fs::read_to_string(&marker).is_ok_and(|installed| installed == version) {
+        return Ok(dir);
     }
+
+    println!("installing {version}");
+    if dir.exists() {
+        fs::remove_dir_all(&dir)?;
+    }
+    fs::create_dir_all(cache())?;
+    install(&dir)?;
+
+    // The marker is written last, so that an interrupted installation is repeated.
+    fs::write(marker, version)?;
     Ok(dir)
 }
 
@@ -44,6 +48,7 @@ pub(super) fn conda(_host: &Host, packages: &[&str]) -> Result<PathBuf> {
         else {
             bail!(Missing { what: packages.join(", "), remedy: "install micromamba".to_owned() });
         };
+
         let arguments =
             ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
         quiet(command(installer, &arguments).arg(dir).args(packages)).map(drop)
@@ -63,12 +68,14 @@ pub(super) fn maven(host: &Host, name: &str, artifacts: &[&str]) -> Result<PathB
             }
             dependencies.push_str("</dependency>");
         }
+
         fs::create_dir(dir)?;
         let project = format!(
             "<project><modelVersion>4.0.0</modelVersion><groupId>berth</groupId><artifactId>{name}</artifactId>\
              <version>0</version><dependencies>{dependencies}</dependencies></project>"
         );
         fs::write(dir.join("pom.xml"), project)?;
+
         let goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
         let arguments = ["--batch-mode", "--quiet", goal, "-DincludeScope=runtime", "-DoutputDirectory=."];
         quiet(command("mvn", &arguments).current_dir(dir)).map(drop)

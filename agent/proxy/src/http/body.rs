@@ -16,6 +16,7 @@ use crate::pool::body::NextFrame;
 pub(super) struct ResponseBody {
     body: Incoming,
     checkout: Option<Checkout>,
+    /// A read error that the next poll returns.
     error: Option<hyper::Error>,
     _active: GaugeGuard,
 }
@@ -37,6 +38,7 @@ impl Body for ResponseBody {
         if let Some(error) = error.take() {
             return Poll::Ready(Some(Err(error)));
         }
+
         checkout.drive(context);
         match ready!(Pin::new(body).poll_frame(context)) {
             Some(Err(failure)) => {
@@ -44,6 +46,7 @@ impl Body for ResponseBody {
                 if cause.is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionReset) {
                     checkout.client.set_reset_on_close(true);
                 }
+
                 // An error makes hyper discard what it has buffered, so it gets a turn to write that first.
                 *error = Some(failure);
                 context.waker().wake_by_ref();

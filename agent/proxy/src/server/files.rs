@@ -25,14 +25,18 @@ pub(super) struct Saved {
 impl Saved {
     /// Reads the file. If it is unusable, the proxy starts without routes, which the servers send again.
     pub(super) fn load(dir: &Path) -> Saved {
-        let path = dir.join(TABLE);
-        let bytes = berth_durable::remove_temporary_files(&path).and_then(|()| fs::read(&path));
-        bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+        Saved::read(&dir.join(TABLE)).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot load the saved routing table");
             }
             Saved::default()
         })
+    }
+
+    fn read(path: &Path) -> io::Result<Saved> {
+        berth_durable::remove_temporary_files(path)?;
+        let bytes = fs::read(path)?;
+        Ok(serde_json::from_slice(&bytes)?)
     }
 }
 
@@ -59,6 +63,7 @@ pub fn remove_saved_table(dir: &Path) -> io::Result<()> {
 /// Saves the latest table at most once per interval, until the proxy is replaced.
 pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
     while !proxy.replaced.is_cancelled() {
+        // Subscribe before reading the routes, so that no change is missed.
         let changed = proxy.routes_changed.notified();
         let routes = proxy.routes.load_full();
         let path = proxy.config.dir.join(TABLE);
@@ -69,6 +74,7 @@ pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
         if let Err(error) = written.await {
             tracing::warn!(%error, "cannot save the routing table");
         }
+
         sleep(HOUSEKEEPING_INTERVAL).await;
         changed.await;
     }
@@ -79,14 +85,17 @@ pub(super) fn follow_credentials(proxy: &Arc<Proxy>) -> Result<(), Error> {
     let Some(path) = proxy.config.keys.clone() else { return Ok(()) };
     let mut certificate =
         reload(proxy, &path, &[]).map_err(|source| Error::Credentials { path: path.clone(), source })?;
+
     let shared = Arc::clone(proxy);
     proxy.spawn(async move {
         loop {
             sleep(HOUSEKEEPING_INTERVAL).await;
+
             let proxy = Arc::clone(&shared);
             let path = path.clone();
             let current = certificate.clone();
             certificate = blocking(move || reload(&proxy, &path, &current)).await.unwrap_or_else(|error| {
+                // An empty certificate marks a failed reload, so that only the first failure in a row is logged.
                 if !certificate.is_empty() {
                     tracing::warn!(%error, "cannot reload the node's credentials; keeping the previous ones");
                 }

@@ -21,14 +21,17 @@ pub(super) async fn run(proxy: &Proxy, successor: std::os::unix::net::UnixStream
     proxy.replaced.cancel();
     proxy.connections.close();
     let _ = timeout(GRACE, proxy.connections.wait()).await;
+
     proxy.retired.cancel();
     proxy.tasks.release_addresses();
     if proxy.connections.is_empty() {
         return Ok(());
     }
+
     let (listener, dir) = listen(&proxy.config.dir)?;
     drop(successor);
     tracing::info!(connections = proxy.connections.len(), "replaced; exiting after the last connection");
+
     while dir.join(control::SOCKET).try_exists()? {
         tokio::select! {
             accepted = listener.accept() => {
@@ -40,6 +43,7 @@ pub(super) async fn run(proxy: &Proxy, successor: std::os::unix::net::UnixStream
             () = proxy.stopped.cancelled() => break,
         }
     }
+
     // If this fails, the next client that gets no answer removes the directory.
     let _ = fs::remove_dir_all(dir);
     Ok(())
@@ -51,9 +55,13 @@ fn listen(root: &Path) -> io::Result<(UnixListener, PathBuf)> {
     let parent = root.join(control::REPLACED);
     fs::create_dir_all(&staged)?;
     fs::create_dir_all(&parent)?;
+
     berth_durable::remove_file(&staged.join(control::SOCKET))?;
     let listener = control::with_socket_path(&staged, UnixListener::bind)?;
-    let dir = parent.join(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_string());
+
+    // Several replaced proxies can run at once, so each names its directory after the current time.
+    let now_nanos = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+    let dir = parent.join(now_nanos.to_string());
     fs::rename(staged, &dir)?;
     Ok((listener, dir))
 }

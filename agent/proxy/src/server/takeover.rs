@@ -33,7 +33,7 @@ use crate::frame;
 use crate::local::LocalTasks;
 use crate::table::{AttemptId, Task};
 
-/// Followed by the control socket and the TCP listeners.
+/// What the predecessor sends first. The control socket and the TCP listeners follow.
 #[derive(Serialize, Deserialize)]
 struct State {
     saved: Saved,
@@ -67,6 +67,7 @@ impl Predecessor {
         self.0.write_all(&[0])
     }
 
+    /// Waits until the predecessor closes the connection, after which it no longer connects to local tasks.
     pub(super) async fn retired(mut self) {
         if let Ok(Err(error)) = spawn_blocking(move || self.0.read_to_end(&mut Vec::new())).await {
             tracing::warn!(%error, "the previous proxy has not retired; stop that process");
@@ -82,18 +83,21 @@ pub(super) fn request(dir: &Path, local: &LocalTasks) -> io::Result<Option<Inher
         }
         sent => sent?,
     };
+
     let State { saved, tasks, draining, listeners } =
         frame::read_blocking(&mut stream, control::MESSAGE_BYTES_MAX)?;
     local.replace(tasks);
     for attempt in draining {
         local.drain(attempt);
     }
+
     let control = receive_socket(&stream)?.into();
     let mut sockets = HashMap::new();
     for _ in 0..listeners {
         let listener = TcpListener::from(receive_socket(&stream)?);
         sockets.insert(listener.local_addr()?, listener);
     }
+
     Ok(Some(Inheritance { saved, control, sockets, predecessor: Some(Predecessor(stream)) }))
 }
 
@@ -108,13 +112,19 @@ pub(super) async fn hand_over(server: &Server, stream: tokio::net::UnixStream) -
     };
     let sockets = [control.as_fd()].into_iter().chain(listeners.sockets());
     let sockets = sockets.map(|socket| socket.try_clone_to_owned()).collect::<io::Result<Vec<_>>>()?;
+
     let mut stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(control::TIMEOUT))?;
     stream.set_write_timeout(Some(control::TIMEOUT))?;
+
     spawn_blocking(move || {
         frame::write_blocking(&mut stream, &state)?;
-        sockets.iter().try_for_each(|socket| send_socket(&stream, socket.as_fd()))?;
+        for socket in &sockets {
+            send_socket(&stream, socket.as_fd())?;
+        }
+
+        // Wait for the successor's confirmation.
         stream.read_exact(&mut [0])?;
         Ok(stream)
     })
@@ -126,6 +136,8 @@ fn send_socket(stream: &UnixStream, socket: BorrowedFd<'_>) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     ancillary.push(SendAncillaryMessage::ScmRights(&sockets));
+
+    // On a stream socket, ancillary data must accompany at least one byte.
     sendmsg(stream, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::NOSIGNAL)?;
     Ok(())
 }
@@ -134,6 +146,7 @@ fn receive_socket(stream: &UnixStream) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     recvmsg(stream, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+
     let socket = match ancillary.drain().next() {
         Some(RecvAncillaryMessage::ScmRights(mut sockets)) => sockets.next(),
         _ => None,

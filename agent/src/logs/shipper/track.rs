@@ -88,7 +88,8 @@ impl UploadCursor {
         // a complete one.
         let has_no_output =
             parts.len() == STREAMS.len() && parts.iter().all(|part| part.data.is_empty() && part.offset == 0);
-        if has_no_output || (self.location.finished && !self.location.dir.exists()) {
+        let was_deleted = self.location.finished && matches!(self.location.dir.try_exists(), Ok(false));
+        if has_no_output || was_deleted {
             self.offsets = Some([DONE; 2]);
             parts.clear();
         }

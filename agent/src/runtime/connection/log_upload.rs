@@ -40,11 +40,8 @@ struct Uploader {
 /// Spawns the upload task, which outlives individual sessions.
 pub(crate) fn start(node: String, handle: AgentHandle, tasks: &Tasks) -> UploadChannel {
     let (sender, channel) = watch::channel(None);
-    tasks.spawn_until_stop(
-        "agent.log_upload",
-        OnFailure::Log,
-        Uploader { node, handle, channel, failures: 0 }.run(),
-    );
+    let uploader = Uploader { node, handle, channel, failures: 0 };
+    tasks.spawn_until_stop("agent.log_upload", OnFailure::Log, uploader.run());
     sender
 }
 
@@ -58,6 +55,7 @@ impl Uploader {
             let writers = self.handle.writers(cursor).await?;
             cursor = writers.cursor;
             shipper.update(writers.attempts, Now::read().boot);
+
             while shipper.has_due() && Instant::now() < next_poll {
                 shipper = self.upload_batch(shipper).await?;
             }
@@ -68,6 +66,7 @@ impl Uploader {
     /// Uploads one batch. File I/O runs on the blocking pool.
     async fn upload_batch(&mut self, mut shipper: Shipper) -> Option<Shipper> {
         let channel = self.channel.wait_for(Option::is_some).await.ok()?.clone()?;
+
         let read_batch = move || {
             let parts = shipper.next_batch(Now::read().boot);
             let compressed =
@@ -75,7 +74,15 @@ impl Uploader {
             (shipper, parts, compressed)
         };
         let (mut shipper, parts, compressed) = spawn_blocking(read_batch).await.ok()?;
-        let Some(Ok(compressed)) = compressed else { return Some(shipper) };
+        let compressed = match compressed {
+            Some(Ok(compressed)) => compressed,
+            Some(Err(error)) => {
+                tracing::debug!(%error, "cannot compress a batch of logs");
+                return Some(shipper);
+            }
+            None => return Some(shipper),
+        };
+
         match self.send(channel, compressed).await {
             Ok(receipt) => {
                 self.failures = 0;
@@ -90,6 +97,7 @@ impl Uploader {
                 if self.failures == WARN_AFTER_FAILURES {
                     tracing::warn!(code = ?status.code(), reason = status.message(), "cannot upload logs; they remain on this node");
                 }
+
                 let _ = timeout(RETRY_DELAY, self.channel.changed()).await;
                 Some(shipper)
             }
@@ -100,9 +108,13 @@ impl Uploader {
         let mut client = AgentsClient::new(channel);
         let mut next_channel = self.channel.clone();
         let call = client.ship_logs(LogBatch { node: self.node.clone(), parts: compressed.into() });
+
         tokio::select! {
             biased;
-            answer = timeout(RESPONSE_TIMEOUT, call) => Ok(answer.map_err(|_| Status::deadline_exceeded("timed out"))??.into_inner()),
+            answer = timeout(RESPONSE_TIMEOUT, call) => {
+                let response = answer.map_err(|_| Status::deadline_exceeded("timed out"))?;
+                Ok(response?.into_inner())
+            }
             _ = next_channel.changed() => Err(Status::cancelled("a new session has started")),
         }
     }

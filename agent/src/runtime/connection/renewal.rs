@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
+use berth_proto::internal::RenewNodeRequest;
 use berth_proto::internal::join_client::JoinClient;
-use berth_proto::internal::{RenewNodeReply, RenewNodeRequest};
 use berth_tls::{CredentialBundle, Credentials, HostKey, Keyring};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -38,6 +38,8 @@ impl Renewer {
     /// reconnect, which shows the servers that the new certificate has arrived.
     pub(super) async fn run(&self, channel: ServerChannel) {
         let Some(keys) = &self.keys else { return std::future::pending().await };
+
+        // The first request asks for an immediate answer. The later ones are long polls.
         let mut wait = false;
         loop {
             match self.request(keys, channel.clone(), wait).await {
@@ -63,11 +65,13 @@ impl Renewer {
         let certificate = keys.certificate_der().into();
         let public_key = key.public_key().to_vec().into();
         let request = RenewNodeRequest { certificate, public_key, wait };
+
         let reply = JoinClient::new(channel)
             .renew_node(request)
             .await
             .map_err(|status| status.message().to_owned())?;
-        let RenewNodeReply { issued } = reply.into_inner();
+        let issued = reply.into_inner().issued;
+
         let renewer = self.clone();
         let keys = Arc::clone(keys);
         let store = move || -> Result<bool, Box<dyn Error + Send + Sync>> {

@@ -26,15 +26,17 @@ const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Saves the signed cluster epoch from a server's response metadata, without making the session wait for the
 /// disk.
 pub(crate) fn save_signed_epoch(context: &ConnectionContext, metadata: &MetadataMap) {
-    if context.bearer.epoch.observe(metadata) {
-        let path = context.data_dir.join(EPOCH_FILE);
-        let text = context.bearer.epoch.text().unwrap_or_default();
-        spawn_blocking(move || {
-            if let Err(error) = berth_durable::write_private_file(&path, text.as_bytes()) {
-                tracing::warn!(%error, "cannot save the cluster's signed epoch");
-            }
-        });
+    if !context.bearer.epoch.observe(metadata) {
+        return;
     }
+
+    let path = context.data_dir.join(EPOCH_FILE);
+    let text = context.bearer.epoch.text().unwrap_or_default();
+    spawn_blocking(move || {
+        if let Err(error) = berth_durable::write_private_file(&path, text.as_bytes()) {
+            tracing::warn!(%error, "cannot save the cluster's signed epoch");
+        }
+    });
 }
 
 /// Sends the attempts recorded in the journal if the servers request them after a restore. Retries until all
@@ -50,28 +52,33 @@ async fn try_to_send(
     mut servers: AgentsClient<ServerChannel>,
     context: &ConnectionContext,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    // A request without attempts asks the servers which ones they want.
     let mut template =
         RecoverAttemptsRequest { node: context.node.clone(), ..RecoverAttemptsRequest::default() };
     let wanted = servers.recover_attempts(template.clone()).await?.into_inner();
     let Some(from) = wanted.from else { return Ok(()) };
     template.epoch = wanted.epoch;
+
     // On a stalled disk, the journal can lack assignments and results from before the restore, whose tasks would then run
     // again. The queue does drain, because the node gets no new work until it has sent its attempts.
     while context.handle.has_pending_effects().await.ok_or("the agent is shutting down")? {
         tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
     }
+
     let disk = FsDisk::new(context.data_dir.clone());
     let earlier = BTreeSet::from_iter(wanted.earlier);
     let read = move || {
         traces::read(&disk, |attempt| attempt.0 >= from || earlier.contains(&attempt.0), Now::read().wall)
     };
     let (recovered, volumes) = spawn_blocking(read).await??;
+
     let mut part = template.clone();
     let mut bytes = 0;
     for attempt in &recovered {
         let attempt = stored::write(attempt, wanted.feature_level);
         if bytes > 0 && bytes + attempt.len() > PART_BYTES {
-            servers.recover_attempts(std::mem::replace(&mut part, template.clone())).await?;
+            let full_part = std::mem::replace(&mut part, template.clone());
+            servers.recover_attempts(full_part).await?;
             bytes = 0;
         }
         bytes += attempt.len();
@@ -80,6 +87,7 @@ async fn try_to_send(
     if bytes > 0 {
         servers.recover_attempts(part).await?;
     }
+
     servers.recover_attempts(RecoverAttemptsRequest { last: true, volumes, ..template }).await?;
     tracing::info!(
         attempts = recovered.len(),

@@ -39,13 +39,16 @@ impl Audit {
         let audit_events = session.client()?.audit_events(self.tenant.as_deref().unwrap_or_default(), since);
         let mut audit_events: Vec<AuditEventView> = audit_events.take(limit).try_collect().await?;
         audit_events.reverse();
+
         if session.output.is_json() {
             for audit_event in &audit_events {
                 session.output.json_line(&json::render(audit_event))?;
             }
             return Ok(Exit::Ok);
         }
-        session.output.raw(audit_events.iter().map(format_event).collect::<String>().as_bytes())?;
+
+        let text: String = audit_events.iter().map(format_event).collect();
+        session.output.raw(text.as_bytes())?;
         if audit_events.is_empty() {
             session.output.info("no audit events found");
         }
@@ -66,6 +69,7 @@ fn format_event(audit_event: &AuditEventView) -> String {
         }
         (tenant, object) => format!(" {tenant}/{object}"),
     };
+
     let head = format!(
         "{} {}{from}: {}{object}",
         units::timestamp(time::timestamp_ms(audit_event.time)),

@@ -34,10 +34,11 @@ impl Login {
         let name =
             self.name.or_else(|| session.context().map(str::to_owned)).or_else(|| contexts.current.clone());
         let name = name.unwrap_or_else(|| DEFAULT_CONTEXT.to_owned());
-        let servers = match contexts.all.get(&name) {
+        let mut servers = match contexts.all.get(&name) {
             Some(context) if !session.has_explicit_servers() => context.servers.clone(),
             _ => session.config()?.endpoints,
         };
+
         let token = if self.sso.enabled {
             self.sso.sign_in(session, &servers, contexts.all.get(&name)).await?
         } else {
@@ -45,18 +46,20 @@ impl Login {
         };
         let client = Client::connect(Config::new(servers.clone()).token(&token))?;
         let caller = client.who_am_i().await?;
+
         // Save every server's address, so that the context still works when one is down.
-        let mut servers = servers;
         for server in &caller.servers {
             if !servers.iter().any(|known| is_same_server(known, server)) {
                 servers.push(server.clone());
             }
         }
-        let tenant = Some(caller.tenant.clone()).filter(|tenant| !tenant.is_empty());
+
+        let tenant = if caller.tenant.is_empty() { None } else { Some(caller.tenant.clone()) };
         let context = Context { servers: servers.clone(), token: Some(token), tenant };
         contexts.all.insert(name.clone(), context);
         contexts.current = Some(name.clone());
         contexts.save()?;
+
         if std::env::var_os(SERVER_VARIABLE).is_some_and(|servers| !servers.is_empty()) {
             session.output.info(&format!(
                 "{SERVER_VARIABLE} overrides this login; run `unset {SERVER_VARIABLE}` for the login to take \
@@ -72,7 +75,8 @@ impl Login {
             || escape(text.trim_end()) + "\n",
             || {
                 let mut json = json::render(&caller);
-                (json["context"], json["servers"]) = (name.as_str().into(), servers.clone().into());
+                json["context"] = name.as_str().into();
+                json["servers"] = servers.clone().into();
                 json
             },
         )
@@ -101,6 +105,7 @@ fn read_token() -> Result<String, Failure> {
     } else {
         io::stdin().lock().read_line(&mut line)?;
     }
+
     match line.trim() {
         "" => Err(Failure::usage("no token provided".to_owned())
             .help("ask an operator to run `berth token create NAME --role submitter`")),

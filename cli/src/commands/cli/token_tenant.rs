@@ -18,25 +18,37 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Asks the servers which tenant `BERTH_TOKEN` belongs to. Returns `None` if the command does not need a
 /// default tenant, if the token can access the tenant `default`, or if no server responds.
 pub(crate) fn look_up(args: &[OsString]) -> Option<String> {
-    std::env::var_os(TOKEN_VARIABLE)
-        .filter(|token| !token.is_empty() && default_tenant() == DEFAULT_TENANT)?;
+    let token = std::env::var_os(TOKEN_VARIABLE)?;
+    if token.is_empty() || default_tenant() != DEFAULT_TENANT {
+        return None;
+    }
+
     let command = Cli::command();
-    let matches =
-        command.clone().try_get_matches_from(args).ok().filter(|matches| lacks_tenant(&command, matches))?;
+    let matches = command.clone().try_get_matches_from(args).ok()?;
+    if !lacks_tenant(&command, &matches) {
+        return None;
+    }
+
     let session = Session::new(&Global::from_arg_matches(&matches).ok()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    runtime.block_on(Box::pin(async {
-        let client = session.client_with_timeout(TIMEOUT).ok()?.with_stale_reads();
-        let caller = client.who_am_i().await.inspect_err(|_| {
-            session.output.warn(
-                "cannot look up the tenant of BERTH_TOKEN; using `default` (set BERTH_TENANT to override)",
-            )
-        });
-        let tenant =
-            Some(caller.ok()?.tenant).filter(|tenant| !tenant.is_empty() && tenant != DEFAULT_TENANT)?;
-        let visible = client.tenants().collect().await.ok()?;
-        visible.iter().all(|visible| visible.name != DEFAULT_TENANT).then_some(tenant)
-    }))
+    runtime.block_on(Box::pin(ask_servers(&session)))
+}
+
+async fn ask_servers(session: &Session) -> Option<String> {
+    let client = session.client_with_timeout(TIMEOUT).ok()?.with_stale_reads();
+    let Ok(caller) = client.who_am_i().await else {
+        let warning =
+            "cannot look up the tenant of BERTH_TOKEN; using `default` (set BERTH_TENANT to override)";
+        session.output.warn(warning);
+        return None;
+    };
+    if caller.tenant.is_empty() || caller.tenant == DEFAULT_TENANT {
+        return None;
+    }
+
+    let visible = client.tenants().collect().await.ok()?;
+    let can_access_default = visible.iter().any(|tenant| tenant.name == DEFAULT_TENANT);
+    if can_access_default { None } else { Some(caller.tenant) }
 }
 
 /// Returns true if the subcommand takes `--tenant` and neither the command line nor the environment sets it.

@@ -43,12 +43,14 @@ impl Ui {
             Some(run) => format!("/runs/{}", find(&client, &run, default_tenant()).await?.id),
             None => "/".to_owned(),
         };
+
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let listener = bind_loopback(self.port.unwrap_or(0)).await?;
-        let mut ui =
-            listener.serve(LoginMethods { by_link: Some(client), ..LoginMethods::default() }, &tasks);
-        let print = |link: &str| {
+        let login_methods = LoginMethods { by_link: Some(client), ..LoginMethods::default() };
+        let mut ui = listener.serve(login_methods, &tasks);
+
+        let print_link = |link: &str| {
             if session.output.is_json() {
                 session.output.json_line(&json!({ "link": link, "subject": subject }))
             } else {
@@ -56,15 +58,17 @@ impl Ui {
             }
         };
         let link = ui.link(&path);
-        print(&link)?;
+        print_link(&link)?;
         session.output.info(&format!(
             "This single-use link logs you in as {subject}. Press Ctrl-C to stop the web UI."
         ));
+
         // Keeps the redirect file alive until this function returns.
-        let opened = (!self.no_open).then(|| open(&link));
+        let opened = if self.no_open { None } else { Some(open(&link)) };
         if let Some(Err(error)) = &opened {
             session.output.info(&format!("Cannot run {OPENER} ({error}). Open the link in a browser."));
         }
+
         let stop = tasks.token();
         while let Some(is_renewed) = stop.run_until_cancelled(ui.renew_link()).await {
             if !is_renewed {
@@ -72,7 +76,7 @@ impl Ui {
                 return Ok(Exit::Ok);
             }
             session.output.info("The session has ended. Use this link to log in again:");
-            print(&ui.link(&path))?;
+            print_link(&ui.link(&path))?;
         }
         wait_for_shutdown(&tasks).await
     }
@@ -90,6 +94,7 @@ pub(crate) async fn bind_loopback(port: u16) -> Result<Listener, Failure> {
 pub(crate) fn open(link: &str) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new().prefix("berth-ui-").suffix(".html").tempfile()?;
     write!(file, r#"<!doctype html><title>Berth</title><meta http-equiv="refresh" content="0;url={link}">"#)?;
+
     let mut browser = Command::new(OPENER);
     // Use a separate process group, so that the browser survives Ctrl-C.
     browser

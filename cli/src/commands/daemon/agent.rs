@@ -50,6 +50,7 @@ impl Agent {
         let config = self.config.clone();
         let loaded = crate::config::load(config.as_deref(), self.flags(global))?.value;
         telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
+
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let mut host_shutdown = signal(SignalKind::user_defined1())?;
@@ -63,6 +64,7 @@ impl Agent {
         )
         .await
         .map_err(|failure| daemons::first_cause(&tasks, failure))?;
+
         for missing in &started.missing {
             tracing::warn!(missing, "task isolation is reduced on this node");
         }
@@ -86,6 +88,7 @@ impl Agent {
         let mut flags = Vec::new();
         let mut flag =
             |key, name, value: Option<String>| flags.extend(value.map(|value| Flag::new(key, name, value)));
+
         flag("agent.name", "--name", self.name);
         flag("agent.pool", "--pool", self.pool);
         flag("agent.data_dir", "--data-dir", self.data_dir);
@@ -93,7 +96,9 @@ impl Agent {
         flag("agent.shared_dir", "--shared-dir", self.shared_dir);
         flag("agent.metrics_listen", "--metrics-listen", self.metrics_listen);
         flag("agent.insecure", "--insecure", self.insecure.then(|| "true".to_owned()));
-        global.server.iter().for_each(|server| flag("agent.servers", "--server", Some(server.clone())));
+        for server in &global.server {
+            flag("agent.servers", "--server", Some(server.clone()));
+        }
         flags
     }
 }

@@ -116,9 +116,8 @@ impl Leave {
                 Ok(progress) if last_reported == Some(progress) => {}
                 Ok(progress) => {
                     let tasks = pluralize(progress.attempts, "task");
-                    session
-                        .output
-                        .info(&format!("draining: {tasks}, files of {}", pluralize(progress.runs, "run")));
+                    let runs = pluralize(progress.runs, "run");
+                    session.output.info(&format!("draining: {tasks}, files of {runs}"));
                     if datadir::is_released(data_dir) {
                         session
                             .output
@@ -136,7 +135,10 @@ impl Leave {
 
 /// Returns true if the command's own deadline has passed. That of an earlier drain only makes runs wait.
 fn may_fail_runs(deadline: Option<Duration>, force: bool, elapsed: Duration) -> bool {
-    deadline.map_or(force, |deadline| elapsed + CLOCK_TOLERANCE >= deadline)
+    match deadline {
+        Some(deadline) => elapsed + CLOCK_TOLERANCE >= deadline,
+        None => force,
+    }
 }
 
 #[cfg(test)]

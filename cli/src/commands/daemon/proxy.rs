@@ -15,6 +15,8 @@ pub(crate) async fn run(settings: &str) -> Result<Exit, Failure> {
             "cannot parse the proxy's settings: {error}; let `berth agent` start the proxy"
         ))
     })?;
+
+    // The agent passes its own log settings in the environment.
     let mut log = telemetry::Config::default();
     if let Ok(filter) = std::env::var("BERTH_LOG_FILTER") {
         log.filter = filter;
@@ -23,6 +25,7 @@ pub(crate) async fn run(settings: &str) -> Result<Exit, Failure> {
         log.format = telemetry::Format::Json;
     }
     telemetry::init(&log).map_err(|error| Failure::other(error.to_string()))?;
+
     open_files::raise()?;
     let locks = LockApi::new(config.dir.clone(), config.keys.clone());
     let server = Server::start(config, read_serial, Some(locks.clone()))
@@ -34,7 +37,8 @@ pub(crate) async fn run(settings: &str) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Ignores renewals, which must not close a node's connections.
+/// Returns the part of a certificate's serial that was assigned when the node joined.
+/// It ignores renewals, which must not close a node's connections.
 fn read_serial(claims: &[u8]) -> Option<u64> {
     let claims: CertificateClaims = stored::read(claims).ok()?;
     Some(claims.serial.join)

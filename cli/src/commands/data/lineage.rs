@@ -44,11 +44,13 @@ impl Lineage {
             let text = || if self.dot { view::datasets_as_dot(&datasets) } else { view::datasets(&datasets) };
             return session.output.data(text, || json!({ "datasets": json::render_all(&datasets) }));
         };
+
         let (tenant, subject) = if is_uri(subject, self.window.as_deref())? {
-            ("", &**subject)
+            ("", subject.as_str())
         } else {
             split_qualified(subject, self.tenant.as_deref().unwrap_or(default_tenant()))
         };
+
         let lineage = client.lineage(tenant, subject, self.window.as_deref().unwrap_or_default()).await?;
         let text =
             || if self.dot { view::lineage_as_dot(&lineage) } else { view::lineage(&lineage, self.all) };

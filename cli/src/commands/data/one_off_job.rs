@@ -29,8 +29,10 @@ pub(crate) async fn run_once(
 ) -> Result<Exit, Failure> {
     let tenant = spec.tenant.clone();
     let name = spec.name.clone();
-    let submitted = client.submit(configure(Submit::spec(job_spec::to_proto(&spec)).start())).await?;
+    let request = configure(Submit::spec(job_spec::to_proto(&spec)).start());
+    let submitted = client.submit(request).await?;
     let run = submitted.run.unwrap_or_default();
+
     let finished = match run_progress::follow(client, &run, timeout, session.output.is_json()).await? {
         WaitOutcome::Ended(run) => run,
         WaitOutcome::Interrupted | WaitOutcome::TimedOut => {
@@ -52,6 +54,7 @@ pub(crate) async fn run_once(
         let query = LogQuery { index: task.index, ..LogQuery::new(run.as_str(), &task.name) };
         printer.print(&reader, query).await?;
     }
+
     // The output has been printed, so the job is no longer needed. A failed delete is harmless.
     if tasks.iter().any(|task| !task.attempts.is_empty()) {
         let _ = client.delete_job(&tenant, &name).await;

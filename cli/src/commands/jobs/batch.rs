@@ -102,8 +102,10 @@ impl Batch {
         let (id, action, wait) = match self {
             Batch::List { job, kind, tenant } => {
                 let (tenant, job) = scope(tenant.as_deref(), job.as_deref());
-                let [tenant, job] = [tenant, job].map(Option::unwrap_or_default);
+                let tenant = tenant.unwrap_or_default();
+                let job = job.unwrap_or_default();
                 let kind = kind.unwrap_or_default();
+
                 let batches = client.batches(BatchFilter { tenant, job, kind }).await?;
                 let json = || json!({ "batches": json::render_all(&batches) });
                 return session.output.data(|| view::list(&batches, units::now_ms()), json);
@@ -114,6 +116,7 @@ impl Batch {
             Batch::Resume { batch, wait } => (batch.id, Some(BatchAction::Resume), wait),
             Batch::Cancel(batch) => (batch.id, Some(BatchAction::Cancel), WaitArgs::default()),
         };
+
         let batch = match action {
             Some(action) => client.control_batch(id, action).await?,
             None => client.batch(id).await?,

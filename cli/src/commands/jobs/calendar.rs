@@ -75,6 +75,7 @@ impl Calendar {
             Calendar::Show(CalendarArg { name, tenant }) => {
                 let (tenant, name) = split_qualified(&name, &tenant);
                 let calendar = client.calendar(tenant, name).await?;
+
                 let heading = format!("# weekdays: {}", weekday_names(&calendar).join(","));
                 let lines = [&heading].into_iter().chain(&calendar.holidays);
                 session
@@ -94,7 +95,10 @@ impl Calendar {
 impl Set {
     async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let (tenant, name) = split_qualified(&self.calendar.name, &self.calendar.tenant);
-        let holidays = self.file.as_deref().map(read_holidays).transpose()?.or(self.holidays);
+        let holidays = match &self.file {
+            Some(file) => Some(read_holidays(file)?),
+            None => self.holidays,
+        };
         let old = match client.calendar(tenant, name).await {
             Err(Error::NotFound { .. }) => CalendarView::default(),
             found => found?,
@@ -141,6 +145,7 @@ pub(crate) async fn fetch(
 fn read_holidays(file: &Path) -> Result<Vec<String>, Failure> {
     let text = fs::read_to_string(file)
         .map_err(|error| Failure::other(format!("cannot read {}: {error}", file.display())))?;
+
     let dates = text.lines().filter_map(|line| line.split('#').next()).map(str::trim);
     Ok(dates.filter(|date| !date.is_empty()).map(str::to_owned).collect())
 }

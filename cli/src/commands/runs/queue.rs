@@ -30,9 +30,12 @@ impl Queue {
             // Fail on a misspelled tenant instead of showing an empty queue.
             client.tenant(tenant).await?;
         }
+
+        // One extra row shows whether the limit hides any.
         let mut steps: Vec<_> = client.queue(self.tenant).take(limit + 1).try_collect().await?;
         let has_more = steps.len() > limit;
         steps.truncate(limit);
+
         let json = || json!({ "steps": json::render_all(&steps), "more": has_more });
         let text = || {
             if steps.is_empty() {

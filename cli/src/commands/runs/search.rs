@@ -48,8 +48,11 @@ impl Search {
             if self.groups { view::groups(&found.groups) } else { view::hits(&found.hits, self.around > 0) }
         };
         let exit = session.output.data(text, || json::render(&found))?;
+
         if !session.output.is_json() {
-            view::summary(&found, !self.groups).iter().for_each(|line| session.output.info(line));
+            for line in view::summary(&found, !self.groups) {
+                session.output.info(&line);
+            }
         }
         if !found.partial.is_empty() {
             session.output.warn(&found.partial);
@@ -61,6 +64,7 @@ impl Search {
     /// response.
     async fn find(&self, session: &Session) -> Result<FindReply, Failure> {
         let client = session.client()?;
+
         let errors = if self.groups { "level:error " } else { "" };
         let since =
             self.since.map(|since| format!("since:{} ", Timestamp(since.0).rfc3339())).unwrap_or_default();
@@ -71,6 +75,7 @@ impl Search {
             page_size: u32::try_from(self.limit - shown).unwrap_or(u32::MAX),
             page_token: page_token.to_owned(),
         };
+
         let mut found = client.search(request(0, "")).await?;
         while found.hits.len() < self.limit && !found.next_page_token.is_empty() {
             let next = client.search(request(found.hits.len(), &found.next_page_token)).await?;

@@ -16,6 +16,7 @@ pub(super) async fn resolve(
     let Some((name, rest)) = task.and_then(|task| task.split_once('[')) else {
         return Ok((task.map(str::to_owned), index));
     };
+
     let index = match rest.strip_suffix(']') {
         None => {
             return Err(Failure::usage(format!("invalid task name `{name}[{rest}`"))
@@ -42,18 +43,23 @@ pub(super) async fn with_index(client: &Client, run: &str, task: &str) -> Result
 async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Result<u32, Failure> {
     let tasks =
         |index| client.tasks(run, TaskFilter { task: Some(name.to_owned()), index, ..TaskFilter::default() });
+
     let number = item.parse().ok();
     if let Some(index) = number
         && tasks(number).try_next().await?.is_some_and(|task| task.value.is_empty())
     {
         return Ok(index);
     }
+
     let mut all = tasks(None);
     let mut found = None;
     while let Some(task) = all.try_next().await? {
-        if task.value == item
-            && let Some(first) = found.replace(task.index)
-            // Each task of a group has the same items.
+        if task.value != item {
+            continue;
+        }
+
+        // Each task of a group has the same items, so only a match at another index is ambiguous.
+        if let Some(first) = found.replace(task.index)
             && first != task.index
         {
             let message =
@@ -61,6 +67,7 @@ async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Resul
             return Err(Failure::usage(message).help("select the task by its index"));
         }
     }
+
     if found.is_none() && number.is_none() && client.run(run).await?.compacted {
         let message = format!("cannot find {name}[{item}]: a compacted run no longer has its `each` values");
         return Err(

@@ -46,8 +46,10 @@ impl Top {
             None => String::new(),
         };
         let run = RunRef::from(run).of_tenant(self.tenant.unwrap_or_default());
+
         let once = self.once || session.output.is_json() || !io::stdout().is_terminal();
         let client = if once { client } else { client.reconnecting() };
+
         let mut before = client.usage(Some(&run)).await?;
         let mut interval = FIRST_INTERVAL;
         loop {
@@ -55,13 +57,16 @@ impl Top {
             let now = client.usage(Some(&run)).await?;
             let tasks = usage_between(&before, &now);
             if once {
-                return session
-                    .output
-                    .data(|| view::top(&tasks, &now, usize::MAX), || view::to_json(&tasks, &now));
+                let text = || view::top(&tasks, &now, usize::MAX);
+                return session.output.data(text, || view::to_json(&tasks, &now));
             }
+
             let rows = usize::from(terminal::size().0).saturating_sub(RESERVED_ROWS);
-            session.output.raw(format!("{}{}", terminal::CLEAR, view::top(&tasks, &now, rows)).as_bytes())?;
-            (before, interval) = (now, SAMPLE_INTERVAL);
+            let table = view::top(&tasks, &now, rows);
+            session.output.raw(format!("{}{table}", terminal::CLEAR).as_bytes())?;
+
+            before = now;
+            interval = SAMPLE_INTERVAL;
         }
     }
 }
@@ -73,6 +78,8 @@ fn usage_between(before: &UsageReply, now: &UsageReply) -> Vec<TaskSample> {
     };
     let earlier: HashMap<_, &Usage> =
         before.tasks.iter().filter_map(|task| Some((key(task), task.usage.as_ref()?))).collect();
+
+    // The rate is in thousandths of a core. It is unknown for an attempt that only one sample has.
     let rate = |task: &TaskUsage| {
         let now = task.usage.as_ref()?;
         let before = earlier.get(&key(task))?;
@@ -80,6 +87,7 @@ fn usage_between(before: &UsageReply, now: &UsageReply) -> Vec<TaskSample> {
         let cpu_ms = time::duration_ms(now.cpu).saturating_sub(time::duration_ms(before.cpu));
         (cpu_ms * 1000).checked_div(elapsed_ms)
     };
+
     let mut tasks: Vec<TaskSample> = now.tasks.iter().map(|task| (task.clone(), rate(task))).collect();
     let memory = |task: &TaskUsage| task.usage.as_ref().map(|usage| usage.memory_bytes);
     tasks.sort_by_key(|(task, rate)| std::cmp::Reverse((*rate, memory(task))));

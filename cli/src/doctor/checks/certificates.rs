@@ -16,10 +16,12 @@ const GRPC_EXPIRES_SOON_MS: u64 = 7 * 24 * 3_600_000;
 pub(super) fn check(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
     findings.extend(survey.servers.iter().filter_map(server_expiry));
     findings.extend(survey.servers.iter().filter_map(grpc_expiry));
+
     if survey.servers.iter().any(|server| server.metric("berth_scheduler_trusted_authorities") > 1) {
         let remedy = "once `berth operator keys status` lists no nodes, run `berth operator keys retire-ca`";
         findings.push(Finding::note("ca_not_retired", "a previous CA is still trusted", remedy));
     }
+
     let nodes = survey.nodes.as_deref().unwrap_or_default();
     node_expiry(nodes, now_ms, findings);
     findings.extend(unbound_nodes(nodes));
@@ -30,17 +32,14 @@ fn server_expiry(server: &Server) -> Option<Finding> {
     let now_ms = time::timestamp_ms(server.status.time);
     let expires_ms =
         server.metric("berth_scheduler_certificate_expiry_timestamp_seconds").saturating_mul(1000);
-    (expires_ms > 0 && expires_ms.saturating_sub(now_ms) < EXPIRES_SOON_MS).then(|| {
-        let text = format!(
-            "server {id} cannot renew its certificate, which expires {}",
-            units::relative(now_ms, expires_ms)
-        );
-        Finding::problem(
-            "certificate_expiring",
-            text,
-            "check its log, and that it can write to its `keys` directory",
-        )
-    })
+    if expires_ms == 0 || expires_ms.saturating_sub(now_ms) >= EXPIRES_SOON_MS {
+        return None;
+    }
+
+    let when = units::relative(now_ms, expires_ms);
+    let text = format!("server {id} cannot renew its certificate, which expires {when}");
+    let remedy = "check its log, and that it can write to its `keys` directory";
+    Some(Finding::problem("certificate_expiring", text, remedy))
 }
 
 /// Reports the operator's certificate if it has not been renewed, or if the server cannot load the new one.
@@ -66,6 +65,7 @@ fn node_expiry(nodes: &[NodeView], now_ms: u64, findings: &mut Vec<Finding>) {
     });
     let soon = expiries.filter(|(expires_ms, _)| expires_ms.saturating_sub(now_ms) < EXPIRES_SOON_MS);
     let (expired, mut expiring): (Vec<_>, Vec<_>) = soon.partition(|(expires_ms, _)| *expires_ms <= now_ms);
+
     if let Some(names) = format_names("node", expired.iter().map(|(_, name)| name)) {
         let remedy = "restart the agent with a new join token from `berth operator join-token agent`";
         findings.push(Finding::problem(
@@ -74,9 +74,10 @@ fn node_expiry(nodes: &[NodeView], now_ms: u64, findings: &mut Vec<Finding>) {
             remedy,
         ));
     }
+
     expiring.sort_unstable();
-    if let Some(((first_ms, _), names)) =
-        expiring.first().zip(format_names("node", expiring.iter().map(|(_, name)| name)))
+    if let Some((first_ms, _)) = expiring.first()
+        && let Some(names) = format_names("node", expiring.iter().map(|(_, name)| name))
     {
         let text = format!(
             "certificate not renewed on {names}; the first expires {}",
@@ -89,9 +90,12 @@ fn node_expiry(nodes: &[NodeView], now_ms: u64, findings: &mut Vec<Finding>) {
 
 /// Binding some nodes protects little while another node can claim the same attributes and tenants.
 fn unbound_nodes(nodes: &[NodeView]) -> Option<Finding> {
-    nodes.iter().find(|node| node.binding.is_some())?;
-    let names =
-        format_names("node", nodes.iter().filter(|node| node.binding.is_none()).map(|node| &node.name))?;
+    if nodes.iter().all(|node| node.binding.is_none()) {
+        return None;
+    }
+
+    let unbound = nodes.iter().filter(|node| node.binding.is_none());
+    let names = format_names("node", unbound.map(|node| &node.name))?;
     let text = format!("{names} can claim any pool or attribute, and run the tasks of any tenant");
     Some(Finding::note("node_unbound", text, "restrict a node with `berth node bind`"))
 }

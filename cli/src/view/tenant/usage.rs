@@ -9,7 +9,7 @@ use berth_types::resources::{CPU, MEMORY};
 use crate::output::table::Table;
 use crate::output::units;
 
-const HOUR_S: f64 = 3600.0;
+const SECONDS_PER_HOUR: f64 = 3600.0;
 const GIB: f64 = 1024.0 * 1024.0 * 1024.0;
 
 pub(crate) fn table(usage: &TenantUsageReply) -> String {
@@ -47,7 +47,7 @@ pub(crate) fn table(usage: &TenantUsageReply) -> String {
     )
 }
 
-/// No field needs quoting, because names cannot contain commas, quotes or line breaks.
+/// Renders the exact amounts as CSV. No field needs quoting, because names cannot contain commas, quotes or line breaks.
 pub(crate) fn csv(rows: &[TenantUsage]) -> String {
     let resources = resources(rows);
     let mut header = vec!["tenant,tenant_id,parent,deleted,day".to_owned()];
@@ -81,7 +81,7 @@ fn seconds<'a>(row: &'a TenantUsage, resource: &str) -> &'a str {
 fn hours(rows: &[TenantUsage], resource: &str) -> String {
     let unit = if resource == MEMORY { GIB } else { 1.0 };
     let amounts = rows.iter().map(|row| seconds(row, resource).parse::<f64>().unwrap_or(f64::NAN));
-    let hours = amounts.sum::<f64>() / unit / HOUR_S;
+    let hours = amounts.sum::<f64>() / unit / SECONDS_PER_HOUR;
 
     if hours == 0.0 {
         "-".to_owned()

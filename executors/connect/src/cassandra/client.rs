@@ -59,7 +59,11 @@ impl Endpoint<'_> {
             Some((keyspace, option)) => (keyspace, Some(option.strip_prefix("datacenter=")?)),
             None => (rest, None),
         };
-        (!keyspace.is_empty()).then(|| Endpoint { nodes: nodes.split(',').collect(), keyspace, datacenter })
+        if keyspace.is_empty() {
+            return None;
+        }
+
+        Some(Endpoint { nodes: nodes.split(',').collect(), keyspace, datacenter })
     }
 }
 
@@ -69,6 +73,7 @@ impl Client {
         let Endpoint { nodes, keyspace, datacenter } = endpoint.ok_or_else(|| {
             Error::invalid("invalid `endpoint`; use HOST:PORT/KEYSPACE, optionally with `?datacenter=NAME`")
         })?;
+
         let profile =
             ExecutionProfile::builder().consistency(Consistency::LocalQuorum).request_timeout(Some(TIMEOUT));
         let mut builder = SessionBuilder::new()
@@ -85,11 +90,13 @@ impl Client {
         } else if !connection.secret.is_empty() {
             return Err(Error::invalid("the connection has a password but no user; set `account`"));
         }
+
         // The worker keeps the connections alive while this thread waits for the transfer.
         let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| Error::new(ErrorKind::Unavailable, error))?;
         let session = runtime.block_on(builder.build()).map_err(|error| connect_failure(&error))?;
         let client = Client { session, keyspace: keyspace.to_owned(), runtime };
+
         client.ensure_one_datacenter(datacenter)?;
         let missing =
             || Error::new(ErrorKind::NotFound, format!("keyspace `{keyspace}` does not exist; create it"));
@@ -105,7 +112,12 @@ impl Client {
             cluster.get_nodes_info().iter().filter_map(|node| node.datacenter.as_deref()).collect();
         names.sort_unstable();
         names.dedup();
-        if chosen.map_or(names.len() <= 1, |chosen| names.contains(&chosen)) {
+
+        let is_unambiguous = match chosen {
+            Some(chosen) => names.contains(&chosen),
+            None => names.len() <= 1,
+        };
+        if is_unambiguous {
             return Ok(());
         }
         Err(Error::invalid(format!(
@@ -163,7 +175,10 @@ impl Client {
         mut visit: impl FnMut(Values) -> Result<()>,
     ) -> Result<()> {
         self.scan_pages(select, |page| {
-            page.rows::<Row>().map_err(malformed)?.try_for_each(|row| visit(row.map_err(malformed)?.columns))
+            for row in page.rows::<Row>().map_err(malformed)? {
+                visit(row.map_err(malformed)?.columns)?;
+            }
+            Ok(())
         })
     }
 
@@ -180,8 +195,11 @@ impl Client {
                 self.block_on(retry(|| self.session.execute_single_page(&select, (), position.clone())))?;
             let page = page.into_rows_result().map_err(malformed)?;
             visit(&page)?;
+
+            // Pages grow gradually, because the rows so far may have been unusually small.
             let fitting = page.rows_num() * PAGE_BYTES / page.rows_bytes_size().max(1);
             page_rows = fitting.clamp(1, MAX_PAGE_ROWS.min(page_rows * 4));
+
             match next.into_paging_control_flow() {
                 ControlFlow::Continue(next) => position = next,
                 ControlFlow::Break(()) => return Ok(()),
@@ -192,21 +210,22 @@ impl Client {
 
 /// Repeats a request while the cluster is overloaded or unavailable.
 async fn retry<T, F: Future<Output = Result<T, ExecutionError>>>(request: impl Fn() -> F) -> Result<T> {
-    let mut pauses = BACKOFF.into_iter();
-    loop {
-        match (request().await.map_err(execution_failure), pauses.next()) {
-            (Err(Error { kind: ErrorKind::Unavailable, .. }), Some(seconds)) => {
-                tokio::time::sleep(Duration::from_secs(seconds)).await;
-            }
-            (result, _) => return result,
+    for seconds in BACKOFF {
+        let result = request().await.map_err(execution_failure);
+        if !matches!(result, Err(Error { kind: ErrorKind::Unavailable, .. })) {
+            return result;
         }
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
+
+    request().await.map_err(execution_failure)
 }
 
 fn first_row(result: QueryResult) -> Result<Option<Values>> {
     if !result.is_rows() {
         return Ok(None);
     }
+
     let row = result.into_rows_result().map_err(malformed)?.maybe_first_row::<Row>().map_err(malformed)?;
     Ok(row.map(|row| row.columns))
 }
@@ -248,6 +267,7 @@ fn refusal_remedy(error: &ConnectionError) -> Option<&'static str> {
         },
         _ => return None,
     };
+
     match cause.get_ref()?.downcast_ref()? {
         rustls::Error::InvalidCertificate(_) => Some(
             "set the connection's `ca`; each node's certificate must have its IP address or a host of `endpoint`",

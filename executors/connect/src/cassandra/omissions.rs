@@ -16,7 +16,8 @@ pub(super) fn definitions(client: &Client, table: &Table) -> Result<Vec<Omission
     if table.partition_key.len() > 1 {
         subjects.push(format!("the partition key ({})", quoted_list(&table.partition_key)));
     }
-    // The names of keyspaces and tables consist of letters, digits and underscores.
+
+    // The names of keyspaces and tables consist of letters, digits and underscores, so they need no escaping.
     let own = format!("keyspace_name = '{}' AND table_name = '{}'", client.keyspace, table.name);
     for (subject, column, catalog, condition) in [
         ("the descending order of", "column_name", "columns", "AND clustering_order = 'desc'"),
@@ -32,6 +33,7 @@ pub(super) fn definitions(client: &Client, table: &Table) -> Result<Vec<Omission
             Ok(())
         })?;
     }
+
     Ok(subjects.into_iter().map(Omission::definition).collect())
 }
 
@@ -39,26 +41,36 @@ pub(super) fn definitions(client: &Client, table: &Table) -> Result<Vec<Omission
 pub(super) fn expiry(client: &Client, table: &Table) -> Result<Option<Omission>> {
     let select =
         |selectors: &str| client.prepare(&format!("SELECT {selectors} FROM {}", table.quoted_name()));
+
     let mut selectors = Vec::new();
     for (name, cql_type) in table.types.iter().filter(|(name, _)| table.key_position(name).is_none()) {
         let selector = format!("TTL({})", quoted(name));
         // Older servers cannot return the TTLs of a collection's elements.
         let is_supported = matches!(cql_type, ColumnType::Native(_))
             || !select(&selector).is_err_and(|error| error.kind == ErrorKind::Invalid);
-        selectors.extend(is_supported.then_some(selector));
+        if is_supported {
+            selectors.push(selector);
+        }
     }
     if selectors.is_empty() {
         return Ok(None);
     }
+
     let mut rows = 0_u64;
     client.scan_pages(select(&selectors.join(", "))?, |page| {
         for ttls in page.rows::<ColumnIterator<'_, '_>>().map_err(malformed)? {
-            rows += u64::from(ttls.map_err(malformed)?.flatten().any(|ttl| expires(&ttl)));
+            if ttls.map_err(malformed)?.flatten().any(|ttl| expires(&ttl)) {
+                rows += 1;
+            }
         }
         Ok(())
     })?;
+    if rows == 0 {
+        return Ok(None);
+    }
+
     let reason = "the copies do not expire with them; to keep a TTL as a column, select it with `query`";
-    Ok((rows > 0).then(|| Omission::data(format!("the TTLs of {rows} rows"), reason)))
+    Ok(Some(Omission::data(format!("the TTLs of {rows} rows"), reason)))
 }
 
 /// A collection has a list with a TTL or null for each element, which the driver's dynamic values cannot hold.

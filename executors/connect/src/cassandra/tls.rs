@@ -29,6 +29,7 @@ pub(super) fn config(connection: &Connection, nodes: &[&str]) -> Result<Option<A
             Some(roots)
         }
     };
+
     let hosts = nodes.iter().filter_map(|node| ServerName::try_from(node.split(':').next()?.to_owned()).ok());
     let provider = CryptoProvider::get_default().ok_or_else(|| malformed("tls"))?;
     let verifier =
@@ -37,11 +38,12 @@ pub(super) fn config(connection: &Connection, nodes: &[&str]) -> Result<Option<A
         ClientConfig::builder_with_provider(Arc::clone(provider)).with_safe_default_protocol_versions();
     let builder =
         builder.map_err(Error::invalid)?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+
     let config = match certificates(connection, "client_cert")? {
         Some(chain) => {
-            let key = PrivateKeyDer::from_pem_slice(connection.client_key.as_bytes()).ok();
-            key.and_then(|key| builder.with_client_auth_cert(chain, key).ok())
-                .ok_or_else(|| malformed("client_cert"))?
+            let key = PrivateKeyDer::from_pem_slice(connection.client_key.as_bytes())
+                .map_err(|_| malformed("client_cert"))?;
+            builder.with_client_auth_cert(chain, key).map_err(|_| malformed("client_cert"))?
         }
         None => builder.with_no_client_auth(),
     };
@@ -51,9 +53,13 @@ pub(super) fn config(connection: &Connection, nodes: &[&str]) -> Result<Option<A
 /// Decodes a setting that holds a PEM file in base64.
 fn certificates(connection: &Connection, setting: &str) -> Result<Option<Vec<CertificateDer<'static>>>> {
     let Some(encoded) = connection.settings.get(setting) else { return Ok(None) };
-    let pem = BASE64.decode(encoded).unwrap_or_default();
-    let all: Option<Vec<_>> = CertificateDer::pem_slice_iter(&pem).map(Result::ok).collect();
-    all.filter(|all| !all.is_empty()).map(Some).ok_or_else(|| malformed(setting))
+    let pem = BASE64.decode(encoded).map_err(|_| malformed(setting))?;
+
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    match parsed {
+        Ok(all) if !all.is_empty() => Ok(Some(all)),
+        _ => Err(malformed(setting)),
+    }
 }
 
 fn malformed(setting: &str) -> Error {
@@ -89,6 +95,7 @@ impl ServerCertVerifier for Verifier {
                 now,
                 self.algorithms.all,
             )?;
+
             if !self.hosts.iter().any(|host| verify_server_name(&certificate, host).is_ok()) {
                 verify_server_name(&certificate, address)?;
             }

@@ -16,12 +16,15 @@ pub(super) fn read<'a>(record: &'a BorrowedMessage<'_>) -> Vec<(&'a [u8], Option
     let mut name = ptr::null();
     let mut value = ptr::null();
     let mut size = 0;
+
     // SAFETY: the record owns its headers and outlives the result. After a successful call, `name` is a C string,
     // and `value` is null or has `size` bytes.
     unsafe {
         if rd_kafka_message_headers(record.ptr(), &raw mut headers) != NO_ERROR {
             return all;
         }
+
+        // The number of headers so far is the index of the next one.
         while rd_kafka_header_get_all(headers, all.len(), &raw mut name, &raw mut value, &raw mut size)
             == NO_ERROR
         {
@@ -52,6 +55,7 @@ mod tests {
         let mut config = ClientConfig::new();
         let producer: BaseProducer =
             config.set("bootstrap.servers", cluster.bootstrap_servers()).create().unwrap();
+
         let headers = OwnedHeaders::new();
         let native = ptr::from_ref(headers.as_borrowed()).cast_mut().cast();
         // SAFETY: borrowed headers are a pointer to librdkafka's list, which copies the name.

@@ -47,6 +47,7 @@ impl Writer {
     pub(super) fn start(cluster: Rc<Cluster>, topic: &str) -> Result<Writer> {
         // Unlike the producer, this explains why a broker cannot be reached.
         cluster.metadata(Some(topic))?;
+
         let mut config = cluster.config.clone();
         let id = format!("{PREFIX}{topic}");
         config.extend(PRODUCER.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -62,19 +63,24 @@ impl Writer {
         else {
             return Ok(Checkpoints::new());
         };
+
         let mut unread = self.cluster.uncommitted()?.offsets(&topic)?;
-        let mut stored = None;
         // The outcome of the last transaction may still be on its way to the partition.
         wait_for("the previous transaction to end", || {
             let committed = self.cluster.offsets(&topic)?;
-            Ok(committed.iter().zip(&unread).all(|(committed, all)| committed.end >= all.end).then_some(()))
+            let has_ended = committed.iter().zip(&unread).all(|(committed, all)| committed.end >= all.end);
+            Ok(has_ended.then_some(()))
         })?;
+
+        // Compaction may not have removed older records yet, so the last one wins.
+        let mut stored = None;
         let _ = self.cluster.read(&topic, &mut unread, |record| {
             if record.key() == Some(destination.id.as_bytes()) {
                 stored = record.payload().map(serde_json::from_slice);
             }
             Ok(ControlFlow::Continue(()))
         })?;
+
         let malformed =
             |error| Error::invalid(format!("{} is malformed: {error}; delete that topic", topic.name));
         Ok(stored.transpose().map_err(malformed)?.unwrap_or_default())
@@ -85,18 +91,20 @@ impl Writer {
         if let Some(topic) = self.cluster.topic(name)? {
             return Ok(topic);
         }
+
         let admin: AdminClient<_> = self.cluster.config.create().map_err(failure)?;
         let mut topic = NewTopic::new(name, partitions, TopicReplication::Fixed(BROKER_DEFAULT));
         if is_compacted {
             topic = topic.set("cleanup.policy", "compact");
         }
+
         let results = block_on(admin.create_topics([&topic], &AdminOptions::new()))?;
-        if let Some((_, code)) =
-            results.into_iter().filter_map(Result::err).find(|(_, code)| *code != Code::TopicAlreadyExists)
-        {
+        let mut codes = results.into_iter().filter_map(Result::err).map(|(_, code)| code);
+        if let Some(code) = codes.find(|code| *code != Code::TopicAlreadyExists) {
             let error = failure(KafkaError::AdminOp(code));
             return Err(Error::new(error.kind, format!("cannot create the topic {name}: {}", error.message)));
         }
+
         wait_for("the new topic", || self.cluster.topic(name))
     }
 
@@ -115,9 +123,10 @@ impl Writer {
     /// Converts the error of [`Writer::send`]. Once the transaction has failed, only a commit tells why.
     fn send_failure(&self, error: KafkaError) -> Error {
         let has_failed = matches!(error.rdkafka_error_code(), Some(Code::State | Code::Fatal));
-        failure(
-            has_failed.then(|| self.producer.commit_transaction(TIMEOUT).err()).flatten().unwrap_or(error),
-        )
+        if has_failed && let Err(cause) = self.producer.commit_transaction(TIMEOUT) {
+            return failure(cause);
+        }
+        failure(error)
     }
 }
 
@@ -134,7 +143,9 @@ impl Transaction {
         if mode == Mode::Merge && columns.iter().all(|column| column.key.is_none()) {
             return Err(Error::invalid("the rows have no primary key to merge by; use `rows.mode: append`"));
         }
-        let topic_id = writer.ensure_topic(&writer.topic, BROKER_DEFAULT, mode == Mode::Merge)?.id;
+
+        let is_compacted = mode == Mode::Merge;
+        let topic_id = writer.ensure_topic(&writer.topic, BROKER_DEFAULT, is_compacted)?.id;
         writer.producer.begin_transaction().map_err(failure)?;
         Ok(Transaction { writer, topic_id, columns, rows: 0, is_committed: false })
     }
@@ -145,6 +156,7 @@ impl Transaction {
             Ok(value) => value,
             Err(reason) => return Ok(Some(reason)),
         };
+
         let key = self.columns.iter().zip(row).filter(|(column, _)| column.key.is_some());
         let key = record::encode_key(key.map(|(_, value)| value.as_deref()));
         match self.writer.send(&self.writer.topic, key.as_deref(), Some(&value)) {
@@ -171,10 +183,12 @@ impl Load for Transaction {
 
     fn delete(&mut self, keys: &[Row]) -> Result<()> {
         let writer = &self.writer;
-        keys.iter().try_for_each(|key| {
+        for key in keys {
+            // A record without a value is a tombstone.
             let key = record::encode_key(key.iter().map(Option::as_deref));
-            writer.send(&writer.topic, key.as_deref(), None).map_err(|error| writer.send_failure(error))
-        })
+            writer.send(&writer.topic, key.as_deref(), None).map_err(|error| writer.send_failure(error))?;
+        }
+        Ok(())
     }
 
     fn commit(mut self: Box<Self>, commit: &Commit) -> Result<()> {
@@ -184,12 +198,14 @@ impl Load for Transaction {
             if writer.checkpoints()? != update.previous {
                 return Err(server::conflict());
             }
+
             let topic = writer.ensure_topic(&writer.checkpoint_topic, 1, true)?;
             let next = serde_json::to_string(&update.next).map_err(Error::invalid)?;
             writer
                 .send(topic.name, Some(&self.topic_id), Some(&next))
                 .map_err(|error| writer.send_failure(error))?;
         }
+
         writer.producer.commit_transaction(4 * TIMEOUT).map_err(failure)?;
         self.is_committed = true;
         Ok(())
@@ -199,14 +215,15 @@ impl Load for Transaction {
 impl Drop for Transaction {
     /// Aborts the transaction, which holds up the topic's consumers. If this fails, the next load aborts it.
     fn drop(&mut self) {
-        if !self.is_committed {
-            let producer = &self.writer.producer;
-            producer.purge(PurgeConfig::default().queue());
-            let aborted =
-                producer.flush(ABORT_TIMEOUT).and_then(|()| producer.abort_transaction(ABORT_TIMEOUT));
-            if let Err(error) = aborted {
-                tracing::debug!(%error, "cannot abort the transaction");
-            }
+        if self.is_committed {
+            return;
+        }
+
+        let producer = &self.writer.producer;
+        producer.purge(PurgeConfig::default().queue());
+        let aborted = producer.flush(ABORT_TIMEOUT).and_then(|()| producer.abort_transaction(ABORT_TIMEOUT));
+        if let Err(error) = aborted {
+            tracing::debug!(%error, "cannot abort the transaction");
         }
     }
 }

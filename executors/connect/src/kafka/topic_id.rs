@@ -18,17 +18,21 @@ pub(super) fn fetch(client: &Client<impl ClientContext>, topic: &CStr, timeout_m
         let topics = sys::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len());
         sys::rd_kafka_DescribeTopics(client.native_ptr(), topics, std::ptr::null(), queue);
         sys::rd_kafka_TopicCollection_destroy(topics);
+
         let event = sys::rd_kafka_queue_poll(queue, timeout_ms);
         let mut id = None;
         if !event.is_null() {
             id = id_in(event);
             sys::rd_kafka_event_destroy(event);
         }
+
         sys::rd_kafka_queue_destroy(queue);
         id
     }
 }
 
+/// Returns the ID of the only topic in a `DescribeTopics` reply.
+///
 /// # Safety
 /// `event` must point to a live event.
 unsafe fn id_in(event: *mut sys::rd_kafka_event_t) -> Option<u128> {
@@ -40,11 +44,13 @@ unsafe fn id_in(event: *mut sys::rd_kafka_event_t) -> Option<u128> {
         {
             return None;
         }
+
         let mut count = 0;
         let topics = sys::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
         if count != 1 || !sys::rd_kafka_TopicDescription_error(*topics).is_null() {
             return None;
         }
+
         let id = sys::rd_kafka_TopicDescription_topic_id(*topics);
         let high = sys::rd_kafka_Uuid_most_significant_bits(id).cast_unsigned();
         let low = sys::rd_kafka_Uuid_least_significant_bits(id).cast_unsigned();

@@ -17,6 +17,21 @@ const IMPLIED_OPTIONS: [(&str, &str); 2] = [("retryWrites", "true"), ("w", "majo
 /// Longer than the election of a new primary usually takes.
 const SERVER_SELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The server's error codes.
+mod codes {
+    pub(super) const BAD_VALUE: i32 = 2;
+    pub(super) const FAILED_TO_PARSE: i32 = 9;
+    pub(super) const UNAUTHORIZED: i32 = 13;
+    pub(super) const TYPE_MISMATCH: i32 = 14;
+    pub(super) const AUTHENTICATION_FAILED: i32 = 18;
+    pub(super) const INVALID_NAMESPACE: i32 = 73;
+    pub(super) const DOCUMENT_VALIDATION_FAILURE: i32 = 121;
+    pub(super) const INVALID_PIPELINE_OPERATOR: i32 = 168;
+    pub(super) const DUPLICATE_KEY: i32 = 11_000;
+    /// The codes from this one on are assertions about aggregation stages and expressions.
+    pub(super) const FIRST_ASSERTION: i32 = 15_000;
+}
+
 #[derive(Clone)]
 pub(super) struct Databases {
     /// The database that the endpoint names.
@@ -37,6 +52,7 @@ pub(super) fn connect(connection: &Connection) -> Result<Databases> {
     let ca = setting("ca").map(|ca| pem::file(ca, "")).transpose()?;
     let identity =
         setting("client_cert").map(|chain| pem::file(chain, &connection.client_key)).transpose()?;
+
     let mut tls = TlsOptions::default();
     tls.allow_invalid_certificates = Some(setting("tls") == Some("require"));
     tls.ca_file_path = ca.as_ref().map(|file| file.path().to_owned());
@@ -53,6 +69,7 @@ fn parse_endpoint(endpoint: &str) -> Result<ClientOptions> {
     if let Some((name, _)) = others.find(|(name, _)| !OPTIONS.contains(name)) {
         return Err(invalid_endpoint(&format!("`{name}` is not one of the options {}", OPTIONS.join(", "))));
     }
+
     let scheme = if endpoint.contains("://") { "" } else { "mongodb://" };
     ClientOptions::parse(format!("{scheme}{endpoint}")).run().map_err(|error| match &*error.kind {
         error::ErrorKind::DnsResolve { .. } => failure(error),
@@ -60,6 +77,7 @@ fn parse_endpoint(endpoint: &str) -> Result<ClientOptions> {
     })
 }
 
+/// Returns the name and value of each option after the endpoint's `?`.
 fn query(endpoint: &str) -> impl Iterator<Item = (&str, &str)> {
     let pairs = endpoint.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
     pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
@@ -98,6 +116,7 @@ pub(super) fn failure(error: error::Error) -> Error {
     );
     const UNAVAILABLE: (ErrorKind, &str) =
         (ErrorKind::Unavailable, "check the server, and the connection's `endpoint` and `tls`");
+
     let (code, cause) = match &*error.kind {
         error::ErrorKind::Command(failed) => (Some(failed.code), failed.message.clone()),
         error::ErrorKind::Write(WriteFailure::WriteError(failed)) => {
@@ -105,11 +124,25 @@ pub(super) fn failure(error: error::Error) -> Error {
         }
         other => (None, other.to_string()),
     };
+
     let (kind, remedy) = match (code, &*error.kind) {
-        (Some(13 | 18), _) | (_, error::ErrorKind::Authentication { .. }) => DENIED,
-        (Some(121 | 11000), _) => (ErrorKind::Rejected, "correct the rows; others may have been written"),
-        // The codes from 15000 on are assertions about aggregation stages and expressions.
-        (Some(2 | 9 | 14 | 73 | 168 | 15_000..), _) | (_, error::ErrorKind::InvalidArgument { .. }) => {
+        (Some(codes::UNAUTHORIZED | codes::AUTHENTICATION_FAILED), _)
+        | (_, error::ErrorKind::Authentication { .. }) => DENIED,
+        (Some(codes::DOCUMENT_VALIDATION_FAILURE | codes::DUPLICATE_KEY), _) => {
+            (ErrorKind::Rejected, "correct the rows; others may have been written")
+        }
+        (
+            Some(
+                codes::BAD_VALUE
+                | codes::FAILED_TO_PARSE
+                | codes::TYPE_MISMATCH
+                | codes::INVALID_NAMESPACE
+                | codes::INVALID_PIPELINE_OPERATOR
+                | codes::FIRST_ASSERTION..,
+            ),
+            _,
+        )
+        | (_, error::ErrorKind::InvalidArgument { .. }) => {
             (ErrorKind::Invalid, "correct the location or the `query`")
         }
         _ => UNAVAILABLE,

@@ -21,7 +21,7 @@ pub(super) fn exact_type() -> FieldType {
 
 /// Returns `None` for null.
 fn field_type(value: RawBsonRef<'_>) -> Option<FieldType> {
-    Some(FieldType::from(match value {
+    let kind = match value {
         RawBsonRef::Null => return None,
         RawBsonRef::ObjectId(_) => {
             return Some(FieldType { kind: Type::Text, native_type: Some(OBJECT_ID.into()) });
@@ -39,7 +39,8 @@ fn field_type(value: RawBsonRef<'_>) -> Option<FieldType> {
             _ => Type::Json,
         },
         _ => Type::Json,
-    }))
+    };
+    Some(FieldType::from(kind))
 }
 
 /// Returns the names and types of a document's fields, and notes those that JSON makes ambiguous.
@@ -63,6 +64,7 @@ pub(super) fn inspect<'d>(
 fn distinct_fields(document: &RawDocument) -> Result<Vec<(&str, RawBsonRef<'_>)>, String> {
     let fields = document.iter().map(|field| field.map(|(name, value)| (name.as_str(), value)));
     let fields = fields.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+
     let mut names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -71,18 +73,24 @@ fn distinct_fields(document: &RawDocument) -> Result<Vec<(&str, RawBsonRef<'_>)>
     }
 }
 
+/// Returns `true` if a key at any depth has a meaning in Extended JSON. It does not stop at the first one, because
+/// every nested document must also be checked for repeated keys.
 fn has_reserved_key(value: RawBsonRef<'_>) -> Result<bool, String> {
+    let mut found = false;
     match value {
         RawBsonRef::Document(document) => {
-            distinct_fields(document)?.into_iter().try_fold(false, |found, (key, value)| {
-                Ok(has_reserved_key(value)? || json::is_reserved(key) || found)
-            })
+            for (key, value) in distinct_fields(document)? {
+                found |= has_reserved_key(value)? || json::is_reserved(key);
+            }
         }
         RawBsonRef::Array(items) => {
-            items.into_iter().flatten().try_fold(false, |found, item| Ok(has_reserved_key(item)? || found))
+            for item in items.into_iter().flatten() {
+                found |= has_reserved_key(item)?;
+            }
         }
-        _ => Ok(false),
+        _ => {}
     }
+    Ok(found)
 }
 
 /// Scans the documents that a read would return, because any of them can have a field or a type that no other has.
@@ -90,6 +98,7 @@ pub(super) fn describe(mongo: &Mongo, since: Option<&Since>) -> Result<Vec<Colum
     let type_of = |value: Bson| field_type(RawBson::try_from(value).ok()?.as_raw_bson_ref());
     let database = &mongo.databases.own;
     let mut fields = Fields::default();
+
     // A key must have the same text in every run, whichever documents are new.
     if since.is_some()
         && mongo.pipeline.is_empty()
@@ -99,6 +108,7 @@ pub(super) fn describe(mongo: &Mongo, since: Option<&Since>) -> Result<Vec<Colum
             fields.widen(ID, type_of(id).as_ref());
         }
     }
+
     let mut documents = 0;
     let filter = since.map(since_filter).transpose()?;
     mongo.scan(filter.map(|filter| doc! { "$match": filter }), |document| {
@@ -108,6 +118,8 @@ pub(super) fn describe(mongo: &Mongo, since: Option<&Since>) -> Result<Vec<Colum
             Error::new(ErrorKind::Rejected, format!("a document does not fit: {reason}; {remedy}"))
         })
     })?;
+
+    // Even a result without documents needs a column, and the one that `since` compares.
     if fields.iter().next().is_none() {
         fields.widen(ID, None);
     }
@@ -115,13 +127,16 @@ pub(super) fn describe(mongo: &Mongo, since: Option<&Since>) -> Result<Vec<Colum
         let field = fields.widen(&since.column, None);
         field.value_type = field.value_type.take().or(type_of(lower_bound(since)?));
     }
+
     let column = |field: &Field| {
         let is_sparse = field.records < documents;
         let mut value_type = field.value_type.clone().unwrap_or(Type::Text.into());
         if mongo.is_exact(&field.name) && (field.is_mixed || is_sparse || value_type.kind == Type::Json) {
             value_type = exact_type();
         }
-        let key = (field.name == ID && !is_sparse && mongo.has_unique_ids()).then_some(0);
+
+        let is_key = field.name == ID && !is_sparse && mongo.has_unique_ids();
+        let key = is_key.then_some(0);
         Column { key, ..value_type.column(&field.name) }
     };
     Ok(fields.iter().map(column).collect())

@@ -24,11 +24,15 @@ pub(super) fn plan(
     count: u32,
 ) -> Result<Vec<String>> {
     let uuid = collection_uuid(database, collection.name())?;
+
     // Views and time series are not ordered by `_id`.
     let entry = catalog::entry(database, collection.name())?;
     let is_ordered = entry.is_some_and(|entry| entry.get_str("type").ok() == Some("collection"));
     let ids = if is_ordered { sample(collection, count)? } else { Vec::new() };
-    let step = ids.len().div_ceil(usize::try_from(count).unwrap_or(usize::MAX).max(1)).max(1);
+
+    // Evenly spaced samples become the bounds. Each ends one split and starts the next.
+    let wanted_splits = usize::try_from(count).unwrap_or(usize::MAX).max(1);
+    let step = ids.len().div_ceil(wanted_splits).max(1);
     let mut splits = Vec::new();
     let mut split = doc! { "uuid": &uuid };
     for id in ids.into_iter().step_by(step).skip(1) {
@@ -36,6 +40,7 @@ pub(super) fn plan(
         splits.push(std::mem::replace(&mut split, doc! { "uuid": &uuid, "min": id }));
     }
     splits.push(split);
+
     Ok(splits.into_iter().map(|split| Bson::Document(split).into_canonical_extjson().to_string()).collect())
 }
 
@@ -60,13 +65,19 @@ pub(super) fn find(
     let mut options = FindOptions::default();
     options.min = split.get_document("min").ok().cloned();
     options.max = split.get_document("max").ok().cloned();
-    options.hint = (options.min.is_some() || options.max.is_some()).then(|| Hint::Keys(doc! { ID: 1 }));
+    // The server accepts bounds only with a hint that names their index.
+    if options.min.is_some() || options.max.is_some() {
+        options.hint = Some(Hint::Keys(doc! { ID: 1 }));
+    }
+
     collection.find(filter).with_options(options).run().map_err(failure)
 }
 
 /// Fails if the collection was replaced since the split was planned. The other splits would have the old documents.
 pub(super) fn ensure_same_collection(database: &Database, name: &str, split: &str) -> Result<()> {
-    if parse(split)?.get("uuid") == Some(&collection_uuid(database, name)?.unwrap_or(Bson::Null)) {
+    let planned = parse(split)?;
+    let current_uuid = collection_uuid(database, name)?.unwrap_or(Bson::Null);
+    if planned.get("uuid") == Some(&current_uuid) {
         return Ok(());
     }
     Err(Error::new(ErrorKind::Rejected, "the collection was replaced during the transfer; run it again"))

@@ -27,6 +27,7 @@ const ROW_GROUP_BYTES: usize = 48 << 20;
 
 /// Returns the column with the type that Parquet has for its values.
 pub(super) fn map(column: Column) -> Column {
+    // Parquet has milliseconds, microseconds and nanoseconds.
     let stored = |digits: u8| digits.clamp(3, 9).next_multiple_of(3);
     let kind = match column.kind {
         // Few readers support wider decimals.
@@ -51,8 +52,10 @@ impl Writer {
     pub(super) fn create(path: &Path, columns: Vec<Column>) -> Result<Writer> {
         let schema = encode(&columns, &[], &mut BTreeMap::new())?.schema();
         let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
-        let file = ArrowWriter::try_new(File::create(path).map_err(disk_failure)?, schema, Some(properties));
-        Ok(Writer { file: file.map_err(Error::invalid)?, columns, rows: 0 })
+
+        let output = File::create(path).map_err(disk_failure)?;
+        let file = ArrowWriter::try_new(output, schema, Some(properties)).map_err(Error::invalid)?;
+        Ok(Writer { file, columns, rows: 0 })
     }
 }
 
@@ -65,11 +68,13 @@ impl Load for Writer {
             let kept: Vec<Row> = kept.map(|(_, row)| row.clone()).collect();
             batch = encode(&self.columns, &kept, &mut rejected)?;
         }
+
         self.file.write(&batch).map_err(disk_failure)?;
         self.rows += batch.num_rows() as u64;
         if self.file.memory_size() >= ROW_GROUP_BYTES {
             self.file.flush().map_err(disk_failure)?;
         }
+
         Ok(rejected.into_iter().map(|(index, reason)| Rejection { index, reason }).collect())
     }
 
@@ -90,6 +95,7 @@ fn encode(columns: &[Column], rows: &[Row], rejected: &mut BTreeMap<usize, Strin
         );
         arrays.push(array);
     }
+
     RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).map_err(Error::invalid)
 }
 
@@ -182,15 +188,18 @@ fn parse_decimal(text: &str, precision: u16, scale: u16) -> Option<i128> {
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let fraction = fraction.trim_end_matches('0');
     let digits: i128 = [whole, fraction].concat().parse().ok()?;
-    let shift =
-        i64::from(exponent.parse::<i32>().ok()?) + i64::from(scale) - i64::try_from(fraction.len()).ok()?;
+    let exponent: i32 = exponent.parse().ok()?;
+
+    let shift = i64::from(exponent) + i64::from(scale) - i64::try_from(fraction.len()).ok()?;
     let factor = 10_i128.checked_pow(shift.unsigned_abs().try_into().ok()?)?;
-    let units = if shift < 0 {
-        (digits % factor == 0).then(|| digits / factor)?
-    } else {
-        digits.checked_mul(factor)?
-    };
-    (units.unsigned_abs() < 10_u128.checked_pow(precision.into())?).then_some(units)
+    let would_round = shift < 0 && digits % factor != 0;
+    if would_round {
+        return None;
+    }
+
+    let units = if shift < 0 { digits / factor } else { digits.checked_mul(factor)? };
+    let limit = 10_u128.checked_pow(precision.into())?;
+    (units.unsigned_abs() < limit).then_some(units)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::server::{Emit, Result, column_changed};
 /// The longest `IN` list that Oracle accepts.
 const MAX_SPLITS: u32 = 1000;
 
-/// A column, and the values from which on and below which it is read. The only split of a table has none of them.
+/// A column's name, its inclusive lower bound and its exclusive upper bound. A missing bound is open.
 type Split = (Option<String>, Option<String>, Option<String>);
 
 pub(super) struct Source<'a, D> {
@@ -29,14 +29,11 @@ impl<'a, D: Dialect> Source<'a, D> {
     }
 
     pub(super) fn of_query(database: &'a Database<D>, query: &str) -> Result<Self> {
-        // The line break ends a comment.
+        // The line break ends a trailing `--` comment, which would hide the parenthesis.
         let from = format!("({query}\n) q");
         let rows = database.session.describe(&format!("SELECT * FROM {from} WHERE 1 = 0"))?;
-        Ok(Source {
-            database,
-            from,
-            fields: rows.iter().map(Field::from_catalog::<D>).collect::<Result<_>>()?,
-        })
+        let fields = rows.iter().map(Field::from_catalog::<D>).collect::<Result<_>>()?;
+        Ok(Source { database, from, fields })
     }
 
     pub(super) fn columns(&self) -> Vec<Column> {
@@ -59,9 +56,12 @@ impl<'a, D: Dialect> Source<'a, D> {
                 Vec::new()
             }
         };
-        let inner = || bounds.iter().map(Some);
-        let ranges = [None].into_iter().chain(inner()).zip(inner().chain([None]));
-        Ok(ranges.map(|(from, below)| json!([key.map(|key| &key.name), from, below]).to_string()).collect())
+
+        let column = key.map(|key| &key.name);
+        let lower_bounds = [None].into_iter().chain(bounds.iter().map(Some));
+        let upper_bounds = bounds.iter().map(Some).chain([None]);
+        let ranges = lower_bounds.zip(upper_bounds);
+        Ok(ranges.map(|(from, below)| json!([column, from, below]).to_string()).collect())
     }
 
     /// Returns the ascending values that divide the rows into `count` parts.
@@ -69,9 +69,11 @@ impl<'a, D: Dialect> Source<'a, D> {
         if count < 2 {
             return Ok(Vec::new());
         }
+
         let rows = self.count()?;
         let step = rows.div_ceil(count);
         let positions = join((1..count).map(|part| (part * step + 1).to_string()), ", ");
+
         // Text is compared with Unicode parameters, which SQL Server may order differently from the column's own type.
         let order = if key.kind == Some(Type::Text) { D::select(key) } else { key.quoted() };
         let numbered = format!("SELECT {}, ROW_NUMBER() OVER (ORDER BY {order}) berth_row", key.quoted());
@@ -80,6 +82,7 @@ impl<'a, D: Dialect> Source<'a, D> {
             D::select(key),
             self.from
         );
+
         let mut bounds = Vec::new();
         for row in self.database.session.rows(&sql, &[])? {
             bounds.extend(decode(&[key], row)?.into_iter().flatten());
@@ -89,15 +92,14 @@ impl<'a, D: Dialect> Source<'a, D> {
     }
 
     pub(super) fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()> {
-        let fields = selection.columns.iter().map(|column| {
+        let mut fields = Vec::new();
+        for column in &selection.columns {
             let field = self.field(&column.name)?;
-            if selection.mapped || field.kind == Some(column.kind) {
-                Ok(field)
-            } else {
-                Err(column_changed(&column.name))
+            if !selection.mapped && field.kind != Some(column.kind) {
+                return Err(column_changed(&column.name));
             }
-        });
-        let fields = fields.collect::<Result<Vec<_>>>()?;
+            fields.push(field);
+        }
 
         let mut conditions = Vec::new();
         let mut parameters = Vec::new();
@@ -111,14 +113,13 @@ impl<'a, D: Dialect> Source<'a, D> {
             parameters.push(Value::of(field, Some(&bound)));
             Ok(format!("{} {operator} {}", field.quoted(), D::parameter(field, parameters.len())))
         };
+
         if let Some(since) = &selection.since {
             let field = self.field(&since.column)?;
-            conditions.push(format!(
-                "({} IS NULL OR {})",
-                field.quoted(),
-                compare(field, ">=", &since.value)?
-            ));
+            let is_recent = compare(field, ">=", &since.value)?;
+            conditions.push(format!("({} IS NULL OR {is_recent})", field.quoted()));
         }
+
         if let Some(split) = &selection.split {
             let (name, from, below): Split = serde_json::from_str(split)
                 .map_err(|_| Error::invalid("a split is malformed; start a new run"))?;
@@ -146,6 +147,7 @@ impl<'a, D: Dialect> Source<'a, D> {
         if field.kind.is_some() {
             return Ok(field);
         }
+
         let cause = format!("column `{name}` has the unsupported type {}", field.native);
         Err(Error::invalid(format!("{cause}; use a `query` that converts it or leaves it out")))
     }
@@ -161,6 +163,7 @@ pub(super) fn decode(fields: &[&Field], row: Row) -> Result<Row> {
     if row.len() != fields.len() {
         return Err(unexpected("a row with the wrong number of values"));
     }
+
     let decode = |field: &Field, value: String| {
         value::normalize(field, &value).ok_or_else(|| {
             let cause = format!("cannot read `{value:.60}` in column `{}` as {}", field.name, field.native);

@@ -17,7 +17,7 @@ struct Receipts {
 
 impl Receipts {
     fn find<D: Dialect>(database: &Database<D>) -> Result<Receipts> {
-        // The type of JSON is text of any length.
+        // The outputs are declared as JSON, because that maps to text of any length.
         let columns = [
             Column { key: Some(0), ..Column::new("receipt", Type::Text) },
             Column::new("outputs", Type::Json),
@@ -26,6 +26,7 @@ impl Receipts {
         Ok(Receipts { table: database.resolve("berth_sql_receipts")?, fields })
     }
 
+    /// Returns a condition that compares the key with the parameter of this number.
     fn condition<D: Dialect>(&self, number: usize) -> String {
         format!("{} = {}", self.fields[0].quoted(), D::parameter(&self.fields[0], number))
     }
@@ -37,19 +38,25 @@ pub(super) fn begin<D: Dialect>(database: &Database<D>, receipt: &str) -> Result
     let receipts = Receipts::find(database)?;
     let Receipts { table, fields: [key, outputs] } = &receipts;
     database.ensure_table(table, &receipts.fields)?;
+
     let parameters = [Value::text(receipt)];
     session.begin()?;
     let insert = format!("INSERT INTO {table} ({}) VALUES ({})", key.quoted(), D::parameter(key, 1));
     let Err(error) = session.modify(&insert, &[&parameters]) else { return Ok(None) };
+
     session.roll_back()?;
     if error.kind != ErrorKind::Rejected {
         return Err(error);
     }
+
+    // The key is a duplicate if an earlier attempt has committed this receipt.
     let select = format!("SELECT {} FROM {table} WHERE {}", D::select(outputs), receipts.condition::<D>(1));
     let found = session.rows(&select, &parameters)?.pop().ok_or(error)?;
-    found.into_iter().flatten().next().map(Some).ok_or_else(interrupted)
+    let stored_outputs = found.into_iter().flatten().next().ok_or_else(interrupted)?;
+    Ok(Some(stored_outputs))
 }
 
+/// Runs a statement, with a parameter between each two parts of its text.
 pub(super) fn execute<D: Dialect>(database: &Database<D>, statement: &Statement) -> Result<Executed> {
     let field = Field::for_column::<D>(&Column::new("value", Type::Text), None);
     let mut sql = String::new();
@@ -67,7 +74,9 @@ pub(super) fn execute<D: Dialect>(database: &Database<D>, statement: &Statement)
     if sql.trim().is_empty() {
         return Err(Error::invalid("it is empty; remove it"));
     }
-    database.session.run(&sql, &statement.values.iter().map(Value::text).collect::<Vec<_>>())
+
+    let parameters: Vec<_> = statement.values.iter().map(Value::text).collect();
+    database.session.run(&sql, &parameters)
 }
 
 /// Stores the outputs in the receipt, and commits.
@@ -76,7 +85,10 @@ pub(super) fn end<D: Dialect>(database: &Database<D>, receipt: &str, outputs: &s
     let Receipts { table, fields: [_, field] } = &receipts;
     let set = format!("{} = {}", field.quoted(), D::parameter(field, 1));
     let update = format!("UPDATE {table} SET {set} WHERE {}", receipts.condition::<D>(2));
-    if database.session.modify(&update, &[&[outputs, receipt].map(Value::text)])? != 1 {
+
+    // The receipt is gone if a statement has rolled the transaction back.
+    let updated_rows = database.session.modify(&update, &[&[outputs, receipt].map(Value::text)])?;
+    if updated_rows != 1 {
         return Err(interrupted());
     }
     database.session.commit()

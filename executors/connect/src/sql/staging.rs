@@ -24,13 +24,13 @@ struct StagedRow {
     parameters: Vec<Value>,
 }
 
-/// Dropping it rolls back an open transaction.
+/// A staging table. Dropping this value rolls back any open transaction and removes the table.
 pub(super) struct Staging<D: Dialect> {
     database: Database<D>,
     pub(super) name: String,
     /// The row's number, and then the fields of a received row in the order of `positions`.
     fields: Vec<Field>,
-    /// The position in a received row of each of these but the first.
+    /// For each field after the row's number, its position in a received row.
     positions: Vec<usize>,
     /// The number of the next frame's first row.
     next_number: usize,
@@ -60,18 +60,23 @@ impl<D: Dialect> Staging<D> {
                 "a row has the wrong number of values; install the same release of both binaries",
             ));
         }
+
         let mut encoded = Vec::new();
         let mut rejected = BTreeMap::new();
         for (index, row) in rows.iter().enumerate() {
             match self.encode(index, row) {
                 Ok(row) => encoded.push(row),
-                Err(reason) => drop(rejected.insert(index, reason)),
+                Err(reason) => {
+                    rejected.insert(index, reason);
+                }
             }
         }
+
         for batch in encoded.chunks(D::rows_per_insert(self.fields.len())) {
             self.insert(batch, &mut rejected)?;
         }
         self.reject_altered(&encoded, &mut rejected)?;
+
         self.next_number += rows.len();
         Ok(rejected.into_iter().map(|(index, reason)| Rejection { index, reason }).collect())
     }
@@ -80,6 +85,7 @@ impl<D: Dialect> Staging<D> {
     fn encode(&self, index: usize, row: &Row) -> Result<StagedRow, String> {
         let number = (self.next_number + index).to_string();
         let received = self.positions.iter().map(|&position| row[position].as_deref());
+
         let mut staged = StagedRow { index, values: Vec::new(), parameters: Vec::new() };
         for (field, value) in self.fields.iter().zip([Some(number.as_str())].into_iter().chain(received)) {
             let unfit = |value| text::unfit(&field.name, value, &field.native.text);
@@ -89,6 +95,7 @@ impl<D: Dialect> Staging<D> {
             if let Some(reason) = D::refuse(&parameter) {
                 return Err(format!("column `{}` has {reason}, or skip its row with `bad_rows`", field.name));
             }
+
             staged.values.push(value);
             staged.parameters.push(parameter);
         }
@@ -97,8 +104,11 @@ impl<D: Dialect> Staging<D> {
 
     /// Inserts rows. If the database refuses them, bisects to find those that it does not accept.
     fn insert(&self, rows: &[StagedRow], rejected: &mut BTreeMap<usize, String>) -> Result<()> {
-        let tuples = (0..if D::BINDS_ARRAYS { 1 } else { rows.len() }).map(|row| {
-            let numbered = self.fields.iter().zip(row * self.fields.len() + 1..);
+        // With array binding, one tuple of placeholders serves all rows.
+        let tuple_count = if D::BINDS_ARRAYS { 1 } else { rows.len() };
+        let tuples = (0..tuple_count).map(|row| {
+            let first_parameter = row * self.fields.len() + 1;
+            let numbered = self.fields.iter().zip(first_parameter..);
             format!("({})", join(numbered.map(|(field, number)| D::parameter(field, number)), ", "))
         });
         let sql = format!(
@@ -107,18 +117,21 @@ impl<D: Dialect> Staging<D> {
             catalog::list(&self.fields),
             join(tuples, ", ")
         );
+
         let parameters: Vec<_> = rows.iter().map(|row| row.parameters.as_slice()).collect();
-        match (self.database.session.modify(&sql, &parameters), rows) {
-            (Ok(_), _) => Ok(()),
-            (Err(error), _) if error.kind != ErrorKind::Rejected => Err(error),
-            (Err(error), [row]) => {
-                rejected.insert(row.index, error.message);
-                Ok(())
-            }
-            (Err(_), _) => {
-                rows.chunks(rows.len().div_ceil(2)).try_for_each(|half| self.insert(half, rejected))
-            }
+        let Err(error) = self.database.session.modify(&sql, &parameters) else { return Ok(()) };
+        if error.kind != ErrorKind::Rejected {
+            return Err(error);
         }
+        if let [row] = rows {
+            rejected.insert(row.index, error.message);
+            return Ok(());
+        }
+
+        for half in rows.chunks(rows.len().div_ceil(2)) {
+            self.insert(half, rejected)?;
+        }
+        Ok(())
     }
 
     /// Reads the inserted rows of a frame back, and deletes and rejects those that have changed.
@@ -134,10 +147,12 @@ impl<D: Dialect> Staging<D> {
             number.quoted()
         );
         let stored = session.rows(&sql, &[Value::text(self.next_number.to_string())])?;
+
         let inserted: Vec<_> = rows.iter().filter(|row| !rejected.contains_key(&row.index)).collect();
         if stored.len() != inserted.len() {
             return Err(unexpected(&format!("{} of {} inserted rows", stored.len(), inserted.len())));
         }
+
         let fields: Vec<_> = self.fields.iter().collect();
         for (row, stored) in inserted.into_iter().zip(stored) {
             let stored = read::decode(&fields, stored)?;
@@ -147,10 +162,10 @@ impl<D: Dialect> Staging<D> {
             else {
                 continue;
             };
-            session.modify(
-                &format!("DELETE FROM {} WHERE {}", self.name, condition("=")),
-                &[&row.parameters[..1]],
-            )?;
+
+            let delete = format!("DELETE FROM {} WHERE {}", self.name, condition("="));
+            let row_number = &row.parameters[..1];
+            session.modify(&delete, &[row_number])?;
             rejected.insert(row.index, reason);
         }
         Ok(())
@@ -159,12 +174,16 @@ impl<D: Dialect> Staging<D> {
 
 /// Returns the reason for rejecting a value, unless it was stored as it was sent.
 fn alteration(field: &Field, sent: Option<&str>, stored: Option<&str>) -> Option<String> {
-    let is_same =
-        sent.zip(stored).map_or(sent == stored, |(sent, stored)| value::is_same(field, sent, stored));
-    (!is_same).then(|| {
-        let target = format!("{}, which would store `{:.60}`", field.native.text, stored.unwrap_or("NULL"));
-        text::unfit(&field.name, sent.unwrap_or("NULL"), &target)
-    })
+    let is_same = match (sent, stored) {
+        (Some(sent), Some(stored)) => value::is_same(field, sent, stored),
+        _ => sent == stored,
+    };
+    if is_same {
+        return None;
+    }
+
+    let target = format!("{}, which would store `{:.60}`", field.native.text, stored.unwrap_or("NULL"));
+    Some(text::unfit(&field.name, sent.unwrap_or("NULL"), &target))
 }
 
 impl<D: Dialect> Drop for Staging<D> {

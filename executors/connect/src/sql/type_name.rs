@@ -20,9 +20,12 @@ pub(super) struct TypeName {
 
 impl TypeName {
     pub(super) fn parse(name: &str) -> TypeName {
-        let (text, collation) =
-            name.split_once(COLLATE).map_or((name, None), |(text, collation)| (text, Some(collation)));
-        let mut is_plain = collation.is_none_or(is_word);
+        let (text, collation) = match name.split_once(COLLATE) {
+            Some((text, collation)) => (text, Some(collation)),
+            None => (name, None),
+        };
+
+        // Separate the words from the groups of arguments in parentheses.
         let mut words = Vec::new();
         let mut groups = Vec::new();
         for part in text.split_inclusive(')') {
@@ -35,10 +38,12 @@ impl TypeName {
             };
             words.extend(outside.split_whitespace());
         }
+
         let arguments =
             groups.iter().flat_map(|group| group.split([',', ' '])).filter(|word| !word.is_empty());
         let unsigned = arguments.map(|word| word.strip_prefix('-').unwrap_or(word));
-        is_plain &= words.iter().copied().chain(unsigned).all(is_word);
+        let is_plain = collation.is_none_or(is_word) && words.iter().copied().chain(unsigned).all(is_word);
+
         let first = groups.first().into_iter().flat_map(|group| group.split(','));
         TypeName {
             text: text.trim().to_owned(),
@@ -51,7 +56,8 @@ impl TypeName {
 
     /// Returns a numeric argument, or `default` if the type has fewer. Returns `None` if it is not a `T`.
     pub(super) fn argument<T: TryFrom<i32>>(&self, index: usize, default: T) -> Option<T> {
-        self.arguments.get(index).map_or(Some(default), |argument| (*argument)?.try_into().ok())
+        let Some(&argument) = self.arguments.get(index) else { return Some(default) };
+        argument?.try_into().ok()
     }
 
     /// The database pads the values with spaces.
@@ -67,7 +73,10 @@ fn is_word(word: &str) -> bool {
 impl fmt::Display for TypeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)?;
-        self.collation.iter().try_for_each(|collation| write!(f, "{COLLATE}{collation}"))
+        if let Some(collation) = &self.collation {
+            write!(f, "{COLLATE}{collation}")?;
+        }
+        Ok(())
     }
 }
 

@@ -75,15 +75,20 @@ pub(super) fn normalize(field: &Field, value: &str) -> Option<String> {
 /// Compares two results of [`normalize`].
 pub(super) fn is_same(field: &Field, one: &str, other: &str) -> bool {
     fn both<T: FromStr>(one: &str, other: &str, is_same: impl Fn(&T, &T) -> bool) -> bool {
-        one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| is_same(&one, &other))
+        let (Ok(one), Ok(other)) = (one.parse::<T>(), other.parse::<T>()) else { return false };
+        is_same(&one, &other)
     }
-    one == other
-        || match field.kind {
-            // Zero may lose its sign.
-            Some(Type::Float32 | Type::Float64) => both(one, other, f64::eq),
-            Some(Type::Json) => both(one, other, is_same_json),
-            _ => false,
-        }
+
+    if one == other {
+        return true;
+    }
+
+    match field.kind {
+        // Zero may lose its sign.
+        Some(Type::Float32 | Type::Float64) => both(one, other, f64::eq),
+        Some(Type::Json) => both(one, other, is_same_json),
+        _ => false,
+    }
 }
 
 fn is_same_json(one: &Json, other: &Json) -> bool {
@@ -105,18 +110,24 @@ fn is_same_json(one: &Json, other: &Json) -> bool {
 /// Writes a number without an exponent, and with trailing zeros only up to `scale` digits after the point.
 pub(super) fn decimal(text: &str, scale: usize) -> Option<String> {
     let (mantissa, exponent) = text.trim_ascii().split_once(['e', 'E']).unwrap_or((text.trim_ascii(), "0"));
-    let exponent =
-        exponent.parse::<i64>().ok().filter(|value| (-MAX_EXPONENT..=MAX_EXPONENT).contains(value))?;
+    let exponent: i64 = exponent.parse().ok()?;
+    if !(-MAX_EXPONENT..=MAX_EXPONENT).contains(&exponent) {
+        return None;
+    }
+
     let unsigned = mantissa.strip_prefix(['-', '+']).unwrap_or(mantissa);
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let digits = [whole, fraction].concat();
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
+
+    // With zeros on both sides, the exponent can move the point in either direction.
     let zeros = "0".repeat(exponent.unsigned_abs().try_into().ok()?);
     let padded = [zeros.as_str(), &digits, &zeros].concat();
     let point = (zeros.len() + whole.len()).checked_add_signed(exponent.try_into().ok()?)?;
     let (whole, fraction) = padded.split_at_checked(point)?;
+
     let whole = whole.trim_start_matches('0');
     let fraction = fraction.trim_end_matches('0');
     let sign = if mantissa.starts_with('-') && whole.len() + fraction.len() > 0 { "-" } else { "" };
@@ -133,7 +144,12 @@ fn date(text: &str) -> Option<Date> {
 fn time(text: &str) -> Option<Time> {
     // The parser would ignore an offset, and change a leap second.
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit() || b":.".contains(&byte));
-    text.parse().ok().filter(|time: &Time| is_plain && text.starts_with(&time.to_string()))
+    if !is_plain {
+        return None;
+    }
+
+    let time: Time = text.parse().ok()?;
+    text.starts_with(&time.to_string()).then_some(time)
 }
 
 fn timestamp(text: &str) -> Option<String> {

@@ -29,6 +29,8 @@ const DRAIN_BYTES: usize = 1 << 20;
 const OUTPUT_BYTES: usize = 32 << 10;
 /// Ctrl-D, which signals end of input on a terminal.
 const EOT: u8 = 4;
+/// As in shells, a command that a signal has killed exits with this code plus the number of the signal.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 #[derive(Debug)]
 pub(super) struct Relay<'a> {
@@ -69,6 +71,7 @@ impl<'a> Relay<'a> {
         for file in outputs.iter().map(|(_, file)| file).chain([&input]) {
             fcntl(file, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
+
         let pidfd = Pidfd::of_child(child.as_raw())?;
         let pending_input = Vec::new();
         let input = Some(input);
@@ -103,16 +106,20 @@ impl<'a> Relay<'a> {
             {
                 return Ok(Frame::Exited(code));
             }
+
             let ready = self.wait()?;
-            if let (Some(code), true) = (self.code, ready.is_empty()) {
+            if let Some(code) = self.code
+                && ready.is_empty()
+            {
                 return Ok(Frame::Exited(code));
             }
+
             // Iterate in reverse, because closed outputs are removed by index.
             for source in ready.into_iter().rev() {
                 match source {
                     Source::Child => self.code = Some(self.exit_code()),
                     Source::Client if self.read_client() => {}
-                    Source::Client => return Ok(Frame::Exited(128 + Signal::SIGKILL as i32)),
+                    Source::Client => return Ok(Frame::Exited(SIGNAL_EXIT_BASE + Signal::SIGKILL as i32)),
                     Source::Input => self.write_input(),
                     Source::Output(index) => self.forward_output(index)?,
                 }
@@ -129,12 +136,15 @@ impl<'a> Relay<'a> {
         if self.code.is_none() {
             sources.push((Source::Child, PollFd::new(self.pidfd.as_fd(), read)));
         }
-        if let (Some(input), false) = (&self.input, self.pending_input.is_empty()) {
+        if let Some(input) = &self.input
+            && !self.pending_input.is_empty()
+        {
             sources.push((Source::Input, PollFd::new(input.as_fd(), PollFlags::POLLOUT)));
         }
         for (index, (_, output)) in self.outputs.iter().enumerate() {
             sources.push((Source::Output(index), PollFd::new(output.as_fd(), read)));
         }
+
         let (sources, mut fds): (Vec<Source>, Vec<PollFd<'_>>) = sources.into_iter().unzip();
         let timeout = if self.code.is_some() { PollTimeout::from(DRAIN_MS) } else { PollTimeout::NONE };
         while let Err(error) = poll(&mut fds, timeout) {
@@ -142,6 +152,7 @@ impl<'a> Relay<'a> {
                 return Err(error.into());
             }
         }
+
         let is_ready = |fd: &PollFd<'_>| fd.revents().is_some_and(|events| !events.is_empty());
         Ok(sources.into_iter().zip(&fds).filter(|(_, fd)| is_ready(fd)).map(|(source, _)| source).collect())
     }
@@ -153,6 +164,7 @@ impl<'a> Relay<'a> {
         if !self.pending_input.is_empty() {
             return false;
         }
+
         let Ok(Some(frame)) = Frame::read(&mut self.client) else { return false };
         match frame {
             Frame::Input(bytes) if self.input.is_some() => self.pending_input = bytes,
@@ -193,7 +205,9 @@ impl<'a> Relay<'a> {
             }
             Ok(count) => {
                 buffer.truncate(count);
-                self.drained += if self.code.is_some() { count } else { 0 };
+                if self.code.is_some() {
+                    self.drained += count;
+                }
                 self.client.write_all(&Frame::Output(*stream, buffer).encode())
             }
         }
@@ -202,8 +216,8 @@ impl<'a> Relay<'a> {
     fn exit_code(&self) -> i32 {
         match waitpid(self.child, None) {
             Ok(WaitStatus::Exited(_, code)) => code,
-            Ok(WaitStatus::Signaled(_, signal, _)) => 128 + signal as i32,
-            Ok(_) | Err(_) => 128,
+            Ok(WaitStatus::Signaled(_, signal, _)) => SIGNAL_EXIT_BASE + signal as i32,
+            Ok(_) | Err(_) => SIGNAL_EXIT_BASE,
         }
     }
 }

@@ -38,18 +38,18 @@ pub(crate) struct Failure {
 pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
     let agent = agent();
     for file in files {
-        if let FileSource::Download { url, sha256, unpack } = &file.source {
-            let path = Path::new(&file.path);
-            let partial = fetch(&agent, path, url, sha256)?;
-            let finished = if *unpack {
-                unpack_to(path, &partial).and_then(|()| fs::remove_file(&partial))
-            } else {
-                finish(path, &partial, file.executable)
-            };
-            finished.map_err(|error| {
-                failed(&format!("cannot move the file downloaded from {url} into place"), &error, false)
-            })?;
-        }
+        let FileSource::Download { url, sha256, unpack } = &file.source else { continue };
+        let path = Path::new(&file.path);
+        let partial = fetch(&agent, path, url, sha256)?;
+
+        let finished = if *unpack {
+            unpack_to(path, &partial).and_then(|()| fs::remove_file(&partial))
+        } else {
+            finish(path, &partial, file.executable)
+        };
+        finished.map_err(|error| {
+            failed(&format!("cannot move the file downloaded from {url} into place"), &error, false)
+        })?;
     }
     Ok(())
 }
@@ -58,6 +58,7 @@ pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
 pub(crate) fn tls_config(mut roots: Vec<Certificate<'static>>) -> TlsConfig {
     let native = rustls_native_certs::load_native_certs().certs;
     roots.extend(native.iter().map(|certificate| Certificate::from_der(certificate).to_owned()));
+
     #[expect(
         deprecated,
         reason = "the other crypto providers offer a newer key exchange, but take minutes to build"
@@ -87,6 +88,7 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
         Failure { text: format!("cannot fetch {url}: {error}"), retry_elsewhere }
     })?;
     let mut body = response.into_body().into_reader();
+
     let mut partial = path.as_os_str().to_owned();
     partial.push(PARTIAL_SUFFIX);
     let cannot_write =
@@ -95,6 +97,7 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
         fs::create_dir_all(parent).map_err(cannot_write)?;
     }
     let mut file = File::create(&partial).map_err(cannot_write)?;
+
     let mut hasher = Context::new(&SHA256);
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
@@ -106,11 +109,13 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
         hasher.update(&buffer[..count]);
         file.write_all(&buffer[..count]).map_err(cannot_write)?;
     }
+
     let actual = hex_digest(hasher);
-    if actual == sha256 {
-        return Ok(partial.into());
+    if actual != sha256 {
+        let text = format!("checksum mismatch for {url}: got sha256:{actual}");
+        return Err(Failure { text, retry_elsewhere: false });
     }
-    Err(Failure { text: format!("checksum mismatch for {url}: got sha256:{actual}"), retry_elsewhere: false })
+    Ok(partial.into())
 }
 
 pub(crate) fn hex_digest(hasher: Context) -> String {
@@ -194,10 +199,12 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let to = home.path().join("bin/tool");
         let body = b"#!/bin/sh\n".to_vec();
+
         let mismatch =
             download(&to, serve_once("200 OK", body.clone()), sha256(b"other"), false).unwrap_err();
         assert!(mismatch.text.contains("got sha256:") && !mismatch.retry_elsewhere, "{mismatch:?}");
         assert!(!to.exists());
+
         let not_found =
             download(&to, serve_once("404 Not Found", Vec::new()), sha256(b""), false).unwrap_err();
         assert!(not_found.text.contains("404") && !not_found.retry_elsewhere, "{not_found:?}");
@@ -224,12 +231,14 @@ mod tests {
             archive.append(&header, &b"text"[..]).unwrap();
             archive.into_inner().unwrap()
         };
+
         let good = zstd::encode_all(&archive("deep/file")[..], 0).unwrap();
         let to = home.path().join("data");
         download(&to, serve_once("200 OK", good.clone()), sha256(&good), true).unwrap();
         let file = to.join("deep/file");
         assert_eq!(fs::read(&file).unwrap(), b"text");
         assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o7000, 0, "the setuid bit is cleared");
+
         let bad = archive("../beside");
         let _ = download(&to, serve_once("200 OK", bad.clone()), sha256(&bad), true);
         assert!(!home.path().join("beside").exists());

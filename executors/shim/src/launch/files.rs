@@ -29,15 +29,18 @@ pub fn open_to_all_users(dir: &Path, run_dir: Option<&Path>, secrets: Option<&Se
     if let Some(run_dir) = run_dir {
         run_dir::open_to_all_users(run_dir)?;
     }
-    secrets.map_or(Ok(()), SecretDir::open_to_all_users)
+    if let Some(secrets) = secrets {
+        secrets.open_to_all_users()?;
+    }
+    Ok(())
 }
 
 /// Writes the inline files into the working directory `dir`, which must not be in use yet, and moves the staged
 /// files there.
 ///
-/// A file that contains secrets is stored
-/// on tmpfs and symlinked. Scripts are made executable. `owner` is `(uid, gid)`; `None` keeps this process's
-/// IDs. `secrets_mount` is where the task sees the files of `secrets`, if not at their host path.
+/// A file that contains secrets is stored on tmpfs and symlinked. Scripts are made executable. `owner` is
+/// `(uid, gid)`; `None` keeps this process's IDs. `secrets_mount` is where the task sees the files of `secrets`,
+/// if not at their host path.
 ///
 /// # Errors
 /// Returns an error if a file cannot be written, or two files have the same path.
@@ -52,6 +55,7 @@ pub fn write_inline(
         Some((user, group)) => fchown(file, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))),
         None => Ok(()),
     };
+
     for (number, file) in files.iter().enumerate() {
         // For a file with secrets, this is the text before the first one.
         let text = match &file.source {
@@ -63,27 +67,34 @@ pub fn write_inline(
             FileSource::Staged => "",
             FileSource::Download { .. } => continue,
         };
+
+        // The parents are created one by one, because each must belong to the owner.
         let path = dir.join(&file.path);
-        let parent: Vec<&Path> = path.ancestors().skip(1).take_while(|parents| *parents != dir).collect();
-        for parent in parent.into_iter().rev().filter(|parent| !parent.exists()) {
+        let parents: Vec<&Path> = path.ancestors().skip(1).take_while(|parent| *parent != dir).collect();
+        for parent in parents.into_iter().rev().filter(|parent| !parent.exists()) {
             DirBuilder::new().mode(0o755).create(parent)?;
             chown(&File::open(parent)?)?;
         }
+
         let executable = file.executable || text.starts_with("#!");
         if let FileSource::SecretText(parts) = &file.source {
             let secrets = secrets.ok_or_else(|| io::Error::other("the task's secrets were not fetched"))?;
             secrets.write_file(number, parts, executable, owner)?;
-            symlink(secrets_mount.unwrap_or(&secrets.files()).join(number.to_string()), &path)?;
+            let target = secrets_mount.unwrap_or(&secrets.files()).join(number.to_string());
+            symlink(target, &path)?;
             continue;
         }
+
         let written = if file.source == FileSource::Staged {
-            fs::rename(dir.join("../..").join(INPUTS_DIR).join(number.to_string()), &path)?;
+            let staged = dir.join("../..").join(INPUTS_DIR).join(number.to_string());
+            fs::rename(staged, &path)?;
             File::open(&path)?
         } else {
             let mut created = OpenOptions::new().write(true).create_new(true).open(&path)?;
             created.write_all(text.as_bytes())?;
             created
         };
+
         let executable = executable || written.metadata()?.is_dir();
         written.set_permissions(Permissions::from_mode(if executable { 0o755 } else { 0o644 }))?;
         chown(&written)?;
@@ -105,6 +116,7 @@ mod tests {
         };
         let files = [file("a/b/run.sh", false, "#!/bin/sh\n"), file("a/empty", false, "")];
         write_inline(home.path(), &files, None, None, None).unwrap();
+
         let run = home.path().join("a/b/run.sh");
         assert_eq!(fs::read_to_string(&run).unwrap(), "#!/bin/sh\n");
         assert_eq!(fs::metadata(run).unwrap().permissions().mode() & 0o777, 0o755);

@@ -34,14 +34,15 @@ pub(crate) fn resolve_program(
     let program = &spec.command[0];
     let is_hidden =
         |path: &Path| view.is_some_and(|view| !view.visible.iter().any(|dir| path.starts_with(dir)));
+
     if program.contains('/') {
         let path = work_dir.join(program);
-        return if is_hidden(&path) && path.exists() {
-            Err(Error::NotVisible(program.clone()))
-        } else {
-            Ok(program.into())
-        };
+        if is_hidden(&path) && path.exists() {
+            return Err(Error::NotVisible(program.clone()));
+        }
+        return Ok(program.into());
     }
+
     let path = spec.search_path();
     let candidates = || std::env::split_paths(path).map(|dir| work_dir.join(dir).join(program));
     let exists_on_host = |path: &PathBuf| match view.and_then(|view| view.own_file(spec, path)) {
@@ -49,16 +50,17 @@ pub(crate) fn resolve_program(
         Some(own) => own.is_symlink() || fs::metadata(own).is_ok_and(is_executable),
         None => fs::metadata(path).is_ok_and(is_executable),
     };
-    let found = candidates().find(|path| !is_hidden(path) && exists_on_host(path));
-    found.ok_or_else(|| match candidates().find(exists_on_host) {
-        Some(host_path) => Error::NotVisible(host_path.display().to_string()),
-        // Omit the task's `PATH` from this user-facing error, because it may contain a secret.
-        None if spec.secrets.is_some() => Error::NotInPath {
-            program: program.clone(),
-            path: "not shown because the task has secrets".to_owned(),
-        },
-        None => Error::NotInPath { program: program.clone(), path: path.to_owned() },
-    })
+
+    if let Some(found) = candidates().find(|path| !is_hidden(path) && exists_on_host(path)) {
+        return Ok(found);
+    }
+    if let Some(hidden) = candidates().find(exists_on_host) {
+        return Err(Error::NotVisible(hidden.display().to_string()));
+    }
+
+    // Omit the task's `PATH` from this user-facing error, because it may contain a secret.
+    let shown_path = if spec.secrets.is_some() { "not shown because the task has secrets" } else { path };
+    Err(Error::NotInPath { program: program.clone(), path: shown_path.to_owned() })
 }
 
 fn is_executable(metadata: fs::Metadata) -> bool {

@@ -52,6 +52,7 @@ impl SecretValues {
                     &self.0.iter().find(|(key, _)| key == name).ok_or_else(missing)?.1
                 }
             });
+
             if text.len() > SUBSTITUTED_MAX_LEN {
                 return Err(io::Error::other(format!(
                     "a variable or file exceeds {SUBSTITUTED_MAX_LEN} bytes after substituting secrets"
@@ -70,7 +71,12 @@ impl SecretValues {
         found.sort_by_key(|form| std::cmp::Reverse(form.len()));
         // Surrounding whitespace stays, because it may separate the secret from other words.
         found.retain(|form| !form.trim().is_empty());
-        found.iter().fold(text.to_owned(), |text, form| text.replace(form.trim(), "****"))
+
+        let mut masked = text.to_owned();
+        for form in &found {
+            masked = masked.replace(form.trim(), "****");
+        }
+        masked
     }
 }
 
@@ -115,6 +121,7 @@ impl SecretDir {
         if fs::read(&file)? == bytes {
             return Ok(());
         }
+
         let new = self.0.join("new");
         write(&new, bytes, 0o600)?;
         let owner = fs::metadata(self.files())?;
@@ -144,10 +151,9 @@ impl SecretDir {
         for entry in fs::read_dir(self.files())? {
             let path = entry?.path();
             let is_executable = path.metadata()?.mode() & 0o100 != 0;
-            fs::set_permissions(
-                &path,
-                fs::Permissions::from_mode(if is_executable { 0o555 } else { 0o444 }),
-            )?;
+            let mode = if is_executable { 0o555 } else { 0o444 };
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
+
             // OpenSSH refuses a readable key only if it belongs to the caller.
             chown_to(&path, nix::unistd::geteuid().is_root().then_some(crate::VOLUME_OWNER))?;
         }
@@ -171,6 +177,7 @@ impl SecretDir {
             let entry = super::variable(name, &values.substitute(parts)?).map_err(io::Error::other)?;
             entries.extend(entry.as_bytes_with_nul());
         }
+
         write(&file, &entries, 0o400)?;
         chown_to(&self.files(), user)?;
         chown_to(&file, user)?;
@@ -188,7 +195,10 @@ impl SecretDir {
         let user = owner.map(|(user, _)| user);
         chown_to(&self.files(), user)?;
         let file = self.files().join(number.to_string());
-        write(&file, self.values()?.substitute(parts)?.as_bytes(), if executable { 0o500 } else { 0o400 })?;
+
+        let text = self.values()?.substitute(parts)?;
+        let mode = if executable { 0o500 } else { 0o400 };
+        write(&file, text.as_bytes(), mode)?;
         chown_to(&file, user)
     }
 }

@@ -24,6 +24,8 @@ impl MarkerScanner {
     /// Scans a chunk of output, and returns the progress updates from the marker lines that end in it.
     pub fn scan(&mut self, mut chunk: &[u8]) -> Vec<Update> {
         let mut found = Vec::new();
+
+        // Finish the line in which the previous chunk ended.
         if !self.partial.is_empty() || self.skipping_line {
             let end = memchr(b'\n', chunk);
             if !self.partial.is_empty() {
@@ -31,22 +33,28 @@ impl MarkerScanner {
             }
             let Some(end) = end else {
                 if !may_become_marker(&self.partial) {
-                    (self.partial, self.skipping_line) = (Vec::new(), true);
+                    self.partial = Vec::new();
+                    self.skipping_line = true;
                 }
                 return found;
             };
+
             found.extend(parse_marker(&std::mem::take(&mut self.partial)));
             self.skipping_line = false;
             chunk = &chunk[end + 1..];
         }
+
         let complete_len = memrchr(b'\n', chunk).map_or(0, |end| end + 1);
         let (lines, rest) = chunk.split_at(complete_len);
         for at in memmem::find_iter(lines, PREFIX) {
             if at == 0 || lines[at - 1] == b'\n' {
                 let line = &lines[at..];
-                found.extend(parse_marker(&line[..memchr(b'\n', line).unwrap_or(line.len())]));
+                let end = memchr(b'\n', line).unwrap_or(line.len());
+                found.extend(parse_marker(&line[..end]));
             }
         }
+
+        // The next chunk continues the last line.
         if may_become_marker(rest) {
             self.partial = rest.to_vec();
         } else {

@@ -38,17 +38,25 @@ impl Probe {
     /// Runs all probes, using the empty directory `root` and an optional v2 cgroup.
     pub(crate) fn run(root: &Path, cgroup: Option<&Path>) -> Probe {
         let kernel = sys::can_close_others() && sys::pidfd_open(std::process::id().cast_signed()).is_ok();
+
         let id_maps = (!Uid::effective().is_root()).then(IdMaps::current);
         let kind = if id_maps.is_some() { Namespaces::RootlessSandbox } else { Namespaces::Sandbox };
-        let enter =
-            |root: &Rootfs| id_maps.as_ref().map_or(Ok(()), IdMaps::write).and_then(|()| root.enter());
+        let enter = |root: &Rootfs| {
+            if let Some(id_maps) = &id_maps {
+                id_maps.write()?;
+            }
+            root.enter()
+        };
         let sandbox =
             Rootfs::empty(root).is_ok_and(|root| can_start(kind, None, || i32::from(enter(&root).is_err())));
         let namespaces = sandbox || can_start(Namespaces::PidAndMount, None, || 0);
-        let available = match (sandbox, namespaces) {
-            (true, _) => kind,
-            (false, true) => Namespaces::PidAndMount,
-            (false, false) => Namespaces::None,
+
+        let available = if sandbox {
+            kind
+        } else if namespaces {
+            Namespaces::PidAndMount
+        } else {
+            Namespaces::None
         };
         let clone_into_cgroup = cgroup.is_none_or(|cgroup| {
             File::open(cgroup).is_ok_and(|cgroup| can_start(available, Some(&cgroup), || 0))
@@ -74,6 +82,7 @@ impl Probe {
         (probe.number() == number).then_some(probe)
     }
 
+    /// Returns [`RESULT_TAG`], plus one bit for each missing feature.
     fn number(self) -> u8 {
         RESULT_TAG
             | u8::from(!self.kernel)

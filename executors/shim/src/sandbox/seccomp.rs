@@ -172,8 +172,10 @@ pub(crate) fn install(program: BpfProgramRef<'_>) -> Result<(), Errno> {
 fn compile(allowed: &[i64]) -> Result<BpfProgram, BackendError> {
     let mut rules = rules()?;
     rules.retain(|call, _| !allowed.contains(call));
+
     let mut ranges = BTreeMap::from([(0, Range::Rules)]);
     ranges.extend(rules.keys().step_by(RULES_PER_RANGE).map(|first| (*first, Range::Rules)));
+
     // Make `clone3` fail with `ENOSYS`, because a filter cannot read its flags. The C library then falls back
     // to `clone`.
     ranges.insert(libc::SYS_clone3, Range::Always(fail_with(libc::ENOSYS)));
@@ -181,6 +183,7 @@ fn compile(allowed: &[i64]) -> Result<BpfProgram, BackendError> {
     #[cfg(target_arch = "x86_64")]
     ranges.insert(X32, Range::Always(SeccompAction::KillProcess));
 
+    // The highest range comes first, because `split_off` takes all rules from its start on.
     let mut filters = Vec::new();
     for (first, range) in ranges.into_iter().rev() {
         let (rules, otherwise) = match range {
@@ -191,7 +194,9 @@ fn compile(allowed: &[i64]) -> Result<BpfProgram, BackendError> {
         filters.push((first, BpfProgram::try_from(filter)?));
     }
     filters.reverse();
-    Ok([vec![instruction(LOAD, 0, NUMBER_OFFSET)], dispatch(&filters)].concat())
+
+    let load_number = instruction(LOAD, 0, NUMBER_OFFSET);
+    Ok([vec![load_number], dispatch(&filters)].concat())
 }
 
 /// The system calls that fail with `EPERM`: always if they have no rules, otherwise if any rule matches.
@@ -205,9 +210,11 @@ fn rules() -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
         .iter()
         .map(|flag| u64::from(flag.unsigned_abs()))
         .map(|flag| first_argument(SeccompCmpOp::MaskedEq(flag), flag));
+
     let mut rules: BTreeMap<_, _> = DENIED.iter().map(|call| (*call, Vec::new())).collect();
     rules.insert(libc::SYS_clone, namespace_flags.collect::<Result<_, _>>()?);
     rules.insert(libc::SYS_personality, vec![first_argument(SeccompCmpOp::Ne, PERSONALITY_QUERY)?]);
+
     // Deny vsock sockets, which can reach the hypervisor and bypass the firewall.
     let vsock = first_argument(SeccompCmpOp::Eq, libc::AF_VSOCK.unsigned_abs().into())?;
     rules.insert(libc::SYS_socket, vec![vsock]);
@@ -220,9 +227,12 @@ fn dispatch(filters: &[(i64, BpfProgram)]) -> BpfProgram {
     if let [(_, only)] = filters {
         return only.clone();
     }
+
     let (low, high) = filters.split_at(filters.len() / 2);
     let boundary = u32::try_from(high[0].0).expect("system call numbers have 32 bits");
     let low = dispatch(low);
+
+    // A conditional jump spans at most 255 instructions, so it only steps over an unconditional one.
     let skip_low = instruction(JUMP, 0, u32::try_from(low.len()).expect("a filter is short"));
     [vec![instruction(JUMP_IF_GE, 1, boundary), skip_low], low, dispatch(high)].concat()
 }

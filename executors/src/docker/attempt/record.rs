@@ -50,7 +50,7 @@ impl ContainerRecord {
     /// Reads the record. Returns `None` if it does not exist and `Some(None)` if it is incomplete.
     pub(crate) fn find(dir: &Path) -> Option<Option<ContainerRecord>> {
         let path = dir.join(FILE);
-        if !path.exists() {
+        if matches!(path.try_exists(), Ok(false)) {
             return None;
         }
 

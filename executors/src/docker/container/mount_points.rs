@@ -56,6 +56,7 @@ pub(crate) fn list(
     if image_volumes.len() > IMAGE_VOLUMES_MAX {
         return Err(Error::TooManyVolumes);
     }
+
     let bind = |mount: &Mount| {
         let source = mount.source.as_deref().unwrap_or_default();
         let target = mount.target.as_deref().unwrap_or_default();
@@ -66,11 +67,17 @@ pub(crate) fn list(
             is_opaque: !dirs.contains(source.as_ref()),
         }
     };
+
     // A tmpfs starts empty, and an image's volume as a copy of the image.
-    let new = host.tmpfs.iter().flat_map(|tmpfs| tmpfs.keys()).chain(image_volumes);
-    let new =
-        new.map(|path| MountPoint { path: Path::new("/").join(path), is_from_task: true, is_opaque: false });
-    Ok(host.mounts.iter().flatten().map(bind).chain(new).collect())
+    let created_paths = host.tmpfs.iter().flat_map(|tmpfs| tmpfs.keys()).chain(image_volumes);
+    let created = created_paths.map(|path| MountPoint {
+        path: Path::new("/").join(path),
+        is_from_task: true,
+        is_opaque: false,
+    });
+
+    let bound = host.mounts.iter().flatten().map(bind);
+    Ok(bound.chain(created).collect())
 }
 
 /// Checks the mount points, along with the paths that the engine opens in every container. Returns where the
@@ -79,19 +86,16 @@ pub(crate) async fn check(
     image: &mut impl ImageFiles,
     mut points: BTreeSet<MountPoint>,
 ) -> Result<Vec<PathBuf>, Error> {
-    points.extend(USER_DATABASES.map(|path| MountPoint {
-        path: path.into(),
-        is_from_task: true,
-        is_opaque: false,
-    }));
-    points.extend(ENGINE_MOUNTS.map(|path| MountPoint {
-        path: path.into(),
-        is_from_task: false,
-        is_opaque: true,
-    }));
+    for path in USER_DATABASES {
+        points.insert(MountPoint { path: path.into(), is_from_task: true, is_opaque: false });
+    }
+    for path in ENGINE_MOUNTS {
+        points.insert(MountPoint { path: path.into(), is_from_task: false, is_opaque: true });
+    }
     let podman =
         PODMAN_MOUNTS.map(|path| MountPoint { path: path.into(), is_from_task: false, is_opaque: false });
     points.extend(podman.clone());
+
     let mut mounts = Vec::with_capacity(points.len());
     for point in points {
         // The engine removes `..` before it follows symlinks.
@@ -101,11 +105,13 @@ pub(crate) async fn check(
         let resolved = image.resolve(&point.path).await?;
         mounts.push(Placed { point, resolved });
     }
+
     for inner in &mounts {
         if let Some(outer) = mounts.iter().find(|outer| !inner.is_safe_with(outer)) {
             return Err(Error::Inside { path: inner.point.path.clone(), mount: outer.point.path.clone() });
         }
     }
+
     // Other engines show the image at these paths.
     mounts.retain(|mount| !podman.contains(&mount.point));
     Ok(mounts.into_iter().map(|mount| mount.resolved.path).collect())
@@ -125,10 +131,12 @@ impl Placed {
         if point.path == other.point.path || !self.resolved.enters(dir) {
             return true;
         }
+
         // The mount hides these detours, so the engine would end up somewhere else than predicted.
         if self.resolved.detours.iter().any(|detour| detour.starts_with(dir)) {
             return false;
         }
+
         let is_nested_by_node =
             !point.is_from_task && !other.point.is_from_task && point.path.starts_with(&other.point.path);
         !other.point.is_opaque || is_nested_by_node

@@ -58,13 +58,16 @@ impl StagingMounts {
             staged.add_dir(config, launch, path, user, launch.files_user());
             staged.mounts.extend(config.dir.parent().and_then(|data| mask_data_dir(data, path, &launch.dir)));
         }
+
         if let Some(dir) = run_dir {
             let owner = if user.is_restricted { None } else { launch.user() };
             staged.add_dir(config, launch, dir, user, owner);
         }
+
         for volume in &launch.params.volumes {
-            let from =
-                volumes::open(&config.dir, volume, launch, (!user.is_restricted).then_some(user.owner()))?;
+            let owner = if user.is_restricted { None } else { Some(user.owner()) };
+            let from = volumes::open(&config.dir, volume, launch, owner)?;
+
             let mount_error = |source| Error::Mount { volume: volume.dir.clone(), source };
             let source = if launch.user().is_some() {
                 let target = staged.create_mount_point(config, launch, &volume.dir).map_err(mount_error)?;
@@ -130,20 +133,21 @@ impl Drop for StagingMounts {
 
 /// Removes staging mounts left by a previous agent.
 pub(crate) fn clear(config: &VolumeConfig) {
-    fs::read_dir(&config.staging_dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .for_each(|entry| unmount_all(&entry.path()));
+    let Ok(entries) = fs::read_dir(&config.staging_dir) else { return };
+    for entry in entries.flatten() {
+        unmount_all(&entry.path());
+    }
 }
 
 /// Unmounts and removes the mount points in `dir`. Never deletes recursively, because that would delete the
 /// volume's data.
 fn unmount_all(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        // Several mounts can be stacked on one path.
         while umount2(&entry.path(), MntFlags::MNT_DETACH).is_ok() {}
         let _ = fs::remove_dir(entry.path());
     }
+
     if let Err(error) = fs::remove_dir(dir)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -165,6 +169,7 @@ fn mount_mapped(
         .env_clear()
         .stdin(Stdio::null())
         .output()?;
+
     if output.status.success() {
         Ok(())
     } else {
@@ -178,7 +183,11 @@ fn mount_mapped(
 fn mask_data_dir(data: &Path, share: &Path, dir: &Path) -> Option<Mount> {
     let data = data.canonicalize().ok()?;
     let real = share.canonicalize().ok()?;
-    let relative = data.strip_prefix(real).ok().filter(|relative| *relative != Path::new(""))?;
+    let relative = data.strip_prefix(real).ok()?;
+    if relative == Path::new("") {
+        return None;
+    }
+
     // Errors are ignored here, because the engine rejects the container if this directory is missing.
     let empty = dir.join("cover");
     let _ = fs::create_dir(&empty).and_then(|()| fs::set_permissions(&empty, Permissions::from_mode(0o755)));

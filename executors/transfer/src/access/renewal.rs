@@ -43,9 +43,12 @@ impl Renewing {
 
     fn current_at(&self, now_ms: impl Fn() -> i64) -> Result<Arc<Credential>, Error> {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = cached.as_ref().filter(|cached| now_ms() < cached.renew_at_ms) {
+        if let Some(cached) = cached.as_ref()
+            && now_ms() < cached.renew_at_ms
+        {
             return Ok(cached.credential.clone());
         }
+
         let fetched = (self.fetch)();
         let now_ms = now_ms();
         let (credential, expires_at_ms) = match (fetched, cached.take()) {
@@ -60,8 +63,10 @@ impl Renewing {
             }
             (Err(error), _) => return Err(error),
         };
-        let renew_at_ms = expires_at_ms - RENEWAL_MARGIN_MS.min((expires_at_ms - now_ms) / 2);
-        tracing::debug!(valid_for_ms = expires_at_ms - now_ms, "using a temporary credential");
+
+        let valid_for_ms = expires_at_ms - now_ms;
+        let renew_at_ms = expires_at_ms - RENEWAL_MARGIN_MS.min(valid_for_ms / 2);
+        tracing::debug!(valid_for_ms, "using a temporary credential");
         *cached = Some(Cached { credential: credential.clone(), expires_at_ms, renew_at_ms });
         Ok(credential)
     }
@@ -90,6 +95,7 @@ mod tests {
             Credential::Bearer(name) => Some(name.clone()),
             _ => unreachable!(),
         };
+
         let seen = [0, 54, 56, 57, 59, 121, 122].map(at);
         let expected = [Some("a"), Some("a"), Some("a"), Some("a"), Some("b"), None, None];
         assert_eq!(seen.each_ref().map(Option::as_deref), expected);

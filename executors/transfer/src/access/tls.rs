@@ -71,6 +71,7 @@ impl Tls {
         let client = certificates(connection, "client_cert")?
             .map(|chain| ClientIdentity { chain, key_pem: connection.client_key().to_owned() });
         let tls = Tls { mode, roots: certificates(connection, "ca")?, client };
+
         if tls.client.is_some() {
             // The HTTP client would panic on a key that does not fit.
             tls.rustls_config()?;
@@ -106,6 +107,7 @@ impl Tls {
             let key = PrivateKey::from_pem(client.key_pem.as_bytes()).ok()?;
             Some(ClientCert::new_with_certs(&convert(&client.chain), key))
         });
+
         TlsConfig::builder()
             .provider(TlsProvider::Rustls)
             .unversioned_rustls_crypto_provider(PROVIDER.clone())
@@ -127,13 +129,15 @@ impl Tls {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate))
         };
         let Some(client) = &self.client else { return Ok(builder.with_no_client_auth()) };
-        let key = PrivateKeyDer::from_pem_slice(client.key_pem.as_bytes()).ok();
-        key.and_then(|key| builder.with_client_auth_cert(client.chain.clone(), key).ok()).ok_or_else(|| {
+
+        let unusable_key = || {
             Error::invalid(
                 "cannot use the connection's `client_cert`: its private key is missing, encrypted or belongs \
                  to another certificate; set both again with `berth connection set`",
             )
-        })
+        };
+        let key = PrivateKeyDer::from_pem_slice(client.key_pem.as_bytes()).map_err(|_| unusable_key())?;
+        builder.with_client_auth_cert(client.chain.clone(), key).map_err(|_| unusable_key())
     }
 
     /// Returns the options for the MySQL driver. It reads certificates only from files, so the returned files
@@ -143,6 +147,7 @@ impl Tls {
         let mut options = mysql::SslOpts::default()
             .with_root_cert_path(Some(roots.path().to_owned()))
             .with_danger_accept_invalid_certs(self.mode != TlsMode::Verify);
+
         let mut files = vec![roots];
         if let Some(client) = &self.client {
             let chain = private_file(&to_pem(&client.chain))?;
@@ -158,12 +163,16 @@ impl Tls {
 /// Decodes a setting that holds a PEM file in base64.
 fn certificates(connection: &Connection, setting: &str) -> Result<Option<Certificates>, Error> {
     let Some(encoded) = connection.get(setting) else { return Ok(None) };
-    parse_certificates(&BASE64.decode(encoded).unwrap_or_default()).map(Some).ok_or_else(|| {
+
+    let malformed = || {
         Error::invalid(format!(
             "cannot use the connection's `{setting}`: it is not a PEM file with certificates; set it again \
              with `berth connection set`"
         ))
-    })
+    };
+    let pem = BASE64.decode(encoded).map_err(|_| malformed())?;
+    let parsed = parse_certificates(&pem).ok_or_else(malformed)?;
+    Ok(Some(parsed))
 }
 
 fn parse_certificates(pem: &[u8]) -> Option<Certificates> {
@@ -199,11 +208,13 @@ pub(crate) fn http_error(server: &str, error: &ureq::Error) -> Option<Error> {
 /// Explains an error if it was caused by a certificate, which no retry can fix.
 pub(crate) fn handshake_error(server: &str, error: &(dyn StdError + 'static)) -> Option<Error> {
     use rustls::AlertDescription::{BadCertificate, CertificateExpired, CertificateRequired, UnknownCA};
+
     let cause = std::iter::successors(Some(error), |error| (*error).source()).find_map(|error| {
         // An I/O error skips the error that it wraps when asked for its source.
         let wrapped = || error.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref();
         error.downcast_ref::<rustls::Error>().or_else(wrapped)
     })?;
+
     let remedy = match cause {
         rustls::Error::InvalidCertificate(_) => {
             "the endpoint must use a host name in the certificate, and a private CA must be set with `berth \

@@ -70,6 +70,7 @@ impl TokenClient {
             tls::http_error(&host, &error)
                 .unwrap_or_else(|| self.error(Kind::Unavailable, format!("cannot reach {host}: {error}")))
         };
+
         let (head, mut body) = self.agent.run(request).map_err(unreachable)?.into_parts();
         let body = body.with_config().limit(MAX_RESPONSE_SIZE).read_to_string().map_err(unreachable)?;
         let status = head.status.as_u16();
@@ -77,13 +78,13 @@ impl TokenClient {
         if head.status.is_success() {
             return Ok(body);
         }
+
         let code = error_code(&body).map(|code| format!(" ({code})")).unwrap_or_default();
         let cause = format!("{host} returned HTTP {status}{code}");
-        Err(if is_transient(status) {
-            self.error(Kind::Unavailable, cause)
-        } else {
-            self.error(Kind::AccessDenied, format!("{cause}; check the identity's settings and secret"))
-        })
+        if is_transient(status) {
+            return Err(self.error(Kind::Unavailable, cause));
+        }
+        Err(self.error(Kind::AccessDenied, format!("{cause}; check the identity's settings and secret")))
     }
 
     pub(super) fn error(&self, kind: Kind, cause: impl std::fmt::Display) -> Error {
@@ -123,6 +124,7 @@ impl HttpService for TokenClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
+
         // Blocking is harmless, because the runtime exists for this one token.
         let response = self.send(Request::from_parts(head, &body[..]));
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
@@ -133,8 +135,12 @@ impl HttpService for TokenClient {
 /// Returns a field of a JSON object, or the text of the first XML element with that name.
 pub(super) fn field(body: &str, name: &str) -> Option<String> {
     if let Ok(json) = serde_json::from_str::<Value>(body) {
-        return json.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        return match json.get(name)? {
+            Value::String(text) => Some(text.clone()),
+            other => Some(other.to_string()),
+        };
     }
+
     let xml = roxmltree::Document::parse(body).ok()?;
     xml.descendants().find(|node| node.tag_name().name() == name)?.text().map(str::to_owned)
 }
@@ -154,6 +160,7 @@ fn expiry(body: &str, now: Timestamp) -> Option<Timestamp> {
 fn error_code(body: &str) -> Option<String> {
     let entra_code = field(body, "error_description").filter(|text| text.starts_with("AADSTS"));
     let entra_code = entra_code.and_then(|text| Some(text.split_once(':')?.0.to_owned()));
+
     let is_code = |code: &String| code.len() <= 64 && code.chars().all(|c| c.is_alphanumeric() || c == '_');
     let codes = [field(body, "error"), field(body, "Code"), entra_code];
     codes.into_iter().flatten().filter(is_code).reduce(|all, code| format!("{all} {code}"))

@@ -99,20 +99,24 @@ impl State<'_> {
                     tally.unsettled.add(source.path.clone());
                 }
             }
-            Err(error)
-                if concerns_one_entry(&error) && !(tally.copied == 0 && tally.failures.is_systematic()) =>
-            {
-                tally.failures.add(&source.path, &error);
-                tally.failures.add_unwritten(source.path_bytes());
-            }
             Err(error) => {
-                self.error.get_or_insert(error);
+                // If nothing succeeds and the failures are systematic, the remaining entries would fail too.
+                let is_hopeless = tally.copied == 0 && tally.failures.is_systematic();
+                if concerns_one_entry(&error) && !is_hopeless {
+                    tally.failures.add(&source.path, &error);
+                    tally.failures.add_unwritten(source.path_bytes());
+                } else {
+                    self.error.get_or_insert(error);
+                }
             }
         }
     }
 
     fn status(&self) -> Result<(), Error> {
-        self.error.clone().map_or(Ok(()), Err)
+        match &self.error {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 }
 
@@ -146,6 +150,7 @@ impl<'a> WorkQueue<'a> {
         let is_full = |state: &mut State<'_>| state.jobs.len() >= MAX_QUEUED_JOBS && state.error.is_none();
         let mut state =
             self.has_room.wait_while(self.state(), is_full).unwrap_or_else(PoisonError::into_inner);
+
         state.jobs.push_back(job);
         self.has_work.notify_one();
         state.status()
@@ -154,7 +159,9 @@ impl<'a> WorkQueue<'a> {
     /// Queues `count` parts of a file ahead of other jobs, so that few files are incomplete at any time.
     pub(super) fn add_parts(&self, file: &Arc<MultipartFile<'a>>, count: usize) {
         let mut state = self.state();
-        (0..count).for_each(|_| state.jobs.push_front(Job::Part(file.clone())));
+        for _ in 0..count {
+            state.jobs.push_front(Job::Part(file.clone()));
+        }
         self.has_work.notify_all();
     }
 
@@ -190,11 +197,15 @@ impl<'a> WorkQueue<'a> {
             if shutdown::is_requested() {
                 state.error.get_or_insert_with(Error::stopped);
             }
-            if state.error.is_some() || (state.is_closed && state.busy == 0 && state.jobs.is_empty()) {
+
+            let is_drained = state.is_closed && state.busy == 0 && state.jobs.is_empty();
+            if state.error.is_some() || is_drained {
                 self.has_work.notify_all();
                 self.has_room.notify_all();
                 return None;
             }
+
+            // A job that exceeds the memory limit by itself runs alone.
             let fits = |job: &Job<'_>| state.buffered == 0 || state.buffered + job.size() <= self.memory_max;
             if state.jobs.front().is_some_and(fits) {
                 let job = state.jobs.pop_front()?;
@@ -205,6 +216,7 @@ impl<'a> WorkQueue<'a> {
                 }
                 return Some(job);
             }
+
             state = self.has_work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
@@ -214,6 +226,7 @@ impl<'a> WorkQueue<'a> {
         state.busy -= 1;
         state.buffered -= job.size();
         state.record(job.source(), outcome);
+
         // Idle workers may be waiting for the memory that this job has released.
         if !state.jobs.is_empty() && job.size() >= PART_SIZE {
             self.has_work.notify_all();
@@ -222,6 +235,7 @@ impl<'a> WorkQueue<'a> {
 
     pub(super) fn into_tally(self) -> Result<Tally, Error> {
         let state = self.state.into_inner().unwrap_or_else(PoisonError::into_inner);
-        state.status().map(|()| state.tally)
+        state.status()?;
+        Ok(state.tally)
     }
 }

@@ -16,7 +16,16 @@ pub(super) fn unescape_field(field: &str, quote: char) -> Option<String> {
     let mut text = String::with_capacity(field.len());
     let mut chars = field.chars();
     while let Some(c) = chars.next() {
-        text.push(if c == '\\' { chars.next().filter(|next| ['\\', quote].contains(next))? } else { c });
+        if c != '\\' {
+            text.push(c);
+            continue;
+        }
+
+        let escaped = chars.next()?;
+        if escaped != '\\' && escaped != quote {
+            return None;
+        }
+        text.push(escaped);
     }
     Some(text)
 }
@@ -26,15 +35,24 @@ pub(super) fn unescape_value(value: &str) -> Option<String> {
     let mut text = String::with_capacity(value.len());
     let mut chars = value.chars();
     while let Some(c) = chars.next() {
-        text.push(match if c == '\\' { Some(chars.next()?) } else { None } {
-            None => c,
-            Some('\\') => '\\',
-            Some('n') => '\n',
-            Some('r') => '\r',
-            Some('t') => '\t',
-            Some('x') => char::from_u32(chars.next()?.to_digit(16)? * 16 + chars.next()?.to_digit(16)?)?,
-            Some(_) => return None,
-        });
+        if c != '\\' {
+            text.push(c);
+            continue;
+        }
+
+        let unescaped = match chars.next()? {
+            '\\' => '\\',
+            'n' => '\n',
+            'r' => '\r',
+            't' => '\t',
+            'x' => {
+                let high = chars.next()?.to_digit(16)?;
+                let low = chars.next()?.to_digit(16)?;
+                char::from_u32(high * 16 + low)?
+            }
+            _ => return None,
+        };
+        text.push(unescaped);
     }
     Some(text)
 }
@@ -73,22 +91,26 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     fn skip(&mut self, token: &str) -> bool {
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn value(&mut self, depth: usize) -> Option<String> {
-        if let Some((_, close)) =
-            [("[", "]"), ("(", ")"), ("{", "}")].iter().find(|(open, _)| self.skip(open))
-        {
-            return (depth < MAX_DEPTH).then(|| self.collection(close, depth + 1))?;
+        for (open, close) in [("[", "]"), ("(", ")"), ("{", "}")] {
+            if self.skip(open) {
+                return if depth < MAX_DEPTH { self.collection(close, depth + 1) } else { None };
+            }
         }
         if self.skip("'") {
             return self.string();
         }
+
         // A time of day has colons, but no space after them.
         let is_end = |(at, c): &(usize, char)| ",])}".contains(*c) || self.rest[*at..].starts_with(": ");
         let (word, rest) = self.rest.split_at(self.rest.char_indices().find(is_end)?.0);
         self.rest = rest;
+
         Some(match word {
             _ if word == self.null || word == "None" => "null".to_owned(),
             "True" | "False" => word.to_lowercase(),
@@ -106,6 +128,8 @@ impl Parser<'_> {
             let (part, rest) = self.rest.split_once('\'')?;
             text.push_str(part);
             self.rest = rest;
+
+            // A doubled quote stands for one quote.
             if !self.skip("'") {
                 return Some(json_string(&text));
             }
@@ -121,6 +145,7 @@ impl Parser<'_> {
             if items.len() + members.len() > 0 && !self.skip(", ") {
                 return None;
             }
+
             let item = self.value(depth)?;
             if self.skip(": ") {
                 let name = if item.starts_with('"') { item } else { json_string(&item) };
@@ -129,6 +154,7 @@ impl Parser<'_> {
                 items.push(item);
             }
         }
+
         match (items.is_empty(), members.is_empty()) {
             (true, _) if close == "}" => Some(format!("{{{}}}", members.join(","))),
             (_, true) => Some(format!("[{}]", items.join(","))),

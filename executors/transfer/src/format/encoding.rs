@@ -28,11 +28,14 @@ impl<'a> Charset<'a> {
     pub(super) fn new(label: Option<&'a str>) -> Result<Charset<'a>, Error> {
         let label = label.unwrap_or("utf-8");
         let encoding = berth_transfer_spec::csv::encoding(label).map_err(Error::invalid)?;
-        let last = match label.to_ascii_lowercase() {
-            _ if encoding != encoding_rs::WINDOWS_1252 => char::MAX,
-            label if label.contains("1252") => char::MAX,
-            label if label.contains("ascii") => '\x7f',
-            _ => '\u{ff}',
+
+        let name = label.to_ascii_lowercase();
+        let last = if encoding != encoding_rs::WINDOWS_1252 || name.contains("1252") {
+            char::MAX
+        } else if name.contains("ascii") {
+            '\x7f'
+        } else {
+            '\u{ff}'
         };
         Ok(Charset { label, encoding, last })
     }
@@ -49,26 +52,30 @@ impl<'a> Charset<'a> {
         if encoding == UTF_8 {
             return Ok(from);
         }
+
         let mut decoder = encoding.new_decoder_without_bom_handling();
         let mut buffer = vec![0; DECODE_BUFFER_SIZE];
         let mut is_finished = false;
-        Ok(Box::new(BufReader::new(GeneratedReader::new(move |text: &mut Vec<u8>| {
+        let reader = GeneratedReader::new(move |text: &mut Vec<u8>| {
             if is_finished {
                 return Ok(false);
             }
+
             let input = from.fill_buf()?;
             let is_last = input.is_empty();
             let (result, read, written) =
                 decoder.decode_to_utf8_without_replacement(input, &mut buffer, is_last);
             from.consume(read);
             text.extend_from_slice(&buffer[..written]);
+
             match result {
                 DecoderResult::Malformed(..) => text.push(MALFORMED),
                 DecoderResult::InputEmpty => is_finished = is_last,
                 DecoderResult::OutputFull => {}
             }
             Ok(true)
-        }))))
+        });
+        Ok(Box::new(BufReader::new(reader)))
     }
 
     /// Returns the byte order mark that a file starts with. Only UTF-16 needs one.
@@ -99,6 +106,7 @@ impl<'a> Charset<'a> {
     fn encode_exactly(self, text: &str, into: &mut Vec<u8>) -> bool {
         let (bytes, ..) = self.encoding.encode(text);
         into.extend_from_slice(&bytes);
+
         text.chars().all(|one| one <= self.last)
             && self.encoding.decode_without_bom_handling(&bytes).0 == text
     }

@@ -33,16 +33,22 @@ impl<'a> ExportedRows<'a> {
         from: impl BufRead + 'a,
     ) -> Result<ExportedRows<'a>, Error> {
         let fields = export::fields(columns, &spec.options.csv.columns, format)?;
+
         // An empty export has skipped nothing, and the delimiter is known even if a name contains another one.
         let mut options = ReadOptions { report: Report::default(), ..ReadOptions::new(spec) };
-        options.csv.delimiter = (!format.is_json()).then(|| Dialect::new(&options.csv, format).delimiter);
-        if !format.is_json() {
+        if format.is_json() {
+            options.csv.delimiter = None;
+        } else {
+            options.csv.delimiter = Some(Dialect::new(&options.csv, format).delimiter);
             options.csv.header.get_or_insert(true);
         }
         options.csv.columns.clear();
+
         let name = format!("export.{}", format.extension());
         let mut records = RecordReader::open(&name, Box::new(from), &options)?;
-        if let Some(records) = records.as_mut().filter(|records| !records.is_json()) {
+        if let Some(records) = &mut records
+            && !records.is_json()
+        {
             let names: Vec<String> = fields.iter().map(|field| field.column.name.clone()).collect();
             records.set_default_names(names.iter().cloned());
             if records.names() != names {
@@ -71,13 +77,13 @@ impl<'a> ExportedRows<'a> {
             }
             Some(Record::Malformed { error, .. }) => return Err(error),
         };
+
         let decode = |(field, value): (&Field, Option<String>)| match field.annotation {
             Some(EdmType::Binary) => value.map(|text| edm::from_base64(&text).unwrap_or(text)),
             _ => value,
         };
-        Ok(Some(
-            self.fields.iter().zip(values).filter(|(field, _)| !field.is_annotation).map(decode).collect(),
-        ))
+        let column_values = self.fields.iter().zip(values).filter(|(field, _)| !field.is_annotation);
+        Ok(Some(column_values.map(decode).collect()))
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) struct Inference {
     exceeds_double: bool,
     /// A number was of the form `+49` or `+1.4155550100`.
     has_phone_numbers: bool,
-    /// A number other than zero was not.
+    /// A number other than zero did not look like a telephone number.
     has_quantities: bool,
     /// A number in a CSV file was of the form `1E2`.
     has_bare_exponent: bool,
@@ -203,9 +203,14 @@ impl Inference {
 
     /// Returns the type. A field without values is text, and only JSON tells `"1"` from `1`.
     pub(super) fn kind(&self) -> Kind {
+        if self.has_strings && self.has_others {
+            return Kind::Json;
+        }
+        if !self.markers.is_empty() || self.obstacle().is_some() {
+            return TEXT;
+        }
+
         match self.kind {
-            _ if self.has_strings && self.has_others => Kind::Json,
-            _ if !self.markers.is_empty() || self.obstacle().is_some() => TEXT,
             Some(Kind::Decimal(_)) => self.decimal_kind(),
             kind => kind.unwrap_or(TEXT),
         }
@@ -268,7 +273,10 @@ impl Notation<'_> {
 
 /// Splits a text at the first of the `separators`, if it has one.
 fn split<'t>(text: &'t str, separators: &[char]) -> (&'t str, Option<&'t str>) {
-    text.split_once(separators).map_or((text, None), |(before, after)| (before, Some(after)))
+    match text.split_once(separators) {
+        Some((before, after)) => (before, Some(after)),
+        None => (text, None),
+    }
 }
 
 pub(super) fn boolean(text: &str) -> Option<Kind> {
@@ -285,8 +293,13 @@ pub(super) fn time(text: &str) -> Option<Kind> {
     if text.len() == DATE_LENGTH {
         return Some(Kind::Date);
     }
-    let kind = if moment.has_offset() { Kind::TimestampTz(TIME_DIGITS) } else { Kind::DateTime(TIME_DIGITS) };
-    (moment.utc() % 10_i128.pow((9 - TIME_DIGITS).into()) == 0).then_some(kind)
+
+    // A database would round a finer fraction of a second.
+    let resolution_ns = 10_i128.pow((9 - TIME_DIGITS).into());
+    if moment.utc() % resolution_ns != 0 {
+        return None;
+    }
+    Some(if moment.has_offset() { Kind::TimestampTz(TIME_DIGITS) } else { Kind::DateTime(TIME_DIGITS) })
 }
 
 #[cfg(test)]

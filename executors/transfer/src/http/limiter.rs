@@ -85,8 +85,10 @@ impl AdaptiveLimiter {
         state.recent_failures <<= 1;
         state.has_warned = false;
         state.successes += 1;
+
         if state.successes >= state.limit && state.limit < self.max_limit {
-            (state.successes, state.limit) = (0, state.limit + 1);
+            state.successes = 0;
+            state.limit += 1;
             self.changed.notify_all();
         }
     }
@@ -104,7 +106,8 @@ impl AdaptiveLimiter {
     ) -> Result<Duration, Error> {
         let now = Instant::now();
         let timeout_s = self.retry_timeout.as_secs();
-        if now.duration_since(*backoff.failing_since.get_or_insert(now)) > self.retry_timeout {
+        let failing_since = *backoff.failing_since.get_or_insert(now);
+        if now.duration_since(failing_since) > self.retry_timeout {
             return Err(Error::new(
                 Kind::Unavailable,
                 format!("{cause}; giving up after {timeout_s} seconds"),
@@ -136,7 +139,7 @@ impl AdaptiveLimiter {
     }
 }
 
-/// Adds up to 25% jitter, so that several transfers do not retry in lockstep.
+/// Varies a pause by up to 25% either way, so that several transfers do not retry in lockstep.
 fn jitter(pause: Duration, now: Instant) -> Duration {
     // The clock's low digits are random enough for this.
     let random = std::process::id().wrapping_mul(2_654_435_761) ^ now.elapsed().subsec_nanos();

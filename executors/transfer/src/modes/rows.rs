@@ -54,6 +54,7 @@ pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Destinatio
     if Store::of(&spec.to).is_some_and(Store::is_index) {
         return index::open(spec);
     }
+
     let mut table = destination_table(spec)?;
     if spec.options.mode == Mode::Copy
         && let Some(sql_table) = table.as_sql()
@@ -81,6 +82,7 @@ pub(crate) fn export(
     if berth_transfer_spec::parquet::is_named(to) {
         return export::to_parquet(spec, publish);
     }
+
     if !is_row_format(to) {
         return Err(Error::invalid(format!(
             "tables can only be exported as CSV, JSON or Parquet, so {to} must end in .csv, .tsv, .ndjson, .json or .parquet"
@@ -104,9 +106,10 @@ fn is_row_format(location: &str) -> bool {
 pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
     let files = source::file_source(spec)?;
     if Store::of(&spec.to).is_some_and(Store::has_files) {
-        return RowSource::new(spec, source::Input::open(spec, files.as_deref(), &[], false, None)?, &[])?
-            .count();
+        let input = source::Input::open(spec, files.as_deref(), &[], false, None)?;
+        return RowSource::new(spec, input, &[])?.count();
     }
+
     let mut destination = open_destination(spec)?;
     let mut draft = load::Draft::open(spec, files.as_deref(), &mut *destination, &mut None, None)?;
     if draft.layout == Layout::Missing {
@@ -118,6 +121,7 @@ pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
             columns.join(", ")
         ));
     }
+
     draft.source.count()
 }
 
@@ -132,10 +136,12 @@ pub(crate) fn each_file(
         let mut bytes = 0;
         for entry in Filter::new(&spec.options)?.source_files(&*source, spec) {
             let entry = entry?;
-            (files, bytes) = (files + 1, bytes + entry.size);
+            files += 1;
+            bytes += entry.size;
             visit(&*source, &entry)?;
         }
         Ok(Summary { files, bytes, copied: files, ..Summary::default() })
     };
+
     if location::is_table(&spec.from) { export::to_file(spec, ".ndjson", each) } else { each(spec) }
 }

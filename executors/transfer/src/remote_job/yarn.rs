@@ -32,12 +32,14 @@ impl Yarn {
                 "`body` cannot set `application-id`, because Berth requests a new one from YARN; remove it",
             ));
         }
+
         let tags = body.entry("application-tags").or_insert_with(|| json!({ "tag": [] }));
         let Some(tags) = tags.get_mut("tag").and_then(Value::as_array_mut) else {
             return Err(Error::invalid(r#"`application-tags` must have the form {"tag": ["a", "b"]}"#));
         };
         tags.push(key.into());
         body.entry("application-name").or_insert_with(|| key.into());
+
         // YARN's protection against cross-site request forgery requires this header.
         let client = Client::new(settings, &[("x-xsrf-header", "berth")])?;
         Ok(Yarn {
@@ -58,6 +60,7 @@ impl Yarn {
         if let Some(id) = self.allocated_id.get() {
             return Ok(id);
         }
+
         let response = self.client.send(&Method::POST, &self.url.join("/apps/new-application"), "")?;
         let id = require_field(&client::json(&response)?, "application-id")?;
         Ok(self.allocated_id.get_or_init(|| id))
@@ -69,6 +72,7 @@ impl Api for Yarn {
         let url = self.url.join(&format!("/apps?applicationTags={}", self.key));
         let list = client::json(&self.client.send(&Method::GET, &url, "")?)?;
         let applications = list["apps"]["app"].as_array().into_iter().flatten();
+
         // Applications that the job starts may inherit its tags, so the first one is the job itself.
         let first =
             applications.filter(|app| self.has_key(app)).min_by_key(|app| app["startedTime"].as_u64());
@@ -79,6 +83,7 @@ impl Api for Yarn {
         let id = self.application_id()?;
         let mut body = self.body.clone();
         body.insert("application-id".to_owned(), id.into());
+
         // The response is 202 without a body.
         self.client.send(&Method::POST, &self.url.join("/apps"), &Value::Object(body).to_string())?;
         Ok(Some(id.to_owned()))
@@ -86,8 +91,13 @@ impl Api for Yarn {
 
     fn status(&self, id: &str) -> Result<Option<Status>, Error> {
         let response = self.client.get(&self.url.join(&format!("/apps/{id}")))?;
-        let application = response.as_ref().map(|response| &response["app"]);
-        application.filter(|application| self.has_key(application)).map(status_of).transpose()
+        let Some(response) = response else { return Ok(None) };
+
+        let application = &response["app"];
+        if !self.has_key(application) {
+            return Ok(None);
+        }
+        status_of(application).map(Some)
     }
 
     fn cancel(&self, id: &str) -> Result<(), Error> {
@@ -107,6 +117,7 @@ fn status_of(application: &Value) -> Result<Status, Error> {
         "FAILED" | "KILLED" => Phase::Failed,
         _ => Phase::Running,
     };
+
     let detail = field(application, "diagnostics").unwrap_or_default().trim().to_owned();
     Ok(Status { phase, state, percent: application["progress"].as_f64(), detail })
 }

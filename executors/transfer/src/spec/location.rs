@@ -63,6 +63,7 @@ impl Location {
         if let Some(address) = Address::parse(text) {
             return Ok(Location::Store(address));
         }
+
         match text.split_once(':') {
             Some(("file", rest)) if rest.starts_with("//") => Ok(Location::File(rest[2..].into())),
             Some(("http" | "https", rest)) if rest.starts_with("//") => Ok(Location::Web(text.to_owned())),
@@ -125,10 +126,9 @@ impl Location {
             Location::File(path) => {
                 let path = std::path::absolute(path).ok()?;
                 let resolve = |dir: &Path| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?));
-                Some(format!(
-                    "{}/",
-                    path.ancestors().find_map(resolve)?.to_string_lossy().trim_end_matches('/')
-                ))
+                // The path need not exist yet, so symlinks are resolved in its nearest ancestor that does.
+                let resolved = path.ancestors().find_map(resolve)?;
+                Some(format!("{}/", resolved.to_string_lossy().trim_end_matches('/')))
             }
             Location::Web(_) => None,
             Location::Store(address @ Address { kind, path, .. }) => {
@@ -139,6 +139,7 @@ impl Location {
                 // The account of a bucket store or HDFS is only a credential.
                 let account = if matches!(kind.scheme, "s3" | "gs" | "hdfs") { "" } else { account };
                 let store = format!("{account}@{}", endpoint.trim_end_matches('/'));
+
                 // An absolute SFTP path is not below the home directory.
                 let root = if path.starts_with('/') { "root" } else { "home" };
                 let path = format!("{}://{store}/{root}/{path}", kind.scheme);
@@ -190,7 +191,11 @@ pub(crate) fn table(
 /// Returns the file name of a location, unless it is a directory.
 pub(crate) fn name_of(location: &str) -> Option<String> {
     let location = Location::parse(location).ok()?;
-    Some(location.name().to_owned()).filter(|name| !name.is_empty() && !location.is_dir())
+    let name = location.name();
+    if name.is_empty() || location.is_dir() {
+        return None;
+    }
+    Some(name.to_owned())
 }
 
 /// Returns a location for use in messages, without the credentials and the query of a URL.
@@ -240,11 +245,10 @@ pub(crate) fn directory_sink(spec: &TransferSpec, location: &str) -> Result<Box<
 /// Resolves the destination. A directory is copied to a directory. A file gets the destination's name, or
 /// keeps its own name if the destination is a directory.
 fn destination(from: &Location, to: Location) -> Location {
-    match (from.is_dir(), to.is_dir()) {
-        (true, _) => to.into_dir(),
-        (false, true) => to.join(from.name()),
-        (false, false) => to,
+    if from.is_dir() {
+        return to.into_dir();
     }
+    if to.is_dir() { to.join(from.name()) } else { to }
 }
 
 /// The source and sink of a transfer.
@@ -262,11 +266,9 @@ pub(crate) fn check_connection(dir: &Path, name: &str) -> Result<(), Error> {
     let options = Options { concurrency: 1, retry_timeout: CHECK_TIMEOUT, ..Options::default() };
     let scheme = connection.get("kind").unwrap_or(KINDS[0].scheme);
     let unknown = || Error::invalid(format!("this release does not support the store kind `{scheme}`"));
-    (Kind::from_scheme(scheme).ok_or_else(unknown)?.check)(
-        name,
-        &Connection::read(dir, name, scheme)?,
-        &options,
-    )
+    let kind = Kind::from_scheme(scheme).ok_or_else(unknown)?;
+
+    (kind.check)(name, &Connection::read(dir, name, scheme)?, &options)
 }
 
 /// Opens the source.
@@ -286,6 +288,7 @@ pub(crate) fn find_file(spec: &TransferSpec, file: &Entry) -> Result<Option<Entr
         _ if from.is_dir() => from.join(&file.path).sink(spec, false)?.list(Prune::default()).next(),
         _ => from.source(spec)?.list(Prune::default()).next(),
     };
+
     match found.transpose() {
         // The name is invalid for a single file if a directory has taken its place.
         Err(Error { kind: error::Kind::NotFound | error::Kind::Invalid, .. }) => Ok(None),
@@ -332,12 +335,14 @@ mod tests {
         assert!(
             matches!(Location::parse("file:///data"), Ok(Location::File(path)) if path == Path::new("/data"))
         );
+
         let unknown = error("gopher://x");
         assert!(
             unknown.contains("gopher") && unknown.contains("aztable://CONNECTION/TABLE, es://"),
             "{unknown}"
         );
         assert!(error("az:/lake/x").contains("no `//`"));
+
         let dir = |text: &str| Location::parse(text).unwrap().is_dir();
         assert!(dir("az://lake/raw") && dir("az://lake/raw/a/") && !dir("az://lake/raw/a"));
         assert!(dir("sftp://lake") && !dir("sftp://lake/in"));

@@ -46,6 +46,7 @@ impl AzQueue {
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
         let AzQueue { api, .. } = AzQueue::open(&format!("azqueue://{name}"), connection, "", options)?;
         let response = api.send(&Request::get("").query("comp", "list").query("maxresults", 1))?;
+
         // The service checks permissions only after it has accepted the credentials.
         if response.is_success() || Account::error_code(&response) == "AuthorizationPermissionMismatch" {
             return Ok(());
@@ -58,6 +59,7 @@ impl AzQueue {
         let path = format!("{}/messages", self.name);
         let request = Request::get(&path).query("numofmessages", MESSAGES_PER_REQUEST);
         let body = self.send("receive from", &request.query("visibilitytimeout", VISIBILITY_TIMEOUT_S))?;
+
         parse_messages(&body).ok_or_else(|| {
             Error::new(
                 Kind::Unavailable,
@@ -70,10 +72,9 @@ impl AzQueue {
     pub(crate) fn delete(&self, Receipt { id, pop }: &Receipt) -> Result<(), Error> {
         let path = format!("{}/messages/{id}", self.name);
         let response = self.api.send(&Request::delete(&path).query("popreceipt", pop))?;
-        if response.is_success()
-            || response.status == 404
-            || Account::error_code(&response) == "PopReceiptMismatch"
-        {
+
+        let is_stale = || response.status == 404 || Account::error_code(&response) == "PopReceiptMismatch";
+        if response.is_success() || is_stale() {
             return Ok(());
         }
         Err(self.api.status_error("delete a message from", &response))
@@ -88,12 +89,14 @@ impl AzQueue {
             .replace('>', "&gt;")
             .replace('\r', "&#13;");
         let body = format!("<QueueMessage><MessageText>{text}</MessageText></QueueMessage>");
+
         let queue = format!("{}-poison", self.name);
         let path = format!("{}-poison/messages", self.name);
         let put = Request::post(&path)
             .query("messagettl", -1)
             .header("content-type", "application/xml")
             .body(body.as_bytes());
+
         let operation = "write to the poison queue of";
         match self.send(operation, &put) {
             Err(Error { kind: Kind::NotFound, .. }) => {
@@ -102,16 +105,16 @@ impl AzQueue {
             }
             result => result?,
         };
+
         self.delete(&message.receipt)
     }
 
     fn send(&self, operation: &str, request: &Request<'_>) -> Result<Vec<u8>, Error> {
         let response = self.api.send(request)?;
-        if response.is_success() {
-            Ok(response.body)
-        } else {
-            Err(self.api.status_error(operation, &response))
+        if !response.is_success() {
+            return Err(self.api.status_error(operation, &response));
         }
+        Ok(response.body)
     }
 }
 

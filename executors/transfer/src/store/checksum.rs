@@ -33,7 +33,10 @@ impl Checksum {
     /// `HEAD`.
     pub(super) fn from_header(response: &Response) -> Option<Checksum> {
         let md5 = BASE64.decode(response.header("content-md5")?).ok()?.try_into().ok()?;
-        (md5 != md5_of(&[])).then_some(Checksum::Md5 { md5, part: None, is_etag: false })
+        if md5 == md5_of(&[]) {
+            return None;
+        }
+        Some(Checksum::Md5 { md5, part: None, is_etag: false })
     }
 
     /// Returns the MD5 of the whole content, if that is what this is.
@@ -86,7 +89,9 @@ impl Checksum {
         buffer: &mut [u8],
         read: impl Fn(u64, &mut [u8]) -> Result<Option<T>, Error>,
     ) -> Result<Option<()>, Error> {
-        let length = buffer.len().div_ceil(if self.is_etag() { round as usize } else { 1 });
+        let read_count = if self.is_etag() { round as usize } else { 1 };
+        let length = buffer.len().div_ceil(read_count);
+
         for (at, chunk) in (0..).step_by(length).zip(buffer.chunks_mut(length)) {
             let Some(_) = read(at, chunk)? else { return Ok(None) };
         }
@@ -100,7 +105,9 @@ pub(crate) struct Verifier {
     expected: Checksum,
     /// The hash state of the current part.
     part: Md5,
+    /// The number of bytes in the current part so far.
     length: u64,
+    /// The hash state of the MD5s of the finished parts.
     parts: Md5,
     crc32c: u32,
 }
@@ -110,16 +117,19 @@ impl Verifier {
         let Checksum::Md5 { part, .. } = self.expected else {
             return Verifier { crc32c: crc32c::crc32c_append(self.crc32c, bytes), ..self };
         };
+
         let part_size = part.unwrap_or(u64::MAX);
         while !bytes.is_empty() {
             if self.length == part_size {
                 self.parts.update(self.part.finalize_reset());
                 self.length = 0;
             }
+
             let remaining = usize::try_from(part_size - self.length).unwrap_or(usize::MAX);
             let (now, later) = bytes.split_at(remaining.min(bytes.len()));
             self.part.update(now);
-            (self.length, bytes) = (self.length + now.len() as u64, later);
+            self.length += now.len() as u64;
+            bytes = later;
         }
         self
     }
@@ -149,10 +159,13 @@ pub(super) fn read(
     if buffer.is_empty() {
         return Ok(Some(()));
     }
+
     let Some(response) = get(0, buffer)? else { return Ok(None) };
-    let Some(sum) = expected(&response)?.filter(|sum| !sum.verifier().update(buffer).matches()) else {
+    let Some(sum) = expected(&response)? else { return Ok(Some(())) };
+    if sum.verifier().update(buffer).matches() {
         return Ok(Some(()));
-    };
+    }
+
     for round in 2..=MAX_CORRUPTION_ATTEMPTS {
         let before = blake3::hash(buffer);
         let Some(()) = sum.read_again(round, buffer, &get)? else { return Ok(None) };
@@ -160,6 +173,7 @@ pub(super) fn read(
             return Ok(Some(()));
         }
     }
+
     Err(Error::checksum_mismatch(name))
 }
 

@@ -49,6 +49,7 @@ impl SortedListing {
             let parse = move |index: usize| parse_line(&sorter.buffer[sorter.records[index].line.clone()]);
             return Ok(Box::new(indexes.map(parse).map(with_temp_error)));
         }
+
         let merge = Merge::new(sorter.runs.clone()).map_err(|error| temp_error(&error))?;
         Ok(Box::new(merge.map(with_temp_error)))
     }
@@ -80,11 +81,14 @@ impl Default for Sorter {
 impl Sorter {
     pub(crate) fn push(&mut self, entry: &Entry) -> Result<(), Error> {
         shutdown::check()?;
+
+        // The path is also stored on its own, so that sorting does not have to parse JSON.
         let start = self.buffer.len();
         self.buffer.extend_from_slice(entry.path_bytes());
         let middle = self.buffer.len();
         write_line(&mut self.buffer, entry).map_err(|error| temp_error(&error))?;
         self.records.push(Record { path: start..middle, line: middle..self.buffer.len() });
+
         if self.buffer.len() >= self.buffer_size {
             self.spill().map_err(|error| temp_error(&error))?;
         }
@@ -101,6 +105,7 @@ impl Sorter {
         } else {
             self.spill().map_err(|error| temp_error(&error))?;
         }
+
         self.buffer.shrink_to_fit();
         self.records.shrink_to_fit();
         Ok(SortedListing(Arc::new(self)))
@@ -120,13 +125,21 @@ impl Sorter {
         }
         self.buffer.clear();
         self.runs.push(Arc::new(run.into_inner()?));
+
         if self.runs.len() >= MAX_RUNS {
-            let mut run = BufWriter::new(tempfile::tempfile()?);
-            for entry in Merge::new(std::mem::take(&mut self.runs))? {
-                write_line(&mut run, &entry?)?;
-            }
-            self.runs.push(Arc::new(run.into_inner()?));
+            self.merge_runs()?;
         }
+        Ok(())
+    }
+
+    /// Replaces all runs with one, which frees their file descriptors.
+    fn merge_runs(&mut self) -> io::Result<()> {
+        let mut run = BufWriter::new(tempfile::tempfile()?);
+        for entry in Merge::new(std::mem::take(&mut self.runs))? {
+            write_line(&mut run, &entry?)?;
+        }
+
+        self.runs.push(Arc::new(run.into_inner()?));
         Ok(())
     }
 }
@@ -155,6 +168,7 @@ impl Merge {
         Ok(merge)
     }
 
+    /// Reads the next entry of a run, if it has one, and adds it to the heap.
     fn advance(&mut self, index: usize) -> io::Result<()> {
         let run = &mut self.runs[index];
         self.line.clear();

@@ -98,9 +98,15 @@ impl Range {
     /// Returns the SQL condition for the rows. `name` is the quoted column.
     pub(crate) fn condition(&self, name: &str, literal: impl Fn(&str) -> String) -> String {
         let Rows::Values { after, until } = &self.rows else { return format!("{name} IS NULL") };
-        let lower = after.as_ref().map_or("IS NOT NULL".to_owned(), |value| format!("> {}", literal(value)));
-        let upper = until.as_ref().map(|value| format!(" AND {name} <= {}", literal(value)));
-        format!("{name} {lower}{}", upper.unwrap_or_default())
+
+        let lower = match after {
+            Some(value) => format!("> {}", literal(value)),
+            None => "IS NOT NULL".to_owned(),
+        };
+        match until {
+            Some(value) => format!("{name} {lower} AND {name} <= {}", literal(value)),
+            None => format!("{name} {lower}"),
+        }
     }
 }
 
@@ -117,6 +123,8 @@ pub(crate) trait RangeSource: SqlTable {
 pub(crate) fn plan_ranges(table: &mut dyn RangeSource, count: u32) -> Result<Option<Vec<String>>, Error> {
     let columns = table.columns()?.unwrap_or_default();
     let mut indexes = table.indexes()?;
+
+    // Prefer the primary key, then unique indexes, because repeated values make the ranges uneven.
     indexes.sort_by_key(|index| !index.is_unique);
     let indexed = indexes.iter().filter_map(|index| index.columns.first());
     let indexed = indexed.filter_map(|first| columns.iter().find(|column| column.name == first.name));
@@ -131,9 +139,15 @@ pub(crate) fn plan_ranges(table: &mut dyn RangeSource, count: u32) -> Result<Opt
         // Each bound is above the previous one by the database's own comparison, so no ranges overlap.
         let rest = range(Rows::Values { after: after.clone(), until: None });
         let Some(until) = table.value_at(column, &rest, offset)? else { break };
-        ranges.push(range(Rows::Values { after: after.replace(until.clone()), until: Some(until) }));
+
+        ranges.push(range(Rows::Values { after, until: Some(until.clone()) }));
+        after = Some(until);
     }
+
     ranges.push(range(Rows::Values { after, until: None }));
-    ranges.extend((!column.is_required).then(|| range(Rows::Null)));
+    if !column.is_required {
+        ranges.push(range(Rows::Null));
+    }
+
     Ok(Some(ranges.iter().map(|range| serde_json::json!(range).to_string()).collect()))
 }

@@ -20,11 +20,14 @@ pub(crate) fn parse(text: &str, owner: ScheduleOwner<'_>) -> Result<ParsedPatter
         let message = format!("{} contains a time zone", quote(text));
         return Err(ScheduleDiagnostic::invalid(message, "set the schedule's `timezone` instead"));
     }
+
     let original = fields::split(text)?;
     let mut fields = original.clone();
     for (at, field) in fields.iter_mut().enumerate() {
         // A leading `+` on the weekday combines it with the day of the month using AND.
-        let (plus, list) = field.split_at(usize::from(at == WEEKDAY && field.starts_with('+')));
+        let has_plus = at == WEEKDAY && field.starts_with('+');
+        let (plus, list) = field.split_at(usize::from(has_plus));
+
         let rewritten = match list {
             "*" => "*".to_owned(),
             "?" if at == DAY || at == WEEKDAY => "*".to_owned(),
@@ -36,6 +39,7 @@ pub(crate) fn parse(text: &str, owner: ScheduleOwner<'_>) -> Result<ParsedPatter
         };
         *field = format!("{plus}{rewritten}");
     }
+
     let parser = CronParser::builder().sloppy_ranges(true).build();
     let pattern = fields::parse(parser, &fields, &original)?;
     Ok(ParsedPattern::new(pattern, &original[HOUR], &original[MINUTE]))
@@ -47,7 +51,7 @@ pub(crate) fn depends_on_owner(text: &str) -> bool {
     text.split([' ', '\t', ',', '+']).any(|item| item.starts_with(['H', 'h']))
 }
 
-/// Rewrites one list item for `croner`. Returns `None` if the item is invalid.
+/// Rewrites one list item of the field at index `at` for `croner`. Returns `None` if the item is invalid.
 fn rewrite(item: &str, at: usize, owner: ScheduleOwner<'_>) -> Option<String> {
     let (range, step) = match item.split_once('/') {
         Some((range, step)) => (range, Some(step)),
@@ -56,6 +60,7 @@ fn rewrite(item: &str, at: usize, owner: ScheduleOwner<'_>) -> Option<String> {
     if let Some(limits) = range.strip_prefix('H') {
         return resolve_hash(limits, step, at, owner);
     }
+
     match (range, step) {
         ("", _) => None,
         _ if item.contains('?') => None,
@@ -98,14 +103,18 @@ fn resolve_hash(limits: &str, step: Option<&str>, at: usize, owner: ScheduleOwne
     if from < first || to > last || from > to {
         return None;
     }
+
     let hash = hash::checksum(&(owner.tenant, (owner.job, at as u64)));
     let choose = |among: u64| from + hash.below(among);
     let values = to - from + 1;
-    match step {
-        None => Some(choose(values).to_string()),
-        Some(step) => {
-            let step: u64 = step.parse().ok().filter(|step| *step > 0)?;
-            Some(format!("{}-{to}/{step}", choose(step.min(values))))
-        }
+    let Some(step) = step else { return Some(choose(values).to_string()) };
+
+    let step: u64 = step.parse().ok()?;
+    if step == 0 {
+        return None;
     }
+
+    // With a step, the hash picks only where the sequence starts.
+    let start = choose(step.min(values));
+    Some(format!("{start}-{to}/{step}"))
 }

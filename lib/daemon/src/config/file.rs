@@ -18,10 +18,12 @@ pub(super) fn read(
 ) -> Result<Vec<(String, Setting)>, Error> {
     let text = fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
     let mut reader = Reader { path, text: &text, keys, problems, found: Vec::new() };
+
+    // The text is parsed twice: once for its values, and once for the positions of their keys.
     match (toml::from_str::<Table>(&text), DeTable::parse(&text)) {
-        (Ok(values), Ok(spans)) => reader.section("", values, spans.get_ref()),
+        (Ok(values), Ok(spans)) => reader.read_section("", values, spans.get_ref()),
         (Err(error), _) | (_, Err(error)) => {
-            let origin = reader.at(error.span().map_or(0, |span| span.start));
+            let origin = reader.origin_at(error.span().map_or(0, |span| span.start));
             reader.problems.push(Problem::new(origin, error.message().to_owned(), None));
         }
     }
@@ -37,25 +39,26 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn at(&self, offset: usize) -> Origin {
+    fn origin_at(&self, offset: usize) -> Origin {
         let before = self.text.as_bytes().iter().take(offset);
         let line = 1 + before.filter(|byte| **byte == b'\n').count();
         Origin::File { path: self.path.to_owned(), line }
     }
 
     /// Reads one section of the file, walking its values and their source spans together.
-    fn section(&mut self, path: &str, mut values: Table, spans: &DeTable<'_>) {
+    fn read_section(&mut self, path: &str, mut values: Table, spans: &DeTable<'_>) {
         for (name, span) in spans {
-            let origin = self.at(name.span().start);
+            let origin = self.origin_at(name.span().start);
             let name: &str = name.get_ref();
             let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
             let value = values
                 .remove(name)
                 .expect("the values and spans come from the same document, so they have the same keys");
+
             match (self.keys.kind(&path), value, span.get_ref()) {
-                (Some(kind), value, _) => self.value(path, kind, value, origin),
+                (Some(kind), value, _) => self.read_value(path, kind, value, origin),
                 (None, Value::Table(inner), DeValue::Table(spans)) if self.keys.is_section(&path) => {
-                    self.section(&path, inner, spans);
+                    self.read_section(&path, inner, spans);
                 }
                 (None, _, _) if self.keys.is_section(&path) => {
                     let message = format!("{path} is a section; put its keys under [{path}]");
@@ -69,7 +72,8 @@ impl Reader<'_> {
         }
     }
 
-    fn value(&mut self, path: String, kind: Kind, value: Value, origin: Origin) {
+    /// Records a setting, or a problem if its value has the wrong kind.
+    fn read_value(&mut self, path: String, kind: Kind, value: Value, origin: Origin) {
         let value = match (kind, value) {
             // A float key also accepts an integer.
             (Kind::Float, Value::Integer(integer)) => {
@@ -77,11 +81,15 @@ impl Reader<'_> {
             }
             (_, value) => value,
         };
+
         let given = Kind::of(&value);
-        if given == kind || (kind == Kind::BooleanOrMap && matches!(given, Kind::Boolean | Kind::Map)) {
+        let is_accepted =
+            given == kind || (kind == Kind::BooleanOrMap && matches!(given, Kind::Boolean | Kind::Map));
+        if is_accepted {
             self.found.push((path, Setting { value, origin }));
             return;
         }
+
         let example = self.keys.default(&path).map(|default| format!("the default is {default}"));
         self.problems.push(Problem::new(origin, format!("{path} must be {kind}, not {given}"), example));
     }

@@ -65,25 +65,29 @@ impl<T> Loaded<T> {
             None => (format!("# {key}"), "not set".to_owned()),
         };
         let lines: Vec<(String, String)> = self.settings().map(line).collect();
+
         let widths = lines.iter().map(|(text, _)| text.chars().count());
         let width = widths.filter(|width| *width <= COLUMN_MAX).max().unwrap_or(0);
-        lines.iter().fold(String::new(), |mut output, (text, comment)| {
+
+        let mut output = String::new();
+        for (text, comment) in &lines {
             writeln!(output, "{text:width$}  # {comment}").expect("writing to a String cannot fail");
-            output
-        })
+        }
+        output
     }
 }
 
 /// Applies the overrides to the defaults and deserializes the typed tree.
 pub(super) fn merge<T: Sections>(
     keys: &Keys,
-    overrides: BTreeMap<String, Setting>,
+    mut overrides: BTreeMap<String, Setting>,
     mut problems: Vec<Problem>,
 ) -> Result<Loaded<T>, Error> {
     let mut table = keys.defaults();
     for (key, setting) in &overrides {
         keys::set(&mut table, key, setting.value.clone());
     }
+
     let value = match table.try_into::<T>() {
         Ok(value) => value,
         Err(error) => {
@@ -99,12 +103,13 @@ pub(super) fn merge<T: Sections>(
         }
     };
     Error::from_problems(problems)?;
-    let mut overrides = overrides;
-    let setting = |(key, default): (&str, Option<&Value>)| {
-        let default = || default.map(|value| Setting { value: value.clone(), origin: Origin::Default });
-        (key.to_owned(), overrides.remove(key).or_else(default))
-    };
-    let settings = keys.iter().map(setting).collect();
+
+    let mut settings = BTreeMap::new();
+    for (key, default) in keys.iter() {
+        let default_setting =
+            || default.map(|value| Setting { value: value.clone(), origin: Origin::Default });
+        settings.insert(key.to_owned(), overrides.remove(key).or_else(default_setting));
+    }
     Ok(Loaded { value, settings })
 }
 
@@ -114,6 +119,7 @@ fn validate_setting<T: Sections>(keys: &Keys, key: &str, setting: &Setting) -> O
     let mut table: Table = keys.defaults();
     keys::set(&mut table, key, setting.value.clone());
     let error = table.try_into::<T>().err()?;
+
     let hint = keys.default(key).map(|default| format!("the default is {default}"));
     Some(Problem::new(setting.origin.clone(), format!("{key}: {}", error.message()), hint))
 }

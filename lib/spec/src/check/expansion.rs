@@ -19,12 +19,11 @@ pub(crate) fn check_expansion(job: &JobFields, reader: &mut Reader<'_>) -> Optio
     let mut implied = 0;
     for handlers in [&job.on_failure, &job.finally].into_iter().filter_map(Slot::valid) {
         let list = &handlers.value.tasks;
-        implied += earlier
-            * list
-                .iter()
-                .filter(|task| is_top_level(task) && matches!(task.value.after, Slot::Absent))
-                .count();
+        let first_tasks =
+            list.iter().filter(|task| is_top_level(task) && matches!(task.value.after, Slot::Absent));
+        implied += earlier * first_tasks.count();
         earlier += list.len();
+
         if implied > IMPLIED_DEPENDENCIES_MAX {
             let message = format!(
                 "tasks without `after` depend on all earlier tasks, which makes {} dependencies, but the \
@@ -36,6 +35,7 @@ pub(crate) fn check_expansion(job: &JobFields, reader: &mut Reader<'_>) -> Optio
             return reader.reject(diagnostic.help("let the tasks of this list run `after` its first one"));
         }
     }
+
     check_preconditions(job, reader)
 }
 
@@ -47,10 +47,13 @@ fn check_preconditions(job: &JobFields, reader: &mut Reader<'_>) -> Option<()> {
             && (task.value.after.value().is_none_or(Vec::is_empty)
                 || task.value.trigger_rule.value().is_some_and(|rule| rule.0.is_none()))
     };
-    let bytes: usize = inputs.value.0.iter().map(|input| input.value.0.uri.to_string().len()).sum();
-    if bytes * tasks(&job.tasks).iter().filter(is_first).count() <= SPEC_BYTES_MAX {
+
+    let bytes_per_task: usize = inputs.value.0.iter().map(|input| input.value.0.uri.to_string().len()).sum();
+    let first_task_count = tasks(&job.tasks).iter().filter(is_first).count();
+    if bytes_per_task * first_task_count <= SPEC_BYTES_MAX {
         return Some(());
     }
+
     let message = "the job is too large, because each task without `after` waits for all of these inputs";
     let diagnostic = Diagnostic::new(Code::TooLarge, inputs.key, message).at_path(&inputs.path);
     reader.reject(diagnostic.help("let the tasks run `after` one first task"))

@@ -116,7 +116,8 @@ fn check_max_parallel(task: &TaskFields, reader: &mut Reader<'_>) {
 /// Reports an error if a task uses `${task.value}` without `for_each`.
 fn check_task_value(task: &TaskFields, reader: &mut Reader<'_>) {
     let count = task.count.valid().map(|count| &count.value);
-    let has_for_each = matches!(count, Some(CountShape::Each(_) | CountShape::LengthOf { .. } | CountShape::Param(_)));
+    let has_for_each =
+        matches!(count, Some(CountShape::Each(_) | CountShape::LengthOf { .. } | CountShape::Param(_)));
     if has_for_each || matches!(task.count, Slot::Invalid) {
         return;
     }

@@ -92,10 +92,10 @@ impl Field {
     fn schema(&self) -> Value {
         let mut schema = self.schema.to_json();
         schema["description"] = self.summary().into();
-        if let Some(default) = self.default.filter(|default| *default != "{}") {
-            let number = default.parse::<i64>().map(Value::from).ok();
-            let flag = || default.parse::<bool>().map(Value::from).ok();
-            schema["default"] = number.or_else(flag).unwrap_or_else(|| default.into());
+        if let Some(default) = self.default
+            && default != "{}"
+        {
+            schema["default"] = default_to_json(default);
         }
         schema
     }
@@ -154,10 +154,13 @@ impl Layout {
             "properties": properties,
             "additionalProperties": self.other.map_or(Value::Bool(false), |other| other()),
         });
+
         let required: Vec<&str> = self.names(Presence::Required).collect();
         if !required.is_empty() {
             schema["required"] = required.into();
         }
+
+        // Exactly one of the fields that select an executor must be set.
         let executors: Vec<Value> =
             self.names(Presence::Executor).map(|name| json!({ "required": [name] })).collect();
         if !executors.is_empty() {
@@ -165,6 +168,17 @@ impl Layout {
         }
         schema
     }
+}
+
+/// Converts the source text of a default value to a JSON integer, boolean or string.
+fn default_to_json(text: &str) -> Value {
+    if let Ok(number) = text.parse::<i64>() {
+        return number.into();
+    }
+    if let Ok(flag) = text.parse::<bool>() {
+        return flag.into();
+    }
+    text.into()
 }
 
 fn join_lines(doc: &[&str]) -> String {
@@ -198,8 +212,8 @@ macro_rules! object {
             $($(#[doc = $doc])+ pub(crate) $field: $crate::reader::Slot<$shape>,)+
             /// Entries whose keys are not known fields.
             pub(crate) others: Vec<(String, $crate::reader::Spanned<object!(@other $($other)?)>)>,
-                        /// True if a field that seems to be missing may only be misspelled, or may come after
-                        /// a syntax error.
+            /// True if a field that seems to be missing may only be misspelled, or may come after
+            /// a syntax error.
             pub(crate) incomplete: bool,
         }
 

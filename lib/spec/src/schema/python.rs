@@ -27,17 +27,21 @@ fn stub() -> String {
         field.presence != Presence::Required && !["on_failure", "finally"].contains(&field.name)
     };
     let job: Vec<_> = JobFields::LAYOUT.public_fields().filter(is_keyword).collect();
+
+    // Each class extends the one before it: groups have the fewest fields, then functions, then tasks.
     let (function, task): (Vec<_>, Vec<_>) =
         TaskFields::LAYOUT.public_fields().filter(is_keyword).partition(|field| applies_to_functions(field));
     let (group, shared): (Vec<_>, Vec<_>) =
         function.into_iter().partition(|field| GROUP_FIELDS.contains(&field.name));
+
     let mut lines = vec![HEADER.to_owned()];
-    for (class, base, fields) in [
+    let classes = [
         ("JobFields", "TypedDict", job),
         ("GroupFields", "TypedDict", group),
         ("SharedFields", "GroupFields", shared),
         ("TaskFields", "SharedFields", task),
-    ] {
+    ];
+    for (class, base, fields) in classes {
         lines.push(format!("class {class}({base}, total=False):"));
         lines.extend(fields.iter().map(|field| format!("    {}", declaration(class, field))));
         lines.push(String::new());
@@ -82,7 +86,9 @@ fn alternatives(schema: &Value) -> Vec<String> {
         "object" => "Table".to_owned(),
         other => panic!("`{other}` has no Python type"),
     };
-    match (&schema["type"], schema["oneOf"].as_array().or(schema["anyOf"].as_array())) {
+
+    let variants = schema["oneOf"].as_array().or(schema["anyOf"].as_array());
+    match (&schema["type"], variants) {
         (Value::Null, Some(schemas)) => schemas.iter().flat_map(alternatives).collect(),
         // The schema is an `enum` or a `const`, which lists keywords.
         (Value::Null, None) => vec!["str".to_owned()],

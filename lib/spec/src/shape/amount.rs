@@ -58,6 +58,7 @@ impl Shape for Amount {
             let why = format!("resource names must have {}", NameKind::Resource.rule());
             return reader.reject(reader.invalid_value(node.span, message).why(why));
         }
+
         let range = format!("between 1m (0.001) and {}", with_separators(AMOUNT_MILLI.max / 1000));
         read_milli(node, reader, AMOUNT_MILLI, &range).map(Amount)
     }
@@ -72,6 +73,7 @@ impl Shape for Memory {
         let text = reader.scalar(node, "a size with a unit, such as `512Mi`")?.text.trim();
         let field = reader.field().to_owned();
         let amount = parse_memory(text);
+
         let range = format!("must be between 1 byte and {} bytes (1Pi)", with_separators(BYTES.max));
         let diagnostic = match amount {
             Some(Ok(bytes)) if BYTES.contains(bytes) => return Some(Memory(bytes)),
@@ -126,6 +128,7 @@ fn read_milli(node: &Node, reader: &mut Reader<'_>, bounds: Bounds, range: &str)
     {
         return Some(amount);
     }
+
     let message = format!("{} is {}, but must be {range}", quote(reader.field()), quote(text));
     let help = match amount {
         Some(Err(Inexact::Fraction)) => {
@@ -146,28 +149,38 @@ fn unit_error(node: &Node, field: &str, text: &str) -> Diagnostic {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let unit = unit.trim();
-    let first = unit.chars().next().map(|c| c.to_ascii_uppercase());
-    let letter = first.filter(|letter| "KGTP".contains(*letter)).unwrap_or('M');
-    let message = match unit {
-        _ if number.is_empty() => format!("{field}: {} is not a valid size", quote(text)),
-        "" => format!("{field}: {} has no unit", quote(text)),
-        unit => format!("{field}: unknown unit {}", quote(unit)),
+
+    let message = if number.is_empty() {
+        format!("{field}: {} is not a valid size", quote(text))
+    } else if unit.is_empty() {
+        format!("{field}: {} has no unit", quote(text))
+    } else {
+        format!("{field}: unknown unit {}", quote(unit))
+    };
+
+    // Suggest the binary and the decimal unit that start with the same letter, such as `Gi` and `G` for `gb`.
+    let letter = match unit.chars().next().map(|c| c.to_ascii_uppercase()) {
+        Some(letter @ ('K' | 'G' | 'T' | 'P')) => letter,
+        _ => 'M',
     };
     let number = if number.is_empty() { "512" } else { number };
     let decimal = if letter == 'K' { "k".to_owned() } else { letter.to_string() };
     let forms: Vec<String> =
         [format!("{letter}i"), decimal].iter().filter_map(|unit| with_bytes(number, unit)).collect();
+
     let mut diagnostic = Diagnostic::new(Code::MemoryUnit, node.span, message)
         .why("valid units are Ki, Mi, Gi, Ti, Pi (powers of 1024), k, M, G, T, P (powers of 1000) and B");
     if unit == "m" {
         diagnostic = diagnostic.why("`m` would mean thousandths of a byte");
     }
+
     if forms.is_empty() {
         return diagnostic.help("add a unit, for example `512Mi`");
     }
     diagnostic.help(format!("use {}", forms.join(" or ")))
 }
 
+/// Formats a suggested size, followed by its number of bytes. Returns `None` if the size is invalid.
 fn with_bytes(number: &str, unit: &str) -> Option<String> {
     let bytes = parse_memory(&format!("{number}{unit}"))?.ok()?;
     Some(format!("`{number}{unit}` ({} bytes)", with_separators(bytes)))

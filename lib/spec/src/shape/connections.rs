@@ -20,15 +20,8 @@ pub(crate) struct Connections(pub(crate) Vec<(String, Template)>);
 
 impl Shape for Connections {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let prefixes: Vec<(String, String)> = if matches!(node.value, tree::Value::Map(_)) {
-            let entries = reader.entries(node, "a map", "use { NAME: PREFIX }", |entry, reader| {
-                reader.string(&entry.value, "a prefix such as `PG`").map(str::to_owned)
-            })?;
-            entries.into_iter().map(|(name, prefix)| (name, prefix.value)).collect()
-        } else {
-            let names = OneOrMore::<Name>::read(node, reader)?.0.into_iter().map(|name| name.value.0);
-            names.map(|name| (name.clone(), name.to_uppercase().replace(['-', '.'], "_") + "_")).collect()
-        };
+        let prefixes = read_prefixes(node, reader)?;
+
         let mut env = Vec::new();
         let mut used = BTreeSet::new();
         for (name, prefix) in &prefixes {
@@ -44,9 +37,11 @@ impl Shape for Connections {
                 }));
                 continue;
             };
+
             let message = format!("connection {} {problem}", quote(name));
             return reader.reject(reader.invalid_value(node.span, message));
         }
+
         Some(Connections(env))
     }
 
@@ -54,4 +49,23 @@ impl Shape for Connections {
         let prefixes = json!({ "type": "object", "additionalProperties": { "type": "string" } });
         json!({ "anyOf": [Name::schema(), { "type": "array", "items": Name::schema(), "minItems": 1 }, prefixes] })
     }
+}
+
+/// Reads the name of each connection with the prefix of its variables. Unless a map sets the prefix, it is derived
+/// from the name: `crm-eu` has `CRM_EU_`.
+fn read_prefixes(node: &Node, reader: &mut Reader<'_>) -> Option<Vec<(String, String)>> {
+    if matches!(node.value, tree::Value::Map(_)) {
+        let entries = reader.entries(node, "a map", "use { NAME: PREFIX }", |entry, reader| {
+            reader.string(&entry.value, "a prefix such as `PG`").map(str::to_owned)
+        })?;
+        return Some(entries.into_iter().map(|(name, prefix)| (name, prefix.value)).collect());
+    }
+
+    let mut prefixes = Vec::new();
+    for entry in OneOrMore::<Name>::read(node, reader)?.0 {
+        let name = entry.value.0;
+        let prefix = name.to_uppercase().replace(['-', '.'], "_") + "_";
+        prefixes.push((name, prefix));
+    }
+    Some(prefixes)
 }

@@ -22,9 +22,12 @@ impl PartialTransfer {
             let message = format!("a `duckdb` task sets `{staged}` itself, to a staged Parquet file");
             return reader.reject(reader.invalid_value(value.span, message).help("remove it"));
         }
+
         if let tree::Value::Map(entries) = &node.value {
             return Some(PartialTransfer(entries.clone()));
         }
+
+        // A bare location is shorthand for a map with that one field.
         let text = reader.string(node, "a location or a map")?.to_owned();
         let value = Arc::new(Node::new(node.span, tree::Value::Scalar(Scalar { text, plain: false })));
         Some(PartialTransfer(vec![Entry { key: own.to_owned(), key_span: node.span, value }]))
@@ -51,13 +54,16 @@ impl Shape for Tables {
         let tables = reader.entries(node, "a map of table names to sources", help, |entry, reader| {
             let is_identifier = entry.key.starts_with(|c: char| c.is_ascii_lowercase())
                 && entry.key.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
-            if !is_identifier || ["query", "load"].contains(&entry.key.as_str()) {
+            let is_reserved = matches!(entry.key.as_str(), "query" | "load");
+            if !is_identifier || is_reserved {
                 let message = format!("invalid table name {}", quote(&entry.key));
                 let help = "use lowercase letters, digits and `_`, but not the names `query` and `load`";
                 return reader.reject(reader.invalid_value(entry.key_span, message).help(help));
             }
+
             PartialTransfer::read_side(&entry.value, "from", "to", reader)
         })?;
+
         if !(1..=INPUTS_MAX).contains(&node.entries().len()) {
             let message = format!("a `duckdb` task must have 1 to {INPUTS_MAX} inputs");
             return reader.reject(reader.invalid_value(node.span, message));

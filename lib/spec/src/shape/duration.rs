@@ -29,6 +29,7 @@ impl<const MIN: u64, const MAX: u64> Shape for DurationIn<MIN, MAX> {
         if (MIN..=MAX).contains(&duration.0) {
             return Some(DurationIn(duration));
         }
+
         let min = Millis(MIN);
         let max = Millis(MAX);
         let message = format!("{} is {duration}, but must be between {min} and {max}", quote(reader.field()));
@@ -68,29 +69,40 @@ impl Shape for DisconnectTimeout {
 /// Reads a duration without checking its range. Syntax errors are reported with `code`.
 pub(super) fn read(node: &Node, reader: &mut Reader<'_>, code: Code) -> Option<Millis> {
     let scalar = reader.scalar(node, EXPECTED)?;
-    parse(&scalar.text).or_else(|| {
-        let message = format!("{} is {}; expected {EXPECTED}", quote(reader.field()), node.describe());
-        let why = "valid units are d, h, m, s and ms, in descending order, each preceded by an integer";
-        let help = suggestion(&scalar.text, scalar.kind());
-        reader.reject(Diagnostic::new(code, node.span, message).why(why).help(help))
-    })
+    if let Some(duration) = parse(&scalar.text) {
+        return Some(duration);
+    }
+
+    let message = format!("{} is {}; expected {EXPECTED}", quote(reader.field()), node.describe());
+    let why = "valid units are d, h, m, s and ms, in descending order, each preceded by an integer";
+    let help = suggestion(&scalar.text, scalar.kind());
+    reader.reject(Diagnostic::new(code, node.span, message).why(why).help(help))
 }
 
 /// Parses a duration. Returns `None` on invalid syntax or overflow.
 pub(crate) fn parse(text: &str) -> Option<Millis> {
+    if text.is_empty() {
+        return None;
+    }
+
     let mut rest = text;
     let mut total = 0u64;
     let mut units = UNITS.iter();
     while !rest.is_empty() {
         let end = rest.find(|c: char| !c.is_ascii_digit())?;
         let number: u64 = rest[..end].parse().ok()?;
+
         let unit_end = rest[end..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |more| end + more);
         let unit = &rest[end..unit_end];
+
+        // The search consumes `units`, which rejects a unit that is repeated or out of order.
         let (_, size) = units.find(|(name, _)| *name == unit)?;
+
         total = total.checked_add(number.checked_mul(*size)?)?;
         rest = &rest[unit_end..];
     }
-    (!text.is_empty()).then_some(Millis(total))
+
+    Some(Millis(total))
 }
 
 /// Returns true if a value that could also be a path is meant as a duration, even if it is misspelled, as in `20`,
@@ -100,6 +112,7 @@ pub(crate) fn resembles_duration(node: &Node) -> bool {
     if let Some((_, unit)) = scalar.text.strip_prefix("${").and_then(|rest| rest.split_once('}')) {
         return UNITS.iter().any(|(name, _)| *name == unit);
     }
+
     scalar.text.split(['.', ':']).all(|part| {
         part.starts_with(|c: char| c.is_ascii_digit())
             && part.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ')
@@ -115,9 +128,12 @@ fn suggestion(text: &str, kind: ScalarKind) -> String {
             "use {first}h{second}m for hours and minutes, or {first}m{second}s for minutes and seconds"
         );
     }
+
     if kind == ScalarKind::Number && text.bytes().all(|b| b.is_ascii_digit()) {
         return format!("add a unit: {text}s, {text}m or {text}h");
     }
+
+    // Recognize fractions and spelled-out units, as in `1.5 hours`.
     let compact: String = text.to_lowercase().chars().filter(|c| !c.is_whitespace()).collect();
     let end = compact.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(0);
     let (number, word) = compact.split_at(end);
@@ -135,6 +151,7 @@ fn suggestion(text: &str, kind: ScalarKind) -> String {
     {
         return format!("use {}", Millis(millis));
     }
+
     "use a duration such as 500ms, 30s, 10m or 1h30m".to_owned()
 }
 

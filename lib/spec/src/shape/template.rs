@@ -24,6 +24,7 @@ impl Shape for TemplateText {
             let message = format!("{} is empty", quote(reader.field()));
             return reader.reject(reader.invalid_value(node.span, message));
         }
+
         parse(text, node, reader).map(TemplateText)
     }
 
@@ -106,16 +107,19 @@ pub(crate) fn parse(text: &str, node: &Node, reader: &mut Reader<'_>) -> Option<
             format!("the string contains a NUL byte at offset {at}, which cannot be passed to a process");
         return reader.reject(reader.invalid_value(node.span, message));
     }
+
+    // Parsing stops at the first undefined variable, so it resumes after each one to find the others.
     let mut rest = text;
     while !reader.is_full() {
         match Template::parse(rest) {
-            Ok(template) => return (rest.len() == text.len()).then_some(template),
+            Ok(template) if rest.len() == text.len() => return Some(template),
+            // Only the text after an undefined variable is valid.
+            Ok(_) => return None,
             Err(template::Error::Unclosed { at }) => {
                 let shown: String = rest[at..].chars().take(20).collect();
-                let span = reader
-                    .source
-                    .find_from(node.span, shown.lines().next().unwrap_or("${"))
-                    .unwrap_or(node.span);
+                let first_line = shown.lines().next().unwrap_or("${");
+                let span = reader.source.find_from(node.span, first_line).unwrap_or(node.span);
+
                 let diagnostic = Diagnostic::new(Code::Variable, span, "unclosed `${`");
                 return reader
                     .reject(diagnostic.help("add the closing `}`, or escape a literal `${` as `$${`"));
@@ -134,6 +138,7 @@ pub(crate) fn parse(text: &str, node: &Node, reader: &mut Reader<'_>) -> Option<
 pub(crate) fn variable_span(reader: &Reader<'_>, span: Span, name: &str) -> Span {
     match reader.source.find_from(span, &format!("${{{name}}}")) {
         Some(matched) => {
+            // Leave out the `${` before the name and the `}` after it.
             Span { column: matched.column + 2, length: matched.length.saturating_sub(3), ..matched }
         }
         None => span,
@@ -145,13 +150,17 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
         return Diagnostic::new(Code::Variable, span, format!("invalid date expression {}", quote(name)))
             .help(error.to_string());
     }
+
     let known = PLAIN_VARIABLES.iter().map(|(name, _)| *name);
     let mut diagnostic = Diagnostic::new(Code::Variable, span, format!("undefined variable {}", quote(name)))
         .why(format!(
             "available variables: {}, and `tasks.NAME.outputs.KEY` for upstream tasks",
             list(known.clone())
         ));
-    if !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') {
+
+    let resembles_shell_variable =
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
+    if resembles_shell_variable {
         diagnostic = diagnostic.help(format!("to let the shell expand it, escape it as `$${{{name}}}`"));
     } else if name == "window" || name.starts_with("window:") {
         diagnostic =
@@ -171,8 +180,9 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
 /// Suggests a variable for a misspelled name, if exactly one variable has the same last component. For
 /// example, `dir` matches `run.dir`, and both `BERTH_TASK_INDEX` and `job.index` match `task.index`.
 fn find_by_last_component(name: &str) -> Option<&'static str> {
-    let last = name.to_lowercase();
-    let last = last.rsplit(['.', '_']).next().filter(|last| !last.is_empty())?;
+    let lowercase = name.to_lowercase();
+    let last = lowercase.rsplit(['.', '_']).next().filter(|last| !last.is_empty())?;
+
     let mut matches =
         PLAIN_VARIABLES.iter().map(|(name, _)| *name).filter(|known| known.rsplit('.').next() == Some(last));
     let first = matches.next()?;

@@ -70,6 +70,7 @@ impl Source {
                 line_starts.push(Position { byte: byte + 1, character: character + 1 });
             }
         }
+
         Source(Arc::new(Lines {
             name: name.into(),
             text,
@@ -121,10 +122,14 @@ impl Source {
     pub fn span_at(&self, offset: usize) -> Span {
         let line = self.0.line_starts.partition_point(|start| start.byte <= offset).max(1);
         let start = self.0.line_starts[line - 1];
-        let before = self.0.checkpoints.partition_point(|&byte| byte <= offset).saturating_sub(1);
-        let from = self.0.checkpoints.get(before).copied().unwrap_or(0);
-        let more = self.0.text.get(from..offset).map_or(0, |text| text.chars().count());
-        let column = (before * CHECKPOINT + more).saturating_sub(start.character);
+
+        // Count characters from the last checkpoint before the offset, instead of from the start of the line.
+        let checkpoint = self.0.checkpoints.partition_point(|&byte| byte <= offset).saturating_sub(1);
+        let from = self.0.checkpoints.get(checkpoint).copied().unwrap_or(0);
+        let since_checkpoint = self.0.text.get(from..offset).map_or(0, |text| text.chars().count());
+        let character = checkpoint * CHECKPOINT + since_checkpoint;
+
+        let column = character.saturating_sub(start.character);
         Span { line: count(line), column: count(column + 1), length: 1 }
     }
 
@@ -166,6 +171,7 @@ pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<Source, Box<(Source, Di
     if bytes.len() > TEXT_BYTES_MAX {
         return Err(Box::new((Source::new(name, ""), too_long(Some(bytes.len() as u64)))));
     }
+
     if let Some(kind) = detect_utf16(bytes) {
         let diagnostic =
             Diagnostic::new(Code::Encoding, Span::START, format!("the file appears to be UTF-16 ({kind})"))
@@ -173,6 +179,8 @@ pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<Source, Box<(Source, Di
                 .help(format!("save it as UTF-8, or convert it: iconv -f UTF-16 -t UTF-8 {name}"));
         return Err(Box::new((Source::new(name, ""), diagnostic)));
     }
+
+    // Some editors start a UTF-8 file with a byte order mark.
     let bytes = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(Source::new(name, text)),
@@ -197,6 +205,7 @@ pub(crate) fn too_long(bytes: Option<u64>) -> Diagnostic {
         Some(bytes) => format!("the spec is {} bytes, but the limit is {limit}", with_separators(bytes)),
         None => format!("the spec exceeds the limit of {limit} bytes"),
     };
+
     Diagnostic::new(Code::TooLarge, Span::START, message)
         .why("the spec was not parsed; it should reference its input data, not embed it")
         .help("split the job, replace identical tasks with `count`, and move data to files")

@@ -79,7 +79,8 @@ impl Map {
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&Node> {
-        self.entries().find_map(|(other, value)| (other == key).then_some(value))
+        let (_, value) = self.entries().find(|(other, _)| *other == key)?;
+        Some(value)
     }
 
     pub(super) fn to_document(&self) -> String {
@@ -92,6 +93,8 @@ impl Map {
             if index > 0 {
                 write!(f, "\n{:indent$}", "")?;
             }
+
+            // A block collection starts on the next line, so a space would be trailing.
             let space = if matches!(value, Node::BlockList(_) | Node::BlockMap(_)) { "" } else { " " };
             write!(f, "{key}:{space}{}", value.indented(indent + INDENT))?;
         }
@@ -147,15 +150,19 @@ impl Node {
             }
             Node::BlockText(text) => {
                 f.write_str("|")?;
-                text.lines().try_for_each(|line| {
+                for line in text.lines() {
                     let indent = if line.is_empty() { 0 } else { indent };
-                    write!(f, "\n{:indent$}{line}", "")
-                })
+                    write!(f, "\n{:indent$}{line}", "")?;
+                }
+                Ok(())
             }
-            Node::BlockList(items) => items.iter().try_for_each(|item| {
-                write!(f, "\n{:indent$}- ", "")?;
-                item.emit_block(f, indent + INDENT)
-            }),
+            Node::BlockList(items) => {
+                for item in items {
+                    write!(f, "\n{:indent$}- ", "")?;
+                    item.emit_block(f, indent + INDENT)?;
+                }
+                Ok(())
+            }
             Node::BlockMap(map) => {
                 write!(f, "\n{:indent$}", "")?;
                 map.emit_block(f, indent)

@@ -48,8 +48,11 @@ impl<'a> Tasks<'a> {
         for (position, task) in self.listed() {
             members.entry(scope_of(&task.name)).or_default().push(position);
         }
+
+        // Services come first. The sort is stable, so the other tasks keep their order.
         let mut top_level = members.remove(&None).unwrap_or_default();
         top_level.sort_by_key(|position| self.job.tasks[*position].service.is_none());
+
         let key = |position: usize| list_of(&self.job.tasks[position]);
         top_level
             .chunk_by(|a, b| key(*a) == key(*b))
@@ -75,8 +78,11 @@ impl<'a> Tasks<'a> {
     fn reference(&self, reader: &TaskSpec, position: u16) -> &'a str {
         let tasks = &self.job.tasks;
         let is_check = tasks.get(usize::from(position)).is_some_and(|task| task.flow.is_postcondition);
-        let target = tasks.get(usize::from(position.saturating_sub(is_check.into())));
+        // A postcondition directly follows the task that it checks.
+        let position = if is_check { position.saturating_sub(1) } else { position };
+        let target = tasks.get(usize::from(position));
         let full = target.map_or("", |task| task.name.as_str());
+
         let means_target = |name: &&str| {
             resolve_name(&reader.name, name, |name| self.by_name.get(name))
                 .is_some_and(|found| found.name == full)
@@ -93,7 +99,7 @@ impl<'a> Tasks<'a> {
             skip_exit_codes,
             setup,
             outputs,
-            // See `last`.
+            // A group keeps these on its exit, so they are read from `last`.
             allow_failure: _,
             fail_fast: _,
             // These follow from where the task is listed.
@@ -101,19 +107,23 @@ impl<'a> Tasks<'a> {
             after_each: _,
             is_postcondition: _,
         } = &task.flow;
+
         let mut after = Vec::from_iter(task.dependencies().map(|at| self.reference(task, at)));
         if self.purpose == Purpose::Diff {
             after.sort_unstable();
         }
         let has_rule =
             task.trigger != Trigger::default() || (task.role != TaskRole::Main && !after.is_empty());
+
         let declared = self.job.data.as_ref().map_or(&[][..], |data| &data.outputs);
         let written = outputs.iter().filter_map(|at| declared.get(usize::from(*at)));
+
         let check = self.job.tasks.get(position + 1).filter(|next| next.flow.is_postcondition);
         let postconditions = match check.map(|check| &check.program) {
             Some(ProgramSpec::Wait(wait)) => Some(transfer::wait(wait)),
             _ => None,
         };
+
         Map::new()
             .field("name", quoted(local_name(&task.name)))
             .non_empty("after", list(after, quoted))
@@ -133,8 +143,11 @@ impl<'a> Tasks<'a> {
     /// Returns a task's own items. A member of a mapped group has none.
     fn items(&self, task: &TaskSpec) -> Option<Node> {
         let group = scope_of(&task.name).and_then(|scope| self.by_name.get(scope));
+        if group.is_some_and(|group| group.count != Count::Single) {
+            return None;
+        }
+
         Some(match &task.count {
-            _ if group.is_some_and(|group| group.count != Count::Single) => return None,
             Count::Single => return None,
             Count::Fixed(count) => plain(count),
             Count::Param(name) => quoted(format_args!("${{params.{name}}}")),

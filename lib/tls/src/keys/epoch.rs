@@ -28,6 +28,7 @@ impl Credentials {
         let keyring = if new_ca { keyring.with_unrelated_authority()? } else { Keyring::clone(&keyring) };
         let authority = keyring.signer().ok_or(Error::NotAServer)?;
         let signed_epoch = Some(SignedEpoch::sign(&authority, epoch).map_err(invalid_key)?);
+
         let key = HostKey::create()?;
         let bundle =
             CredentialBundle { signed_epoch, ..CredentialBundle::for_server(member, &key, keyring)? };
@@ -46,11 +47,16 @@ impl Credentials {
     /// Processes a signed cluster epoch from an untrusted source. If it is later than this server's epoch and
     /// signed by the cluster's CA, this server is fenced and must never run again.
     pub fn observe_epoch(&self, text: &str) {
-        let later = SignedEpoch::parse(text)
-            .filter(|signed| signed.epoch > self.epoch() && self.fenced_by().is_none());
-        let is_signed =
-            |later: &SignedEpoch| self.keyring().trusted_certificates().any(|ca| later.is_signed_by(ca));
-        let Some(later) = later.filter(is_signed) else { return };
+        let Some(later) = SignedEpoch::parse(text) else { return };
+        if later.epoch <= self.epoch() || self.fenced_by().is_some() {
+            return;
+        }
+
+        let is_signed = self.keyring().trusted_certificates().any(|ca| later.is_signed_by(ca));
+        if !is_signed {
+            return;
+        }
+
         // `send_modify` serializes the writers, and notifies waiters only after the file is written.
         self.fenced_by.send_modify(|known| {
             if let Err(error) = write(&self.dir.join(REPLACED), text.as_bytes()) {
@@ -79,10 +85,12 @@ impl Credentials {
 }
 
 pub(super) fn read_signed_epoch(path: &Path) -> Result<Option<SignedEpoch>, Error> {
-    let corrupt = || Error::Key(format!("{} is corrupt", path.display()));
-    read(path)?
-        .map(|bytes| SignedEpoch::parse(&String::from_utf8_lossy(&bytes)).ok_or_else(corrupt))
-        .transpose()
+    let Some(bytes) = read(path)? else { return Ok(None) };
+
+    match SignedEpoch::parse(&String::from_utf8_lossy(&bytes)) {
+        Some(epoch) => Ok(Some(epoch)),
+        None => Err(Error::Key(format!("{} is corrupt", path.display()))),
+    }
 }
 
 #[cfg(test)]

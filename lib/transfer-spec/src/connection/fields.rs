@@ -31,39 +31,53 @@ pub fn value(text: &str, field: &str) -> Result<String, Error> {
     let store = store(get(&settings, "kind").unwrap_or("az"))?;
     let setting = |name| get(&settings, name).unwrap_or_default();
     let endpoint = Endpoint::parse(setting("endpoint"));
+
     Ok(match field {
         "host" => endpoint.host.to_owned(),
         "port" => endpoint.port.unwrap_or(default_port(store)).to_owned(),
         "database" => endpoint.database.to_owned(),
         "user" => setting("account").to_owned(),
-        "password" => match Auth::of(store, &settings)? {
-            auth if auth.is_ambient() => {
-                // Quoting the setting would get it masked, like every line of a connection.
-                let message = format!(
-                    "a connection with `{}` authentication works only in `berth cp`; tasks need a node identity",
-                    auth.name()
-                );
-                return Err(Error::new(field, message));
-            }
-            _ => password.to_owned(),
-        },
+        "password" => {
+            reject_machine_identity(store, &settings)?;
+            password.to_owned()
+        }
         "sslmode" => ssl_mode(TlsMode::of(store, &settings)?).to_owned(),
         "url" => url(store, &settings, password)?,
         "endpoint" => setting(field).to_owned(),
-        "ca" | "client_cert" => {
-            let pem = BASE64.decode(setting(field)).ok().and_then(|pem| String::from_utf8(pem).ok());
-            let pem = pem.filter(|pem| !pem.contains('\0'));
-            pem.ok_or_else(|| Error::new(field, format!("`{field}` is not a PEM file; set it again")))?
-        }
+        "ca" | "client_cert" => decode_pem(setting(field))
+            .ok_or_else(|| Error::new(field, format!("`{field}` is not a PEM file; set it again")))?,
         "client_key" => client_key.to_owned(),
         _ => return Err(Error::new(field, format!("a connection has no field `{field}`"))),
     })
 }
 
+/// Fails if the connection authenticates as the machine, and so has no password that a task could receive.
+fn reject_machine_identity(store: Store, settings: &Settings) -> Result<(), Error> {
+    let auth = Auth::of(store, settings)?;
+    if !auth.is_ambient() {
+        return Ok(());
+    }
+
+    // Quoting the setting would get it masked, like every line of a connection.
+    let message = format!(
+        "a connection with `{}` authentication works only in `berth cp`; tasks need a node identity",
+        auth.name()
+    );
+    Err(Error::new("password", message))
+}
+
+/// Decodes a file that a setting holds in Base64. Returns `None` unless the file is text.
+fn decode_pem(encoded: &str) -> Option<String> {
+    let bytes = BASE64.decode(encoded).ok()?;
+    let pem = String::from_utf8(bytes).ok()?;
+    if pem.contains('\0') { None } else { Some(pem) }
+}
+
 /// Returns the connection's password as it appears in its `url`, so that this form can be masked too.
 pub fn encoded_password(text: &str) -> String {
     let (settings, secret) = parse(text);
-    encode(split_secret(&settings, secret).0)
+    let (password, _) = split_secret(&settings, secret);
+    encode(password)
 }
 
 /// The parts of `[SCHEME://]HOST[:PORT][/DATABASE][?OPTIONS]`.
@@ -80,8 +94,10 @@ struct Endpoint<'a> {
 
 impl<'a> Endpoint<'a> {
     fn parse(text: &'a str) -> Endpoint<'a> {
-        let (scheme, rest) =
-            text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
+        let (scheme, rest) = match text.split_once("://") {
+            Some((scheme, rest)) => (Some(scheme), rest),
+            None => (None, text),
+        };
         let (rest, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
         let first = authority.split(',').next().unwrap_or_default();
@@ -117,6 +133,7 @@ fn ssl_mode(mode: TlsMode) -> &'static str {
 fn url(store: Store, settings: &Settings, password: &str) -> Result<String, Error> {
     let text = get(settings, "endpoint").unwrap_or_default();
     let Endpoint { scheme, authority, database, options, .. } = Endpoint::parse(text);
+
     let (scheme, tls) = match (store, TlsMode::of(store, settings)?) {
         (Store::Postgres, mode) => ("postgresql", format!("sslmode={}", ssl_mode(mode))),
         // MySQL's clients do not agree on an option for TLS.
@@ -131,14 +148,17 @@ fn url(store: Store, settings: &Settings, password: &str) -> Result<String, Erro
         }
         _ => return Ok(text.to_owned()),
     };
+
     let credentials = match get(settings, "account").map(encode) {
         None => String::new(),
         Some(user) if password.is_empty() => format!("{user}@"),
         Some(user) => format!("{user}:{}@", encode(password)),
     };
+
     // A driver would look for the user in the URL's database, whereas a transfer looks in `admin`.
     let lacks_source = store == Store::Mongodb && !credentials.is_empty() && !options.contains("authSource=");
     let source = if lacks_source { "authSource=admin" } else { "" };
+
     let options: Vec<&str> =
         [options, source, &tls].into_iter().filter(|option| !option.is_empty()).collect();
     let separator = if options.is_empty() { "" } else { "?" };

@@ -50,7 +50,8 @@ impl TenantInTree {
         mask.copy_map("limit", &update.spec.limit, &mut self.spec.limit);
         mask.copy("notify", &update.spec.notify, &mut self.spec.notify);
 
-        let (from, to) = (&update.policy, &mut self.policy);
+        let from = &update.policy;
+        let to = &mut self.policy;
         mask.copy("weight", &from.weight_thousandths, &mut to.weight_thousandths);
         mask.copy_map("guarantee", &from.guarantee, &mut to.guarantee);
         mask.copy_map("borrowing_limit", &from.borrowing_limit, &mut to.borrowing_limit);
@@ -73,19 +74,21 @@ impl TenantInTree {
 
     /// Returns the per-resource settings, each with its field name.
     pub fn amounts(&self) -> [(&'static str, &NamedResources); 4] {
-        let terms = &self.policy;
+        let policy = &self.policy;
         [
-            ("guarantee", &terms.guarantee),
+            ("guarantee", &policy.guarantee),
             ("limit", &self.spec.limit),
-            ("borrowing_limit", &terms.borrowing_limit),
-            ("lending_limit", &terms.lending_limit),
+            ("borrowing_limit", &policy.borrowing_limit),
+            ("lending_limit", &policy.lending_limit),
         ]
     }
 
     /// Returns `[setting, old value, new value]` for each setting that differs in `after`.
     pub fn diff(&self, after: &TenantInTree) -> Vec<[String; 3]> {
-        let [before, after] = [self, after].map(TenantInTree::settings);
+        let before = self.settings();
+        let after = after.settings();
         let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+
         let value =
             |all: &BTreeMap<String, String>, name| all.get(name).map_or("none", String::as_str).to_owned();
         let lines = names.into_iter().map(|name| [name.clone(), value(&before, name), value(&after, name)]);
@@ -93,24 +96,33 @@ impl TenantInTree {
     }
 
     fn settings(&self) -> BTreeMap<String, String> {
-        let TenantInTree { spec, parent, policy: terms } = self;
-        let weight = format!("{}.{:03}", spec.weight, terms.weight_thousandths);
+        let TenantInTree { spec, parent, policy } = self;
+        let weight = format!("{}.{:03}", spec.weight, policy.weight_thousandths);
         let notify: Vec<String> = spec.notify.iter().map(ToString::to_string).collect();
         let plain = [
             ("parent", Some(parent.clone()).filter(|parent| !parent.is_empty())),
             ("weight", Some(weight.trim_end_matches('0').trim_end_matches('.').to_owned())),
-            ("max running", terms.running_max.map(|max| max.to_string())),
-            ("max queued", terms.queued_max.map(|max| max.to_string())),
-            ("submissions per second", terms.submissions_per_second.map(|max| max.to_string())),
-            ("memory overcommit", terms.memory_overcommit.then(|| "allowed".to_owned())),
+            ("max running", policy.running_max.map(|max| max.to_string())),
+            ("max queued", policy.queued_max.map(|max| max.to_string())),
+            ("submissions per second", policy.submissions_per_second.map(|max| max.to_string())),
+            ("memory overcommit", policy.memory_overcommit.then(|| "allowed".to_owned())),
             ("notify", Some(if notify.is_empty() { "none".to_owned() } else { notify.join(", ") })),
         ];
-        let amounts = self.amounts().into_iter().flat_map(|(what, amounts)| {
-            amounts.iter().map(move |(name, amount)| {
-                (format!("{} of {name}", what.replace('_', " ")), resources::display(name, *amount))
-            })
-        });
-        plain.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).chain(amounts).collect()
+
+        let mut settings = BTreeMap::new();
+        for (name, value) in plain {
+            if let Some(value) = value {
+                settings.insert(name.to_owned(), value);
+            }
+        }
+
+        for (field, amounts) in self.amounts() {
+            for (resource, amount) in amounts {
+                let name = format!("{} of {resource}", field.replace('_', " "));
+                settings.insert(name, resources::display(resource, *amount));
+            }
+        }
+        settings
     }
 }
 

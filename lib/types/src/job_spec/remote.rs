@@ -76,7 +76,10 @@ impl Remote {
     }
 
     fn require(&self, names: &[&str]) -> Result<(), String> {
-        names.iter().find(|name| !self.has(name)).map_or(Ok(()), |name| Err(format!("`{name}` is missing")))
+        match names.iter().find(|name| !self.has(name)) {
+            Some(name) => Err(format!("`{name}` is missing")),
+            None => Ok(()),
+        }
     }
 
     /// Returns the first setting that is neither shared by all kinds nor one of `own`.
@@ -92,6 +95,7 @@ impl Remote {
                 "`{name}` does not apply to `kind: {kind}`, which needs only `url` and `body`; remove it"
             ));
         }
+
         self.require(&["url", "body"])?;
         if !self.get("url").is_some_and(|url| is_http_url(&url)) {
             return Err("`url` is not an HTTP URL: use `https://HOST:PORT`".to_owned());
@@ -109,14 +113,20 @@ impl Remote {
                  API with `submit` and `status`"
             ));
         }
+
         for name in ["submit", "status", "find", "cancel"] {
             let Some(request) = self.get(name) else { continue };
-            if !is_http_url(request.split_once(' ').map_or(request.as_str(), |(_, url)| url)) {
+            let url = match request.split_once(' ') {
+                Some((_method, url)) => url,
+                None => request.as_str(),
+            };
+            if !is_http_url(url) {
                 return Err(format!(
                     "`{name}` is not a valid request: use `https://...` or `POST https://...`"
                 ));
             }
         }
+
         self.require(&["submit", "status", "succeeded", "failed"])?;
         for (name, request) in [("find_body", "find"), ("next_page", "find"), ("cancel_body", "cancel")] {
             if self.has(name) && !self.has(request) {
@@ -126,12 +136,19 @@ impl Remote {
         if self.uses(["find", "find_body"], "{page}") && !self.has("next_page") {
             return Err("{page} needs `next_page`, the response field that contains its value".to_owned());
         }
+
+        self.check_identifiable()
+    }
+
+    /// Checks that the job can be recognized if the response to its submission is lost.
+    fn check_identifiable(&self) -> Result<(), String> {
         if !self.uses(["submit", "body"], KEY) {
             return Err(format!(
                 "`body` must contain {KEY}, which expands to a unique name that identifies the job if the \
                  response to `submit` is lost"
             ));
         }
+
         let is_idempotent = matches!(self.settings.get("idempotent"), Some(OptionValue::Bool(true)));
         if !self.has("find") && !is_idempotent {
             return Err("the job could be submitted twice if a response is lost; set `find` to a request \

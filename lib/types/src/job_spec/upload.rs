@@ -60,12 +60,14 @@ impl Manifest {
     /// See [`Error`].
     pub fn new(mut files: Vec<UploadedFile>) -> Result<Manifest, Error> {
         check_tree(&files)?;
+
         let bytes = files.iter().fold(0u64, |sum, file| sum.saturating_add(file.content.size));
         if bytes > UPLOAD_BYTES_MAX
             && let Some(largest) = files.iter().max_by_key(|file| file.content.size)
         {
             return Err(Error::TooLarge { largest: largest.path.clone() });
         }
+
         files.sort_by(|one, other| one.path.cmp(&other.path));
         let manifest = Manifest { files };
         if manifest.encode().len() as u64 > MANIFEST_BYTES_MAX {
@@ -97,8 +99,10 @@ impl Manifest {
     /// # Errors
     /// See [`Error`].
     pub fn decode(bytes: &[u8]) -> Result<Manifest, Error> {
-        let records = str::from_utf8(bytes).ok().and_then(|text| text.strip_prefix(HEADER));
-        let records = records.ok_or(Error::Encoding)?.split_terminator('\0');
+        let text = str::from_utf8(bytes).map_err(|_| Error::Encoding)?;
+        let records = text.strip_prefix(HEADER).ok_or(Error::Encoding)?.split_terminator('\0');
+
+        // One record beyond the limit is enough for the validation to fail.
         let files: Option<Vec<UploadedFile>> = records.take(ENTRIES_MAX + 1).map(decode_file).collect();
         Manifest::new(files.ok_or(Error::Encoding)?)
     }
@@ -106,9 +110,16 @@ impl Manifest {
 
 fn decode_file(record: &str) -> Option<UploadedFile> {
     let mut fields = record.splitn(4, ' ');
-    let content = Blob { digest: fields.next()?.parse().ok()?, size: fields.next()?.parse().ok()? };
-    let mode = fields.next().filter(|mode| matches!(*mode, "644" | "755"))?;
-    Some(UploadedFile { path: fields.next()?.to_owned(), executable: mode == "755", content })
+    let digest = fields.next()?.parse().ok()?;
+    let size = fields.next()?.parse().ok()?;
+    let executable = match fields.next()? {
+        "755" => true,
+        "644" => false,
+        _ => return None,
+    };
+    let path = fields.next()?.to_owned();
+
+    Some(UploadedFile { path, executable, content: Blob { digest, size } })
 }
 
 fn check_tree(files: &[UploadedFile]) -> Result<(), Error> {
@@ -118,6 +129,7 @@ fn check_tree(files: &[UploadedFile]) -> Result<(), Error> {
         path: path[..path.floor_char_boundary(SHOWN_MAX)].into(),
         problem,
     };
+
     let mut paths = BTreeSet::new();
     let mut dirs = BTreeSet::new();
     for UploadedFile { path, .. } in files {
@@ -127,6 +139,7 @@ fn check_tree(files: &[UploadedFile]) -> Result<(), Error> {
         if !paths.insert(path.as_str()) {
             return Err(invalid(path, "is listed twice"));
         }
+
         for (end, _) in path.rmatch_indices('/') {
             // The ancestors of a known directory are known too.
             if !dirs.insert(&path[..end]) {
@@ -137,6 +150,7 @@ fn check_tree(files: &[UploadedFile]) -> Result<(), Error> {
             return Err(Error::TooManyEntries);
         }
     }
+
     match paths.intersection(&dirs).next() {
         Some(path) => Err(invalid(path, "is both a file and a directory")),
         None => Ok(()),
@@ -153,7 +167,11 @@ pub fn parse_name(name: &str) -> Option<(&str, Digest)> {
     let (tenant, manifest) = name.rsplit_once('.')?;
     let is_safe =
         !tenant.is_empty() && !name.contains('/') && TaskFile::path_error(name, ExecutorKind::Exec).is_none();
-    is_safe.then_some((tenant, manifest.parse().ok()?))
+    if !is_safe {
+        return None;
+    }
+
+    Some((tenant, manifest.parse().ok()?))
 }
 
 #[cfg(test)]

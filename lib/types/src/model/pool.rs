@@ -164,9 +164,13 @@ impl Pool {
     pub fn backoff(&self, now: Timestamp) -> Option<(&PoolFailureCause, Timestamp)> {
         let failure = self.failure.as_ref()?;
         let initial = self.spec.scaling.as_ref()?.start_timeout;
-        let until =
-            failure.at + Millis(initial.0.saturating_mul(1 << failure.repeats.min(BACKOFF_DOUBLINGS_MAX)));
-        (now < until).then_some((&failure.cause, until))
+
+        let doublings = failure.repeats.min(BACKOFF_DOUBLINGS_MAX);
+        let until = failure.at + Millis(initial.0.saturating_mul(1 << doublings));
+        if now >= until {
+            return None;
+        }
+        Some((&failure.cause, until))
     }
 
     /// Lists the resources, attributes and executors that the pool declares but its latest instance lacks.
@@ -174,20 +178,30 @@ impl Pool {
         let (Some(declared), Some(observed)) = (self.expected_facts(), &self.observed) else {
             return Vec::new();
         };
-        let amounts = declared.capacity.iter().filter_map(|(name, amount)| {
-            let missing = amount.saturating_sub(observed.capacity.get(name).copied().unwrap_or(0));
-            (missing > 0).then(|| format!("{} {name}", resources::display(name, missing)))
-        });
-        let attributes =
-            declared.attributes.iter().filter(|(name, value)| observed.attributes.get(*name) != Some(value));
-        let executors = declared
-            .executors
-            .keys()
-            .filter(|kind| observed.executors.get(kind).is_none_or(|offer| !offer.ready));
-        amounts
-            .chain(attributes.map(|(name, value)| format!("the attribute {name}={value}")))
-            .chain(executors.map(|kind| format!("the executor {}", kind.as_str())))
-            .collect()
+
+        let mut missing = Vec::new();
+        for (name, amount) in &declared.capacity {
+            let present = observed.capacity.get(name).copied().unwrap_or(0);
+            let shortfall = amount.saturating_sub(present);
+            if shortfall > 0 {
+                missing.push(format!("{} {name}", resources::display(name, shortfall)));
+            }
+        }
+
+        for (name, value) in &declared.attributes {
+            if observed.attributes.get(name) != Some(value) {
+                missing.push(format!("the attribute {name}={value}"));
+            }
+        }
+
+        for kind in declared.executors.keys() {
+            let is_ready = observed.executors.get(kind).is_some_and(|status| status.ready);
+            if !is_ready {
+                missing.push(format!("the executor {}", kind.as_str()));
+            }
+        }
+
+        missing
     }
 
     /// Returns the inventory that a new instance should have according to the pool's [`Shape`], or `None` if
@@ -195,6 +209,7 @@ impl Pool {
     pub fn expected_facts(&self) -> Option<NodeFacts> {
         let Shape { resources, mut attributes, executors } = self.spec.scaling.as_ref()?.shape.clone();
         attributes.insert(POOL_ATTRIBUTE.to_owned(), self.spec.name.clone());
+
         let ready = |kind| (kind, ExecutorStatus { ready: true, ..ExecutorStatus::default() });
         let executors = executors.into_iter().map(ready).collect();
         Some(NodeFacts { capacity: resources, attributes, executors, ..NodeFacts::default() })

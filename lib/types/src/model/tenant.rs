@@ -45,8 +45,17 @@ canonical!(Tenant {
 impl Tenant {
     /// Creates a top-level tenant with weight 1 and no limits.
     pub fn new(id: TenantId, name: String) -> Tenant {
-        let (limit, notify, policy) = Default::default();
-        Tenant { id, name, parent: None, weight: 1, limit, grants: 0, notify, policy, deletion: None }
+        Tenant {
+            id,
+            name,
+            parent: None,
+            weight: 1,
+            limit: NamedResources::new(),
+            grants: 0,
+            notify: Vec::new(),
+            policy: TenantPolicy::default(),
+            deletion: None,
+        }
     }
 
     pub fn is_deleted(&self) -> bool {

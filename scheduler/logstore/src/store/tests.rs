@@ -96,7 +96,8 @@ fn corrupt_chunk_does_not_block_reads_or_replication() {
 
 fn scan(store: &Store, text: &str) -> SearchResults {
     let query = Query::parse(text, 1_000).unwrap();
-    let request = IndexRequest { query, results: SearchResults::new(9, None), timeout: Duration::from_mins(1) };
+    let request =
+        IndexRequest { query, results: SearchResults::new(9, None), timeout: Duration::from_mins(1) };
     complete(store.catalog(), &request, request.empty_response())
 }
 

@@ -116,7 +116,9 @@ impl<O> Driver<O> {
     /// Responds to every proposal up to `applied`.
     pub(super) fn complete_proposals(&mut self, applied: EntryId, outcomes: Vec<(EntryId, O)>) {
         let mut outcomes = outcomes.into_iter().peekable();
-        while let Some(first) = self.proposals.pending.pop_front_if(|first| first.entry.index <= applied.index) {
+        while let Some(first) =
+            self.proposals.pending.pop_front_if(|first| first.entry.index <= applied.index)
+        {
             let Pending { request, entry, bytes } = first;
             self.proposals.bytes -= bytes;
 

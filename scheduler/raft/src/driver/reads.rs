@@ -48,6 +48,7 @@ impl<O> Driver<O> {
         } else {
             None
         };
+
         match rejection {
             Some(error) => self.out.responses.push(Response::Read { request, result: Err(error) }),
             None => self.reads.waiting.push(PendingRead { request, since: self.tick }),
@@ -64,15 +65,18 @@ impl<O> Driver<O> {
         if !can_start {
             return;
         }
+
         self.reads.rounds += 1;
         let mut context = self.reads.nonce.to_le_bytes().to_vec();
         context.extend_from_slice(&self.term().to_le_bytes());
         context.extend_from_slice(&self.reads.rounds.to_le_bytes());
+
         let requests = self.reads.waiting.drain(..).map(|waiting| waiting.request).collect();
         self.reads.round = Some(ReadRound { context: context.clone(), requests, since: self.tick });
         self.with_raw(|raw| raw.read_index(context));
     }
 
+    /// Answers the reads of the current round if a quorum has confirmed it, and starts the next round.
     pub(super) fn on_read_states(&mut self, states: Vec<ReadState>) {
         for state in states {
             let Some(round) = self.reads.round.take_if(|round| round.context == state.request_ctx) else {
@@ -82,11 +86,14 @@ impl<O> Driver<O> {
                 self.out.responses.push(Response::Read { request, result: Ok(state.index) });
             }
         }
+
         self.start_read_round();
     }
 
     pub(super) fn expire_reads(&mut self) {
-        let oldest = self.tick.saturating_sub(self.settings.read_timeout_ticks.max(self.quorum_timeout()));
+        let timeout_ticks = self.settings.read_timeout_ticks.max(self.quorum_timeout());
+        let oldest = self.tick.saturating_sub(timeout_ticks);
+
         let mut expired = Vec::new();
         if let Some(round) = self.reads.round.take_if(|round| round.since < oldest) {
             expired.extend(round.requests);
@@ -98,16 +105,20 @@ impl<O> Driver<O> {
             }
             keep
         });
+
         for request in expired {
             self.out.responses.push(Response::Read { request, result: Err(ReadError::Timeout) });
         }
     }
 
+    /// Rejects every unanswered read with [`ReadError::NotLeader`].
     pub(super) fn fail_reads(&mut self) {
         let leader = self.leader();
         let round = self.reads.round.take().map(|round| round.requests).unwrap_or_default();
         let waiting = std::mem::take(&mut self.reads.waiting);
-        for request in round.into_iter().chain(waiting.into_iter().map(|waiting| waiting.request)) {
+        let waiting_requests = waiting.into_iter().map(|read| read.request);
+
+        for request in round.into_iter().chain(waiting_requests) {
             let result = Err(ReadError::NotLeader { leader });
             self.out.responses.push(Response::Read { request, result });
         }

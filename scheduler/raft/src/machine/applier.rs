@@ -110,7 +110,8 @@ impl<M: StateMachine> Applier<M> {
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                     let Some(change) = Change::from_entry(entry) else {
-                        let message = format!("log entry {} contains an unknown kind of membership change", id.index);
+                        let message =
+                            format!("log entry {} contains an unknown kind of membership change", id.index);
                         return Err(TooOldError(message));
                     };
                     let accepted = Arc::make_mut(&mut self.membership).apply(&change);

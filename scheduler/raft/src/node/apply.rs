@@ -64,10 +64,7 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
                         return;
                     }
                 }
-                Ok(ApplyInput::SnapshotFinished { bytes, cpu_time }) => {
-                    self.replay_cost.on_snapshot_finished(cpu_time, Instant::now());
-                    self.applier.snapshot_finished(bytes);
-                }
+                Ok(ApplyInput::SnapshotFinished { bytes, cpu_time }) => self.finish_snapshot(bytes, cpu_time),
                 // A snapshot can become due while there is no work.
                 Err(_) => {}
             }
@@ -118,7 +115,7 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
     }
 
     /// Writes a snapshot on a thread of its own, so that entries are applied meanwhile.
-    fn build(&self, job: SnapshotJob<M::View>) {
+    fn build(&mut self, job: SnapshotJob<M::View>) {
         let snapshots = Arc::clone(&self.snapshots);
         let queue = self.queue.clone();
         let input_queue = self.input_queue.clone();
@@ -151,7 +148,13 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
 
         if let Err(error) = started {
             tracing::error!(error = &error as &dyn std::error::Error, "cannot start the snapshot thread");
-            let _ = self.queue.try_send(ApplyInput::SnapshotFinished { bytes: 0, cpu_time: Duration::ZERO });
+            self.finish_snapshot(0, Duration::ZERO);
         }
+    }
+
+    /// Records that no snapshot is being built any more, so that the next one can start.
+    fn finish_snapshot(&mut self, bytes: u64, cpu_time: Duration) {
+        self.replay_cost.on_snapshot_finished(cpu_time, Instant::now());
+        self.applier.snapshot_finished(bytes);
     }
 }

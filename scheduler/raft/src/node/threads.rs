@@ -38,15 +38,17 @@ impl StopSignal {
 
 pub(super) fn start(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, StartError> {
     let thread_name = name.to_owned();
+    let abort_on_panic = move || {
+        if catch_unwind(AssertUnwindSafe(body)).is_err() {
+            tracing::error!(thread = thread_name, "a Raft thread panicked; aborting the process");
+            std::process::abort();
+        }
+    };
+
     std::thread::Builder::new()
         .name(name.to_owned())
         .stack_size(STACK_BYTES)
-        .spawn(move || {
-            if catch_unwind(AssertUnwindSafe(body)).is_err() {
-                tracing::error!(thread = thread_name, "a Raft thread panicked; aborting the process");
-                std::process::abort();
-            }
-        })
+        .spawn(abort_on_panic)
         .map_err(StartError::Thread)
 }
 
@@ -68,6 +70,7 @@ pub(super) fn start_peers(
         shutdown: shutdown.clone(),
         tracker: tracker.clone(),
     };
+
     let thread = start("raft-peers", move || {
         runtime.block_on(async {
             shutdown.cancelled().await;
@@ -75,6 +78,8 @@ pub(super) fn start_peers(
             tracker.wait().await;
         });
     })?;
+
+    // A socket belongs to the runtime that was current when it was registered, so register it again.
     let listener = {
         let _context = tasks.runtime.enter();
         listener.into_std().and_then(TcpListener::from_std).map_err(StartError::Thread)?

@@ -34,6 +34,7 @@ impl<O: Send + 'static> Writer<O> {
             if self.stop.is_stopped() {
                 return;
             }
+
             let batches = self.gather(first);
             let entries = batches.iter().map(|batch| batch.entries.len()).sum::<usize>();
             let started = Instant::now();
@@ -42,6 +43,7 @@ impl<O: Send + 'static> Writer<O> {
                 self.stop.fail(FatalError::Log(error));
                 return;
             }
+
             if batches.iter().any(WriteBatch::has_writes) {
                 let latency = started.elapsed();
                 self.metrics.fsync.observe(latency);
@@ -49,22 +51,27 @@ impl<O: Send + 'static> Writer<O> {
                 Metrics::add(&self.metrics.writes, 1);
                 Metrics::add(&self.metrics.entries_written, u64::try_from(entries).unwrap_or(u64::MAX));
             }
-            let number = batches.last().expect("there is at least one batch").number;
+
+            // These messages may be sent only once their batch is durable.
             for message in batches.iter().flat_map(|batch| &batch.messages) {
                 if !self.transport.send(message.to, encode_message(message)) {
                     Metrics::add(&self.metrics.messages_dropped, 1);
                 }
             }
+
+            let number = batches.last().expect("there is at least one batch").number;
             if !self.input_queue.report(Input::Persisted { number }) {
                 return;
             }
         }
     }
 
+    /// Returns `first` and the batches that are already queued behind it, until they fill a transaction.
     fn gather(&self, first: WriteBatch) -> Vec<WriteBatch> {
         let size_of_batch = |batch: &WriteBatch| batch.entries.iter().map(entry_bytes).sum::<u64>();
         let mut bytes = size_of_batch(&first);
         let mut batches = vec![first];
+
         while bytes < TRANSACTION_BYTES
             && let Ok(next) = self.writes.try_recv()
         {
@@ -83,8 +90,10 @@ impl Latencies {
     fn median_ms_with(&mut self, latest: Duration) -> u64 {
         self.0.truncate(RECENT_WRITES - 1);
         self.0.push_front(latest);
+
         let mut sorted = Vec::from(self.0.clone());
         sorted.sort_unstable();
-        u64::try_from(sorted[(sorted.len() - 1) / 2].as_millis()).unwrap_or(u64::MAX)
+        let median = sorted[(sorted.len() - 1) / 2];
+        u64::try_from(median.as_millis()).unwrap_or(u64::MAX)
     }
 }

@@ -228,7 +228,11 @@ impl<M: StateMachine> Member<M> {
     /// Returns a chunk for a peer; `None` if the snapshot is gone.
     pub fn serve_chunk(&mut self, peer: MemberId, index: u64, number: u32) -> Option<StoredChunk> {
         let chunk = self.snapshots.chunk(index, number).ok();
-        let report = if chunk.is_some() { Input::SnapshotServed { peer } } else { Input::SnapshotMissing { peer, index } };
+        let report = if chunk.is_some() {
+            Input::SnapshotServed { peer }
+        } else {
+            Input::SnapshotMissing { peer, index }
+        };
         self.driver.step(report);
         chunk
     }
@@ -241,7 +245,9 @@ impl<M: StateMachine> Member<M> {
         chunk: Option<&StoredChunk>,
     ) -> Result<(), Error> {
         // Ignore duplicates, and replies that belong to an earlier fetch.
-        let wanted = self.fetch.take_if(|current| current.fetch.manifest.header.entry == entry && current.next == number);
+        let wanted = self
+            .fetch
+            .take_if(|current| current.fetch.manifest.header.entry == entry && current.next == number);
         let Some(Fetching { fetch, .. }) = wanted else { return Ok(()) };
 
         let taken = match chunk {

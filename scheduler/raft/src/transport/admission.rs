@@ -109,6 +109,8 @@ impl Admission {
         let claim = caller.ok_or(Rejection::Unidentified)?;
         let caller = self.parse_claim(claim)?;
         let member = caller.member;
+
+        // The first incarnation that a member presents is the one that it must keep.
         let mut seen = self.seen.lock().map_err(|_| Rejection::Unavailable)?;
         let expected = match seen.get(&member) {
             Some(expected) => *expected,
@@ -116,11 +118,12 @@ impl Admission {
                 let expected = self
                     .log
                     .record_incarnation(member, caller.incarnation)
-                    .map_err(|_| Rejection::Unavailable)?;
+                    .map_err(|error| cannot_record(member, &error))?;
                 seen.insert(member, expected);
                 expected
             }
         };
+
         self.check_history(expected, caller, claim)
     }
 
@@ -132,6 +135,7 @@ impl Admission {
             Ok(caller) => caller,
             Err(rejection) => return Some(Err(rejection)),
         };
+
         let expected = *self.seen.try_lock().ok()?.get(&caller.member)?;
         Some(self.check_history(expected, caller, claim))
     }
@@ -191,7 +195,10 @@ impl Admission {
         if theirs == self.keys.as_deref().map_or(FIRST_EPOCH, Credentials::epoch) {
             return Ok(());
         }
-        self.keys.iter().for_each(|keys| keys.observe_epoch(&peer.signed_epoch));
+
+        if let Some(keys) = &self.keys {
+            keys.observe_epoch(&peer.signed_epoch);
+        }
         Err(Rejection::OtherEpoch)
     }
 
@@ -207,6 +214,7 @@ impl Admission {
             return Err(Rejection::OtherIncarnation { member });
         }
         self.check_present(member)?;
+
         // Even if the peer has never connected, the membership may already list its incarnation (data
         // directory ID). Check against that first, to avoid persisting a wrong incarnation.
         let recorded = self.status.borrow().membership.get(member).map_or(0, |member| member.incarnation);
@@ -219,7 +227,7 @@ impl Admission {
 
     /// Records a completed handshake with a peer. Blocks on a disk write the first time.
     pub fn record_handshake(&self, member: MemberId) -> Result<(), Rejection> {
-        self.log.record_handshake(member).map_err(|_| Rejection::Unavailable)
+        self.log.record_handshake(member).map_err(|error| cannot_record(member, &error))
     }
 
     /// Checks that an admitted member still belongs to the cluster.
@@ -234,4 +242,10 @@ impl Admission {
     pub fn check_receiver(&self, to: MemberId) -> Result<(), Rejection> {
         if to == self.own.member { Ok(()) } else { Err(Rejection::OtherMember) }
     }
+}
+
+/// Logs a storage error, because the rejection that the peer receives does not include it.
+fn cannot_record(member: MemberId, error: &(dyn std::error::Error + 'static)) -> Rejection {
+    tracing::warn!(member, error, "cannot update the records of a peer");
+    Rejection::Unavailable
 }

@@ -69,7 +69,9 @@ fn classify(result: Result<Option<Manifest>, snapshots::Error>, fetch: &Fetch) -
             FetchResult::Unavailable
         }
         // This release is too old to read the state, so fetching another snapshot would not help.
-        Err(snapshots::Error::Unreadable { source, .. }) if matches!(*source, snapshots::Error::TooOld(_)) => {
+        Err(snapshots::Error::Unreadable { source, .. })
+            if matches!(*source, snapshots::Error::TooOld(_)) =>
+        {
             FetchResult::Failed(*source)
         }
         Err(error @ snapshots::Error::Unreadable { .. }) => {

@@ -72,10 +72,11 @@ impl RequestQueue {
         if !self.backlog.add(bytes, REQUESTS_BYTES_MAX) {
             return None;
         }
+
         let permit = BytePermit { backlog: Arc::clone(&self.backlog), bytes };
         let (reply, response) = oneshot::channel();
-        match self.queue.try_send(QueuedRequest { request, responder: Responder { reply, _permit: permit } })
-        {
+        let responder = Responder { reply, _permit: permit };
+        match self.queue.try_send(QueuedRequest { request, responder }) {
             // The queue is closed if the peer was removed or this member is stopping. The receiver then sees
             // a closed channel.
             Ok(()) | Err(TrySendError::Closed(_)) => Some(response),
@@ -104,6 +105,8 @@ impl Forwarder {
                 }
             }
         }
+
+        // Let the calls in flight finish.
         while calls.next().await.is_some() {}
     }
 
@@ -112,10 +115,12 @@ impl Forwarder {
         let (requests, responders) = gather(first, &mut self.receiver);
         let mut client = client(self.channel.clone());
         let identity = Some(self.shared.own.clone());
+
         async move {
             if requests.is_empty() {
                 return;
             }
+
             let reply = client.forward(ForwardRequest { identity, requests }).await;
             let mut responses = match reply {
                 Ok(reply) => reply.into_inner().results.into_iter().map(into_result).collect(),
@@ -124,6 +129,7 @@ impl Forwarder {
             responses.resize_with(responders.len(), || {
                 Err(Status::unknown("the leader's reply does not contain one response per request"))
             });
+
             for (responder, response) in responders.into_iter().zip(responses) {
                 // A send error means that the caller has gone away.
                 let _ = responder.reply.send(response);
@@ -149,6 +155,7 @@ fn gather(
     let mut requests = Vec::new();
     let mut responders = Vec::new();
     let mut bytes = 0;
+
     let mut next = Some(first);
     while let Some(QueuedRequest { request, responder }) = next {
         if !responder.reply.is_closed() {
@@ -156,6 +163,7 @@ fn gather(
             requests.push(request);
             responders.push(responder);
         }
+
         let has_capacity = bytes < CALL_BYTES && requests.len() < CALL_REQUESTS_MAX;
         next = if has_capacity { receiver.try_recv().ok() } else { None };
     }

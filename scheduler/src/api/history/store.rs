@@ -75,7 +75,10 @@ struct AttemptSeries {
 
 impl Samples {
     pub(super) fn record(&mut self, time: Timestamp, interval: Millis, round: Round) {
-        (self.time, self.interval) = (time, interval);
+        self.time = time;
+        self.interval = interval;
+
+        // An owner that is absent from this round loses its history.
         let mut previous = std::mem::take(&mut self.owners);
         for (owner, sample) in round.owners.into_iter().take(OWNERS_MAX) {
             let mut tiers =
@@ -86,14 +89,19 @@ impl Samples {
             }
             self.owners.insert(owner, tiers);
         }
+
         let expired = self.attempts.iter().filter(|(_, kept)| time.0.abs_diff(kept.sampled.0) > RETENTION.0);
         for attempt in expired.map(|(attempt, _)| *attempt).collect::<Vec<_>>() {
             self.remove(attempt);
         }
+
         for (attempt, tenant, sample) in round.attempts {
-            let series =
-                self.remove(attempt).or_else(|| self.make_room(tenant).then(|| Series::new(INTERVAL)));
-            let Some(mut series) = series else { continue };
+            let existing = self.remove(attempt);
+            if existing.is_none() && !self.make_room(tenant) {
+                continue;
+            }
+
+            let mut series = existing.unwrap_or_else(|| Series::new(INTERVAL));
             series.push(time, &sample);
             series.downsample(ATTEMPT_POINTS_MAX);
             self.attempts.insert(attempt, AttemptSeries { tenant, sampled: time, series });
@@ -107,6 +115,7 @@ impl Samples {
         if self.attempts.len() < ATTEMPTS_MAX {
             return true;
         }
+
         let share = ATTEMPTS_MAX / self.by_tenant.len();
         let victim = match self.by_tenant.get(&tenant).filter(|own| own.len() >= share) {
             Some(own) => own
@@ -114,7 +123,9 @@ impl Samples {
                 .filter(|(sampled, _)| self.time.since(*sampled).0 > MISSED_SAMPLES_MAX * self.interval.0),
             None => self.by_tenant.values().max_by_key(|held| held.len()).and_then(BTreeSet::first),
         };
-        victim.copied().and_then(|(_, attempt)| self.remove(attempt)).is_some()
+
+        let Some(&(_, attempt)) = victim else { return false };
+        self.remove(attempt).is_some()
     }
 
     fn remove(&mut self, attempt: AttemptHandle) -> Option<Series> {

@@ -26,10 +26,12 @@ pub(super) fn list(
     let mut children: Vec<TenantHandle> = state.index().quotas.children(state.job(template).tenant).collect();
     children.retain(|child| *name(child) >= first && scope.includes(name(child)));
     children.sort_by_cached_key(name);
+
     let listed = children.into_iter().filter(|child| {
         state.is_instance_outdated(*child, &request.job)
             || (!request.outdated_only && state.template_for(*child, &request.job).is_some())
     });
+
     let size = pagination::size(request.page_size).min(PAGE_SIZE_MAX);
     let runs = request.runs.clamp(1, RUNS_MAX);
     let mut budget = SearchBudget::default();
@@ -57,6 +59,7 @@ fn view(
         Some(job) if job.pause.is_some() => v1::JobInstanceState::Paused,
         Some(_) => v1::JobInstanceState::Ready,
     };
+
     v1::JobInstanceView {
         tenant: state.tenant(child).name.clone(),
         state: instance_state.into(),
@@ -69,7 +72,11 @@ fn view(
 /// Returns why a job cannot follow its template. Empty if it can, or if it is not an instance.
 pub(super) fn error_of(state: &State, job: JobHandle) -> String {
     let job = state.job(job);
-    let error = job.template.as_ref().and_then(|_| instance_error(state, job.tenant, &job.name));
+    if job.template.is_none() {
+        return String::new();
+    }
+
+    let error = instance_error(state, job.tenant, &job.name);
     error.map(|error| error.to_string()).unwrap_or_default()
 }
 

@@ -37,7 +37,9 @@ impl Events for Api {
         let is_signed = |parts: &Subsystems| {
             let Some(vault) = &parts.vault else { return false };
             let secret_names = std::iter::once(format!("events/{name}"));
-            let Ok(secrets) = vault.values(&parts.log.latest().state, &tenant, secret_names) else { return false };
+            let Ok(secrets) = vault.values(&parts.log.latest().state, &tenant, secret_names) else {
+                return false;
+            };
 
             let now_s = parts.log.time().time.0 / 1000;
             let is_recent = now_s.abs_diff(signed.seconds) <= TIMESTAMP_TOLERANCE_S;

@@ -25,14 +25,13 @@ pub(in crate::api) fn resolve(
         zone => berth_calendar::offsets(zone)
             .map_err(|diagnostic| error_status(ErrorCode::Invalid, diagnostic.message))?,
     };
+
     let connections: BTreeSet<&str> = data.uris().filter_map(Uri::connection).collect();
     let stores = connections.into_iter().filter_map(|connection| {
         let name = format!("{CONNECTION_PREFIX}{connection}");
         let secret = state.tables().secrets().get(&(state.tenant_named(&spec.tenant)?, name.clone()))?;
-        Some((
-            connection.to_owned(),
-            store_address(&vault?.settings(&spec.tenant, &name, &secret.ciphertext))?,
-        ))
+        let settings = vault?.settings(&spec.tenant, &name, &secret.ciphertext);
+        Some((connection.to_owned(), store_address(&settings)?))
     });
     Ok(Some(ResolvedData { offsets, stores: stores.collect() }))
 }
@@ -45,7 +44,11 @@ pub(in crate::api) fn changed_store(
     name: &str,
     sealed: &Bytes,
 ) -> Option<String> {
-    name.starts_with(CONNECTION_PREFIX).then(|| store_address(&vault.settings(tenant, name, sealed)))?
+    if !name.starts_with(CONNECTION_PREFIX) {
+        return None;
+    }
+
+    store_address(&vault.settings(tenant, name, sealed))
 }
 
 /// Returns a store's canonical address, which is the same for all connections to it regardless of name and
@@ -60,11 +63,16 @@ fn store_address(settings: &BTreeMap<String, String>) -> Option<String> {
             _ => settings.get("account").cloned(),
         };
     };
+
     let host =
         endpoint.split_once("://").map_or(&**endpoint, |(_, host)| host).trim_end_matches('/').to_lowercase();
     let is_amazon = settings.get("kind").is_some_and(|kind| kind == "s3") && host.ends_with(".amazonaws.com");
+    if is_amazon {
+        return Some("aws".to_owned());
+    }
+
     let account = AZURE_SUFFIXES.iter().find_map(|suffix| host.strip_suffix(suffix));
-    Some(if is_amazon { "aws" } else { account.unwrap_or(&host) }.to_owned())
+    Some(account.unwrap_or(&host).to_owned())
 }
 
 #[cfg(test)]

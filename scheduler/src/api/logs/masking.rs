@@ -21,6 +21,17 @@ pub(super) enum StartPosition {
     After(u64),
 }
 
+impl StartPosition {
+    /// Returns the offset of the first byte to send, given that of the first byte received from the node.
+    fn resolve(self, first_received: u64) -> u64 {
+        match self {
+            StartPosition::At(offset) => offset,
+            StartPosition::After(_) if first_received == 0 => 0,
+            StartPosition::After(skip) => first_received.saturating_add(skip),
+        }
+    }
+}
+
 /// Masking state for one stream of a log.
 struct MaskedStream {
     mask: Mask,
@@ -36,11 +47,14 @@ impl MaskedStream {
     fn chunk(&self, offset: u64, mut data: Vec<u8>) -> Option<v1::LogChunk> {
         let skip = usize::try_from(self.begin.saturating_sub(offset)).unwrap_or(usize::MAX).min(data.len());
         data.drain(..skip);
+        if data.is_empty() {
+            return None;
+        }
+
         let locator = self.next.locator.clone();
         let piece = Some(log_chunk::Piece::Data(data.into()));
         let written_at = self.next.written_at;
-        let chunk = v1::LogChunk { locator, offset: offset.saturating_add(skip as u64), piece, written_at };
-        matches!(&chunk.piece, Some(log_chunk::Piece::Data(data)) if !data.is_empty()).then_some(chunk)
+        Some(v1::LogChunk { locator, offset: offset.saturating_add(skip as u64), piece, written_at })
     }
 }
 
@@ -59,21 +73,19 @@ pub(super) fn mask_secrets(
                 let stream = locator.as_ref().map_or(0, |locator| locator.stream().into());
                 let masked = streams.entry(stream).or_insert_with(|| MaskedStream {
                     mask: mask.clone(),
-                    begin: match begin {
-                        StartPosition::At(begin) => begin,
-                        StartPosition::After(_) if offset == 0 => 0,
-                        StartPosition::After(skip) => offset.saturating_add(skip),
-                    },
+                    begin: begin.resolve(offset),
                     next: v1::LogChunk::default(),
                 });
-                let (before, output) = masked.mask.push(&data);
+
+                // The output starts with the bytes that the mask held back from earlier chunks.
+                let (held_back, output) = masked.mask.push(&data);
                 masked.next = v1::LogChunk {
                     locator,
                     offset: offset.saturating_add(data.len() as u64),
                     piece: None,
                     written_at,
                 };
-                out.extend(masked.chunk(offset.saturating_sub(before as u64), output).map(Ok));
+                out.extend(masked.chunk(offset.saturating_sub(held_back as u64), output).map(Ok));
             }
             // After a gap, error or end, buffered bytes cannot complete a secret, so flush them.
             other => {
@@ -86,6 +98,7 @@ pub(super) fn mask_secrets(
                 out.push(other);
             }
         }
+
         Some((futures_util::stream::iter(out), (chunks, streams, mask)))
     })
     .flatten()

@@ -21,9 +21,11 @@ impl Placement for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.caller_scope().clone();
+
         let FoundRun::Detailed(run) = find_run_by_prefix(&view.state, &request.run, admitted.scope())? else {
             return Ok(Response::new(v1::WhyReply::default()));
         };
+
         let steps = find_steps(&view.state, run, &request.task)?;
         let providers = Provider::valid_names(admitted.server.providers.as_deref());
         Ok(Response::new(render::why(&view.state, &scope, &providers, run, steps)))
@@ -36,13 +38,17 @@ impl Placement for Api {
         let (admitted, request) = self.auth.admit(request, |request| {
             Resource::Tenant(request.spec.as_ref().map_or("", |spec| spec.tenant.as_str()))
         })?;
-        let spec = job_spec::from_client(request.spec.ok_or_else(|| invalid("spec", "missing"))?);
-        let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
+
+        let submitted = request.spec.ok_or_else(|| invalid("spec", "missing"))?;
+        let spec = job_spec::from_client(submitted).map_err(|error| malformed(error.in_field("spec")))?;
+
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.caller_scope().clone();
         let now = admitted.server.log.time().time;
         let providers = Provider::valid_names(admitted.server.providers.as_deref());
         let facts = facts::resolve(&view.state, admitted.server.vault.as_deref(), &spec)?;
+
+        // A rejection is a result of the preview, so it does not fail the request.
         let reply = match dry_run::simulate_run(&view.state, spec, facts, now) {
             Ok((state, run)) => render::plan(&state, &scope, &providers, run),
             Err(rejection) => {

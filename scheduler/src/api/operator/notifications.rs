@@ -29,6 +29,7 @@ impl Notifications for Api {
     ) -> Result<Response<v1::ListNotificationsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
+
         let newest = NotificationHandle(pagination::parse_token(&request.page_token)?.unwrap_or(u64::MAX));
         let notifications = view.state.tables().notifications().range(..=newest).rev();
         let (notifications, next_page_token) = pagination::paginate(
@@ -52,6 +53,7 @@ impl Notifications for Api {
     ) -> Result<Response<v1::GetNotificationReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let view = admitted.read(request.stale_ok).await?;
+
         let handle = NotificationHandle(request.id);
         let notification =
             Some(render::notification(handle, find_notification(&view, admitted.scope(), handle)?));
@@ -66,6 +68,7 @@ impl Notifications for Api {
         if request.ids.is_empty() != request.all || request.ids.len() > IDS_MAX {
             return Err(invalid("ids", "must list 1 to 1,000 notifications, or be empty if `all` is set"));
         }
+
         let view = admitted.read(false).await?;
         let mut waiting = Vec::new();
         for id in request.ids.into_iter().map(NotificationHandle) {
@@ -76,6 +79,7 @@ impl Notifications for Api {
         if request.all {
             waiting.extend(undelivered(&view, admitted.scope()));
         }
+
         for part in waiting.chunks(TRANSITIONS_MAX) {
             // No idempotency key is needed, because a duplicate request only resends the notifications.
             admitted.write(None, Command::RetryNotifications(part.to_vec())).await?;
@@ -90,6 +94,7 @@ impl Notifications for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         check_channel(&request.channel, "channel").map_err(malformed)?;
+
         let tenant = admitted.scope().top().unwrap_or_default().to_owned();
         match admitted.write(key, Command::TestChannel { channel: request.channel, tenant }).await? {
             (_, Reply::Enqueued { notification }) => {
@@ -106,9 +111,11 @@ fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
     let mut handles = Vec::new();
     let mut overtaken = BTreeSet::new();
     let newest_first = view.state.tables().notifications().iter().rev();
-    for (handle, notification) in
-        newest_first.filter(|(_, notification)| scope.includes(&notification.tenant))
-    {
+    for (handle, notification) in newest_first {
+        if !scope.includes(&notification.tenant) {
+            continue;
+        }
+
         let sequence = Sequence::of(notification);
         if is_delivered(notification) {
             overtaken.extend(sequence);
@@ -116,6 +123,7 @@ fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
             handles.push(*handle);
         }
     }
+
     handles.reverse();
     handles
 }
@@ -126,16 +134,16 @@ fn find_notification<'a>(
     scope: &Scope,
     handle: NotificationHandle,
 ) -> Result<&'a Notification, Status> {
-    let notification = view
-        .state
-        .tables()
-        .notifications()
-        .get(&handle)
-        .filter(|notification| scope.includes(&notification.tenant));
-    let missing = || {
-        error_status(ErrorCode::UnknownNotification, format!("notification {handle} not found in the outbox"))
-    };
-    notification.map(|notification| &**notification).ok_or_else(missing)
+    if let Some(notification) = view.state.tables().notifications().get(&handle)
+        && scope.includes(&notification.tenant)
+    {
+        return Ok(notification.as_ref());
+    }
+
+    Err(error_status(
+        ErrorCode::UnknownNotification,
+        format!("notification {handle} not found in the outbox"),
+    ))
 }
 
 fn matches(notification: &Notification, request: &v1::ListNotificationsRequest) -> bool {

@@ -21,10 +21,12 @@ pub(super) async fn reset(admitted: &Authorized<'_>) -> Result<v1::ResetClockRep
     // Wait for a leader first, so that the time in the command is fresh.
     admitted.read(false).await?;
     check_clocks_agree(log).await?;
+
     let from = log.clocks().cluster_time(&log.latest().state);
     let to = clock::now().wall;
     // No idempotency key is needed, because a second reset changes nothing.
     let (index, _) = admitted.write(None, Command::ResetClock(to)).await?;
+
     Ok(v1::ResetClockReply {
         index,
         old_time: Some(time::timestamp(from.0)),
@@ -45,11 +47,13 @@ async fn check_clocks_agree(log: &Log) -> Result<(), Status> {
         };
         theirs.is_some_and(|theirs| theirs.0.abs_diff(clock::now().wall.0) <= SKEW_MAX.0)
     };
-    let agreeing =
-        join_all(members.iter().copied().map(agrees)).await.into_iter().filter(|agrees| *agrees).count();
+
+    let answers = join_all(members.iter().copied().map(agrees)).await;
+    let agreeing = answers.into_iter().filter(|agrees| *agrees).count();
     if agreeing > members.len() / 2 {
         return Ok(());
     }
+
     let message = format!(
         "cannot reset cluster time: only {agreeing} of {} servers have the same time as server {own}; \
          synchronize their clocks first",
@@ -58,6 +62,7 @@ async fn check_clocks_agree(log: &Log) -> Result<(), Status> {
     Err(error_status(ErrorCode::Membership, message))
 }
 
+/// Returns the jobs whose schedules have already advanced past the cluster time, and wait for it to catch up.
 fn held_jobs(state: &State) -> Vec<String> {
     let jobs = state.tables().jobs().iter().map(|(_, job)| job);
     let held = jobs.filter(|job| job.cursor.is_some_and(|cursor| cursor.last > state.time()));

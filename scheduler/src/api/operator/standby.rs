@@ -24,12 +24,15 @@ pub(super) async fn list(server: &Subsystems) -> v1::StandbysReply {
     }
 }
 
+/// Starts a switchover unless it has already started, and reports what it is waiting for.
 pub(super) async fn switch_over(
     admitted: &Authorized<'_>,
     request: v1::SwitchOverRequest,
 ) -> Result<v1::SwitchOverReply, Status> {
-    let server @ Subsystems { log, .. } = admitted.server;
+    let server = admitted.server;
+    let log = &server.log;
     require_leader(log).await?;
+
     let to: BTreeSet<MemberId> = request.to.into_iter().collect();
     let is_started = log.membership().active().eq(to.iter().copied());
     if !is_started {
@@ -38,10 +41,12 @@ pub(super) async fn switch_over(
                            started; see `berth operator members`";
             return Err(error_status(ErrorCode::Membership, message));
         }
+
         server.change_membership(ChangeRequest::SwitchOver { to: to.clone() }).await?;
         let target: Vec<String> = to.iter().map(MemberId::to_string).collect();
         admitted.audit_completed(audit_event("", "start switchover", &target.join(","), [])).await;
     }
+
     Ok(progress(server, &to, request.progress_token.unwrap_or(0)).await)
 }
 
@@ -56,11 +61,14 @@ async fn progress(server: &Subsystems, to: &BTreeSet<MemberId>, token: u64) -> v
     if membership.is_switching_over() {
         return reply("the former voters to become standbys".to_owned(), 0);
     }
+
     let index = if token == 0 { server.log.latest().applied.index } else { token };
     for &id in to {
-        if server.standby_lag.report_of(id).await.is_none_or(|report| report.blob_index < index) {
+        let report = server.standby_lag.report_of(id).await;
+        if report.is_none_or(|report| report.blob_index < index) {
             return reply(format!("server {id} to copy all blobs"), index);
         }
     }
+
     reply(String::new(), index)
 }

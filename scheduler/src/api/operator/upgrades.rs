@@ -32,10 +32,12 @@ impl Upgrades for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(false).await?;
         let members = admitted.server.log.releases().await;
+
         let (possible_level, blocked_reason) = match common_level(&members) {
             Ok(level) => (level, String::new()),
             Err(blocked_reason) => (0, blocked_reason.to_string()),
         };
+
         let tables = view.state.tables();
         let first = pagination::parse_name(&request.page_token)?;
         let (nodes, next_page_token) = pagination::paginate(
@@ -44,6 +46,7 @@ impl Upgrades for Api {
             |(_, handle)| release_of(view.state.node(**handle)),
             |(name, _)| pagination::name_token(name),
         );
+
         let feature_level = tables.header.feature_level;
         Ok(Response::new(v1::UpgradeStatusReply {
             feature_level,
@@ -61,8 +64,10 @@ impl Upgrades for Api {
     ) -> Result<Response<v1::FinalizeReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         let before = admitted.read(false).await?.state.tables().header.feature_level;
-        let level = common_level(&admitted.server.log.releases().await)
+        let members = admitted.server.log.releases().await;
+        let level = common_level(&members)
             .map_err(|blocked_reason| error_status(ErrorCode::Membership, blocked_reason.to_string()))?;
+
         if level > before {
             admitted.write(None, Command::RaiseLevel(level)).await?;
         }
@@ -74,6 +79,7 @@ impl Upgrades for Api {
 fn common_level(members: &[MemberRelease]) -> Result<u32, UpgradeBlocker> {
     let level_of = |member: &MemberRelease| Some(member.release.as_ref()?.feature_level);
     let highest = members.iter().filter_map(level_of).max().unwrap_or(level::BASE);
+
     for member in members {
         let supported = level_of(member).ok_or(UpgradeBlocker::Unreachable(member.id))?;
         if supported < highest {

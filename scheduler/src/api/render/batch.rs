@@ -128,6 +128,7 @@ fn count_windows(
     view
 }
 
+/// Adds a repair's jobs, notes and estimated duration to its view. Windows outside `scope` are only counted.
 fn with_jobs(
     state: &State,
     scope: &Scope,
@@ -136,6 +137,9 @@ fn with_jobs(
 ) -> v1::BatchView {
     let pending = rebuilds.iter().filter(|(_, rebuild)| !rebuild.is_finished());
     let pending: BTreeSet<Window> = pending.map(|(window, _)| *window).collect();
+
+    // A dry run has no ID.
+    let batch_id = (view.id > 0).then_some(view.id);
     let mut estimated_ms = 0u64;
     for tally in Tally::of(state, rebuilds.iter().copied()) {
         let dataset = state.dataset(tally.dataset);
@@ -144,12 +148,14 @@ fn with_jobs(
             view.hidden += total;
             continue;
         }
+
         let left_stale = to_u32(tally.count(RebuildState::LeftStale));
         let is_open = view.ended_at.is_none();
-        let note = tally.note(state, Some(view.id).filter(|id| *id > 0), |window| pending.contains(&window));
+        let note = tally.note(state, batch_id, |window| pending.contains(&window));
         if is_open {
             estimated_ms = estimated_ms.saturating_add(tally.estimated_duration(state, view.max_parallel).0);
         }
+
         view.jobs.push(v1::RepairedJob {
             tenant: state.tenant(dataset.tenant).name.clone(),
             job: dataset.name.clone(),
@@ -164,6 +170,7 @@ fn with_jobs(
             note: if is_open || left_stale > 0 { note.unwrap_or_default() } else { String::new() },
         });
     }
+
     let noted = view.jobs.iter().filter(|job| !job.note.is_empty());
     let notes: Vec<_> = noted.map(|job| format!("{}/{}: {}", job.tenant, job.job, job.note)).collect();
     view.estimated = Some(time::duration(estimated_ms));

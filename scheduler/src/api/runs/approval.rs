@@ -21,20 +21,22 @@ pub(super) async fn decide(
     let (admitted, request) = api.auth.admit(request, |request| Resource::within(&request.tenant))?;
     let key = parse_idempotency_key(&request.idempotency_key)?;
     let v1::ApprovalRequest { run, task, index, comment, .. } = request;
+
     if task.is_empty() {
         return Err(invalid("task", "is required"));
     }
     if comment.len() > NOTE_BYTES_MAX || comment.contains('\0') {
         return Err(invalid("comment", "must be at most 1,000 bytes, with no NUL bytes"));
     }
+
     let view = admitted.read(false).await?;
     let run = resolve_run(&view.state, &run, &admitted, key)?;
     if let Some(handle) = view.state.run_with_id(run) {
         check_may_decide(&view.state, &admitted, handle, &task)?;
     }
-    let (index, _) = admitted
-        .write(key, Command::DecideApproval(DecideApproval { run, task, index, approved, comment }))
-        .await?;
+
+    let command = Command::DecideApproval(DecideApproval { run, task, index, approved, comment });
+    let (index, _) = admitted.write(key, command).await?;
     Ok(Response::new(v1::ApprovalReply { run: run.to_string(), index }))
 }
 
@@ -49,6 +51,7 @@ pub(super) fn check_may_decide(
     let Some(approval) = steps.first().and_then(|step| state.task_spec(state.step(*step)).approval()) else {
         return Ok(());
     };
+
     let action = match approval.role {
         Role::Viewer | Role::Submitter => Action::Submit,
         Role::Admin => Action::Manage,
@@ -57,6 +60,7 @@ pub(super) fn check_may_decide(
     if admitted.may(action) {
         return Ok(());
     }
+
     let message = format!(
         "cannot decide approval `{task}`: it requires the {} role, but you have the {} role",
         approval.role,

@@ -32,7 +32,9 @@ impl Exchange {
         let meter = Arc::new(Mutex::new(Meter::new(self.account.clone())));
         let request = request.map(|body| metered(body, Arc::clone(&meter), Arc::clone(&slot)));
         let Ok(response) = codec::charged(self.account.decoding_charge(), inner.call(request)).await;
+
         let charge = move |frame: Frame<Bytes>| {
+            // Capturing the meter keeps its permits until the response is dropped.
             let _held = &meter;
             self.charge(frame, &slot).unwrap_or_else(|error| trailers(&error))
         };
@@ -40,6 +42,7 @@ impl Exchange {
     }
 }
 
+/// Passes a request's body through `meter`, and holds `slot` until the body is dropped.
 fn metered(body: Body, meter: Arc<Mutex<Meter>>, slot: Arc<Permit>) -> Body {
     let count = move |frame: Result<Frame<Bytes>, Status>| -> Result<Frame<Bytes>, Status> {
         let _held = &slot;
@@ -73,14 +76,18 @@ impl Meter {
     /// Follows the next bytes of the request.
     fn count(&mut self, mut data: &[u8]) -> Result<(), Status> {
         loop {
+            // Skip the rest of the current message.
             let skipped = self.missing.min(data.len());
             self.missing -= skipped;
+
+            // Collect the next gRPC prefix, a compression flag and a length, which may span frames.
             let Some((byte, rest)) = data[skipped..].split_first() else { return Ok(()) };
             data = rest;
             self.prefix.push(*byte);
             let Some(&[_, length @ ..]) = self.prefix.first_chunk::<PREFIX_BYTES>() else { continue };
             self.prefix.clear();
             self.missing = u32::from_be_bytes(length) as usize;
+
             // The decoder rejects a larger message.
             let kib = self.missing.min(MESSAGE_BYTES_MAX) >> 10;
             if kib > self.covered_kib {

@@ -40,6 +40,7 @@ impl Account {
                 self.wait_for_cpu_budget().await;
                 shared_thread = Arc::clone(threads).acquire_owned().await.ok();
             }
+
             let account = self.clone();
             let waker = Waker::from(Arc::clone(&wakeup));
             let poll = move || {
@@ -47,16 +48,20 @@ impl Account {
                 let _slots = (own_thread, shared_thread);
                 let started = Instant::now();
                 let is_pending = work.as_mut().poll(&mut Context::from_waker(&waker)).is_pending();
+
+                // Charge the duration of the poll. Idle time before it earns no credit.
                 let mut paid_until = account.paid_until();
                 *paid_until = started.max(*paid_until) + started.elapsed();
                 is_pending.then_some(work)
             };
+
             let Ok(Some(unfinished)) = tasks.spawn_blocking(poll).await else { return };
             work = unfinished;
             wakeup.0.notified().await;
         }
     }
 
+    /// Sleeps until the tenant is at most [`CPU_BURST`] ahead of its share of CPU time.
     async fn wait_for_cpu_budget(&self) {
         let debt = self.paid_until().saturating_duration_since(Instant::now());
         if debt > CPU_BURST {

@@ -60,12 +60,14 @@ impl ExecBroker {
         let inspection = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, call) = oneshot::channel();
         lock(&self.pending).insert(inspection, PendingInspection { node: node.to_owned(), sender });
+
         let open = InspectionOpen { inspection, purpose: Some(purpose) };
         let callback = async {
             self.hub.send(node, log_request::Message::Inspection(open)).await?;
             call.await.ok()
         };
         let response = timeout(CALLBACK_TIMEOUT, callback).await.ok().flatten();
+
         lock(&self.pending).remove(&inspection);
         response
     }
@@ -83,9 +85,9 @@ impl ExecBroker {
         if !pending.get(&inspection).is_some_and(|pending| may_act_for(&pending.node)) {
             return false;
         }
-        pending
-            .remove(&inspection)
-            .is_some_and(|pending| pending.sender.send(Inspection { responses, input }).is_ok())
+
+        let Some(waiting) = pending.remove(&inspection) else { return false };
+        waiting.sender.send(Inspection { responses, input }).is_ok()
     }
 }
 

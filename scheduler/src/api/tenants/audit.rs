@@ -19,6 +19,7 @@ impl Audit for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let last = pagination::parse_token(&request.page_token)?.unwrap_or(u64::MAX);
         let since_ms = time::timestamp_ms(request.since);
+
         let view = admitted.read(request.stale_ok).await?;
         let tables = view.state.tables();
         let top = allowed_tenants(admitted.caller_scope(), &view.state)?.0;
@@ -28,21 +29,22 @@ impl Audit for Api {
                 && is_within(&view.state, record, top)
         };
         let size = pagination::size(request.page_size);
+
         // Take one page of the newest events from each audit log, which is enough to build the
         // combined page.
-        let mut audit_events: Vec<(u64, &AuditRecord)> = [
+        let logs = [
             tables.admin_audit_log(),
             tables.job_audit_log(),
             tables.run_audit_log(),
             tables.rejection_audit_log(),
-        ]
-        .into_iter()
-        .flat_map(|table| {
-            let newest = table.range(..=last).rev().filter(|(_, record)| is_visible(record));
-            newest.map(|(index, record)| (*index, record)).take(size + 1)
-        })
-        .collect();
+        ];
+        let mut audit_events: Vec<(u64, &AuditRecord)> = Vec::new();
+        for log in logs {
+            let newest = log.range(..=last).rev().filter(|(_, record)| is_visible(record));
+            audit_events.extend(newest.map(|(index, record)| (*index, record)).take(size + 1));
+        }
         audit_events.sort_unstable_by_key(|(index, _)| std::cmp::Reverse(*index));
+
         let (audit_events, next_page_token) = pagination::paginate(
             audit_events.into_iter(),
             size,

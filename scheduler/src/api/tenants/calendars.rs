@@ -20,6 +20,7 @@ impl Calendars for Api {
     ) -> Result<Response<v1::SetCalendarReply>, Status> {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let (calendar, mask) = calendar::from_proto(&request).map_err(malformed)?;
+
         let command = Command::SetCalendar { tenant: request.tenant, name: request.name, calendar, mask };
         let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
         Ok(Response::new(v1::SetCalendarReply { index }))
@@ -32,9 +33,12 @@ impl Calendars for Api {
         let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::GetCalendarRequest { tenant, name, stale_ok } = request;
         let view = admitted.read(stale_ok).await?;
-        let Some(calendar) = view.state.calendar(find_tenant(&view.state, &tenant)?, &name) else {
+
+        let owner = find_tenant(&view.state, &tenant)?;
+        let Some(calendar) = view.state.calendar(owner, &name) else {
             return Err(rejection_status(Rejection::UnknownCalendar { tenant, name }));
         };
+
         let calendar = Some(render(&tenant, &name, calendar));
         Ok(Response::new(v1::GetCalendarReply { calendar, as_of_index: view.applied.index }))
     }
@@ -45,6 +49,8 @@ impl Calendars for Api {
     ) -> Result<Response<v1::ListCalendarsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
+
+        // The page token names the calendar at which this page starts.
         let (first_tenant, first_name) = pagination::parse_tenant_and_name(&request.page_token)?;
         let tenants = view.state.index().tenants().iter();
         let tenants =
@@ -56,6 +62,7 @@ impl Calendars for Api {
                 (owner == handle).then_some((tenant, name, calendar))
             })
         });
+
         let (calendars, next_page_token) = pagination::paginate(
             calendars,
             pagination::size(request.page_size),
@@ -81,14 +88,11 @@ impl Calendars for Api {
 }
 
 fn render(tenant: &str, name: &str, calendar: &BusinessCalendar) -> v1::CalendarView {
+    let weekdays = calendar.weekdays().filter_map(|day| day.parse::<v1::Weekday>().ok());
     v1::CalendarView {
         tenant: tenant.to_owned(),
         name: name.to_owned(),
-        weekdays: calendar
-            .weekdays()
-            .filter_map(|day| day.parse::<v1::Weekday>().ok())
-            .map(i32::from)
-            .collect(),
+        weekdays: weekdays.map(i32::from).collect(),
         holidays: calendar.holidays().collect(),
     }
 }

@@ -35,9 +35,11 @@ impl Sso for Api {
         let sso = self.auth.sso()?;
         let internal::FinishSsoRequest { redirect_uri, code, verifier, tenant, hash } = request.into_inner();
         let hash = parse_hash(&hash).map_err(malformed)?;
+
         let sign_in =
             sso.finish(&from, Proof { redirect_uri, code, verifier }, &tenant).await.map_err(to_status)?;
         let admitted = self.auth.admit_sign_in(&sign_in, from)?;
+
         let SignIn { subject, tenant, role, tenants } = sign_in;
         let lifetime = sso.token_lifetime();
         let spec = TokenSpec {
@@ -51,6 +53,7 @@ impl Sso for Api {
             join: JoinTerms::default(),
         };
         admitted.write(Some(request_key(hash)), Command::CreateToken(spec)).await?;
+
         let ca_fingerprint = ca_fingerprint(&admitted);
         Ok(Response::new(internal::FinishSsoReply {
             ca_fingerprint,
@@ -62,11 +65,13 @@ impl Sso for Api {
 
 /// Returns the client's address, unless an eavesdropper could use the request to sign in.
 fn private_source<T>(request: &Request<T>) -> Result<String, Status> {
-    let source = request.extensions().get::<Source>();
-    let private = source.filter(|source| source.security != ConnectionSecurity::Plaintext);
-    private.map(|source| source.from.clone()).ok_or_else(|| {
-        error_status(ErrorCode::Token, "cannot sign in: the connection is not encrypted; use TLS")
-    })
+    if let Some(source) = request.extensions().get::<Source>()
+        && source.security != ConnectionSecurity::Plaintext
+    {
+        return Ok(source.from.clone());
+    }
+
+    Err(error_status(ErrorCode::Token, "cannot sign in: the connection is not encrypted; use TLS"))
 }
 
 /// Derives the idempotency key for creating a token. The client chooses `hash`, and must not be able to choose a key

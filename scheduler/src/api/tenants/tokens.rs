@@ -23,14 +23,12 @@ fn owned_by(tenant: &str) -> Resource<'_> {
 /// Prevents privilege escalation: callers cannot grant a role above their own.
 fn check_grantable(admitted: &Authorized<'_>, role: Role) -> Result<(), Status> {
     if admitted.role().includes(role) {
-        Ok(())
-    } else {
-        let subject = admitted.subject();
-        Err(error_status(
-            ErrorCode::Denied,
-            format!("{subject} cannot grant the role {role}, which is higher than their own"),
-        ))
+        return Ok(());
     }
+
+    let subject = admitted.subject();
+    let message = format!("{subject} cannot grant the role {role}, which is higher than their own");
+    Err(error_status(ErrorCode::Denied, message))
 }
 
 /// Returns the fingerprint that a new token must pin, or an empty string if the cluster has no CA.
@@ -48,6 +46,7 @@ impl Tokens for Api {
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let spec = TokenSpec { parent: admitted.token(), ..token::from_proto(request).map_err(malformed)? };
         check_grantable(&admitted, spec.role)?;
+
         let (index, _) = admitted.write(key, Command::CreateToken(spec)).await?;
         Ok(Response::new(v1::CreateTokenReply { index, ca_fingerprint: ca_fingerprint(&admitted) }))
     }
@@ -89,23 +88,28 @@ impl Tokens for Api {
     ) -> Result<Response<v1::RevokeTokenReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| owned_by(&request.tenant))?;
         let v1::RevokeTokenRequest { tenant, name, idempotency_key, keep_created } = request;
+
         let view = admitted.read(false).await?;
         let created = tokens_created_by(&view.state, &tenant, &name);
         let mut tree = created.iter().map(|(hash, _)| *hash).chain(view.state.find_token(&tenant, &name));
-        // Otherwise, a thief could create a token with a stolen one and then cut the link between them.
+
+        // A thief must not be able to create a token with a stolen one and then cut the link between them.
         if keep_created && tree.any(|hash| Some(hash) == admitted.token()) {
             let message = "cannot keep the created tokens: your own token is the revoked one or descends from it; \
                            ask another admin or an operator";
             return Err(error_status(ErrorCode::Denied, message));
         }
+
         // A user's two logins are unrelated tokens, so either could cut the links of the other.
         if keep_created && descends_from_login(&view.state, &tenant, &name) {
             let message =
                 "cannot keep the created tokens: they come from a single sign-on, and must end with it";
             return Err(error_status(ErrorCode::Denied, message));
         }
+
         let command = Command::RevokeToken { tenant, name, keep_created };
         let (index, _) = admitted.write(parse_idempotency_key(&idempotency_key)?, command).await?;
+
         let also_revoked =
             if keep_created { Vec::new() } else { created.into_iter().map(|(_, name)| name).collect() };
         Ok(Response::new(v1::RevokeTokenReply { index, also_revoked }))
@@ -116,6 +120,7 @@ impl Tokens for Api {
         request: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Visible)?;
+
         let tenant = admitted.scope().top().unwrap_or_default().to_owned();
         let subject = admitted.subject().to_owned();
         let role = admitted.role().to_proto();

@@ -31,11 +31,13 @@ impl SecretMatcher {
         for value in values {
             bytes += charged_bytes(&value);
             if bytes > VALUES_BYTES_MAX {
+                // A matcher that has a value but no automaton masks everything.
                 return SecretMatcher { sorted: vec![value.into_bytes()], automaton: None };
             }
             lines.extend(secret_forms::of(&value).into_iter().map(String::into_bytes));
         }
-        let automaton = (!lines.is_empty()).then(|| NFA::new(&lines).ok()).flatten();
+
+        let automaton = if lines.is_empty() { None } else { NFA::new(&lines).ok() };
         SecretMatcher { sorted: lines.into_iter().collect(), automaton }
     }
 
@@ -55,6 +57,7 @@ impl SecretMatcher {
         let Some((automaton, mut state)) = initial else {
             return Vec::from_iter(self.sorted.first().map(|_| 0..bytes.len()));
         };
+
         let mut found: Vec<Range<usize>> = Vec::new();
         for (end, &byte) in (1..).zip(bytes) {
             state = automaton.next_state(Anchored::No, state, byte);
@@ -75,10 +78,10 @@ impl SecretMatcher {
     pub(super) fn partial_suffix_len(&self, bytes: &[u8]) -> usize {
         let is_prefix = |length: &usize| {
             let end = &bytes[bytes.len() - length..];
-            self.sorted
-                .get(self.sorted.partition_point(|value| value[..] < *end))
-                .is_some_and(|value| value.starts_with(end))
+            let position = self.sorted.partition_point(|value| value[..] < *end);
+            self.sorted.get(position).is_some_and(|value| value.starts_with(end))
         };
+
         let last_line = bytes.iter().rev().take(self.lookbehind()).take_while(|byte| **byte != b'\n').count();
         (1..=last_line).rev().find(is_prefix).unwrap_or(0)
     }

@@ -39,6 +39,8 @@ impl AddressPoller {
         loop {
             let membership = self.log.membership();
             let pause = if self.poll().await { POLL_INTERVAL } else { RETRY_INTERVAL };
+
+            // A change of membership ends the pause early.
             let changed = async { status.wait_for(|status| status.membership != membership).await.is_ok() };
             tokio::select! {
                 true = changed => {}
@@ -54,9 +56,15 @@ impl AddressPoller {
         let members = self.log.members();
         let others = || members.iter().copied().filter(|member| *member != own);
         let responses = join_all(others().map(|member| self.log.address_of(member))).await;
-        let all = responses.iter().all(Option::is_some);
+        let have_all_responded = responses.iter().all(Option::is_some);
+
         self.known.retain(|member, _| *member == own || members.contains(member));
-        self.known.extend(others().zip(responses).filter_map(|(member, address)| Some((member, address?))));
+        for (member, response) in others().zip(responses) {
+            if let Some(address) = response {
+                self.known.insert(member, address);
+            }
+        }
+
         let membership = self.log.membership();
         let addresses: Vec<ServerAddress> = self
             .known
@@ -67,6 +75,7 @@ impl AddressPoller {
             })
             .collect();
         self.sender.send_if_modified(|before| std::mem::replace(before, addresses.clone()) != addresses);
-        all
+
+        have_all_responded
     }
 }

@@ -63,13 +63,16 @@ impl FailureCounters {
         if run.is_some_and(|run| run.cause.instance_index().is_some()) {
             return;
         }
+
         self.finished_runs.inc();
+
         // The state is newer than the event, so the run may have been retried since.
         let Some(run) = run else { return };
         let RunState::Ended { reason, .. } = &run.state else { return };
         if matches!(reason, EndReason::Succeeded | EndReason::Cancelled(_) | EndReason::Skipped(_)) {
             return;
         }
+
         self.failed_runs.inc();
         let job = state.job(run.job);
         let tenant = &state.tenant(job.tenant).name;

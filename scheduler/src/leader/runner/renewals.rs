@@ -49,6 +49,7 @@ impl Renewals {
         if self.log.is_leader() {
             return self.renew_as_leader(request).await;
         }
+
         match timeout(TIMEOUT, self.log.ask_leader(PeerRequest::RenewSession(request))).await {
             Ok(Ok(Response::Renewed(reply))) => Ok(reply),
             // A renewal is safe to repeat, so an unknown outcome is no different from a missing leader.
@@ -81,18 +82,22 @@ impl Renewals {
         if self.log.node().status().borrow().leader_ready_term != Some(term) {
             return Err(no_leader());
         }
+
         let job = state.key_space_of(attempt, restarts, self.log.clocks().cluster_time(state));
         let job = job.map_err(|rejection| from_rejection(&rejection))?;
         let leader = Some(leader_lock(state, job, attempt));
         let Some(session) = state.own_session(job, attempt, id) else {
             return Ok(RenewSessionReply { session: None, leader });
         };
+
         let (renewed, outcome) = oneshot::channel();
         self.queue.send(Renewal { term, job, session: id, renewed }).await.map_err(|_| no_leader())?;
-        if !outcome.await.map_err(|_| no_leader())? {
-            // The session has ended only once that is committed.
+        let is_renewed = outcome.await.map_err(|_| no_leader())?;
+        if !is_renewed {
+            // The leader considers the session expired, but may not say so until the expiry is committed.
             return Err(detail(ErrorCode::NotReady, "cannot renew the session: it is expiring; retry"));
         }
+
         let options = &session.options;
         let session = SessionOptions {
             name: options.name.clone(),

@@ -134,7 +134,8 @@ pub(super) fn forgotten_files(state: &State, job: JobHandle, spec: &JobSpec) -> 
         return None;
     }
 
-    let message = format!("without `events`, the job forgets the {} that it has seen", pluralize(seen, "file"));
+    let message =
+        format!("without `events`, the job forgets the {} that it has seen", pluralize(seen, "file"));
     let help = "they trigger again if you add `events` back; to suspend the trigger, use `berth job pause`";
     Some(warning("name", message, help))
 }
@@ -157,7 +158,8 @@ pub(super) fn repeated_files(state: &State, tenant: TenantHandle, spec: &JobSpec
 
     let files = pluralize(count_seen_files(state, original), "file");
     let name = &state.job(original).name;
-    let message = format!("this job runs the tasks of job `{name}` again for the {files} which that job has seen");
+    let message =
+        format!("this job runs the tasks of job `{name}` again for the {files} which that job has seen");
     let help = "seen files are recorded per job name; keep the name, or move the processed files away first";
     Some(warning("events", message, help))
 }

@@ -15,6 +15,7 @@ pub(super) fn missing_semaphore(state: &State, spec: &JobSpec) -> Option<FieldVi
     let tenant = state.tenant_named(&spec.tenant)?;
     let missing = state.missing_semaphore(tenant, spec)?;
     let (path, name, _) = semaphores(spec).find(|(_, name, _)| name.as_str() == missing)?;
+
     let message = format!("tenant `{}` has no semaphore `{name}`", spec.tenant);
     let help = format!("run `berth semaphore set {name} PERMITS` to add it");
     Some(violation(path, Code::NotVisible, message, &help, Severity::Error))
@@ -28,11 +29,16 @@ pub(super) fn warnings(
     spec: &JobSpec,
 ) -> impl Iterator<Item = FieldViolation> {
     let semaphore = semaphores(spec).find_map(|(path, name, needed)| {
-        let total = state.semaphore(tenant, name).filter(|semaphore| semaphore.permits < needed)?.permits;
+        let total = state.semaphore(tenant, name)?.permits;
+        if total >= needed {
+            return None;
+        }
+
         let message = format!("semaphore `{name}` is too small (permits: {total}, needed: {needed})");
         let help = format!("runs will wait until you run `berth semaphore set {name} {needed}`");
         Some(violation(path, Code::NeverFits, message, &help, Severity::Warning))
     });
+
     let child = spec.tasks.iter().enumerate().find_map(|(index, task)| {
         let child = task.child_job()?;
         let cause = match state.job_named(tenant, &child.name) {
@@ -48,13 +54,19 @@ pub(super) fn warnings(
             Severity::Warning,
         ))
     });
+
     let awaited = spec.tasks.iter().enumerate().find_map(|(index, task)| {
         let Some(Control::Await(awaited)) = task.control() else { return None };
         let is_missing = awaited.job != spec.name && state.job_named(tenant, &awaited.job).is_none();
+        if !is_missing {
+            return None;
+        }
+
         let message = format!("task {} cannot wait for job `{}`: it does not exist", task.name, awaited.job);
         let path = format!("tasks[{index}].wait_for_run");
-        is_missing.then(|| violation(path, Code::NotVisible, message, MISSING_JOB_HELP, Severity::Warning))
+        Some(violation(path, Code::NotVisible, message, MISSING_JOB_HELP, Severity::Warning))
     });
+
     semaphore.into_iter().chain(child).chain(awaited)
 }
 

@@ -18,9 +18,10 @@ pub(super) fn errors(spec: &JobSpec) -> Vec<FieldViolation> {
     // Whether a schedule is valid does not depend on its business calendar.
     let owner = ScheduleOwner { tenant: &spec.tenant, job: &spec.name, calendar: None };
     let mut errors =
-        spec.schedule.as_ref().and_then(|schedule| plan(owner, &schedule.when).err()).unwrap_or_default();
+        spec.schedule.as_ref().and_then(|schedule| compile(owner, &schedule.when).err()).unwrap_or_default();
+
     for (field, cron) in spec.service.iter().flat_map(|service| service.crons()) {
-        let invalid = plan(owner, &cron.recurrence()).err().into_iter().flatten();
+        let invalid = compile(owner, &cron.recurrence()).err().into_iter().flatten();
         errors.extend(invalid.map(|error| FieldViolation { path: field.to_owned(), ..error }));
     }
     errors
@@ -44,12 +45,16 @@ pub(super) fn lint(
             Severity::Error,
         )];
     }
-    let plan = match plan(state.schedule_owner(tenant, &spec.name, &schedule.when), &schedule.when) {
+
+    let owner = state.schedule_owner(tenant, &spec.name, &schedule.when);
+    let plan = match compile(owner, &schedule.when) {
         Ok(plan) => plan,
         Err(errors) => return errors,
     };
+
     let warn = |diagnostic| to_violation(&schedule.when, diagnostic, Severity::Warning);
     let mut violations: Vec<FieldViolation> = warnings(&schedule.when).into_iter().map(warn).collect();
+
     if schedule.when.business_days.is_some() && plan.next_after(now).is_none() {
         let message = "no future scheduled time is on a selected business day".to_owned();
         let help = "schedule the job for every day, or set `roll` to move its runs";
@@ -69,7 +74,7 @@ pub(super) fn lint(
     violations
 }
 
-fn plan(owner: ScheduleOwner<'_>, when: &Recurrence) -> Result<CompiledSchedule, Vec<FieldViolation>> {
+fn compile(owner: ScheduleOwner<'_>, when: &Recurrence) -> Result<CompiledSchedule, Vec<FieldViolation>> {
     let error = |diagnostic| to_violation(when, diagnostic, Severity::Error);
     CompiledSchedule::new(when, owner).map_err(|diagnostics| diagnostics.into_iter().map(error).collect())
 }
@@ -89,6 +94,7 @@ fn path(when: &Recurrence, part: Part) -> String {
         let before = patterns[..at].iter().filter(|pattern| pattern.keyword() == word).count();
         format!("{word}[{before}]")
     };
+
     match part {
         Part::Pattern(at) => format!("schedule.{}", of_pattern(&when.patterns, at)),
         Part::Except(at) => format!("schedule.except.{}", of_pattern(&when.except, at)),

@@ -16,6 +16,7 @@ pub(super) fn warnings(state: &State, tenant: TenantHandle, spec: &JobSpec) -> V
         Replicas::PerNode => u32::try_from(state.index().nodes().len()).unwrap_or(u32::MAX),
         replicas => replicas.max(),
     };
+
     let found = [
         ("tasks[0].resources", Code::Borrowing, borrowing(state, tenant, &spec.name, task, instances)),
         ("ports", Code::NodeSupport, closed_ports(state, tenant, spec)),
@@ -33,6 +34,7 @@ pub(super) fn warnings(state: &State, tenant: TenantHandle, spec: &JobSpec) -> V
 pub(crate) fn closed_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<String> {
     let is_closed = |port: &u16| state.nodes_publishing(tenant, *port).next().is_none();
     let closed: Vec<u16> = spec.published_ports().map(|(_, port)| port).filter(is_closed).collect();
+
     let name = &state.tenant(tenant).name;
     let line = Permission::port(Permission::PUBLISH_PORTS, *closed.first()?).policy_line(name);
     Some(format!(
@@ -48,6 +50,7 @@ pub(crate) fn unmeasured_memory<'a>(
 ) -> Option<String> {
     task.service.as_ref()?.recycle_memory?;
     let executor = task.executor()?;
+
     let node = nodes.find(|node| {
         let status = node.facts.executors.get(&executor);
         status.is_some_and(|status| status.ready && status.missing.contains(&Isolation::Cgroups))
@@ -72,27 +75,31 @@ pub(crate) fn borrowing(
     if instances == 0 || index.tenants().len() < 2 {
         return None;
     }
+
     let jobs = index.jobs().range((tenant, String::new())..).take_while(|((owner, _), _)| *owner == tenant);
     let others = jobs.filter(|((_, other), _)| other != name).filter_map(|(_, job)| {
         Some((state.spec(state.job(*job).spec).instance_task()?, state.instances_of(*job).count() as u128))
     });
     let services: Vec<(&TaskSpec, u128)> = others.chain([(task, u128::from(instances))]).collect();
+
     let guarantee = &index.quotas.account(tenant).own.guarantee;
     let exceeded = task.resources.keys().map(String::as_str).filter(|resource| {
         let requests = services
             .iter()
             .map(|(task, count)| count * u128::from(task.resources.get(*resource).copied().unwrap_or(0)));
-        requests.sum::<u128>()
-            > u128::from(index.resources().get(*resource).map_or(0, |handle| guarantee.get(*handle)))
+        let guaranteed = index.resources().get(*resource).map_or(0, |handle| guarantee.get(*handle));
+        requests.sum::<u128>() > u128::from(guaranteed)
     });
     let exceeded = exceeded.collect::<Vec<_>>().join(" and ");
-    (!exceeded.is_empty()).then(|| {
-        format!(
-            "the service uses borrowed capacity, so other tenants can preempt it; ask an operator to raise the \
-             {exceeded} guarantee of tenant `{}`",
-            state.tenant(tenant).name
-        )
-    })
+    if exceeded.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "the service uses borrowed capacity, so other tenants can preempt it; ask an operator to raise the \
+         {exceeded} guarantee of tenant `{}`",
+        state.tenant(tenant).name
+    ))
 }
 
 #[cfg(test)]

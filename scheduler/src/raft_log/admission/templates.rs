@@ -19,6 +19,7 @@ pub(super) fn violations(state: &State, tenant: TenantHandle, spec: &JobSpec) ->
         return vec![violation("name".into(), Code::IllegalValue, error.to_string(), "", Severity::Error)];
     }
     let Some(children) = spec.for_each_tenant() else { return Vec::new() };
+
     let JobSpec { tenant: parent, name: job, .. } = spec;
     let mut warnings = Vec::new();
     let mut warn = |message: String, help: &str| {
@@ -29,6 +30,7 @@ pub(super) fn violations(state: &State, tenant: TenantHandle, spec: &JobSpec) ->
         let help = format!("add one with `berth tenant apply NAME --parent {parent}`");
         warn(format!("tenant `{parent}` has no children, so nothing will run"), &help);
     }
+
     let is_child =
         |name: &str| state.tenant_named(name).is_some_and(|child| state.tenant(child).parent == Some(tenant));
     let mut unknown = children.params.keys().chain(&children.except).filter(|name| !is_child(name));
@@ -36,7 +38,8 @@ pub(super) fn violations(state: &State, tenant: TenantHandle, spec: &JobSpec) ->
     for name in unknown.by_ref().take(NAMED_MAX) {
         warn(format!("tenant `{parent}` has no child `{name}`"), help);
     }
-    if let more @ 1.. = unknown.count() {
+    let more = unknown.count();
+    if more > 0 {
         warn(format!("{more} more names are not children of tenant `{parent}`"), help);
     }
 
@@ -49,8 +52,10 @@ pub(super) fn violations(state: &State, tenant: TenantHandle, spec: &JobSpec) ->
                 "the other tenants are not affected, and this one catches up when the cause is fixed",
             );
         }
+
         let help = format!("after applying the job, run `berth job show {parent}/{job}` to see every tenant");
-        if let more @ 1.. = blocked.len().saturating_sub(NAMED_MAX) {
+        let more = blocked.len().saturating_sub(NAMED_MAX);
+        if more > 0 {
             warn(format!("{more} more tenants are blocked"), &help);
         }
         if unchecked > 0 {

@@ -15,7 +15,10 @@ fn users_match_references(state: &State) -> Check {
         .iter()
         .flat_map(|(&(tenant, _), files)| files.iter().map(move |file| (tenant, *file)));
     let mut references = BTreeMap::new();
-    held.chain(listed).for_each(|key| *references.entry(key).or_insert(0u64) += 1);
+    for key in held.chain(listed) {
+        *references.entry(key).or_insert(0u64) += 1;
+    }
+
     let used = tables.blobs().iter().filter(|(_, record)| record.users > 0 && record.committed);
     let users: BTreeMap<_, _> = used.map(|(key, record)| (*key, record.users)).collect();
     ensure("a blob is committed and counts its references", users == references, || {
@@ -46,9 +49,13 @@ fn node_names_are_unique(state: &State) -> Check {
             ensure("node names are unique", fresh, || format!("{handle:?} {}", node.name))?;
             continue;
         }
-        let waits = state.index.attempts_on(handle).next().is_some();
-        let ends = || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::Evacuate(handle));
-        ensure("a replaced node is removed with its last attempt", waits || ends(), || format!("{node:?}"))?;
+
+        let has_attempts = state.index.attempts_on(handle).next().is_some();
+        let has_timer =
+            || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::Evacuate(handle));
+        ensure("a replaced node is removed with its last attempt", has_attempts || has_timer(), || {
+            format!("{node:?}")
+        })?;
     }
     Ok(())
 }
@@ -56,15 +63,16 @@ fn node_names_are_unique(state: &State) -> Check {
 fn audit_log_is_bounded(state: &State) -> Check {
     let tables = &state.tables;
     let limit = state.limits.audit_bytes;
-    let known = [
+    let logs = [
         tables.admin_audit_log(),
         tables.job_audit_log(),
         tables.run_audit_log(),
         tables.rejection_audit_log(),
-    ]
-    .map(|log| log.iter().map(|(_, record)| record.memory()).sum::<u64>());
-    let fits = known.iter().all(|known| *known <= limit);
-    ensure("the audit log is bounded", fits, || format!("{known:?}, limit {limit}"))
+    ];
+
+    let sizes = logs.map(|log| log.iter().map(|(_, record)| record.memory()).sum::<u64>());
+    let fits = sizes.iter().all(|size| *size <= limit);
+    ensure("the audit log is bounded", fits, || format!("{sizes:?}, limit {limit}"))
 }
 
 /// Checks that a node's epoch and its last acknowledged report number (per journal) never decrease, so that
@@ -78,8 +86,12 @@ pub(crate) fn epochs_and_reports_are_monotonic(before: &State, after: &State) ->
         } else {
             was.epoch < is.epoch
         };
-        let ok = !same_registration || (was.journal, &was.facts) == (is.journal, &is.facts);
-        ensure("node epochs and report numbers are monotonic", forward && ok, || format!("{was:?} {is:?}"))?;
+
+        // Only a new registration may change the journal or the facts.
+        let is_consistent = !same_registration || (was.journal, &was.facts) == (is.journal, &is.facts);
+        ensure("node epochs and report numbers are monotonic", forward && is_consistent, || {
+            format!("{was:?} {is:?}")
+        })?;
     }
     Ok(())
 }

@@ -15,6 +15,10 @@ const EDGES_MAX: usize = 50_000;
 /// Maximum number of downstream windows that are examined. Most of them may never have been built.
 const EXAMINED_MAX: usize = 1_000_000;
 
+/// The change in distance per step of a search in each direction.
+const DOWNSTREAM: i32 = 1;
+const UPSTREAM: i32 = -1;
+
 /// One materialization of a window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vertex {
@@ -65,6 +69,7 @@ impl Vertex {
         if !self.is_replaced(state) {
             return windows.map(|window| Vertex::latest(state, window)).collect();
         }
+
         let readers = |window| {
             let times = materializations(state, window).iter().enumerate();
             let times = times.filter(|(_, record)| Vertex::read_by(state, self.window, record) == self);
@@ -88,14 +93,20 @@ impl Graph {
         let kept = &roots[..roots.len().min(VERTICES_MAX)];
         let vertices = kept.iter().map(|vertex| (*vertex, 0)).collect();
         let mut graph = Graph { vertices, edges: BTreeSet::new(), truncated: kept.len() < roots.len() };
+
         let mut examined = 0;
-        graph.walk(kept, 1, |vertex| {
+        graph.walk(kept, DOWNSTREAM, |vertex| {
             let readers: Vec<_> =
                 revisions_reading(state, vertex.window.dataset, RevisionId::FIRST).collect();
             examined += count_readers(state, vertex.window, &readers);
-            (examined <= EXAMINED_MAX).then(|| vertex.dependents(state, &readers))
+            if examined > EXAMINED_MAX {
+                return None;
+            }
+
+            Some(vertex.dependents(state, &readers))
         });
-        graph.walk(kept, -1, |vertex| Some(vertex.inputs(state)));
+
+        graph.walk(kept, UPSTREAM, |vertex| Some(vertex.inputs(state)));
         graph
     }
 
@@ -108,16 +119,20 @@ impl Graph {
                 self.truncated = true;
                 return;
             };
+
             for other in neighbors {
                 if self.vertices.len() == limit || self.edges.len() == EDGES_MAX {
                     self.truncated = true;
                     return;
                 }
+
+                // A vertex is queued only when it is first reached, which is by a shortest path.
                 self.vertices.entry(other).or_insert_with(|| {
                     queue.push_back((other, depth + direction));
                     depth
                 });
-                self.edges.insert(if direction > 0 { (vertex, other) } else { (other, vertex) });
+                let edge = if direction == DOWNSTREAM { (vertex, other) } else { (other, vertex) };
+                self.edges.insert(edge);
             }
         }
     }

@@ -42,6 +42,7 @@ pub fn of_runs(state: &State, datasets: &[DatasetHandle], ids: &RangeInclusive<R
         .iter()
         .flat_map(|dataset| state.materializations_in(*dataset))
         .filter(|(_, made)| matches(made));
+
     let vertices = found.map(|(window, _)| Vertex {
         window,
         time: materializations(state, window).iter().rposition(matches),
@@ -69,9 +70,11 @@ pub fn suggestions(state: &State, datasets: &[DatasetHandle], run: &Run) -> Vec<
     for (task, key, uri) in accessed_uris(state, run).take(ACCESSED_URIS_MAX) {
         let writes = |dataset: &DatasetHandle| writing(state, *dataset, &uri).next().is_some();
         let reads = |dataset: &DatasetHandle| reading(state, *dataset, &uri).next().is_some();
-        if own.is_some_and(|own| writes(&own) || (key == "read" && reads(&own))) {
+        let is_declared = own.is_some_and(|own| writes(&own) || (key == "read" && reads(&own)));
+        if is_declared {
             continue;
         }
+
         let (field, other, verb) = match key {
             "read" => ("inputs", datasets.iter().copied().find(writes), "writes"),
             _ => ("outputs", datasets.iter().copied().find(reads), "reads"),
@@ -92,16 +95,20 @@ fn accessed_uris<'a>(state: &'a State, run: &Run) -> impl Iterator<Item = (&'a s
                 .into_iter()
                 .flat_map(|key| outputs.values(key).iter().map(move |uri| (key, uri.clone())))
         });
+
+        // A transfer's locations are known from its spec, unless they contain variables.
         let copied = match &task.program {
             ProgramSpec::Transfer(transfer) => vec![("read", &transfer.from), ("wrote", &transfer.to)],
             _ => Vec::new(),
         };
         let copied = copied.into_iter().filter(|(_, location)| location.variables().next().is_none());
+
         let all = reported.chain(copied.map(|(key, location)| (key, location.to_string())));
         all.filter(|(_, uri)| uri.contains('/')).map(|(key, uri)| (task.name.as_str(), key, uri))
     })
 }
 
+/// Returns the windows of a dataset whose outputs include `uri`.
 fn writing(state: &State, dataset: DatasetHandle, uri: &str) -> impl Iterator<Item = Window> {
     let writes = state.current_revision(dataset).writes.iter();
     let numbers = writes.filter_map(move |write| {
@@ -112,6 +119,7 @@ fn writing(state: &State, dataset: DatasetHandle, uri: &str) -> impl Iterator<It
     numbers.flatten().map(move |number| Window { dataset, number })
 }
 
+/// Returns the windows of a dataset whose inputs include `uri`.
 fn reading(state: &State, dataset: DatasetHandle, uri: &str) -> impl Iterator<Item = Window> {
     let numbers = state.current_revision(dataset).reads.iter().filter_map(move |read| {
         let numbers =

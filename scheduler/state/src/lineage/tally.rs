@@ -28,6 +28,7 @@ impl Tally {
         for (window, rebuild) in rebuilds {
             datasets.entry(window.dataset).or_default().insert(window.number, rebuild);
         }
+
         let order = state.with_upstream(datasets.keys().copied());
         order
             .into_iter()
@@ -42,14 +43,9 @@ impl Tally {
     /// Estimates the duration of the remaining runs, assuming that datasets are rebuilt one at a time.
     pub fn estimated_duration(&self, state: &State, max_parallel: u32) -> Millis {
         let left = self.windows.values().filter(|rebuild| !rebuild.is_finished()).count() as u64;
-        Millis(
-            state
-                .dataset(self.dataset)
-                .cost
-                .duration
-                .0
-                .saturating_mul(left.div_ceil(max_parallel.max(1).into())),
-        )
+        let rounds = left.div_ceil(max_parallel.max(1).into());
+        let run_duration = state.dataset(self.dataset).cost.duration;
+        Millis(run_duration.0.saturating_mul(rounds))
     }
 
     /// Returns a message that explains why windows have failed, are left stale, or are waiting for something
@@ -62,39 +58,35 @@ impl Tally {
     ) -> Option<String> {
         let run_of = |window| state.tables.rebuilds().get(&(window, id?))?.run;
         let first = |filter| self.in_state(filter).take(EXAMINED_MAX);
-        let failed = first(RebuildState::Failed).find_map(|window| {
-            Some(format!(
-                "run {} failed; fix the job, then run `berth batch resume {}`",
-                run_of(window)?,
-                id?
-            ))
-        });
-        let left = || {
-            Some(format!(
-                "remains stale because {}",
-                left_stale_reason(state, first(RebuildState::LeftStale).next()?)
-            ))
-        };
-        let external = || {
-            let run = first(RebuildState::Running)
-                .filter_map(run_of)
-                .find(|run| waits_for_external(state, *run))?;
-            Some(format!(
+
+        if let Some(id) = id
+            && let Some(run) = first(RebuildState::Failed).find_map(run_of)
+        {
+            return Some(format!("run {run} failed; fix the job, then run `berth batch resume {id}`"));
+        }
+
+        if let Some(window) = first(RebuildState::LeftStale).next() {
+            return Some(format!("remains stale because {}", left_stale_reason(state, window)));
+        }
+
+        let mut running = first(RebuildState::Running).filter_map(run_of);
+        if let Some(run) = running.find(|run| waits_for_external(state, *run)) {
+            return Some(format!(
                 "waiting for a condition or an external input; run `berth run show {run}` for details"
-            ))
-        };
-        let held = || {
-            let runs = first(RebuildState::Running).filter_map(|window| state.run_with_id(run_of(window)?));
-            let mut runs = runs.map(|run| state.run(run));
-            let run = runs.next().filter(|run| matches!(run.state, RunState::Waiting(_)))?;
-            Some(format!("waiting: {}", state.run_wait_reason(run)?))
-        };
-        let waits = || {
-            let blocker = first(RebuildState::Waiting)
-                .find_map(|window| blocker_excluding(state, window, &is_in_repair))?;
-            Some(format!("waiting: {}", blocker.describe(state)))
-        };
-        failed.or_else(left).or_else(external).or_else(held).or_else(waits)
+            ));
+        }
+
+        let first_run = first(RebuildState::Running).find_map(|window| state.run_with_id(run_of(window)?));
+        if let Some(run) = first_run.map(|run| state.run(run))
+            && matches!(run.state, RunState::Waiting(_))
+            && let Some(reason) = state.run_wait_reason(run)
+        {
+            return Some(format!("waiting: {reason}"));
+        }
+
+        let blocker = first(RebuildState::Waiting)
+            .find_map(|window| blocker_excluding(state, window, &is_in_repair))?;
+        Some(format!("waiting: {}", blocker.describe(state)))
     }
 
     fn in_state(&self, filter: RebuildState) -> impl Iterator<Item = Window> {
@@ -107,6 +99,7 @@ fn left_stale_reason(state: &State, window: Window) -> String {
     if state.dataset(window.dataset).job.is_none() {
         return "the job was deleted or its time windows have changed".to_owned();
     }
+
     match lost_input(state, window, |_, _| true) {
         Some(input) => format!(
             "{} no longer writes this job's input; once the input is correct, run `berth repair {} \

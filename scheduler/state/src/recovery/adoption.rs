@@ -18,6 +18,7 @@ pub fn adoption(state: &State, format_date: DateFormatter) -> Option<Command> {
     let restore = state.restore().filter(Restore::is_adopting)?;
     let replayed = restore.replayed.filter(|replayed| replayed.rounds < ROUNDS_MAX);
     let pending = replayed.into_iter().flat_map(|replayed| conditions::pending_in(state, replayed.run));
+
     let mut results = Vec::new();
     let mut spent = 0;
     for (result, cost) in conditions::evaluate_each(state, pending.take(RESULTS_MAX), format_date) {
@@ -27,5 +28,9 @@ pub fn adoption(state: &State, format_date: DateFormatter) -> Option<Command> {
             break;
         }
     }
-    Some(if results.is_empty() { Command::Adopt } else { Command::ResolveConditions(results) })
+
+    if results.is_empty() {
+        return Some(Command::Adopt);
+    }
+    Some(Command::ResolveConditions(results))
 }

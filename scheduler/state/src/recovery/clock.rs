@@ -18,6 +18,7 @@ pub(crate) fn advance_clock(cx: &mut Change<'_>, stamp: Timestamp) {
     let before = cx.state.time();
     let clock = cx.state.tables.header.clock;
     let now = before.max(stamp - clock.rewound);
+
     if store::is_gap_until(cx.state, now) {
         let from = store::gap_holding(cx.state, before).map_or(before, |earlier| earlier.from);
         // The gap postpones compaction even if the command is rejected.
@@ -25,6 +26,7 @@ pub(crate) fn advance_clock(cx: &mut Change<'_>, stamp: Timestamp) {
         cx.state.tables.header.clock.gap = Some(TimeGap { from, to: now });
         runs::rearm_compaction(cx, compaction);
     }
+
     set_time(cx, now);
 }
 
@@ -33,6 +35,7 @@ pub(crate) fn reset_clock(cx: &mut Change<'_>, time: Timestamp) -> Reply {
     if time < cx.now {
         rewind(cx, time);
     }
+
     cx.state.tables.header.clock.gap = None;
     set_time(cx, time);
     Reply::Done
@@ -40,5 +43,6 @@ pub(crate) fn reset_clock(cx: &mut Change<'_>, time: Timestamp) -> Reply {
 
 fn set_time(cx: &mut Change<'_>, now: Timestamp) {
     metering::meter_until(cx.state, now);
-    (cx.state.tables.header.time, cx.now) = (now, now);
+    cx.state.tables.header.time = now;
+    cx.now = now;
 }

@@ -51,7 +51,12 @@ impl State {
         let volumes = self.volumes_for(step).filter_map(|(name, is_own)| {
             let key = (tenant, name);
             let ((_, name), Volume { files, .. }) = self.tables.volumes().get_key_value(&key)?;
-            (is_own || !has_shared_run_dirs(self, files)).then_some(Affinity { files, volume: Some(name) })
+
+            // Another step's volume matters only through the run directory, and a shared one pins nothing.
+            if !is_own && has_shared_run_dirs(self, files) {
+                return None;
+            }
+            Some(Affinity { files, volume: Some(name) })
         });
         files.into_iter().chain(volumes).collect()
     }
@@ -66,6 +71,7 @@ impl State {
         let binds_run_dir = run.files.is_none() && self.class(record.classes[own]).uses_run_dir;
         let is_pinned =
             move |position: usize| binds_run_dir && self.class(record.classes[position]).uses_run_dir;
+
         let tasks = record.spec.tasks.iter().enumerate();
         let tasks = tasks.filter(move |(position, task)| {
             !task.volumes.is_empty() && (*position == own || is_pinned(*position))
@@ -80,6 +86,7 @@ impl State {
     pub fn runs_held_by(&self, node: NodeHandle) -> impl Iterator<Item = RunHandle> + '_ {
         let is_closed = self.tables.nodes().get(node).is_some_and(|node| node.drain.is_some());
         let by_volume = is_closed.then(|| self.runs_held_by_volumes(node)).into_iter().flatten();
+
         let by_run_dir =
             self.index.runs_on(node).filter(|run| self.run(*run).cause.instance_index().is_none());
         by_run_dir.chain(by_volume)

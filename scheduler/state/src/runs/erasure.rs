@@ -56,8 +56,8 @@ pub(crate) fn abandon_killed_attempts(cx: &mut Change<'_>, tenant: TenantHandle)
     let mut attempts = Vec::new();
     let mut reads = 0;
     for run in state.index.job_records_of(tenant).flat_map(|job| state.index.active_runs_of(job)) {
-        for task in state.run(run).step_handles().flat_map(|step| state.index.open_tasks_of(state.step(step)))
-        {
+        let steps = state.run(run).step_handles();
+        for task in steps.flat_map(|step| state.index.open_tasks_of(state.step(step))) {
             attempts.extend(state.task(task).latest_attempt());
             reads += 1;
         }

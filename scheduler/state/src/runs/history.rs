@@ -33,13 +33,17 @@ impl Details {
     /// are compacted or outputs from before a retry are deleted.
     pub(crate) fn of(tables: &Tables, run: &Run) -> Details {
         let params = run.params.iter().flat_map(|params| params.iter());
-        let texts = params.map(|(name, value)| PARAM_BYTES + (name.len() + value.len()) as u64).sum::<u64>();
-        let mut details = Details { records: 0, bytes: RUN_BYTES + run.output_memory + texts };
+        let param_bytes =
+            params.map(|(name, value)| PARAM_BYTES + (name.len() + value.len()) as u64).sum::<u64>();
+        let mut details = Details { records: 0, bytes: RUN_BYTES + run.output_memory + param_bytes };
+
         for step in run.step_handles().filter_map(|step| tables.steps().get(step)) {
+            // A compacted (done) task has one small record in place of its task and attempt records.
             let earlier = step.previous_tasks().iter().map(|earlier| u64::from(earlier.opened));
             let done = u64::from(step.done);
             let tasks = u64::from(step.opened) + earlier.sum::<u64>() - done;
             let attempts = u64::from(step.attempts) - done;
+
             details.records += 1 + tasks + attempts;
             details.bytes += STEP_BYTES + tasks * TASK_BYTES + attempts * ATTEMPT_BYTES;
             details.bytes += done * DONE_TASK_BYTES;

@@ -16,21 +16,27 @@ use crate::{State, cluster};
 /// Returns the handle of a task's request class (its placement requirements), and increments its reference
 /// count.
 fn intern_class(state: &mut State, tenant: &str, task: &TaskSpec) -> ClassHandle {
-    let handle = find_class(state, tenant, task).unwrap_or_else(|| {
-        let class = class_of(tenant, task, cluster::intern_resources(state, &task.resources));
-        let handle = ClassHandle(next_free(state.tables.header.next.class, |number| {
-            state.tables.classes().get(&ClassHandle(number)).is_none()
-        }));
-        state.tables.header.next.class = handle.0.wrapping_add(1);
-        tables::classes::insert(state, handle, class);
-        handle
-    });
+    let handle = find_class(state, tenant, task).unwrap_or_else(|| insert_class(state, tenant, task));
     table::retain(&mut state.index.runs.class_users, handle);
     handle
 }
 
+fn insert_class(state: &mut State, tenant: &str, task: &TaskSpec) -> ClassHandle {
+    let resources = cluster::intern_resources(state, &task.resources);
+    let class = class_of(tenant, task, resources);
+
+    // The numbers wrap around, so the next one may still be in use.
+    let is_free = |number| state.tables.classes().get(&ClassHandle(number)).is_none();
+    let handle = ClassHandle(next_free(state.tables.header.next.class, is_free));
+    state.tables.header.next.class = handle.0.wrapping_add(1);
+
+    tables::classes::insert(state, handle, class);
+    handle
+}
+
 fn find_class(state: &State, tenant: &str, task: &TaskSpec) -> Option<ClassHandle> {
-    state.index.classes().get(&class_of(tenant, task, state.index.find_resources(&task.resources)?)).copied()
+    let resources = state.index.find_resources(&task.resources)?;
+    state.index.classes().get(&class_of(tenant, task, resources)).copied()
 }
 
 fn release_class(state: &mut State, handle: ClassHandle) {
@@ -49,9 +55,11 @@ pub(crate) fn intern_spec(state: &mut State, spec: &Arc<JobSpec>) -> SpecHandle 
         cluster::hold_upload(state, BlobHolder::Spec(handle), spec);
         return handle;
     }
+
     let classes = spec.tasks.iter().map(|task| intern_class(state, &spec.tenant, task)).collect();
     let handle = SpecHandle(state.tables.header.next.spec);
     state.tables.header.next.spec += 1;
+
     let record = SpecRecord::new(Arc::clone(spec), 1, classes);
     tables::specs::insert(state, handle, record);
     cluster::hold_upload(state, BlobHolder::Spec(handle), spec);
@@ -75,6 +83,7 @@ pub(crate) fn release_spec(state: &mut State, handle: SpecHandle) {
         record.users -= 1;
         record.users
     });
+
     if users == 0 {
         let record = tables::specs::remove(state, handle).expect("the spec was just updated");
         cluster::release_blobs(state, BlobHolder::Spec(handle));
@@ -88,7 +97,9 @@ pub(super) fn new_classes<'a>(state: &State, tenant: TenantHandle, spec: &'a Job
         find_class(state, &spec.tenant, task).is_some_and(|class| state.index.has_class(tenant, class))
     };
     let key = |task: &'a TaskSpec| (&task.resources, class_of(&spec.tenant, task, Resources::NONE));
-    spec.tasks.iter().filter(|task| !is_held(task)).map(key).collect::<BTreeSet<_>>().len() as u64
+
+    let distinct: BTreeSet<_> = spec.tasks.iter().filter(|task| !is_held(task)).map(key).collect();
+    distinct.len() as u64
 }
 
 fn class_of(tenant: &str, task: &TaskSpec, resources: Resources) -> RequestClass {

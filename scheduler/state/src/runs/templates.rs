@@ -38,11 +38,8 @@ impl State {
 
     /// Returns true if a job, even a deleted one, was derived from this template.
     pub fn is_instance_of(&self, job: JobHandle, template: JobHandle) -> bool {
-        self.tables
-            .jobs()
-            .get(job)
-            .and_then(|job| job.template.as_ref())
-            .is_some_and(|link| link.job == template)
+        let Some(job) = self.tables.jobs().get(job) else { return false };
+        job.template.as_ref().is_some_and(|link| link.job == template)
     }
 
     /// Returns the template with this name that applies to a child tenant.
@@ -92,27 +89,33 @@ fn next_instance_action(state: &State, tenant: TenantHandle, name: &str) -> Opti
 
     let instance = state.instance_named(tenant, name);
     let Some(template) = state.template_for(tenant, name) else {
+        // An instance that no template applies to is first stopped, and then deleted.
         let (instance, _) = instance?;
-        return Some(if state.job(instance).enabled {
-            Action::Stop(instance)
-        } else {
-            Action::Delete(instance)
-        });
+        if state.job(instance).enabled {
+            return Some(Action::Stop(instance));
+        }
+        return Some(Action::Delete(instance));
     };
+
     let desired = state.job(template);
     let Some((instance, link)) = instance else {
         return desired.enabled.then_some(Action::Register { template });
     };
     let is_enabled = state.job(instance).enabled;
+
     // Pausing and stopping come first, so that they also reach an instance whose update is blocked.
     if link.paused != desired.pause.is_some() {
-        Some(Action::FollowPause { instance, template })
-    } else if is_enabled && (!desired.enabled || link.job != template) {
-        Some(Action::Stop(instance))
-    } else {
-        let is_current = is_enabled && link.version == desired.version;
-        (desired.enabled && !is_current).then_some(Action::Register { template })
+        return Some(Action::FollowPause { instance, template });
     }
+    if is_enabled && (!desired.enabled || link.job != template) {
+        return Some(Action::Stop(instance));
+    }
+
+    let is_current = is_enabled && link.version == desired.version;
+    if is_current || !desired.enabled {
+        return None;
+    }
+    Some(Action::Register { template })
 }
 
 /// Returns the first name after `after` among a tenant's instances and its parent's templates.
@@ -135,6 +138,7 @@ pub(super) fn check_not_instance(
 ) -> Result<(), Rejection> {
     let job = state.job(hooks::owner_of_poller(state, job).unwrap_or(job));
     let Some(parent) = state.spec(job.spec).template_tenant() else { return Ok(()) };
+
     let name = &job.name;
     let parent = &state.tenant(parent).name;
     Err(Rejection::Invalid(format!(
@@ -155,6 +159,7 @@ pub(crate) fn check_runnable(state: &State, handle: JobHandle) -> Result<(), Rej
     if state.service(handle).is_some() {
         return Err(hooks::not_runnable(&job.name));
     }
+
     if job.enabled {
         return Ok(());
     }

@@ -25,6 +25,7 @@ pub(crate) fn record_health(cx: &mut Change<'_>, report: HealthReport) -> Result
     if !node.is_some_and(|node| node.epoch == report.epoch && node.state == NodeState::Ready) {
         return Err(Rejection::StaleEpoch);
     }
+
     for (attempt, status) in report.attempts {
         if cx.state.tables.attempts().get(attempt).is_some_and(|attempt| attempt.node == report.node) {
             set_health(cx, attempt, status);
@@ -44,8 +45,8 @@ pub(crate) fn open_service_attempt(cx: &mut Change<'_>, attempt: AttemptHandle) 
     let oldest =
         std::iter::successors(Some(attempt), |later| attempts.get(*later)?.previous.get()).nth(ATTEMPTS_MAX);
     // The attempts from before a retry of the run belong to another task record.
-    if let Some(oldest) =
-        oldest.filter(|oldest| attempts.get(*oldest).is_some_and(|oldest| oldest.task == task))
+    if let Some(oldest) = oldest
+        && attempts.get(oldest).is_some_and(|record| record.task == task)
     {
         runs::discard_attempt(cx, oldest);
     }
@@ -65,6 +66,7 @@ pub(crate) fn mark_ready_if_unchecked(cx: &mut Change<'_>, attempt: AttemptHandl
     let Some(health) = cx.state.tables.health().get(&attempt) else { return };
     let service = cx.state.task_spec(cx.state.step_of_attempt(attempt)).service.as_ref();
     let is_unchecked = service.is_some_and(|service| service.health.check == HealthCheck::Running);
+
     // The report of a crash can overtake that of the start.
     if is_unchecked && health.status.crashes.is_none() {
         set_health(cx, attempt, HealthStatus { ready: true, ..health.status.clone() });
@@ -77,6 +79,7 @@ fn set_health(cx: &mut Change<'_>, attempt: AttemptHandle, mut status: HealthSta
     let Some(before) = cx.state.tables.health().get(&attempt).filter(|health| health.status != status) else {
         return;
     };
+
     // A delayed report must not give an earlier process its access to locks back.
     if status.exits() < before.status.exits() {
         return;
@@ -88,6 +91,7 @@ fn set_health(cx: &mut Change<'_>, attempt: AttemptHandle, mut status: HealthSta
         status.exits() == before.status.exits() && status.is_in_backoff() == before.status.is_in_backoff();
     let since = if is_same_process && before.status.ready == ready { before.since } else { cx.now };
     let health = AttemptHealth { since, was_ready: ready || (is_same_process && before.was_ready), status };
+
     end_health_period(cx, attempt);
     tables::health::insert(cx.state, attempt, health);
     arm_health_deadline(cx, attempt);
@@ -107,13 +111,11 @@ fn set_health(cx: &mut Change<'_>, attempt: AttemptHandle, mut status: HealthSta
 fn end_health_period(cx: &mut Change<'_>, attempt: AttemptHandle) {
     if let Some(at) = health_deadline(cx.state, attempt) {
         cx.disarm(at, Timer::Health(attempt));
-    } else if cx
-        .state
-        .tables
-        .health()
-        .get(&attempt)
-        .is_some_and(|health| health.status.ready && health.since + Restart::RESET_AFTER <= cx.now)
-    {
+        return;
+    }
+
+    let Some(health) = cx.state.tables.health().get(&attempt) else { return };
+    if health.status.ready && health.since + Restart::RESET_AFTER <= cx.now {
         let task = cx.state.attempt(attempt).task;
         forget_crashes(cx, task);
     }

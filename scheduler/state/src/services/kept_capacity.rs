@@ -13,13 +13,16 @@ pub(crate) fn keep_capacity(cx: &mut Change<'_>, handle: StepHandle, node: NodeH
     let Some(record) = cx.state.tables.nodes().get(node) else {
         return;
     };
+
     let reads = cx.state.keepers_on(node).count();
     let fits = has_room(cx.state, step, node);
     // Nothing competes for a cordoned node, and only kept capacity leads back to it.
     let is_cordoned = record.drain.is_some() && !record.is_draining();
     if !step.is_ended() && (is_cordoned || (fits && record.unschedulable_reason().is_none())) {
-        tables::kept_capacity::insert(cx.state, handle, [cx.state.kept_nodes(handle), &[node]].concat());
+        let nodes = [cx.state.kept_nodes(handle), &[node]].concat();
+        tables::kept_capacity::insert(cx.state, handle, nodes);
     }
+
     cx.spend_on_reads(reads);
 }
 
@@ -29,7 +32,11 @@ pub(crate) fn use_kept_capacity(cx: &mut Change<'_>, step: StepHandle, node: Nod
     if nodes.is_empty() {
         return;
     }
-    nodes.remove(nodes.iter().position(|kept| *kept == node).unwrap_or(0));
+
+    // A task that was placed elsewhere releases the capacity that was kept first.
+    let position = nodes.iter().position(|kept| *kept == node).unwrap_or(0);
+    nodes.remove(position);
+
     if nodes.is_empty() {
         tables::kept_capacity::remove(cx.state, &step);
     } else {

@@ -111,12 +111,15 @@ impl Change<'_> {
             let first = hash::checksum(&self.entry.index.rotate_right(depth)).below(queues.len() as u64);
             queues.rotate_left(usize::try_from(first).expect("the remainder is less than a length"));
         }
+
         let limit = self.budget.limit;
         while self.has_budget()
             && let Some(mut queue) = queues.pop_front()
         {
-            let share =
-                ((limit - self.budget.spent) / (queues.len() + 1)).max(TURN_MIN * READS_PER_TRANSITION);
+            let equal_share = (limit - self.budget.spent) / (queues.len() + 1);
+            let share = equal_share.max(TURN_MIN * READS_PER_TRANSITION);
+
+            // The limit is lowered for one turn, so that `serve` stops at the end of its share.
             self.budget.limit = limit.min(self.budget.spent + share);
             if serve(self, &mut queue) {
                 queues.push_back(queue);

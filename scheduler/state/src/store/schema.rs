@@ -195,6 +195,8 @@ macro_rules! tables {
                 if !IS_INDEXED {
                     return change(table(state));
                 }
+
+                // For each index, a variable of its name keeps its closure and the entries before the change.
                 let before = state.tables.$table().peek(key);
                 $(
                     let entries = |$key_param: &$key, $record_param: &$record, state: &State| {
@@ -203,7 +205,9 @@ macro_rules! tables {
                     };
                     let $target = (entries, before.map(|record| entries(key, record, state)));
                 )*
+
                 let result = change(table(state));
+
                 let after = state.tables.$table().peek(key);
                 $(
                     let (entries, old) = $target;
@@ -217,6 +221,7 @@ macro_rules! tables {
                 if !IS_INDEXED || state.tables.$table().is_empty() {
                     return;
                 }
+
                 for (key, record) in state.tables.$table().iter() {
                     let key: &$key = key.borrow();
                     $({

@@ -45,9 +45,13 @@ impl BlockReason {
 
 impl State {
     pub fn event_queue(&self, job: JobHandle) -> Option<EventQueue> {
-        let event_queues =
-            Some(self.tables.event_queues()).filter(|event_queues| !event_queues.is_empty())?;
-        event_queues.get(&(self.tables.jobs().get(job)?.tenant, job)).copied()
+        let event_queues = self.tables.event_queues();
+        if event_queues.is_empty() {
+            return None;
+        }
+
+        let tenant = self.tables.jobs().get(job)?.tenant;
+        event_queues.get(&(tenant, job)).copied()
     }
 
     pub fn trigger_events(
@@ -64,6 +68,8 @@ impl State {
         let events = events_of(self, job)?;
         let first = self.trigger_events(job, waiting.clone()).next()?;
         let last = self.trigger_events(job, waiting.clone()).next_back()?;
+
+        // The events of a batch belong to one window, and their data fits into one parameter.
         let window_end = window_end_of(self, job, first);
         let mut bytes = 0;
         let taken = self.trigger_events(job, waiting.clone()).take(events.max as usize).take_while(|event| {
@@ -71,6 +77,8 @@ impl State {
             bytes <= PARAM_BYTES_MAX && window_end_of(self, job, event) == window_end
         });
         let numbers = waiting.start..waiting.start + taken.count() as u64;
+
+        // A batch that cannot grow is due at once. Any other waits for a quiet period, up to `max_wait`.
         let is_full = numbers.end < waiting.end || numbers.end - numbers.start == u64::from(events.max);
         let due = if is_full {
             first.received
@@ -82,11 +90,14 @@ impl State {
 
     pub fn event_queue_blocker(&self, handle: JobHandle) -> Option<BlockReason> {
         let job = self.job(handle);
-        match (job.enabled, &job.pause) {
-            (false, _) => Some(BlockReason::Stopped),
-            (true, Some(_)) => Some(BlockReason::Paused),
-            (true, None) => runs::is_busy(self, handle).then_some(BlockReason::Busy),
+        if !job.enabled {
+            return Some(BlockReason::Stopped);
         }
+        if job.pause.is_some() {
+            return Some(BlockReason::Paused);
+        }
+
+        runs::is_busy(self, handle).then_some(BlockReason::Busy)
     }
 }
 

@@ -104,20 +104,21 @@ impl Sessions {
         if self.open.len() >= SESSIONS_MAX {
             self.evict_one();
         }
+
         let secrets = Secrets { cookie: generate_secret(), csrf_token: generate_secret() };
         let removed = CancellationToken::new();
         let guard = removed.clone().drop_guard();
-        self.open
-            .insert(secrets.hash(), (Session { identity, expires: now + LIFETIME, removed, owner }, guard));
+        let session = Session { identity, expires: now + LIFETIME, removed, owner };
+        self.open.insert(secrets.hash(), (session, guard));
         secrets
     }
 
     pub(crate) fn find(&self, secrets: &Secrets, now: SystemTime) -> Option<Session> {
-        self.open
-            .get(&secrets.hash())
-            .map(|(session, _)| session)
-            .filter(|session| now < session.expires)
-            .cloned()
+        let (session, _) = self.open.get(&secrets.hash())?;
+        if now >= session.expires {
+            return None;
+        }
+        Some(session.clone())
     }
 
     pub(crate) fn remove(&mut self, secrets: &Secrets) {
@@ -131,6 +132,8 @@ impl Sessions {
             *of_tenant.entry(&session.owner.tenant).or_default() += 1;
             *of_owner.entry(&session.owner).or_default() += 1;
         }
+
+        // Take the oldest session of the busiest user of the busiest tenant.
         let first = self.open.iter().min_by_key(|(_, (Session { owner, expires, .. }, _))| {
             (-of_tenant[&*owner.tenant], -of_owner[owner], *expires)
         });

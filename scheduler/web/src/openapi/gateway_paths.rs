@@ -46,6 +46,7 @@ fn webhook(schemas: &mut Schemas) -> Value {
     let parameters = parameters.map(|(name, location, description)| {
         json!({ "name": name, "in": location, "required": true, "description": description, "schema": text })
     });
+
     let reply = DESCRIPTORS.get_message_by_name("berth.v1.EmitReply").expect("defined in events.proto");
     json!({
         "operationId": "Events_EmitSigned",
@@ -72,6 +73,7 @@ fn live() -> Value {
         "maxProperties": TOPICS_MAX,
     });
     let line = json!({ "topic": { "type": "string" }, "data": {}, "error": { "type": "object" } });
+
     json!({
         "operationId": "Live_Follow",
         "tags": ["Live"],
@@ -107,12 +109,14 @@ fn session() -> Value {
         })
     };
     let text = |name| object(&[name], &json!({ "type": "string" }));
+
     let methods = object(&["accepts_tokens", "accepts_sso"], &json!({ "type": "boolean" }));
     let get = operation(
         "GetOptions",
         "Returns whether users can sign in with a token or by single sign-on. Otherwise, they need a one-time login link.",
         &methods,
     );
+
     let mut post = operation(
         "Create",
         "Signs in with a token, a login link's code or the result of a single sign-on, and sets the session cookie.",
@@ -120,8 +124,10 @@ fn session() -> Value {
     );
     let sso = object(&["sso"], &object(&["code", "verifier", "tenant"], &json!({ "type": "string" })));
     post["requestBody"] = body(&json!({ "oneOf": [text("token"), text("code"), sso] }));
+
     let mut delete = operation("Delete", "Ends the caller's session, if any.", &json!({ "type": "object" }));
     delete["security"] = json!([{ "session": [] }, {}]);
+
     json!({ "get": get, "post": post, "delete": delete })
 }
 

@@ -58,6 +58,7 @@ fn paths_are_never_removed() {
             methods.as_object().unwrap().keys().map(|verb| format!("{path} {}\n", verb.to_uppercase())),
         );
     }
+
     for published in fs::read_to_string(PATHS).unwrap().split_inclusive('\n') {
         assert!(served.contains(published), "removing this path would break clients: {published}");
     }
@@ -71,6 +72,7 @@ fn method_reference_is_up_to_date() {
     let mut services: Vec<_> =
         DESCRIPTORS.services().filter(|service| service.package_name() == "berth.v1").collect();
     services.sort_by(|one, other| one.name().cmp(other.name()));
+
     for service in services {
         page += &format!(
             "\n## {}\n{}",
@@ -79,6 +81,7 @@ fn method_reference_is_up_to_date() {
         );
         page.extend(service.methods().map(|one| method(&one, &mut types)));
     }
+
     page += "\n## Types\n";
     page.extend(types.sections.iter().map(|(name, text)| format!("\n### type {name}\n{text}")));
     compare(REFERENCE, &page);
@@ -97,10 +100,12 @@ fn method(method: &MethodDescriptor, types: &mut Types) -> String {
     let routes = ROUTES.iter().filter(|route| route.method == name);
     text.extend(routes.map(|route| format!("\n`{} {}`\n", route.verb, route.path)));
     text += &paragraph(&description(&method.parent_file(), method.path(), &method.options()));
-    text += &types
-        .payload(if method.is_client_streaming() { "Request stream" } else { "Request" }, &method.input());
-    text + &types
-        .payload(if method.is_server_streaming() { "Response stream" } else { "Response" }, &method.output())
+
+    let request_title = if method.is_client_streaming() { "Request stream" } else { "Request" };
+    let response_title = if method.is_server_streaming() { "Response stream" } else { "Response" };
+    text += &types.payload(request_title, &method.input());
+    text += &types.payload(response_title, &method.output());
+    text
 }
 
 /// The messages and enums referenced so far.
@@ -143,6 +148,7 @@ impl Types {
             }
             scalar => format!("{scalar:?}"),
         };
+
         match field.containing_oneof() {
             Some(_) if field.field_descriptor_proto().proto3_optional() => format!("optional {single}"),
             Some(group) => format!("{single}, one of `{}`", group.name()),
@@ -155,6 +161,7 @@ impl Types {
         self.link(&message.parent_file(), message.full_name(), |types| types.fields("Fields", message))
     }
 
+    /// Returns a Markdown link to a type. On its first use, `describe` writes the section that it points to.
     fn link(
         &mut self,
         file: &FileDescriptor,
@@ -165,6 +172,7 @@ impl Types {
         if SPEC_FILES.contains(&file.name()) {
             return format!("[{name}](../../proto/api/proto/{})", file.name());
         }
+
         if !self.sections.contains_key(name) {
             // Insert a placeholder first, because types can be recursive.
             self.sections.insert(name.to_owned(), String::new());
@@ -211,6 +219,7 @@ fn list(title: &str, items: impl Iterator<Item = Item>) -> String {
     if !undescribed.is_empty() {
         lines.insert(0, undescribed.join(", "));
     }
+
     match lines.as_slice() {
         [] => String::new(),
         [line] => format!("\n**{title}:** {line}\n"),

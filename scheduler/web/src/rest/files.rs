@@ -27,13 +27,16 @@ pub(super) async fn read(caller: Caller, call: &Call) -> Result<Response, ApiErr
     if data && recursive {
         return Err(not_a_file());
     }
+
     let v1::TaskRef { run, tenant, task, index, attempt } = task.unwrap_or_default();
-    let attempt = Some(attempt).filter(|attempt| *attempt > 0);
+    let attempt = if attempt == 0 { None } else { Some(attempt) };
     let attempt = AttemptRef { run: RunRef::from(run).of_tenant(tenant), task, index, attempt };
     let mut files = caller.client.files(&attempt, &path, FileOptions { recursive, data }).await?;
     if !data {
         return list(files).await;
     }
+
+    // A file's entry precedes its data.
     match files.next().await? {
         Some(FileItem::Entry(entry)) if entry.kind() == v1::FileKind::File => Ok(download(caller, files)),
         _ => Err(not_a_file()),
@@ -44,11 +47,15 @@ async fn list(mut files: Files) -> Result<Response, ApiError> {
     let mut items = Vec::new();
     let mut bytes = 0;
     let mut truncated = false;
-    while !truncated && let Some(FileItem::Entry(entry)) = files.next().await? {
+    while let Some(FileItem::Entry(entry)) = files.next().await? {
         bytes += entry.encoded_len();
-        truncated = items.len() == ENTRIES_MAX || bytes > LISTING_BYTES_MAX;
-        items.extend((!truncated).then(|| berth_json::render(&entry)));
+        if items.len() == ENTRIES_MAX || bytes > LISTING_BYTES_MAX {
+            truncated = true;
+            break;
+        }
+        items.push(berth_json::render(&entry));
     }
+
     Ok(response::json(&json!({ "items": items, "truncated": truncated })))
 }
 
@@ -66,6 +73,7 @@ fn download(caller: Caller, files: Files) -> Response {
             None => Ok(None),
         }
     });
-    ([(CONTENT_TYPE, response::BINARY), (CONTENT_DISPOSITION, "attachment")], Body::from_stream(chunks))
-        .into_response()
+
+    let headers = [(CONTENT_TYPE, response::BINARY), (CONTENT_DISPOSITION, "attachment")];
+    (headers, Body::from_stream(chunks)).into_response()
 }

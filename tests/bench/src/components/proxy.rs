@@ -38,11 +38,13 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let script = dir.path().join("post.lua");
     fs::write(&script, SCRIPT)?;
+
     let answer =
         "option http-buffer-request\nhttp-request return status 200 content-type text/plain string ok";
     let backend = Haproxy::start(dir.path(), answer)?;
     let forward = format!("option forwardfor\nhttp-reuse always\nserver web 127.0.0.1:{}", backend.port);
     let haproxy = Haproxy::start(dir.path(), &forward)?;
+
     let authority = Credentials::bootstrap(&dir.path().join("server"), 1)?;
     let nodes = [Node::start(dir.path(), "near", &authority)?, Node::start(dir.path(), "far", &authority)?];
     publish(&nodes, backend.port)?;
@@ -89,6 +91,7 @@ fn wrk(script: &Path, port: u16, connections: u32, seconds: u32) -> Result<Speed
         .output()
         .context("cannot run wrk; install the package `wrk`")?;
     ensure!(output.status.success(), "wrk failed: {}", String::from_utf8_lossy(&output.stderr));
+
     let text = String::from_utf8(output.stdout)?;
     let (rate, latency, errors): (f64, f64, u64) =
         serde_json::from_str(text.lines().last().unwrap_or_default())?;
@@ -116,9 +119,11 @@ impl Haproxy {
         let config = dir.join(format!("{port}.cfg"));
         let defaults = "mode http\ntimeout connect 30s\ntimeout client 30s\ntimeout server 30s";
         fs::write(&config, format!("defaults\n{defaults}\nlisten web\nbind 127.0.0.1:{port}\n{rules}\n"))?;
+
         let process = Command::new("/usr/sbin/haproxy").args(["-n", "256", "-f"]).arg(config).spawn();
         let haproxy =
             Haproxy { process: process.context("cannot run HAProxy; install the package `haproxy`")?, port };
+
         let started = Instant::now();
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
             ensure!(started.elapsed() < START_TIMEOUT, "timed out waiting for HAProxy");
@@ -156,11 +161,9 @@ impl Node {
             issued: SystemTime::now(),
         };
         let certificate = keyring.signer().context("the CA has no key")?.sign(&request)?;
-        Credentials::install(
-            &dir,
-            &key,
-            &CredentialBundle { certificate, keyring: keyring.public(), signed_epoch: None },
-        )?;
+        let bundle = CredentialBundle { certificate, keyring: keyring.public(), signed_epoch: None };
+        Credentials::install(&dir, &key, &bundle)?;
+
         let port = free_port()?;
         let runtime = Runtime::new()?;
         let config = Config {
@@ -176,7 +179,9 @@ impl Node {
             connections_per_tenant: CONNECTIONS_PER_TENANT,
             exit_with_stdin: false,
         };
-        runtime.spawn(runtime.block_on(async { Server::start(config, |_| Some(0), None) })?.run());
+
+        let server = runtime.block_on(async { Server::start(config, |_| Some(0), None) })?;
+        runtime.spawn(server.run());
         Ok(Node { name, client: Client::new(dir), port, _runtime: runtime })
     }
 }
@@ -198,11 +203,13 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
         proxy_protocol: Default::default(),
         context: Default::default(),
     })?;
+
     let mut table = Table::default();
     for node in nodes {
         let peer = Peer { address: node.client.status()?.peer_address, min_serial: 0, tenants: None };
         table.peers.insert(node.name.into(), peer);
     }
+
     for node in nodes {
         table.services = vec![Service {
             tenant: tenant.into(),

@@ -61,10 +61,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let mut results = Vec::new();
     for proposer in [Proposer::Leader, Proposer::Follower] {
         for (in_flight, target) in LEVELS {
-            results.push((proposer, in_flight, target, group.measure(proposer, in_flight, duration)?));
+            let measured = group.measure(proposer, in_flight, duration)?;
+            results.push((proposer, in_flight, target, measured));
         }
     }
     group.stop()?;
+
     let after = baseline::syncs(directory.path(), duration)?;
     let disk = before.mean(after);
     report.section("committed and applied proposals, three processes with fsync");
@@ -72,6 +74,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         "disk after the benchmark",
         &format!("{} writes/s; mean {}", short(after.value), short(disk.value)),
     );
+
     for (proposer, in_flight, target, measured) in results {
         let name = format!("proposals from the {}, {in_flight} in flight", proposer.as_str());
         report.target(Row::rate(&name, measured.rate, &disk), target);
@@ -89,6 +92,7 @@ fn redb_rate(directory: &Path, batch: usize, duration: Duration) -> Result<f64> 
     const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
     let database = Database::create(directory.join(format!("alone-{batch}.redb")))?;
     let entry = [7; PROPOSAL_BYTES];
+
     let mut commits = 0u64;
     let mut index = 0u64;
     let started = Instant::now();

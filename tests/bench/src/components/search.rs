@@ -43,6 +43,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let bytes = size.pick(5_000_000_000, 200_000_000);
     let catalog = fill(dir.path(), bytes)?;
+
+    // Without an answer from the index, the search scans every segment.
     let started = Instant::now();
     let everything = request("rows")?;
     search::complete(&catalog, &everything, everything.empty_response());
@@ -58,6 +60,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         memory = anonymous_memory(&process)?.max(memory);
         thread::sleep(Duration::from_millis(100));
     }
+
     report.section(&format!("{megabytes} MB of logs from 4 tenants, in {} segments", all.len()));
     let rate = megabytes / started.elapsed().as_secs_f64();
     let scan_rate = Baseline::from_seconds("full scan", scan_seconds / megabytes);
@@ -70,17 +73,17 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     for (name, query) in QUERIES {
         let mut runs = (0..5).map(|_| find(&mut process, &catalog, query)).collect::<Result<Vec<_>>>()?;
         runs.sort_by_key(|(elapsed, _)| *elapsed);
-        let (elapsed, tally) = &runs[2];
+        let (elapsed, results) = &runs[2];
+
         report.limit(
             Row::time(name, elapsed.as_secs_f64(), &Baseline::from_seconds("full scan", scan_seconds)),
             QUERY_SECONDS_MAX,
         );
-        report.note(
-            "",
-            &format!("{}{} lines", tally.incomplete_until_ms.map_or("", |_| "at least "), tally.lines),
-        );
+        let qualifier = if results.incomplete_until_ms.is_some() { "at least " } else { "" };
+        report.note("", &format!("{qualifier}{} lines", results.lines));
         memory = anonymous_memory(&process)?.max(memory);
     }
+
     report.limit(Row::size("memory, excluding mapped files", memory as f64, &text), MEMORY_BYTES_MAX);
     Ok(())
 }
@@ -97,17 +100,19 @@ fn request(query: &str) -> Result<IndexRequest> {
 fn find(process: &mut Process, catalog: &Catalog, query: &str) -> Result<(Duration, SearchResults)> {
     let started = Instant::now();
     let request = request(query)?;
-    let tally =
-        search::complete(catalog, &request, process.query_index(&request)?.context("the index is busy")?);
+    let from_index = process.query_index(&request)?.context("the index is busy")?;
+    let results = search::complete(catalog, &request, from_index);
+
     let mut hits = Hits::new(catalog, &request.query);
-    let mut shown = tally.hits.iter().copied().chain(tally.groups.values().map(|group| group.newest));
+    let mut shown = results.hits.iter().copied().chain(results.groups.values().map(|group| group.newest));
     ensure!(
-        tally.lines > 0 && shown.all(|id| hits.read(id).is_some()),
+        results.lines > 0 && shown.all(|id| hits.read(id).is_some()),
         "`{query}` did not find the expected lines"
     );
-    Ok((started.elapsed(), tally))
+    Ok((started.elapsed(), results))
 }
 
+/// Writes about `bytes` of logs, spread evenly over the week.
 fn fill(dir: &Path, bytes: u64) -> Result<Catalog> {
     let mut store = Store::open(dir, Limits::default())?;
     let mut written = 0;
@@ -117,26 +122,34 @@ fn fill(dir: &Path, bytes: u64) -> Result<Catalog> {
         if time_ms >= NOW_MS {
             break;
         }
-        let mut pieces: Vec<Fragment> =
-            (0..40).map(|at| piece(log_batch * 40 + at, time_ms, &mut random)).collect();
+
+        let mut fragments: Vec<Fragment> =
+            (0..40).map(|at| fragment(log_batch * 40 + at, time_ms, &mut random)).collect();
         if log_batch == 1 {
-            pieces[0].text.extend(b"request needle-3f2a9c1e is lost\n");
+            fragments[0].text.extend(b"request needle-3f2a9c1e is lost\n");
         }
-        written += pieces.iter().map(|piece| piece.text.len() as u64).sum::<u64>();
-        store.add(&RetentionGroup::Output(format!("t{}", log_batch % 4)), Chunk::batch(pieces), time_ms)?;
+
+        written += fragments.iter().map(|fragment| fragment.text.len() as u64).sum::<u64>();
+        store.add(
+            &RetentionGroup::Output(format!("t{}", log_batch % 4)),
+            Chunk::batch(fragments),
+            time_ms,
+        )?;
     }
     Ok(store.catalog().clone())
 }
 
 /// Generates 200 lines of about 110 bytes, 1% of them errors. Each has a unique ID, the worst case for the
 /// index.
-fn piece(number: u64, time_ms: u64, random: &mut u64) -> Fragment {
+fn fragment(number: u64, time_ms: u64, random: &mut u64) -> Fragment {
     let mut text = String::new();
     for _ in 0..200 {
+        // A linear congruential generator makes the logs identical in every run.
         *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let id = *random >> 16;
         let n = (*random >> 24) % 10_000;
         let kind = (*random >> 48) % 1000;
+
         let message = match kind {
             0..2 => format!("ERROR db: connection reset by peer 10.0.{}.{}:5432", n / 100, n % 100),
             2..10 => format!("ERROR ValueError: cannot read a number in row {n} of the input"),
@@ -144,6 +157,7 @@ fn piece(number: u64, time_ms: u64, random: &mut u64) -> Fragment {
             50..500 => format!("INFO writer: copied {} rows to /data/out/part-{n}.parquet", id % 99_999),
             _ => format!("INFO http: GET /api/orders/{n}?page={} status=200 took={}ms", n % 7, id % 900),
         };
+
         let second = time_ms / 1000;
         let day = second / 86_400 + 1;
         let hour = second / 3600 % 24;
@@ -155,6 +169,7 @@ fn piece(number: u64, time_ms: u64, random: &mut u64) -> Fragment {
             id % 1000
         );
     }
+
     let source = Source {
         job: format!("{}-{}", if number.is_multiple_of(2) { "etl" } else { "report" }, number % 50),
         run: format!("{:026x}", number / 8),
@@ -171,6 +186,7 @@ fn dir_size(dir: &Path) -> Result<u64> {
     Ok(fs::read_dir(dir)?.flatten().filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum())
 }
 
+/// Returns a process's resident memory in bytes, excluding mapped files.
 fn anonymous_memory(process: &Process) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", process.id()))?;
     let line = status

@@ -24,14 +24,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     // Number of runs per tool.
     let rounds = size.pick(5, 3);
     let large = size.pick(1024, 256);
+
     for (name, files, bytes) in [("one large file", 1, large << 20), ("small files", 2_000, 16 << 10)] {
         let source = home.path().join("source");
         let target = home.path().join("target");
-        fs::create_dir(&source)?;
-        let mut random = File::open("/dev/urandom")?;
-        for number in 0..files {
-            io::copy(&mut (&mut random).take(bytes), &mut File::create(source.join(number.to_string()))?)?;
-        }
+        create_random_files(&source, files, bytes)?;
+
         let mut ours = Vec::new();
         let mut theirs = Vec::new();
         // Alternate between the tools, so that background noise affects both.
@@ -40,10 +38,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
             let to = target.display().to_string();
             ours.push(copy(home.path(), &from, &to)?);
             fs::remove_dir_all(&target)?;
+
             let script = "cp -r \"$1\" \"$2\" && sync -f \"$2\"";
             theirs.push(timed(Command::new("sh").args(["-c", script, "sh"]).args([&source, &target]))?);
             fs::remove_dir_all(&target)?;
         }
+
         let ours = median(ours);
         let theirs = median(theirs);
         report.section(&format!(
@@ -54,11 +54,24 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
             Row::time(name, ours, &Baseline::from_seconds("cp and sync", theirs)),
             theirs / CP_RATIO_MIN,
         );
+
         stores::blobs(report, home.path(), &source, name, files == 1)?;
         fs::remove_dir_all(&source)?;
     }
+
     stores::tables(report, home.path(), size)?;
     connectors::run(report, home.path(), size)
+}
+
+fn create_random_files(dir: &Path, count: u32, bytes_each: u64) -> io::Result<()> {
+    fs::create_dir(dir)?;
+
+    let mut random = File::open("/dev/urandom")?;
+    for number in 0..count {
+        let mut file = File::create(dir.join(number.to_string()))?;
+        io::copy(&mut (&mut random).take(bytes_each), &mut file)?;
+    }
+    Ok(())
 }
 
 fn median(mut all: Vec<f64>) -> f64 {
@@ -77,6 +90,7 @@ fn timed(command: &mut Command) -> Result<f64> {
 fn copy(home: &Path, from: &str, to: &str) -> Result<f64> {
     let spec_dir = home.join("order");
     fs::create_dir_all(&spec_dir)?;
+
     let end = if from.starts_with("pg://") { "" } else { "/" };
     write_spec(&spec_dir, &format!("{from}{end}"), &format!("{to}{end}"))?;
     timed(Command::new(std::env::current_exe()?.with_file_name("berth-transfer")).arg(spec_dir))

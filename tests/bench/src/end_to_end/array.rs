@@ -33,6 +33,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     // Avoid /tmp, which may be a tmpfs.
     let directory = tempfile::tempdir_in(cluster::binary()?.with_file_name(""))?;
+
     let plain = baseline::spawns(tasks)?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 1))?;
     let measured = runtime.block_on(async { tokio::time::timeout(TIMEOUT, measure(&cluster, tasks)).await });
@@ -43,22 +44,29 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     report.section(&format!("an array of {tasks} /bin/true"));
     report.note("spawn loop", &format!("{} /s", short(plain.value)));
     report.target(Row::rate("tasks", rate, &plain), TARGET);
+    compare_with_sandboxes(directory.path(), rate, report);
+    report.limit(Row::size("private memory of an idle shim", shim as f64, &Baseline::KIB), SHIM_BYTES_MAX);
+    Ok(())
+}
+
+/// Compares Berth's task `rate` with that of each other sandbox that works on this host.
+fn compare_with_sandboxes(dir: &Path, rate: f64, report: &mut Report) {
     let mounts = HOST_DIRS.map(|dir| format!("--ro-bind-try {dir} {dir}")).join(" ");
     // Berth reuses network namespaces instead of creating one per task. For a fair comparison, do not let
     // bubblewrap create one either.
     let bubblewrap =
         format!("bwrap --unshare-all --share-net {mounts} --proc /proc --dev /dev --tmpfs /tmp /bin/true");
-    let at = directory.path();
+
     for (name, measured) in [
-        ("bubblewrap", command_rate(at, &bubblewrap)),
+        ("bubblewrap", command_rate(dir, &bubblewrap)),
         (
             "runc run",
-            create_bundle(at).and_then(|()| command_rate(at, "runc --root state run berth-bench-THREAD")),
+            create_bundle(dir).and_then(|()| command_rate(dir, "runc --root state run berth-bench-THREAD")),
         ),
         // `cargo xtask setup` starts a Docker engine with this image.
         (
             "docker run",
-            command_rate(at, "docker run --rm --pull never --network none berth-test:local /bin/true"),
+            command_rate(dir, "docker run --rm --pull never --network none berth-test:local /bin/true"),
         ),
     ] {
         match measured {
@@ -66,8 +74,6 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
             Err(error) => report.note(name, &format!("not measured: {error}")),
         }
     }
-    report.limit(Row::size("private memory of an idle shim", shim as f64, &Baseline::KIB), SHIM_BYTES_MAX);
-    Ok(())
 }
 
 /// Runs an array of `tasks` tasks. Returns their rate per second, and the
@@ -97,6 +103,7 @@ async fn array(client: &Client, count: usize, command: &str) -> Result<()> {
         "{{ apiVersion: berth/v1, kind: Job, name: array, tasks: [{{ name: each, count: {count}, \
          exec: {{ command: {command} }}, resources: {{ cpu: 50m, memory: 16Mi }} }}] }}"
     );
+
     let submitted = client.submit(specs::submit(specs::parse("array.yaml", &text)?).start()).await?;
     let end = client.wait(&*submitted.run.context("no run was started")?).await?;
     ensure!(end.succeeded(), "{:?}", end.reason);
@@ -107,10 +114,12 @@ async fn array(client: &Client, count: usize, command: &str) -> Result<()> {
 fn create_bundle(directory: &Path) -> Result<()> {
     run_once(directory, "runc spec")?;
     fs::create_dir(directory.join("rootfs"))?;
+
     let file = directory.join("config.json");
     let mut config: Value = serde_json::from_slice(&fs::read(&file)?)?;
     config["process"]["terminal"] = json!(false);
     config["process"]["args"] = json!(["/bin/true"]);
+
     let mounts = HOST_DIRS.iter().filter(|dir| Path::new(dir).exists());
     let mounts = mounts.map(|dir| json!({ "source": dir, "destination": dir, "options": ["rbind", "ro"] }));
     config["mounts"].as_array_mut().context("the runc config has no mounts")?.extend(mounts);
@@ -130,6 +139,7 @@ fn command_rate(directory: &Path, line: &str) -> Result<f64> {
         }
         Ok(done)
     };
+
     let done: Result<f64> = thread::scope(|threads| {
         let all: Vec<_> = (0..SANDBOX_THREADS).map(|number| threads.spawn(move || work(number))).collect();
         all.into_iter().map(|thread| thread.join().ok().context("a thread panicked")?).sum()

@@ -56,6 +56,7 @@ impl Cluster {
         env: &[(&str, &str)],
     ) -> Result<Cluster> {
         let mut cluster = Cluster::start_servers(directory, servers, env)?;
+
         let mut command = Command::new(binary()?);
         command
             .envs(env.iter().copied())
@@ -64,6 +65,7 @@ impl Cluster {
             .arg("--data-dir")
             .arg(directory.join("agent"));
         cluster.processes.push(Process::start("agent", command, directory)?);
+
         cluster.wait_until_ready().await?;
         cluster.client()?.set_state_memory(STATE_MEMORY).await?;
         Ok(cluster)
@@ -81,6 +83,7 @@ impl Cluster {
         let members: Vec<String> =
             (1..).zip(peers).map(|(id, port)| format!("{id}=127.0.0.1:{port}")).collect();
         let endpoints = clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+
         let cgroup = format!("berth-{}", agent_name());
         let mut cluster = Cluster { processes: Vec::new(), endpoints, cgroup };
         for (at, (client, peer)) in clients.iter().zip(peers).enumerate() {
@@ -89,12 +92,8 @@ impl Cluster {
             command
                 .envs(env.iter().copied())
                 .args(["server", "--id", &(at + 1).to_string(), "--member", &members.join(",")])
-                .args([
-                    "--listen",
-                    &format!("127.0.0.1:{client}"),
-                    "--peer-listen",
-                    &format!("127.0.0.1:{peer}"),
-                ])
+                .args(["--listen", &format!("127.0.0.1:{client}")])
+                .args(["--peer-listen", &format!("127.0.0.1:{peer}")])
                 .args(["--metrics-listen", "127.0.0.1:0", "--insecure"])
                 .arg("--socket")
                 .arg(directory.join(&name).with_extension("sock"))
@@ -205,6 +204,7 @@ impl Cluster {
             for process in &mut self.processes {
                 process.check()?;
             }
+
             // Ignore errors, because the request fails until the cluster has a leader.
             let nodes = client.nodes().collect().await.unwrap_or_default();
             let ready = |node: &berth_client::api::NodeView| {
@@ -215,6 +215,7 @@ impl Cluster {
             if nodes.iter().any(ready) {
                 return Ok(());
             }
+
             ensure!(
                 started.elapsed() < READY_TIMEOUT,
                 "no agent is ready after {} s",
@@ -252,6 +253,8 @@ impl Process {
     fn cpu_time(&self) -> Result<Duration> {
         let text = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
         let (_, fields) = text.rsplit_once(')').context("invalid stat file")?;
+
+        // These are `utime`, `stime`, `cutime` and `cstime`, counted from the end of the name (proc(5)).
         let ticks = fields.split_whitespace().skip(11).take(4).map(str::parse::<u64>);
         Ok(Duration::from_millis(10 * ticks.sum::<Result<u64, _>>()?))
     }
@@ -260,6 +263,7 @@ impl Process {
     fn stop(&mut self) -> Result<()> {
         let status = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status()?;
         ensure!(status.success(), "cannot send SIGTERM to {}", self.name);
+
         let started = Instant::now();
         while started.elapsed() < STOP_TIMEOUT {
             if self.child.try_wait()?.is_some() {

@@ -34,9 +34,10 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let duration = size.pick(Duration::from_secs(15), Duration::from_secs(5));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let directory = tempfile::tempdir()?;
+
     let disk = baseline::syncs(directory.path(), BASELINE_DURATION)?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 3))?;
-    let (idle, busy, delays) = runtime.block_on(measure(&cluster.client()?, duration))?;
+    let Latencies { idle, busy, delays } = runtime.block_on(measure(&cluster.client()?, duration))?;
     cluster.stop()?;
     let disk = disk.mean(baseline::syncs(directory.path(), BASELINE_DURATION)?);
 
@@ -45,6 +46,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     report.note("scheduling delay", &delays.to_string());
     let p99 = |all: &Distribution| all.per_mille(990).as_secs_f64();
     report.limit(Row::time("p99 scheduling delay", p99(&delays), &disk), DELAY_MAX.as_secs_f64());
+
     report.section("other requests: half job reads, half submissions");
     report.note("idle", &idle.to_string());
     report.note("under load", &busy.to_string());
@@ -55,28 +57,40 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-async fn measure(client: &Client, duration: Duration) -> Result<(Distribution, Distribution, Distribution)> {
+struct Latencies {
+    /// Requests before any schedule exists.
+    idle: Distribution,
+    /// Requests while the schedules fire.
+    busy: Distribution,
+    /// The time from when a run is due until it is created.
+    delays: Distribution,
+}
+
+async fn measure(client: &Client, duration: Duration) -> Result<Latencies> {
     client.submit(specs::submit(job_spec("probe", "")?)).await?;
     let idle = requests(client, duration).await?;
+
     let submit = |number: usize| async move {
         let schedule = "schedule: { every: 1s, catch_up: all }\nconcurrency: unlimited\n";
         client.submit(specs::submit(job_spec(&format!("job-{number}"), schedule)?)).await?;
         anyhow::Ok(())
     };
     futures_util::stream::iter((0..JOBS).map(submit)).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
+
     let started_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_millis())?;
     let busy = requests(client, duration).await?;
+
     let expected = usize::try_from(duration.as_secs())? * JOBS;
     let runs = client.runs(RunFilter::default()).take(expected).try_collect::<Vec<_>>().await?;
     let during_load = runs.iter().filter(|run| {
         run.cause() == RunCause::Schedule && time::timestamp_ms(run.logical_date) >= started_ms
     });
     let delays = during_load.map(|run| {
-        Duration::from_millis(
-            time::timestamp_ms(run.created_at).saturating_sub(time::timestamp_ms(run.logical_date)),
-        )
+        let created_ms = time::timestamp_ms(run.created_at);
+        let due_ms = time::timestamp_ms(run.logical_date);
+        Duration::from_millis(created_ms.saturating_sub(due_ms))
     });
-    Ok((idle, busy, Distribution::new(delays.collect())))
+    Ok(Latencies { idle, busy, delays: Distribution::new(delays.collect()) })
 }
 
 /// Sends requests sequentially for `duration` and returns their latencies.

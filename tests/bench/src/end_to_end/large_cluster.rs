@@ -55,11 +55,13 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let directory = tempfile::tempdir_in(cluster::binary()?.with_file_name(""))?;
     let map_updates = baseline::map_updates();
     let syncs = baseline::syncs(directory.path(), Duration::from_secs(1))?;
+
     // Use separate runtimes, so that client requests do not wait behind the simulated nodes' work.
     let node_runtime = Runtime::new()?;
     let client_runtime = Runtime::new()?;
     let mut cluster = start_servers(directory.path())?;
     let nodes = node_runtime.block_on(Nodes::start(count, cluster.endpoints(), None))?;
+
     report.section(&format!("three servers and {count} agents"));
     let measured = async {
         let load = Load::new(cluster.client()?).await?;
@@ -72,6 +74,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         bench.failover(&nodes, count, rate / 2.0).await
     };
     let measured = client_runtime.block_on(async { timeout(TIMEOUT, Box::pin(measured)).await });
+
+    // Report the warnings before any failure, because they may explain it.
     for (server, warnings) in cluster.warnings() {
         report.note(&format!("warnings from {server}"), &warnings);
     }
@@ -95,19 +99,21 @@ fn start_servers(directory: &Path) -> Result<Cluster> {
 }
 
 impl Bench<'_> {
+    /// Measures the idle leader, and then the memory that servers need with tasks on all `cores`.
     async fn memory(&mut self, cores: u64) -> Result<()> {
-        let idle = self
-            .cost(async {
-                sleep(IDLE_DURATION).await;
-                Ok(())
-            })
-            .await?;
+        let do_nothing = async {
+            sleep(IDLE_DURATION).await;
+            Ok(())
+        };
+        let idle = self.cost(do_nothing).await?;
         self.report.note("idle leader CPU", &format!("{} of a core", short(idle.leader / idle.wall)));
+
         let before = self.cluster.memory()?;
         let (run, live) = self.load.fill(cores).await?;
-        let grown =
-            self.cluster.memory()?.into_iter().zip(before).map(|(now, before)| now.saturating_sub(before));
+        let after = self.cluster.memory()?;
+        let grown = after.into_iter().zip(before).map(|(now, before)| now.saturating_sub(before));
         let bytes = grown.max().unwrap_or(0) as f64 / live as f64;
+
         self.report.note("live tasks", &live.to_string());
         self.report.limit(Row::size("server memory per live task", bytes, &Baseline::KIB), LIVE_BYTES_MAX);
         self.load.cancel(&run).await
@@ -118,9 +124,11 @@ impl Bench<'_> {
         let (jobs, tasks) = self.size.pick((100_000, 1_000_000), (2_000, 20_000));
         let jobs_cost = self.cost(self.load.jobs(jobs)).await?;
         self.report_cost("one-task jobs", jobs, &jobs_cost);
+
         let array_cost = self.cost(self.load.array(tasks)).await?;
         self.report_cost("array tasks", tasks, &array_cost);
         self.report.note("published by others", PUBLISHED_RATES);
+
         let each = (jobs_cost.leader + array_cost.leader) / f64::from(jobs + tasks);
         self.report.limit(Row::time("leader CPU time per task", each, &self.map_updates), LEADER_SECONDS_MAX);
         Ok(f64::from(jobs) / jobs_cost.wall)
@@ -132,11 +140,13 @@ impl Bench<'_> {
         self.report.note(&format!("leader CPU time for each of {count}"), &format!("{each} µs"));
     }
 
+    /// Measures how long jobs wait for placement while another tenant has a backlog.
     async fn fairness(&mut self, rate: f64) -> Result<()> {
         let waits = self.load.with_backlog(rate, Duration::from_secs(self.size.pick(20, 3))).await?;
         self.report.section(&format!("{} jobs per second while another tenant has a backlog", short(rate)));
         self.report.note("intended submit time to placement", &waits.since_due.to_string());
         self.report.note("accepted by the leader to placement", &waits.since_accepted.to_string());
+
         let p99 = waits.since_accepted.per_mille(990).as_secs_f64();
         self.report
             .limit(Row::time("p99 placement latency under a backlog", p99, &self.syncs), WAIT_SECONDS_MAX);
@@ -173,6 +183,7 @@ impl Bench<'_> {
         let stopped = nodes.stopped_tasks() - stopped_before;
         let lost =
             nodes.epochs().into_iter().zip(epochs_before).filter(|(now, before)| now != before).count();
+
         self.report.note("nodes declared lost", &lost.to_string());
         self.report.note("new sessions", &(nodes.sessions() - sessions_before).to_string());
         self.report.note("tasks stopped", &stopped.to_string());
@@ -187,11 +198,13 @@ impl Bench<'_> {
         let mut before = self.cluster.cpu_time_per_process()?;
         let started = Instant::now();
         let mut leader = Duration::ZERO;
+
         loop {
             let ended = timeout(Duration::from_secs(1), &mut work).await.ok().transpose()?;
             let now = self.cluster.cpu_time_per_process()?;
             leader += now.iter().zip(before).map(|(now, before)| *now - before).max().unwrap_or_default();
             before = now;
+
             if ended.is_some() {
                 return Ok(Cost { wall: started.elapsed().as_secs_f64(), leader: leader.as_secs_f64() });
             }

@@ -47,15 +47,16 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         let singles = tokio::time::timeout(TIMEOUT, run_sequentially(&client, single_jobs))
             .await
             .context("timed out waiting for the sequential jobs")??;
-        let elapsed = tokio::time::timeout(TIMEOUT, run_concurrently(&cluster, &client, jobs))
+        let (elapsed, used) = tokio::time::timeout(TIMEOUT, run_concurrently(&cluster, &client, jobs))
             .await
             .context("timed out waiting for the concurrent jobs")??;
+
         let runs = client.runs(RunFilter::default()).collect().await?;
         let succeeded = runs.iter().filter(|run| run.tasks == 1 && run.tasks_succeeded == 1).count();
         ensure!(succeeded == jobs + single_jobs, "{succeeded} of {} runs succeeded", jobs + single_jobs);
-        anyhow::Ok((singles, elapsed))
+        anyhow::Ok((singles, elapsed, used))
     });
-    let (singles, (elapsed, used)) = match measured {
+    let (singles, elapsed, used) = match measured {
         Ok(measured) => measured,
         Err(error) => {
             // Keep the directory, which contains the servers' logs.
@@ -63,6 +64,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
             return Err(error.context(format!("logs are in {}", kept.display())));
         }
     };
+
     cluster.stop()?;
     let disk = disk.mean(baseline::syncs(directory.path(), BASELINE_DURATION)?);
     let plain = plain.mean(baseline::spawns(jobs)?);
@@ -101,7 +103,9 @@ struct Latencies {
 /// Submits jobs one at a time. Each runs long enough to be observed running.
 async fn run_sequentially(client: &Client, jobs: usize) -> Result<Latencies> {
     let mut watch = client.watch(WatchFilter { with_tasks: true, ..WatchFilter::default() });
+    // The first mark shows that the watch is established, so no later event is missed.
     while !matches!(watch.next().await.context("the watch ended")??, WatchMessage::Mark(_)) {}
+
     let mut running = Vec::new();
     let mut acknowledged = Vec::new();
     for number in 0..jobs {
@@ -109,6 +113,7 @@ async fn run_sequentially(client: &Client, jobs: usize) -> Result<Latencies> {
         let start = Instant::now();
         let submitted = client.submit(specs::submit(spec).start()).await?;
         acknowledged.push(start.elapsed());
+
         let run = submitted.run.context("no run was started")?;
         let mut created = None;
         let mut started = None;
@@ -126,6 +131,7 @@ async fn run_sequentially(client: &Client, jobs: usize) -> Result<Latencies> {
                 _ => {}
             }
         }
+
         let (created, started) =
             created.zip(started).context("a run finished without being observed running")?;
         running.push(Duration::from_millis(started.saturating_sub(created)));
@@ -139,6 +145,7 @@ async fn run_concurrently(cluster: &Cluster, client: &Client, jobs: usize) -> Re
         .map(|number| job_spec(&format!("many-{number}"), "[\"/bin/true\"]"))
         .collect::<Result<_>>()?;
     let mut watch = client.watch(WatchFilter::default());
+    // The first mark shows that the watch is established, so no later event is missed.
     while !matches!(watch.next().await.context("the watch ended")??, WatchMessage::Mark(_)) {}
 
     let before = cluster.cpu_time()?;
@@ -153,6 +160,7 @@ async fn run_concurrently(cluster: &Cluster, client: &Client, jobs: usize) -> Re
             client.submit(specs::submit(spec).start()).await
         });
     }
+
     let mut ended = HashSet::new();
     while ended.len() < jobs {
         tokio::select! {
@@ -168,6 +176,7 @@ async fn run_concurrently(cluster: &Cluster, client: &Client, jobs: usize) -> Re
             },
         }
     }
+
     let elapsed = start.elapsed();
     let after = cluster.cpu_time()?;
     Ok((elapsed, CpuTime { servers: after.servers - before.servers, agent: after.agent - before.agent }))

@@ -68,11 +68,13 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     // Avoid /tmp, which may be a tmpfs.
     let directory = tempfile::tempdir_in(cluster::binary()?.with_file_name(""))?;
     let cluster = runtime.block_on(Cluster::start_with_env(directory.path(), 1, &SETTINGS))?;
+
     report.section(&SERIES.join(", "));
     let samples = runtime.block_on(Box::pin(soak(&cluster, directory.path(), duration, report)));
     for (process, warnings) in cluster.warnings() {
         report.note(&format!("warnings from {process}"), &warnings);
     }
+
     let stopped = cluster.stop();
     compare(&samples?, duration, report)?;
     stopped
@@ -104,9 +106,11 @@ async fn soak(
             Ok(()) => rounds += 1,
             Err(error) => report.note(&format!("round {number} failed"), &format!("{error:#}")),
         }
+
         // A busy host can fail a few rounds, but an idle cluster's plateau would prove nothing.
         let failed = number + 1 - rounds;
         ensure!(failed <= 3 + rounds / 10, "{failed} rounds failed, and only {rounds} succeeded");
+
         let sample = Sample { elapsed: started.elapsed(), rounds, bytes: measure(cluster, directory)? };
         if number.is_multiple_of(ROUNDS_PER_LINE) {
             let figures = sample.bytes.map(|bytes| format!("{:>12}", Kind::Size.format(bytes as f64)));
@@ -122,6 +126,7 @@ async fn run_round(client: &Client, number: usize, padding: &JobSpec) -> Result<
     let names = ["succeeds", "fails", "cancelled"].map(|name| format!("{name}-{number}"));
     let [succeeds, fails, cancelled] = &names;
     let sleeping = start(client, one_task(cancelled, "[sleep, '30']", 1)?).await?;
+
     for (spec, is_success) in [
         (job("pipeline", &format!("timeout: {}s\n{PIPELINE}", 600 + number))?, true),
         (one_task(succeeds, "[seq, '100']", 1)?, true),
@@ -131,11 +136,13 @@ async fn run_round(client: &Client, number: usize, padding: &JobSpec) -> Result<
         let end = Box::pin(client.wait(&*run)).await?;
         ensure!(end.succeeded() == is_success, "run {run} ended unexpectedly: {:?}", end.reason);
     }
+
     client.cancel(&*sleeping).await?;
     Box::pin(client.wait(&*sleeping)).await?;
     for name in &names {
         client.delete_job(DEFAULT_TENANT, name).await?;
     }
+
     for _ in 0..PADDINGS_PER_ROUND {
         Box::pin(client.submit(specs::submit(padding.clone()))).await?;
     }
@@ -189,15 +196,19 @@ fn disk_usage(path: &Path) -> io::Result<u64> {
 }
 
 fn compare(samples: &[Sample], duration: Duration, report: &mut Report) -> Result<()> {
-    let [second, last] =
-        [1u32, 2].map(|thirds| samples.partition_point(|sample| sample.elapsed < duration * thirds / 3));
+    let first_sample_from = |time: Duration| samples.partition_point(|sample| sample.elapsed < time);
+    let second = first_sample_from(duration / 3);
+    let last = first_sample_from(duration * 2 / 3);
     ensure!(second < last && last < samples.len(), "cannot compare the thirds of the run: one has no sample");
+
     report.section("peaks in the last third of the run");
     for (at, name) in SERIES.into_iter().enumerate() {
         let peak = |part: &[Sample]| part.iter().map(|sample| sample.bytes[at]).max().unwrap_or(0) as f64;
         let earlier = Baseline { name: "peak in the second third", value: peak(&samples[second..last]) };
         report.target(Row::size(name, peak(&samples[last..]), &earlier), TARGET);
     }
+
+    // The log has its full size only after the retained bytes and two compactions have been written.
     let policy = SnapshotPolicy::default();
     let written = (samples[last].rounds * PADDINGS_PER_ROUND * PADDING_BYTES) as u64;
     if written < policy.retain_bytes + 2 * policy.every_bytes {

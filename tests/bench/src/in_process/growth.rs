@@ -45,6 +45,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         ("services", size.pick(500, 100), services),
         ("history", size.pick(10_000, 200), history),
     ];
+
     for (name, smallest, workload) in dimensions {
         report.section(name);
         let measure = |count: u32| {
@@ -52,6 +53,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
             report.note(&count.to_string(), &Kind::Time.format(seconds));
             anyhow::Ok(seconds)
         };
+
         measure(smallest)?;
         let half = Baseline::from_seconds("half the size", measure(2 * smallest)?);
         let whole = measure(4 * smallest)?;
@@ -68,6 +70,7 @@ fn cpu_seconds(workload: Workload, count: u32) -> Result<f64> {
         workload(&mut Cluster::new(), count)?;
         rounds += 1;
     }
+
     let used = Duration::from_nanos(thread_cpu_nanos() - before);
     ensure!(!used.is_zero(), "the kernel does not report the CPU time of threads");
     Ok((used / rounds).as_secs_f64())
@@ -118,6 +121,7 @@ fn history(cluster: &mut Cluster, count: u32) -> Result<()> {
         cluster.start([one_task("job")]);
         cluster.finish_tasks(1, "")?;
     }
+
     let retention = Millis::from_secs(60);
     cluster.driver.advance_to(cluster.driver.now() + retention);
     cluster.apply([Command::SetRetention(RetentionUpdate {
@@ -189,6 +193,7 @@ impl Cluster {
             stopped: false,
             progress: None,
         };
+
         self.place_tasks(expected, &ended)?;
         ensure!(self.driver.state().index().active_runs().is_empty(), "some runs have not finished");
         Ok(())
@@ -204,12 +209,17 @@ impl Cluster {
             if placements.is_empty() {
                 break;
             }
+
+            let batches = placements.chunks(PASS_SIZE).map(|chunk| Command::Place(chunk.to_vec()));
+            let events = self.apply(batches);
+
+            // Each node numbers its reports consecutively.
             let mut sequences = BTreeMap::new();
             let mut commands = Vec::new();
-            for event in self.apply(placements.chunks(PASS_SIZE).map(|chunk| Command::Place(chunk.to_vec())))
-            {
+            for event in events {
                 let StateEvent::AttemptPlaced { attempt, node } = event else { continue };
                 ensure!(self.driver.state().attempt(attempt).is_live(), "a task failed when it was placed");
+
                 let record = self.driver.state().node(node);
                 let sequence = sequences.entry(node).or_insert(record.reported);
                 *sequence += 1;
@@ -224,6 +234,7 @@ impl Cluster {
             }
             self.apply(commands);
         }
+
         ensure!(placed == expected, "{placed} of {expected} tasks were placed");
         Ok(())
     }

@@ -28,6 +28,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let jobs: usize = size.pick(116, 60);
     let edges = (jobs - 1) * HOURS;
     report.section(&format!("{edges} edges: one year of hourly windows in {jobs} jobs"));
+
     let mut driver = Driver::new();
     for job in 0..jobs {
         let spec = spec(job)?;
@@ -36,6 +37,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         let spec = Some(Arc::new(spec));
         apply(&mut driver, Command::Submit(Submit { tenant, job, spec, ..Submit::default() }));
     }
+
     let before = resident_bytes()?;
     // The `Accept` command marks windows as materialized. It creates the same records as running the job
     // would, but without a run.
@@ -56,14 +58,16 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         ensure!(found == expected, "{name}: expected {expected} windows, got {found}");
         Ok(())
     };
+
     time("lineage of a file", jobs, &|| {
-        Ok(Graph::around(state, &subject::of_uri(state, &datasets, "/lake/0/2022/03/01/05/a.json"))
-            .vertices
-            .len())
+        let file = subject::of_uri(state, &datasets, "/lake/0/2022/03/01/05/a.json");
+        Ok(Graph::around(state, &file).vertices.len())
     })?;
+
     time("lookup of an expired run", 0, &|| {
         Ok(subject::of_runs(state, &datasets, &(RunId(1)..=RunId(2))).len())
     })?;
+
     time("repair dry run for one week", 7 * 24 * jobs, &|| {
         let windows = windows(0, "2022-03-01..2022-03-07");
         let request = RepairRequest { windows, only_stale: false, max_parallel: 8, scope: TenantScope(None) };
@@ -80,8 +84,10 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
 /// Returns the spec of a job in a tree with a fan-out of three.
 fn spec(job: usize) -> Result<JobSpec> {
     let uri = |job: usize| Template::parse(&format!("/lake/{job}/${{window:%Y/%m/%d/%H}}/")).map(Uri);
-    let inputs =
-        job.checked_sub(1).map(|before| uri(before / 3)).transpose()?.map(Input::new).into_iter().collect();
+    let parent = job.checked_sub(1).map(|before| before / 3);
+    let parent_output = parent.map(uri).transpose()?;
+    let inputs = parent_output.into_iter().map(Input::new).collect();
+
     let data = Data {
         size: window::Size::Hour,
         timezone: String::new(),

@@ -42,7 +42,10 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let (placed, seconds) = leader.place(usize::MAX)?;
     report.note("placed until the nodes are full", &placed.to_string());
     report.limit(Row::rate("placements", placed as f64 / seconds, &map_updates), 100_000.0);
-    report.row(Row::time("placement pass, cluster full", leader.place(1)?.1, &map_updates));
+
+    let (_, full_pass_seconds) = leader.place(1)?;
+    report.row(Row::time("placement pass, cluster full", full_pass_seconds, &map_updates));
+
     let started = Instant::now();
     leader.planner.preemption_pass(&leader.state, leader.state.time());
     report.row(Row::time("preemption pass, cluster full", started.elapsed().as_secs_f64(), &map_updates));
@@ -57,12 +60,14 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
 /// Returns the seconds per 1,000 placements, best of five. Skips the first pass, which also evaluates every
 /// constraint on every node and would mask any difference.
 fn second_pass(state: &State) -> Result<f64> {
-    (0..5).try_fold(f64::MAX, |best, _| {
+    let mut best = f64::MAX;
+    for _ in 0..5 {
         let mut leader = Leader::new(state);
         leader.place(1)?;
         let (placed, seconds) = leader.place(1)?;
-        Ok(best.min(1000.0 * seconds / placed as f64))
-    })
+        best = best.min(1000.0 * seconds / placed as f64);
+    }
+    Ok(best)
 }
 
 struct Leader {
@@ -89,6 +94,7 @@ impl Leader {
             if placements.is_empty() {
                 break;
             }
+
             placed += placements.len();
             self.events = execute(&mut self.state, Command::Place(placements))?;
         }
@@ -99,6 +105,7 @@ impl Leader {
 fn cluster(nodes: u64) -> Result<State> {
     let mut state = State::new();
     execute(&mut state, Command::SetStateMemory { bytes: 1 << 40 })?;
+
     for at in 0..nodes {
         let mut node = test_node(&format!("n{at}"));
         let cores = 8u64 << (at % 5);
@@ -108,12 +115,17 @@ fn cluster(nodes: u64) -> Result<State> {
         node.facts.attributes = attributes.map(|(name, value)| (name.to_owned(), value.to_string())).into();
         execute(&mut state, Command::RegisterNode(node))?;
     }
+
     let children = (0..TENANTS).map(|at| {
         let mut tenant =
             TenantInTree { parent: format!("p{}", at % PARENTS), ..TenantInTree::new(&format!("t{at}")) };
         tenant.set_weight_milli(1000 * (1 + at % 3));
-        tenant.policy.guarantee.extend((at % 2 == 0).then(|| ("cpu".into(), nodes * 20)));
-        tenant.spec.limit.extend((at % 7 == 0).then(|| ("cpu".into(), nodes * 50)));
+        if at % 2 == 0 {
+            tenant.policy.guarantee.insert("cpu".into(), nodes * 20);
+        }
+        if at % 7 == 0 {
+            tenant.spec.limit.insert("cpu".into(), nodes * 50);
+        }
         tenant
     });
     let tenants = children.chain((0..PARENTS).map(|at| TenantInTree::new(&format!("p{at}")))).collect();
@@ -129,17 +141,12 @@ fn with_jobs(idle: &State, jobs: u64, tasks: u32) -> Result<State> {
         let class = (at % TENANTS * 2 + at / TENANTS % CLASSES_PER_TENANT * 201) % CLASSES;
         let task = TaskSpec { count: Count::Fixed(tasks), ..class_task(class)? };
         let spec = Some(Arc::new(JobSpec { tenant: tenant.clone(), ..test_job(&job, vec![task]) }));
-        execute(
-            &mut state,
-            Command::Submit(Submit {
-                tenant,
-                job,
-                spec,
-                start: Some(RequestId(at.into())),
-                ..Submit::default()
-            }),
-        )?;
+
+        let start = Some(RequestId(at.into()));
+        let submit = Submit { tenant, job, spec, start, ..Submit::default() };
+        execute(&mut state, Command::Submit(submit))?;
     }
+
     ensure!(state.tables().classes().len() as u64 == CLASSES, "some classes are identical");
     Ok(state)
 }
@@ -153,6 +160,7 @@ fn class_task(class: u64) -> Result<TaskSpec> {
     let constraints = texts.iter().map(|text| Constraint::parse(text).map_err(anyhow::Error::msg));
     let resources =
         [("cpu".into(), 100 * (1 + class % 40)), ("memory".into(), (1 + class / 40) * (200 << 20))];
+
     Ok(TaskSpec {
         constraints: constraints.collect::<Result<_>>()?,
         resources: resources.into(),
@@ -173,6 +181,7 @@ fn execute(state: &mut State, command: Command) -> Result<Vec<StateEvent>> {
         from: String::new(),
         audit_event: None,
     };
+
     let applied = apply(state, EntryId::default(), envelope);
     match applied.reply {
         Reply::Rejected(rejection) => bail!(rejection),

@@ -29,33 +29,47 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let (idle, due) = size.pick((1_000_000, 100_000), (200_000, 20_000));
     let mut plans = ScheduleCache::default();
 
-    report.section(&format!("{idle} idle schedules with {BODIES} distinct task definitions"));
     // Measure memory first, because reusing previously freed memory would hide the growth.
+    measure_idle_memory(idle, &mut plans, report)?;
+    measure_firing(due, &mut plans, report);
+    measure_next_time(&mut plans, report);
+    Ok(())
+}
+
+fn measure_idle_memory(idle: u32, plans: &mut ScheduleCache, report: &mut Report) -> Result<()> {
+    report.section(&format!("{idle} idle schedules with {BODIES} distinct task definitions"));
     let mut driver = Driver::new();
     let before = resident_bytes()?;
     submit(&mut driver, "idle", idle, &Pattern::Cron("0 2 * * *".to_owned()), BODIES);
-    fire(&mut driver, &mut plans, &mut Vec::new());
+    fire(&mut driver, plans, &mut Vec::new());
+
     let each = resident_bytes()?.saturating_sub(before) as f64 / f64::from(idle);
     report.limit(Row::size("memory per idle schedule", each, &Baseline::KIB), SCHEDULE_BYTES_MAX);
-    drop(driver);
+    Ok(())
+}
 
+fn measure_firing(due: u32, plans: &mut ScheduleCache, report: &mut Report) {
     report.section(&format!("{due} schedules due simultaneously"));
     let mut driver = Driver::new();
     let noon = Timestamp(1_800_014_400_000);
     submit(&mut driver, "due", due, &Pattern::At(noon), 100);
-    fire(&mut driver, &mut plans, &mut Vec::new());
+    fire(&mut driver, plans, &mut Vec::new());
     driver.advance_to(noon);
+
     let mut durations = Vec::new();
     let started = Instant::now();
-    fire(&mut driver, &mut plans, &mut durations);
+    fire(&mut driver, plans, &mut durations);
     let elapsed = started.elapsed().as_secs_f64();
     assert_eq!(driver.state().tables().runs().len(), due as usize);
+
     report.note("commands", &format!("{} with at most {TRANSITIONS_MAX} changes", durations.len()));
     let plain = baseline::map_updates();
     report.limit(Row::rate("due schedules fired", f64::from(due) / elapsed, &plain), FIRE_RATE_MIN);
     let durations = Distribution::new(durations);
     report.limit(Row::time("slowest command", durations.max().as_secs_f64(), &plain), COMMAND_SECS_MAX);
+}
 
+fn measure_next_time(plans: &mut ScheduleCache, report: &mut Report) {
     report.section("computing the next scheduled time in a time zone");
     let mut latencies = Vec::new();
     let when = Recurrence {
@@ -63,14 +77,14 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         ..Recurrence::new(Pattern::Cron("0 2 * * *".to_owned()))
     };
     let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
+
     let mut after = Timestamp(1_700_000_000_000);
     for _ in 0..10_000 {
         let started = Instant::now();
-        after = Calendar::next_after(&mut plans, &when, owner, after).unwrap_or(after);
+        after = Calendar::next_after(plans, &when, owner, after).unwrap_or(after);
         latencies.push(started.elapsed());
     }
     report.note("per call", &Distribution::new(latencies).to_string());
-    Ok(())
 }
 
 /// Registers `jobs` jobs that cycle through `bodies` distinct task definitions.
@@ -87,6 +101,7 @@ fn submit(driver: &mut Driver, name: &str, jobs: u32, pattern: &Pattern, bodies:
             JobSpec { schedule, ..fixtures::test_job("", vec![task]) }
         })
         .collect();
+
     let mut measured = Measurement::default();
     for first in (0..jobs).step_by(1000) {
         let commands: Vec<_> = (first..jobs.min(first + 1000))
@@ -111,6 +126,7 @@ fn fire(driver: &mut Driver, plans: &mut ScheduleCache, durations: &mut Vec<Dura
         if fires.is_empty() {
             return;
         }
+
         driver.apply(&[(None, Command::Fire(fires))], &mut Measurement::default());
         durations.push(started.elapsed());
     }

@@ -62,7 +62,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let store = snapshots::store(directory.path())?;
     let (during, written) = snapshots::write_under_load(&store, &mut fleet, &mut driver, steady.commands())?;
-    let free = steady.p999_secs();
+
+    let undisturbed = steady.p999_secs();
     let slowed = during.p999_secs();
     report.note("snapshot", &written.to_string());
     report.note("apply without a snapshot", &steady.latencies().to_string());
@@ -70,7 +71,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     report.note("transitions during a snapshot", &format!("{} /s", short(during.rate())));
     report.limit(
         Row::time("p99.9 apply latency during a snapshot", slowed, &plain),
-        free + SNAPSHOT_SLOWDOWN_SECS,
+        undisturbed + SNAPSHOT_SLOWDOWN_SECS,
     );
 
     report.section("restore");
@@ -99,6 +100,7 @@ fn assert_thirds(state: &State, tasks: u32) {
         };
         counts[kind] += 1;
     }
+
     let third = tasks / 3;
     assert!(counts.iter().all(|count| count.abs_diff(third) <= 2), "expected equal thirds, got {counts:?}");
 }

@@ -105,6 +105,7 @@ fn run_day(cluster: &mut Cluster, plans: &mut ScheduleCache, day: u64, tenants: 
     cluster.place_tasks(tenants, &ended)
 }
 
+/// Fires all due schedules, as the leader does.
 fn fire(cluster: &mut Cluster, plans: &mut ScheduleCache) {
     loop {
         let fires = due::fires(cluster.driver.state(), plans, cluster.driver.now(), TRANSITIONS_MAX);

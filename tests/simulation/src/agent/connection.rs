@@ -38,6 +38,7 @@ pub(crate) enum Down {
 struct Stream<T> {
     /// Messages with their arrival times.
     items: VecDeque<(u64, T)>,
+    /// The latest arrival time so far. No later message arrives before it.
     last: u64,
     scheduled: bool,
 }
@@ -64,20 +65,28 @@ impl<T> Stream<T> {
     fn push(&mut self, at: u64, item: T) -> Option<u64> {
         self.last = self.last.max(at);
         self.items.push_back((self.last, item));
-        self.next()
+        self.claim_poll()
     }
 
-    fn next(&mut self) -> Option<u64> {
+    /// Returns the time of the next poll, which the caller must schedule, unless one is already scheduled.
+    fn claim_poll(&mut self) -> Option<u64> {
         let first = self.items.front()?.0;
-        (!std::mem::replace(&mut self.scheduled, true)).then_some(first)
+        if self.scheduled {
+            return None;
+        }
+
+        self.scheduled = true;
+        Some(first)
     }
 
-    fn first(&self) -> Option<u64> {
+    fn first_arrival(&self) -> Option<u64> {
         self.items.front().map(|(at, _)| *at)
     }
 
     fn pop(&mut self, now: u64) -> Option<T> {
-        self.items.front().filter(|(at, _)| *at <= now)?;
+        if self.first_arrival()? > now {
+            return None;
+        }
         self.items.pop_front().map(|(_, item)| item)
     }
 }
@@ -97,6 +106,7 @@ impl Simulation {
         let Some(server) = server_at(address) else {
             return self.fail(format!("an agent dialed the unknown address `{address}`"));
         };
+
         // If the connection request is lost, send nothing. The agent's own timeout detects the loss.
         if !self.network.is_partitioned(Endpoint::Agent(agent), Endpoint::Server(server))
             && !self.network.drops_message()
@@ -119,6 +129,7 @@ impl Simulation {
         } else {
             0
         };
+
         let id = self.connections.len() as u64;
         let server_generation = self.server(server).generation;
         let up = Stream::new();
@@ -133,6 +144,7 @@ impl Simulation {
             down,
             slow,
         });
+
         let leads = self.server(server).up.as_ref().map(|running| running.leader.is_some());
         match leads {
             // The host is up but no server is listening, so close the connection.
@@ -173,13 +185,13 @@ impl Simulation {
     /// Sends a message from the agent, or closes the connection.
     pub(crate) fn send_to_server(&mut self, agent: usize, session: SessionId, item: Up) {
         let generation = self.agents[agent].generation;
-        let of_session = |connection: &&Connection| {
-            (connection.agent, connection.agent_generation, connection.session)
-                == (agent, generation, session)
+        let of_session = |connection: &Connection| {
+            connection.agent == agent
+                && connection.agent_generation == generation
+                && connection.session == session
         };
-        let Some(at) = self.connections.iter().rposition(|connection| of_session(&connection)) else {
-            return;
-        };
+        let Some(at) = self.connections.iter().rposition(of_session) else { return };
+
         let arrives = self.now + self.network.delay() + self.connections[at].slow;
         if let Some(scheduled) = self.connections[at].up.push(arrives, item) {
             self.events.schedule(scheduled, Event::Up(at as u64));
@@ -190,14 +202,16 @@ impl Simulation {
         let now = self.now;
         let agent = self.connection(id).agent;
         let server = self.connection(id).server;
+
         let paused = self.server(server).paused_until > now;
         let stuck = paused || self.network.is_partitioned(Endpoint::Agent(agent), Endpoint::Server(server));
         self.connection(id).up.scheduled = false;
-        let first = self.connection(id).up.first();
+        let first = self.connection(id).up.first_arrival();
         if stuck && self.keep_waiting(id, first) {
             self.connection(id).up.scheduled = true;
             return self.events.schedule(now + RETRY_MS, Event::Up(id));
         }
+
         let server_generation = self.connection(id).server_generation;
         while let Some(item) = self.connection(id).up.pop(now) {
             let event = match item {
@@ -206,7 +220,8 @@ impl Simulation {
             };
             self.deliver_to_server(server, server_generation, event);
         }
-        if let Some(at) = self.connection(id).up.next() {
+
+        if let Some(at) = self.connection(id).up.claim_poll() {
             self.events.schedule(at, Event::Up(id));
         }
     }
@@ -219,13 +234,15 @@ impl Simulation {
         let server = connection.server;
         let session = connection.session;
         connection.down.scheduled = false;
+
         let paused = self.agents[agent].paused_until > now;
         let stuck = paused || self.network.is_partitioned(Endpoint::Server(server), Endpoint::Agent(agent));
-        let first = self.connection(id).down.first();
+        let first = self.connection(id).down.first_arrival();
         if stuck && self.keep_waiting(id, first) {
             self.connection(id).down.scheduled = true;
             return self.events.schedule(now + RETRY_MS, Event::Down(id));
         }
+
         while let Some(item) = self.connection(id).down.pop(now) {
             let input = match item {
                 Down::Connected => Input::Connected(session),
@@ -240,7 +257,8 @@ impl Simulation {
             };
             self.feed_agent(agent, generation, input);
         }
-        if let Some(at) = self.connection(id).down.next() {
+
+        if let Some(at) = self.connection(id).down.claim_poll() {
             self.events.schedule(at, Event::Down(id));
         }
     }
@@ -251,6 +269,7 @@ impl Simulation {
         if since.is_some_and(|since| since + TIMEOUT_MS > self.now) {
             return true;
         }
+
         let connection = self.connection(id);
         connection.up.items.clear();
         connection.down.items.clear();
@@ -266,7 +285,7 @@ impl Simulation {
         let generation = self.server(server).generation;
         for at in 0..self.connections.len() {
             let connection = &self.connections[at];
-            if closes && (connection.server, connection.server_generation) == (server, generation) {
+            if closes && connection.server == server && connection.server_generation == generation {
                 self.send_to_agent(ConnectionId(at as u64), Down::End);
             }
         }
@@ -276,7 +295,8 @@ impl Simulation {
     /// already sent.
     pub(crate) fn close_agent_connections(&mut self, agent: usize, generation: Generation) {
         for at in 0..self.connections.len() {
-            if (self.connections[at].agent, self.connections[at].agent_generation) == (agent, generation) {
+            let connection = &self.connections[at];
+            if connection.agent == agent && connection.agent_generation == generation {
                 let arrives = self.now + self.network.delay() + self.connections[at].slow;
                 if let Some(scheduled) = self.connections[at].up.push(arrives, Up::End) {
                     self.events.schedule(scheduled, Event::Up(at as u64));

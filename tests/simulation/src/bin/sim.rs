@@ -22,6 +22,7 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
+
     let started = Instant::now();
     let mut counts = Counts::default();
     let mut simulated = 0;
@@ -31,12 +32,14 @@ fn main() -> ExitCode {
         if time_limit.is_some_and(|limit| started.elapsed() >= limit) {
             break;
         }
+
         // Print the seed beforehand, so that it is known even if the simulation hangs.
         println!(
             "cargo xtask sim --seeds 1 --seed {seed} --seconds {seconds} --scenario {}",
             scenario.name()
         );
         tried += 1;
+
         let options = Options { verbose, ..Options::from_seed(seed, seconds).with(scenario) };
         let outcome = sim::run(&options);
         match &outcome {
@@ -52,12 +55,14 @@ fn main() -> ExitCode {
                 eprintln!("seed {seed}: {violation}\n");
             }
         }
+
         // Run every tenth seed twice to verify determinism.
         if seed.is_multiple_of(10) && outcome != sim::run(&options) {
             failed += 1;
             eprintln!("seed {seed}: nondeterministic result on replay\n{options}\n");
         }
     }
+
     let elapsed = started.elapsed();
     println!("{tried} seeds, {failed} failed, {} simulated s in {elapsed:.1?}", simulated / 1_000);
     print!("{counts}");
@@ -83,6 +88,7 @@ fn parse(arguments: &[String]) -> Option<Args> {
     let mut seconds = 60;
     let mut scenario = None;
     let mut verbose = false;
+
     for pair in arguments.chunks(2) {
         let [name, value] = pair else { return None };
         match name.as_str() {
@@ -95,6 +101,8 @@ fn parse(arguments: &[String]) -> Option<Args> {
             _ => return None,
         }
     }
+
+    // The valid forms are one seed, a range of seeds, and an exploration with a time limit.
     let (seeds, first, scenarios) = match (seeds, first, time_limit) {
         (None, Some(seed), None) => (1, seed, vec![Scenario::Any]),
         (Some(seeds @ 1..), first, None) => (seeds, first.unwrap_or(1), vec![Scenario::Any]),

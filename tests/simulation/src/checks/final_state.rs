@@ -5,6 +5,7 @@ use berth_state::{State, due, invariants, snapshot};
 use berth_types::model::RunState;
 use berth_types::time::Timestamp;
 
+use crate::agent::Agent;
 use crate::checks::services::find_unsettled;
 use crate::client::find_lost_write;
 use crate::client::pipelines::backlog;
@@ -22,14 +23,13 @@ impl Simulation {
             .servers
             .iter()
             .all(|server| server.up.as_ref().is_some_and(|running| running.member.applied().index >= last));
+        let is_up_and_reported =
+            |agent: &Agent| agent.up.as_ref().is_some_and(|up| up.supervisor.all_reported());
+
         caught_up
             && history.latest().index().active_runs().is_empty()
-            && self.agents.iter().all(|agent| agent.up.is_some())
             && self.live_on_agents().values().all(|live| *live == 0)
-            && self
-                .agents
-                .iter()
-                .all(|agent| agent.up.as_ref().is_some_and(|up| up.supervisor.all_reported()))
+            && self.agents.iter().all(is_up_and_reported)
     }
 
     /// Describes the outstanding work when the time limit is exceeded.
@@ -41,6 +41,7 @@ impl Simulation {
             self.client.pending_count(),
             self.live_on_agents()
         );
+
         for server in &self.servers {
             let status =
                 server.up.as_ref().map(|running| (running.member.applied(), running.member.status()));
@@ -51,12 +52,14 @@ impl Simulation {
                 history.last()
             ));
         }
+
         for (_, node) in state.tables().nodes().iter() {
             message.push_str(&format!(
                 "\n  {} {:?} reported {} drain {:?} recovery {:?}",
                 node.name, node.state, node.reported, node.drain, node.recovery
             ));
         }
+
         for line in backlog(state) {
             message.push_str(&format!("\n  {line}"));
         }
@@ -68,6 +71,7 @@ impl Simulation {
                 state.service_status(job)
             ));
         }
+
         for (_, run) in state.index().active_runs().iter().copied().take(3) {
             message.push_str(&format!("\n  {} {:?}", state.job(state.run(run).job).name, state.run(run)));
             for step in state.run(run).step_handles() {
@@ -100,9 +104,12 @@ impl Simulation {
                 return Err(format!("server {} ended in a different state", server.id));
             }
         }
+
         invariants::check(&state).map_err(|violation| violation.to_string())?;
         check_all_runs_ended(&state)?;
         check_snapshot_round_trip(&state)?;
+
+        // Every acknowledged request must have left its effect and its cached reply, unless it was erased.
         for (key, command, index, reply) in self.client.acknowledged() {
             if index > self.history.lock().last() {
                 return Err(format!("the acknowledged entry {index} is past the end of the log"));
@@ -113,11 +120,13 @@ impl Simulation {
             if let Some(message) = find_lost_write(&state, command, reply) {
                 return Err(message);
             }
+
             let cached = state.tables().requests().get(&key).map(|record| &record.reply);
             if !Simulation::is_rejected(reply) && cached != Some(reply) {
                 return Err(format!("the reply to {key} was {reply:?}, but the cached reply is {cached:?}"));
             }
         }
+
         if self.options.has_pipelines() {
             self.check_pipelines(&state)?;
         }

@@ -36,6 +36,7 @@ impl Fires {
             self.decided.retain(|(_, at)| *at <= after.time());
             return Ok(());
         }
+
         for event in events {
             match *event {
                 StateEvent::FireDecided { job, logical_date } => {
@@ -50,6 +51,7 @@ impl Fires {
                 _ => {}
             }
         }
+
         for (handle, job) in before.tables().jobs().unshared(after.tables().jobs()) {
             // An erasure discards the undecided times.
             if after.tenant(job.tenant).is_deleted() {
@@ -82,23 +84,26 @@ impl Fires {
 
     /// Checks that the decisions for one schedule cover its scheduled times in order, without gaps, until the
     /// schedule ends.
-    fn check_order(&mut self, after: &State, handle: JobHandle, was: &Superseded) -> Result<(), String> {
-        let when = &was.when;
+    fn check_order(&mut self, after: &State, handle: JobHandle, schedule: &Superseded) -> Result<(), String> {
+        let when = &schedule.when;
         let owner = ScheduleOwner {
             calendar: None,
             tenant: &after.tenant(after.job(handle).tenant).name,
             job: &after.job(handle).name,
         };
+
         // A time that ran before a restore or a clock reset is passed without a decision.
         let ran_earlier =
             |at: &Timestamp| self.runs.contains(&(handle, *at)) && !self.decided.contains(&(handle, *at));
-        let mut last = was.last;
-        for (_, logical_date) in self.decided.range((handle, Timestamp(was.last.0 + 1))..=(handle, was.until))
+        let mut last = schedule.last;
+        for (_, logical_date) in
+            self.decided.range((handle, Timestamp(schedule.last.0 + 1))..=(handle, schedule.until))
         {
             let outcome = after.tables().outcomes().get(&(handle, *logical_date));
             let Some(outcome) = outcome else {
                 return Err(format!("{handle:?} has no outcome for {logical_date:?}"));
             };
+
             for _ in 0..outcome.count {
                 let mut next = self.plans.next_after(when, owner, last);
                 while let Some(passed) = next.filter(ran_earlier) {
@@ -111,6 +116,7 @@ impl Fires {
             if last != *logical_date {
                 return Err(format!("{handle:?} decided {logical_date:?}, but {last:?} was due ({when:?})"));
             }
+
             if let OutcomeKind::Run(id) = outcome.kind {
                 let actual = after.run_with_id(id).map(|run| after.run(run).logical_date);
                 if actual.is_some_and(|logical_date_of_run| logical_date_of_run != *logical_date) {
@@ -118,25 +124,33 @@ impl Fires {
                 }
             }
         }
+
+        // The schedule's cursor must continue where the decisions end.
         let job = after.job(handle);
-        let left = job.superseded.iter().find(|left| left.generation == was.generation);
-        let cursor = job.cursor.filter(|is| is.generation == was.generation);
-        let reached = cursor.map(|is| is.last).or(left.map(|left| left.last)).unwrap_or(Timestamp::MAX);
+        let superseded =
+            job.superseded.iter().find(|superseded| superseded.generation == schedule.generation);
+        let cursor = job.cursor.filter(|cursor| cursor.generation == schedule.generation);
+        let reached = cursor
+            .map(|cursor| cursor.last)
+            .or(superseded.map(|superseded| superseded.last))
+            .unwrap_or(Timestamp::MAX);
         let mut next = self.plans.next_after(when, owner, last);
         while let Some(passed) = next.filter(|at| *at <= reached && ran_earlier(at)) {
             last = passed;
             next = self.plans.next_after(when, owner, last);
         }
-        let ok = match (cursor, left) {
+
+        let continues = match (cursor, superseded) {
             // The first scheduled time of a new schedule may not have been computed yet.
-            (Some(is), _) => {
-                is.last == last && (is.next == next || (last == was.last && is.next == Some(last)))
+            (Some(cursor), _) => {
+                let is_uncomputed = last == schedule.last && cursor.next == Some(last);
+                cursor.last == last && (cursor.next == next || is_uncomputed)
             }
-            (None, Some(left)) => left.last == last,
+            (None, Some(superseded)) => superseded.last == last,
             // A schedule that has ended must have no undecided times.
-            (None, None) => next.is_none_or(|next| next > was.until.min(after.time())),
+            (None, None) => next.is_none_or(|next| next > schedule.until.min(after.time())),
         };
-        if ok {
+        if continues {
             Ok(())
         } else {
             Err(format!("the cursor of {handle:?} does not continue from {last:?} ({when:?}): {job:?}"))

@@ -131,6 +131,7 @@ impl History {
         self.log_event(|| format!("the cluster is restored from {:?}", backup.entry));
         let entry = EntryId { term: backup.entry.term + 1, index: backup.entry.index + INDEX_GAP };
         self.store(entry, &[], &backup.state);
+
         self.latest = backup.state;
         self.fires = backup.fires;
         self.usage = backup.usage;
@@ -163,8 +164,10 @@ impl History {
         self.store(entry, data, after);
         self.counts.entries += 1;
         self.erased.record(before, after);
+
         let command = Envelope::decode(data).map(|envelope| envelope.command);
         self.log_event(|| format!("log {} {}: {command:?} -> {applied:?}", entry.term, entry.index));
+
         for event in &applied.events {
             self.count(event, after);
             if let StateEvent::AttemptEnded { attempt, .. } = *event
@@ -173,6 +176,7 @@ impl History {
                 self.counted_attempts.insert(attempt);
             }
         }
+
         if let Ok(Command::Report(_)) = &command {
             self.count_rejected_report(&applied.reply);
         }
@@ -181,6 +185,7 @@ impl History {
         {
             self.commands.insert(command.variant_name());
         }
+
         let full_check = entry.index.is_multiple_of(CHECK_EVERY);
         let result = invariants::check_transition(before, after)
             .and_then(|()| if full_check { invariants::check(after) } else { Ok(()) });
@@ -191,9 +196,9 @@ impl History {
             .successes
             .as_mut()
             .and_then(|successes| successes.check(before, after, &applied.events).err());
-        if let Some(message) =
-            services.err().or(result.err().map(|result| result.to_string())).or(fires.err()).or(repeated)
-        {
+
+        let broken_invariant = result.err().map(|violation| violation.to_string());
+        if let Some(message) = services.err().or(broken_invariant).or(fires.err()).or(repeated) {
             self.record_violation(format!(
                 "at log index {}: {message}\n  {command:?} -> {applied:?}",
                 entry.index
@@ -212,9 +217,11 @@ impl History {
     /// Checks that the state's time is never in the future, regardless of the servers' clocks, so that
     /// nothing fires early.
     fn check_time_not_ahead(&self, after: &State) -> Result<(), String> {
-        let max = Timestamp(EPOCH + self.now) + AHEAD_MAX;
-        let is = after.time();
-        if is <= max { Ok(()) } else { Err(format!("state time is ahead by {}", is.since(max - AHEAD_MAX))) }
+        let true_time = Timestamp(EPOCH + self.now);
+        if after.time() > true_time + AHEAD_MAX {
+            return Err(format!("state time is ahead by {}", after.time().since(true_time)));
+        }
+        Ok(())
     }
 
     /// Records the first entry of a term, which no member had applied before.
@@ -230,7 +237,7 @@ impl History {
     /// Compares an entry with the one applied by another member, or by an earlier process of this member.
     pub(crate) fn compare(&mut self, entry: EntryId, data: &[u8], after: &State) {
         let Some(known) = self.records.get(&entry.index).copied() else { return };
-        if (known.term, known.data) != (entry.term, hash(data)) {
+        if known.term != entry.term || known.data != hash(data) {
             self.record_violation(format!("members applied different entries at log index {}", entry.index));
         }
         if known.state != after.hash() {
@@ -287,6 +294,7 @@ impl History {
                 counts.attempts += 1;
                 counts.adopted_attempts +=
                     u64::from(after.restore().is_some_and(|restore| restore.lost().contains(attempt)));
+
                 let task = after.task_spec(after.step_of_attempt(*attempt));
                 counts.service_restarts +=
                     u64::from(task.service.is_some() && after.attempt(*attempt).number > 1);

@@ -25,21 +25,25 @@ impl Simulation {
         let mut tasks: BTreeMap<TaskHandle, Vec<AgentExecution>> = BTreeMap::new();
         let services = self.history.lock().services.attempts.clone();
         let mut singletons: BTreeMap<(JobHandle, u32), Vec<AgentExecution>> = BTreeMap::new();
-        let done = state.tables().done_tasks().iter();
+
+        let done_tasks = state.tables().done_tasks().iter();
         let done: BTreeMap<AttemptHandle, (TaskHandle, NodeHandle)> =
-            done.map(|(task, done)| (done.attempt, (task, done.node))).collect();
+            done_tasks.map(|(task, done)| (done.attempt, (task, done.node))).collect();
+
         for (agent, host) in self.agents.iter().enumerate() {
             for execution in host.world.history() {
                 // Only services are restarted, and each of their processes starts once.
                 let process = if services.contains_key(&execution.attempt) { execution.restarts } else { 0 };
                 self.counts.restarts_in_place += u64::from(process > 0);
                 *starts.entry((execution.attempt, process)).or_default() += 1;
+
                 if let Some(singleton) = services.get(&execution.attempt) {
                     if let Some(index) = singleton {
                         singletons.entry(*index).or_default().push(AgentExecution { agent, execution });
                     }
                     continue;
                 }
+
                 let known = state.tables().attempts().get(execution.attempt);
                 let known = known.map(|attempt| (attempt.task, attempt.node));
                 let Some((task, node)) = known.or_else(|| done.get(&execution.attempt).copied()) else {
@@ -52,6 +56,7 @@ impl Simulation {
                     }
                     return Err(format!("unknown attempt {} was started", execution.attempt));
                 };
+
                 // A removed node's name is no longer in the state.
                 let node = state.tables().nodes().get(node);
                 if node.is_some_and(|node| node.name != host.name) {
@@ -60,9 +65,11 @@ impl Simulation {
                 tasks.entry(task).or_default().push(AgentExecution { agent, execution });
             }
         }
+
         if let Some((attempt, count)) = starts.iter().find(|(_, count)| **count > 1) {
             return Err(format!("{attempt:?} was started {count} times"));
         }
+
         for (task, executions) in tasks {
             let policy = state
                 .tables()
@@ -95,14 +102,16 @@ impl Simulation {
         if ended <= second.execution.started.0 {
             return Ok(());
         }
+
         self.counts.overlaps += 1;
         let from = first.execution.started.0 - EPOCH;
         let to = ended.saturating_sub(EPOCH);
         let unsupervised = &self.agents[first.agent].unsupervised;
-        let supervised = !unsupervised.iter().any(|(gone, back)| *gone < to && *back > from);
+        let had_no_agent = unsupervised.iter().any(|(gone, back)| *gone < to && *back > from);
+
         let allowed = match policy {
             Some(OnDisconnect::Replace) => true,
-            Some(OnDisconnect::StopAfter(_)) => !supervised,
+            Some(OnDisconnect::StopAfter(_)) => had_no_agent,
             Some(OnDisconnect::KeepRunning) | None => false,
         };
         if allowed {

@@ -78,14 +78,10 @@ impl Services {
     pub(crate) fn check(&mut self, state: &State, counts: &mut Counts) -> Result<(), String> {
         for service in Snapshot::all(state) {
             let observed = self.observed.entry(service.job).or_default();
-            let result = service
-                .check_indexes()
-                .and_then(|()| observed.check_silences(&service))
-                .and_then(|()| observed.check_replacements(&service, counts))
-                .and_then(|()| observed.check_stops(&service, counts));
-            result.map_err(|message| {
+            observed.check(&service, counts).map_err(|message| {
                 format!("service `{}`: {message}: {:#?}", state.job(service.job).name, service.indexes)
             })?;
+
             observed.runs =
                 service.instances().map(|(_, instance)| (instance.run, instance.is_stopping)).collect();
             if !service.spec.update.overlap && service.spec.replicas != Replicas::PerNode {
@@ -95,6 +91,7 @@ impl Services {
                 self.attempts.extend(live);
             }
         }
+
         for (attempt, _) in state.tables().health().iter() {
             self.attempts.entry(*attempt).or_default();
         }
@@ -113,6 +110,7 @@ pub(crate) fn have_progressed(state: &State) -> bool {
     let is_in_service = |instance: &Instance| {
         instance.live.is_some_and(|(_, node)| state.node(node).unschedulable_reason().is_none())
     };
+
     !state.index().disconnected().is_empty()
         && Snapshot::all(state).all(|service| {
             let tasks = &state.spec(state.job(service.job).spec).tasks;
@@ -140,6 +138,7 @@ impl<'a> Snapshot<'a> {
                 };
                 indexes.entry(index).or_default().push(observe(state, run));
             }
+
             let wanted = if state.job(job).enabled { service.indexes().collect() } else { BTreeSet::new() };
             Some(Snapshot {
                 state,
@@ -163,6 +162,7 @@ impl<'a> Snapshot<'a> {
                 return Err(format!("index {index} is not unique"));
             }
         }
+
         let mut owners = BTreeMap::new();
         let shares_node = self.instances().any(|(index, instance)| {
             instance.live.is_some_and(|(_, node)| *owners.entry(node).or_insert(index) != index)
@@ -188,7 +188,32 @@ impl<'a> Snapshot<'a> {
         } else {
             self.indexes.keys().eq(&self.wanted)
         };
-        is_complete && self.indexes.values().all(|runs| matches!(&runs[..], [only] if only.is_ready() && state.spec(state.run(only.run).spec).tasks == *tasks))
+
+        let is_current = |instance: &Instance| state.spec(state.run(instance.run).spec).tasks == *tasks;
+        let all_current_and_ready = self
+            .indexes
+            .values()
+            .all(|runs| matches!(&runs[..], [only] if only.is_ready() && is_current(only)));
+        is_complete && all_current_and_ready
+    }
+
+    /// Returns true if the replacement by `successor` is held up by a node that is out of service. `runs` are those
+    /// of its index.
+    fn waits_for_node(&self, runs: &[Instance], successor: RunHandle) -> bool {
+        let state = self.state;
+        let tables = state.tables();
+        let is_out = |node: &Node| node.unschedulable_reason().is_some();
+        let is_pinned = self.has_volumes() || self.spec.replicas == Replicas::PerNode;
+        let has_waited =
+            tables.runs().get(successor).is_some_and(|run| run.created + PLACEMENT_WAIT <= state.time());
+        let lacks_a_node =
+            tables.nodes().iter().any(|(_, node)| is_out(node)) || !tables.removed().is_empty();
+
+        runs.iter().any(|instance| {
+            let Some((_, node)) = instance.live else { return has_waited && lacks_a_node };
+            let node = state.node(node);
+            node.state != NodeState::Ready || (is_pinned && is_out(node))
+        })
     }
 }
 
@@ -198,6 +223,7 @@ fn observe(state: &State, run: RunHandle) -> Instance {
     let live = latest
         .filter(|attempt| state.attempt(*attempt).is_live())
         .map(|attempt| (attempt, state.attempt(attempt).node));
+
     let passing_for = live.and_then(|(attempt, node)| {
         // Preemption and drain deadlines override the budget. So does moving an instance that has crashed, although its
         // node may restart it and report it as ready before the stop arrives.
@@ -206,13 +232,22 @@ fn observe(state: &State, run: RunHandle) -> Instance {
             AttemptState::Stopping(EndReason::Preempted | EndReason::FailedExit(_))
         );
         let health = state.tables().health().get(&attempt)?;
-        (health.status.ready && !is_evicted && state.node(node).state == NodeState::Ready)
-            .then(|| state.time().since(health.since))
+        if !health.status.ready || is_evicted || state.node(node).state != NodeState::Ready {
+            return None;
+        }
+        Some(state.time().since(health.since))
     });
     Instance { run, is_stopping, live, passing_for }
 }
 
 impl Observed {
+    fn check(&mut self, service: &Snapshot<'_>, counts: &mut Counts) -> Result<(), String> {
+        service.check_indexes()?;
+        self.check_silences(service)?;
+        self.check_replacements(service, counts)?;
+        self.check_stops(service, counts)
+    }
+
     /// No replacement begins for an instance whose node has only just been lost, unless that node is being drained.
     fn check_silences(&self, service: &Snapshot<'_>) -> Result<(), String> {
         let state = service.state;
@@ -238,26 +273,7 @@ impl Observed {
         self.replacements.retain(|index, run| {
             let runs = service.indexes.get(index).map(Vec::as_slice).unwrap_or_default();
             let new = runs.iter().find(|instance| instance.run == *run && !instance.is_stopping);
-            let state = service.state;
-            let is_out = |node: &Node| node.unschedulable_reason().is_some();
-            let has_waited = state
-                .tables()
-                .runs()
-                .get(*run)
-                .is_some_and(|run| run.created + PLACEMENT_WAIT <= state.time());
-            let waits_for_node = runs.iter().any(|instance| match instance.live {
-                Some((_, node)) => {
-                    state.node(node).state != NodeState::Ready
-                        || ((service.has_volumes() || service.spec.replicas == Replicas::PerNode)
-                            && is_out(state.node(node)))
-                }
-                None => {
-                    has_waited
-                        && (state.tables().nodes().iter().any(|(_, node)| is_out(node))
-                            || !state.tables().removed().is_empty())
-                }
-            });
-            if waits_for_node {
+            if service.waits_for_node(runs, *run) {
                 return false;
             }
 
@@ -268,6 +284,7 @@ impl Observed {
             let has_predecessor = runs[0].run != *run;
             !self.proven.contains(run) || (has_predecessor && new.is_ready())
         });
+
         for (index, runs) in &service.indexes {
             if let [old, new] = &runs[..]
                 && self.was_serving(old)
@@ -277,6 +294,7 @@ impl Observed {
                 counts.replacements += 1;
             }
         }
+
         if self.replacements.len() > policy.max_parallel as usize {
             return Err(format!(
                 "the disruption budget is exceeded by the replacements {:?}",
@@ -293,6 +311,7 @@ impl Observed {
         let policy = service.spec.update;
         let wanted = service.indexes.iter().filter(|(index, _)| service.wanted.contains(index));
         let ready = wanted.clone().filter(|(_, runs)| runs.iter().any(Instance::is_ready)).count();
+
         for (index, runs) in wanted.filter(|(_, runs)| runs[0].is_stopping && self.was_serving(&runs[0])) {
             let is_allowed = if policy.overlap {
                 runs.get(1).is_some_and(|new| {

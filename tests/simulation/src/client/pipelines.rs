@@ -103,6 +103,7 @@ impl Pipelines {
             self.round += 1;
             self.actions = ROUND.to_vec();
         }
+
         let at = self.random.below(self.actions.len() as u64);
         self.actions.swap_remove(usize::try_from(at).expect("the index is in bounds"))
     }
@@ -111,6 +112,7 @@ impl Pipelines {
         let action = self.next_action();
         let random = &mut self.random;
         let hour = timestamp(FIRST_DAY) + Millis(self.round * HOUR.0);
+
         match action {
             Action::Backfill => vec![Command::Backfill(BackfillRequest {
                 tenant: tenant(),
@@ -161,6 +163,7 @@ impl Pipelines {
     fn follow_ups(&mut self, state: &State, index: u64) -> Vec<Command> {
         let tables = state.tables();
         let mut commands = Vec::new();
+
         for (task, _) in tables.control_attempts().iter().filter(|(_, attempt)| attempt.ended.is_none()) {
             commands.push(Command::DecideApproval(DecideApproval {
                 run: state.run(state.step(state.task(*task).step).run).id,
@@ -170,9 +173,11 @@ impl Pipelines {
                 comment: String::new(),
             }));
         }
+
         for (&id, _) in tables.batches().iter().filter(|(_, batch)| batch.state == BatchState::Paused) {
             commands.push(Command::ControlBatch { id, action: BatchAction::Resume });
         }
+
         for (&(_, digest), _) in tables.blobs().iter().filter(|(_, blob)| !blob.committed) {
             commands.push(Command::CommitBlobs(CommitBlobs {
                 tenant: tenant(),
@@ -192,6 +197,7 @@ impl Pipelines {
             let action = if self.random.chance(100) { BatchAction::Cancel } else { BatchAction::Pause };
             commands.push(Command::ControlBatch { id, action });
         }
+
         if let Some(latest) = runs_of(state, BROKEN).last() {
             let run = latest.id;
             let task = FIRST_TASK.to_owned();
@@ -220,12 +226,21 @@ impl Simulation {
         if !is_ready || self.client.pending_count() >= PENDING_MAX {
             return;
         }
+
+        // The users react to only some of the waiting work in each turn, so that it waits for varying times.
         let pipelines = &mut self.pipelines;
         let mut commands = pipelines.follow_ups(&state, self.history.lock().last());
         commands.extend(pipelines.interventions(&state));
         commands.retain(|_| pipelines.random.chance(200));
+
         commands.extend(pipelines.act(&state, Timestamp(EPOCH + self.now), self.options.scenario));
-        commands.into_iter().for_each(|command| self.submit_request(command, 0));
+        self.submit_all(commands);
+    }
+
+    fn submit_all(&mut self, commands: Vec<Command>) {
+        for command in commands {
+            self.submit_request(command, 0);
+        }
     }
 
     /// Sends the next stage of the setup once the previous one is acknowledged. Returns true after the last one.
@@ -233,13 +248,15 @@ impl Simulation {
         if !self.client.is_idle() || self.agents.iter().any(|agent| state.node_named(&agent.name).is_none()) {
             return false;
         }
+
         let rejected = self.client.acknowledged().find(|(.., reply)| Simulation::is_rejected(reply));
         if let Some((_, command, _, reply)) = rejected {
             let message = format!("the setup got {reply:?} for {command:?}");
             self.fail(message);
         }
+
         let Some(stage) = self.pipelines.setup.pop_front() else { return true };
-        stage.into_iter().for_each(|command| self.submit_request(command, 0));
+        self.submit_all(stage);
         false
     }
 
@@ -248,6 +265,7 @@ impl Simulation {
         if self.pipelines.is_finished || !self.client.is_idle() {
             return;
         }
+
         let state = self.history.lock().latest().clone();
         let mut commands = self.pipelines.follow_ups(&state, self.history.lock().last());
         // A job that was paused when the schedules were stopped would fire again.
@@ -256,11 +274,12 @@ impl Simulation {
                 commands.push(Command::StopJob { tenant: tenant(), job: name.to_owned() });
             }
         }
+
         if commands.is_empty() && state.index().active_runs().is_empty() && backlog(&state).is_empty() {
             commands.push(Command::DeleteJob { tenant: tenant(), job: BROKEN.to_owned() });
             self.pipelines.is_finished = true;
         }
-        commands.into_iter().for_each(|command| self.submit_request(command, 0));
+        self.submit_all(commands);
     }
 }
 
@@ -270,6 +289,7 @@ pub(crate) fn backlog(state: &State) -> Vec<String> {
     let batches = tables.batches().iter().filter(|(_, batch)| batch.ended.is_none());
     let events = tables.trigger_events().iter().filter(|(_, event)| event.run.is_none());
     let notifications = state.index().notifications_due(Timestamp::MAX);
+
     batches
         .map(|(id, batch)| format!("{id}: {batch:?} {:?}", Vec::from_iter(state.rebuilds(*id))))
         .chain(events.map(|(_, event)| format!("{event:?}")))

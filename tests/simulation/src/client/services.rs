@@ -95,6 +95,7 @@ impl Profile {
             one_per_node: self.distinct,
             ..service_task(self.name, crashes_after)
         };
+
         submit(
             self.tenant,
             JobSpec { service: Some(Arc::new(policy)), ..fixtures::test_job(self.name, vec![task]) },
@@ -113,8 +114,10 @@ impl Profile {
 
 fn service_task(name: &str, runs_for: Millis) -> TaskSpec {
     let mut service = ServiceTask::default();
-    (service.health.replace_after, service.health.start_timeout) = (Millis(3_000), Millis(30_000));
+    service.health.replace_after = Millis(3_000);
+    service.health.start_timeout = Millis(30_000);
     service.restart.max = Millis(2_000);
+
     let mut task = TaskSpec {
         program: ProgramSpec::Fake(FakeProgram {
             runs_for,
@@ -144,6 +147,7 @@ pub(super) fn next_command(random: &mut Random) -> Command {
     // The jitter makes every version differ from the previous one.
     let crashes_after =
         random.pick(&[Millis(50), Millis(5_000), FOREVER, FOREVER]) + Millis(random.below(200));
+
     match random.below(20) {
         0..=7 => {
             let mut policy = profile.policy();
@@ -178,8 +182,11 @@ impl Simulation {
     /// Whatever state the faults have left a service in, one `apply` must repair it. They then go through maintenance,
     /// and are stopped.
     pub(crate) fn wind_down_services(&mut self) {
+        if !self.client.is_idle() {
+            return;
+        }
+
         match self.client.services {
-            _ if !self.client.is_idle() => {}
             Phase::Changing => {
                 // A delayed request may have drained a node or lowered a limit again.
                 self.finish_client();
@@ -193,7 +200,9 @@ impl Simulation {
             Phase::Maintenance if have_progressed(self.history.lock().latest()) => {
                 self.network.heal_all();
                 self.finish_client();
-                PROFILES.into_iter().for_each(|profile| self.submit_request(profile.stop(), 0));
+                for profile in PROFILES {
+                    self.submit_request(profile.stop(), 0);
+                }
                 self.client.services = Phase::Absent;
             }
             Phase::Maintenance | Phase::Absent => {}
@@ -206,6 +215,7 @@ impl Simulation {
         let drain = DrainRequest { stop_after: Some(Millis(2_000)), force: false };
         self.submit_request(Command::DrainNode { node: "node-0".to_owned(), drain: Some(drain) }, 0);
         self.network.partition(Partition::Isolated(Endpoint::Agent(1)));
+
         for profile in PROFILES {
             self.change_random_health();
             let replicas = self.client.random.pick(&[2, 3, 4]);
@@ -220,8 +230,8 @@ impl Simulation {
     fn delete_lost_volumes(&mut self) {
         let state = self.history.lock().latest().clone();
         for ((tenant, name), volume) in state.tables().volumes().iter() {
-            if matches!(volume.files, FileLocation::Node(node) if state.tables().nodes().get(node).is_none())
-            {
+            let FileLocation::Node(node) = volume.files else { continue };
+            if state.tables().nodes().get(node).is_none() {
                 self.submit_request(
                     Command::DeleteVolume {
                         tenant: state.tenant(*tenant).name.clone(),

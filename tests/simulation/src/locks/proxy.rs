@@ -25,9 +25,13 @@ impl Simulation {
         if instance.pending.take_if(|pending| pending.id == call.id).is_none() {
             return;
         }
+
+        // After a failure, the next call goes to another server.
         if matches!(response, Response::Unavailable | Response::Written(Outcome::Unknown)) {
             instance.server = instance.server % SERVERS + 1;
         }
+
+        // The response to the fence's own renewal is not passed to the application.
         let holder = holder.map(u64::from);
         if let Some(Withheld { renewing, grants_lock }) = instance.withheld.take() {
             if let Some(renewed) = parse_renewal(call, response, holder) {
@@ -35,6 +39,7 @@ impl Simulation {
             }
             return;
         }
+
         let grants_lock = match (call.request, response) {
             (Request::Acquire(_), Response::Written(Outcome::Applied)) => true,
             (_, Response::Read(key)) => instance.session.is_some_and(|id| key.holder == Some(id.0)),
@@ -63,6 +68,7 @@ impl Simulation {
                 }
             };
         };
+
         self.locks.calls += 1;
         let request = Request::Renew(SessionId(renewing.session));
         let renewal = Call { id: self.locks.calls, sent: self.now, request, ..call };
@@ -82,6 +88,7 @@ fn first_step(call: Call, response: Response, holder: Option<u64>) -> Option<Ste
         Response::Written(Outcome::Refused) => KvOutcome::ConditionFailed,
         Response::Written(Outcome::InvalidSession) => KvOutcome::InvalidSession,
     };
+
     let write = match call.request {
         Request::Acquire(id) => WriteKind::Acquire(id.0),
         Request::Destroy(id) => WriteKind::DestroySession(id.0),

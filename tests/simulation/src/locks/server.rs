@@ -19,12 +19,13 @@ const APPLY_POLL_MS: u64 = 5;
 
 impl Simulation {
     pub(super) fn on_lock_request(&mut self, call: Call) {
-        let running = self.server(call.server).up.as_mut();
-        let Some((term, running)) =
-            running.and_then(|running| Some((running.member.status().leader_ready_term?, running)))
-        else {
+        let Some(running) = self.server(call.server).up.as_mut() else {
             return self.respond_to_instance(call, Response::Unavailable);
         };
+        let Some(term) = running.member.status().leader_ready_term else {
+            return self.respond_to_instance(call, Response::Unavailable);
+        };
+
         running.member.step(Input::Read { request: call.id });
         self.locks.confirming.insert(call.id, (call, term));
         self.drive(call.server);
@@ -34,6 +35,7 @@ impl Simulation {
     pub(crate) fn on_lock_read_index(&mut self, request: u64, index: Option<u64>) {
         let Some((call, term)) = self.locks.confirming.remove(&request) else { return };
         let Some(index) = index else { return self.respond_to_instance(call, Response::Unavailable) };
+
         let generation = self.server(call.server).generation;
         self.events.schedule(self.now, Event::Locks(LockEvent::Confirmed { call, generation, term, index }));
     }
@@ -44,6 +46,7 @@ impl Simulation {
             let event = Event::Locks(LockEvent::Confirmed { call, generation, term, index });
             return self.events.schedule(self.now + APPLY_POLL_MS, event);
         }
+
         let put = |condition| {
             let condition = Some(condition);
             KvWrite::Put(Put { key: LOCK.to_owned(), value: Bytes::default(), flags: call.id, condition })
@@ -60,6 +63,7 @@ impl Simulation {
             Request::Acquire(id) => put(PutCondition::Acquire(id)),
             Request::Release(id) => put(PutCondition::Release(id)),
         };
+
         let command = Command::WriteKv {
             attempt: call.attempt,
             write,
@@ -76,6 +80,7 @@ impl Simulation {
         let running = self.server(call.server).up.as_mut()?;
         let state = &running.views.latest().state;
         let job = state.key_space_of(call.attempt, call.restarts, now.time + now.lead).ok()?;
+
         let Request::Renew(id) = call.request else {
             let key = state.kv_entry(job, LOCK).map(|entry| Key {
                 holder: entry.session.map(u64::from),
@@ -84,9 +89,13 @@ impl Simulation {
             });
             return Some(Response::Read(key.unwrap_or_default()));
         };
+
         let leader = running.leader.as_mut().filter(|leader| leader.term() == term)?;
         let is_valid = state.own_session(job, call.attempt, id).is_some();
-        (!is_valid || leader.renew_session(state, job, id, now)).then_some(Response::Renewed { is_valid })
+        if is_valid && !leader.renew_session(state, job, id, now) {
+            return None;
+        }
+        Some(Response::Renewed { is_valid })
     }
 
     /// Responds to a write. `reply` is `None` if its proposal has failed.

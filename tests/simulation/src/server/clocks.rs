@@ -35,25 +35,31 @@ impl Simulation {
         let Some(running) = self.running(id, generation) else { return };
         let membership = running.member.status().membership.clone();
         let hosts: Vec<u64> = membership.active().filter_map(|member| self.host_of(member)).collect();
+
         for peer in hosts.into_iter().filter(|peer| *peer != id) {
             let here = Endpoint::Server(id);
             let there = Endpoint::Server(peer);
             let cut = self.network.is_partitioned(here, there) || self.network.is_partitioned(there, here);
             let unavailable = self.server(peer).up.is_none() || self.server(peer).paused_until > self.now;
+
+            // Either the request or the response may be lost.
             if cut || unavailable || self.network.drops_message() || self.network.drops_message() {
                 continue;
             }
-            let there = self.network.delay();
-            let back = self.network.delay();
+
+            let request_ms = self.network.delay();
+            let response_ms = self.network.delay();
             let sent = self.now;
-            let arrives = self.now + there;
+            let arrives = self.now + request_ms;
+
             let peer_server = self.server(peer);
             let clocks = peer_server.clocks(arrives);
             let wall =
                 peer_server.up.as_ref().map_or(clocks.wall, |running| running.frame.steady_wall(clocks));
             let response = Event::ClockResponse { server: id, generation, peer, sent, wall };
-            self.events.schedule(arrives + back, response);
+            self.events.schedule(arrives + response_ms, response);
         }
+
         self.update_clock(id);
         self.events.schedule(self.now + POLL_MS, Event::ClockPoll { server: id, generation });
     }
@@ -85,12 +91,12 @@ impl Simulation {
     /// Sets a clock wrong for a while. Only one clock is wrong at a time, because a majority that agrees on a
     /// wrong time is indistinguishable from a correct one.
     pub(crate) fn skew_clock(&mut self, id: u64, offset: i64, duration: u64) {
-        let last = self.clock_corrected_at;
-        if self.servers.iter().any(|server| server.clock_offset != 0)
-            || last.is_some_and(|at| at + MIN_GAP_MS > self.now)
-        {
+        let any_is_wrong = self.servers.iter().any(|server| server.clock_offset != 0);
+        let is_too_soon = self.clock_corrected_at.is_some_and(|at| at + MIN_GAP_MS > self.now);
+        if any_is_wrong || is_too_soon {
             return;
         }
+
         self.counts.wrong_clocks += 1;
         self.history
             .lock()

@@ -45,7 +45,11 @@ impl Simulation {
         let at = self.now + self.faults.short_delay(1);
         let server = self.server(id);
         let generation = server.generation;
-        let Some(running) = server.up.as_mut().filter(|running| !running.turning) else { return };
+        let Some(running) = server.up.as_mut() else { return };
+        if running.turning {
+            return;
+        }
+
         running.turning = true;
         self.events.schedule(at, Event::LeaderTurn { server: id, generation });
     }
@@ -53,17 +57,19 @@ impl Simulation {
     /// Creates the leader once the first entry of its term is applied, and drops it when the term ends.
     pub(crate) fn update_leadership(&mut self, id: u64, ready: Option<u64>) {
         let now = self.leader_now(id);
-        let rest_above_nodes = if self.options.idle_heartbeats { 0 } else { usize::MAX };
-        let config = Config { idle_heartbeat_above_nodes: rest_above_nodes, ..Config::default() };
+        let idle_heartbeat_above_nodes = if self.options.idle_heartbeats { 0 } else { usize::MAX };
+        let config = Config { idle_heartbeat_above_nodes, ..Config::default() };
         let quorum = if self.options.has_severe_faults() { Quorum::Unconfirmed } else { Quorum::Confirmed };
         let Some(running) = self.server(id).up.as_mut() else { return };
         if running.leader.as_ref().map(Leader::term) == ready {
             return;
         }
+
         running.leader = None;
         running.quorum = quorum;
         running.deliveries = InFlight::default();
-        let left: Vec<ConnectionId> = std::mem::take(&mut running.agents).into_iter().collect();
+        let old_connections: Vec<ConnectionId> = std::mem::take(&mut running.agents).into_iter().collect();
+
         if let Some(term) = ready {
             let view = running.views.latest();
             running.seen = view.applied;
@@ -71,7 +77,9 @@ impl Simulation {
             self.leader_since = self.now;
             self.counts.slow_elections += u64::from(self.faults.slow_fsync_ms(self.now).is_some());
         }
-        for connection in left {
+
+        // Sessions do not outlive a term, so the agents must connect again.
+        for connection in old_connections {
             self.send_to_agent(connection, Down::End);
         }
         self.schedule_leader_turn(id);
@@ -83,6 +91,7 @@ impl Simulation {
         let cluster_time = self.cluster_time(id);
         let server = self.server(id);
         let time = reading.map_or(server.wall(at), |reading| reading.time);
+
         Now {
             time,
             lead: cluster_time.unwrap_or(time).since(time),
@@ -98,6 +107,7 @@ impl Simulation {
         for LateReport { term, ticket, request, .. } in due {
             self.propose(id, term, request, Waiter::Leader(term, ticket));
         }
+
         if self.check_quorum(id) {
             self.feed(id, Input::Tick);
         }
@@ -106,6 +116,7 @@ impl Simulation {
     pub(crate) fn on_leader_turn(&mut self, id: u64, generation: Generation) {
         let Some(running) = self.running(id, generation) else { return };
         running.turning = false;
+
         while self.check_quorum(id)
             && let Some(input) = self.next_input(id)
         {
@@ -128,20 +139,22 @@ impl Simulation {
                 }
                 continue;
             };
+
             let view = running.views.latest();
             let has_new_view = view.applied > running.seen;
-            if (!has_new_view || !view_first)
-                && let Some((term, ticket, outcome)) = running.outcomes.pop_front()
-            {
+            let outcome_first = !has_new_view || !view_first;
+            if outcome_first && let Some((term, ticket, outcome)) = running.outcomes.pop_front() {
                 if term != leader.term() {
                     continue;
                 }
                 return Some(Input::Outcome(ticket, outcome));
             }
+
             if has_new_view {
                 running.seen = view.applied;
                 return Some(Input::View(view));
             }
+
             return Some(match running.agent_events.pop_front()? {
                 AgentEvent::Opened(connection) => {
                     running.agents.insert(connection);
@@ -156,11 +169,13 @@ impl Simulation {
         }
     }
 
+    /// Passes an input to the leader on this server, if there is one, and executes its outputs.
     pub(super) fn feed(&mut self, id: u64, input: Input) {
         let now = self.leader_now(id);
         let Some(leader) = self.server(id).up.as_mut().and_then(|running| running.leader.as_mut()) else {
             return;
         };
+
         let term = leader.term();
         let outputs = leader.handle(input, now);
         for output in outputs {
@@ -199,13 +214,16 @@ impl Simulation {
     }
 
     pub(crate) fn propose(&mut self, id: u64, term: u64, request: Request, waiting: Waiter) {
-        let Some((reading, time)) = self.reading(id).zip(self.cluster_time(id)) else { return };
+        let reading = self.reading(id);
+        let Some(time) = self.cluster_time(id) else { return };
+        let Some(reading) = reading else { return };
         if reading.skew == Some(ClockSkew::Unmeasured) {
             return self.reject_as_busy(id, waiting);
         }
         let Some(running) = self.server(id).up.as_mut() else { return };
         let class = request.priority();
         let entry = request.into_envelope(&running.views.latest().state, term, time);
+
         running.requests += 1;
         running.waiting.insert(running.requests, waiting);
         let data = entry.encode().into();
@@ -243,6 +261,7 @@ impl Simulation {
         let Some(running) = self.server(server).up.as_ref() else {
             return self.reply(server, request, attempt, Response::NotLeader(None));
         };
+
         let status = running.member.status();
         match status.leader_ready_term {
             Some(term) => {
@@ -297,6 +316,7 @@ impl Simulation {
             !self.network.is_partitioned(here, there) && !self.network.is_partitioned(there, here)
         });
         let address = reached.map(crate::agent::connection::address).unwrap_or_default();
+
         let member_id = self.server(id).member_id;
         let member = &self.server(id).up.as_ref().expect("the server is running").member;
         Box::new(redirect_to_leader(member_id, member.status(), address))

@@ -38,6 +38,7 @@ impl Simulation {
         if self.server(id).up.is_some() {
             self.kill_server(id);
         }
+
         let seed = self.options.seed ^ self.now;
         let server = self.server(id);
         server.start_mode = None;
@@ -57,12 +58,15 @@ impl Simulation {
                 }
                 continue;
             }
+
+            // A wiped host starts once the leader has added it under a new ID.
             let address = peer_address(id);
             let added =
                 membership.members().find(|member| member.address == address && member.id > server.member_id);
             let Some(added) = added else {
                 return self.request_change(leader, ChangeRequest::Add { address });
             };
+
             server.member_id = added.id;
             server.start_mode = Some(StartMode::Join { identity: identity(added.id) });
             self.counts.replaced_members += 1;

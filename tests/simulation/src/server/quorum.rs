@@ -23,13 +23,14 @@ impl Simulation {
         let now = self.leader_now(id);
         let Some(running) = self.server(id).up.as_mut() else { return true };
         let Some(leader) = &running.leader else { return true };
+
         let was_stalled = leader.was_stalled(now);
         match running.quorum {
             Quorum::Confirming { .. } => false,
             Quorum::Confirmed if !was_stalled => true,
             Quorum::Confirmed | Quorum::Unconfirmed => {
                 running.requests += 1;
-                // The reads of lock calls are numbered from 1.
+                // The reads of lock calls are numbered from 1, so these count down to avoid a collision.
                 let request = u64::MAX - running.requests;
                 running.quorum = Quorum::Confirming { request, started: now.monotonic };
                 running.member.step(driver::Input::Read { request });
@@ -47,6 +48,7 @@ impl Simulation {
         if request != read {
             return;
         }
+
         let still_leads =
             running.leader.as_ref().map(Leader::term) == running.member.status().leader_ready_term;
         if has_succeeded && still_leads && !Config::default().is_stall(started, now.monotonic) {

@@ -29,9 +29,12 @@ impl Layers {
         let source = read(Path::new(self.root))?;
         let tokens = tokenize(&source);
         let reexports = find_reexports(&tokens);
+
         let mut found = Findings::default();
         found.scan(&tokens, &[]);
         let mut violations = self.compare_lists(&found.top_level);
+
+        // Check the references of the file that was scanned last, and then scan the next one.
         let mut file = Path::new(self.root).to_owned();
         loop {
             while let Some((from, name)) = found.references.pop_first() {
@@ -42,6 +45,7 @@ impl Layers {
                     violations.push(format!("{}: `{from}` must not refer to `{to}`", file.display()));
                 }
             }
+
             let Some(module) = found.unread.pop() else { return Ok(violations) };
             file = Path::new(self.root).with_file_name(format!("{}.rs", module.join("/")));
             found.scan(&tokenize(&read(&file)?), &module);
@@ -61,7 +65,9 @@ impl Layers {
     /// A glob import of the root is forbidden too, because it imports every module.
     fn forbids(&self, from: &str, to: &str) -> bool {
         let position = |name: &str| self.order.iter().position(|module| *module == name);
-        position(from).is_some_and(|from| to == "*" || position(to).is_some_and(|to| to > from))
+        let Some(own_layer) = position(from) else { return false };
+
+        to == "*" || position(to).is_some_and(|layer| layer > own_layer)
     }
 }
 
@@ -75,11 +81,13 @@ struct Findings {
 }
 
 impl Findings {
+    /// Records the submodules and the references in `tokens`, which belong to the module at the path `module`.
     fn scan(&mut self, mut tokens: &[Token<'_>], module: &[String]) {
         loop {
             tokens = match tokens {
                 [] => return,
                 [Text("#"), Group('[', attribute), rest @ ..] if *attribute == tokenize("cfg(test)") => {
+                    // Skip the item, which ends at a separator or with its body.
                     let end = rest.iter().position(|token| matches!(token, Text(";" | ",") | Group('{', _)));
                     &rest[end.map_or(rest.len(), |end| end + 1)..]
                 }

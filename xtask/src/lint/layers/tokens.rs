@@ -12,6 +12,7 @@ pub(super) fn tokenize(mut source: &str) -> Vec<Token<'_>> {
     read_group(&mut source)
 }
 
+/// Reads tokens up to the next unmatched closing delimiter, and advances `rest` past it.
 fn read_group<'a>(rest: &mut &'a str) -> Vec<Token<'a>> {
     let mut tokens = Vec::new();
     loop {
@@ -21,9 +22,11 @@ fn read_group<'a>(rest: &mut &'a str) -> Vec<Token<'a>> {
             *rest = after;
             continue;
         }
+
         let word_bytes = source.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(source.len());
         let bytes = if source.starts_with("::") { 2 } else { word_bytes.max(first.len_utf8()) };
         *rest = &source[bytes..];
+
         match first {
             '(' | '[' | '{' => tokens.push(Token::Group(first, read_group(rest))),
             ')' | ']' | '}' => return tokens,
@@ -37,6 +40,8 @@ fn skip_comment(source: &str) -> Option<&str> {
     if source.starts_with("//") {
         return Some(source.split_once('\n').map_or("", |(_, rest)| rest));
     }
+
+    // Block comments can be nested.
     let mut rest = source.strip_prefix("/*")?;
     while !rest.starts_with("*/") {
         rest = if rest.starts_with("/*") { skip_comment(rest)? } else { skip_char(rest)? };
@@ -49,14 +54,20 @@ fn skip_literal(source: &str) -> Option<&str> {
     let source = source.strip_prefix(['b', 'c']).unwrap_or(source);
     if let Some(raw) = source.strip_prefix('r') {
         let (hashes, quoted) = raw.split_at(raw.find(|c| c != '#')?);
-        return Some(quoted.strip_prefix('"')?.split_once(&format!("\"{hashes}"))?.1);
+        let content = quoted.strip_prefix('"')?;
+        let terminator = format!("\"{hashes}");
+        let (_, rest) = content.split_once(&terminator)?;
+        return Some(rest);
     }
+
     let quote = source.chars().next().filter(|c| matches!(c, '"' | '\''))?;
     let mut rest = skip_char(source)?;
     if quote == '\'' && !rest.starts_with('\\') {
         // A lifetime has no closing quote.
         return skip_char(rest)?.strip_prefix(quote);
     }
+
+    // A backslash escapes the next character, which may be a quote.
     while !rest.starts_with(quote) {
         rest = skip_char(rest.strip_prefix('\\').unwrap_or(rest))?;
     }

@@ -25,6 +25,7 @@ pub(super) async fn run_doctor(session: &Session) -> Result<Exit, Failure> {
     let survey = Box::pin(Survey::collect(&session.client()?)).await?;
     let findings = run_checks(&survey);
     let problems = findings.iter().filter(|finding| finding.severity == Severity::Problem).count();
+
     let text = || findings.iter().map(format_finding).chain([summary(&survey, problems)]).collect();
     session.output.data(text, || json!({ "problems": problems, "findings": findings }))?;
     Ok(if problems == 0 { Exit::Ok } else { Exit::Unhealthy })
@@ -60,22 +61,27 @@ impl DebugBundle {
             jobs: survey.read_prefix("the jobs", client.jobs(None)).await,
             runs: survey.read_prefix("the runs", client.runs(RunFilter::default())).await,
         };
+
         let gaps: BTreeMap<_, _> = survey.errors.iter().map(|(what, gap)| (what, gap.reason())).collect();
         for (what, reason) in &gaps {
             session.output.warn(&escape(&format!("cannot include {what} in the bundle: {reason}")));
         }
+
         let now_ms = units::now_ms();
         let text = format!("{:#}\n", bundle(&survey, &work, now_ms));
         let path = self.file.unwrap_or_else(|| format!("berth-debug-{}.json", now_ms / 1000).into());
         if path == Path::new("-") {
-            return session.output.raw(text.as_bytes()).map(|()| Exit::Ok);
+            session.output.raw(text.as_bytes())?;
+            return Ok(Exit::Ok);
         }
+
         let name = path.display().to_string();
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
         file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| {
             Failure::cannot_write(&path, &error)
                 .help("specify a file that does not exist yet, or - for stdout")
         })?;
+
         session.output.info(
             "the bundle contains names, addresses and statistics, but no secrets, specs, parameters \
              or logs:",

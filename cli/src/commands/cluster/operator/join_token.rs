@@ -38,7 +38,7 @@ impl CreateJoinToken {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let CreateJoinToken { role, expires, node, binding } = self;
         let name_flag = node.as_ref().map(|node| format!(" --name {node}")).unwrap_or_default();
-        let binding = (!binding.is_empty()).then(|| binding.into_binding());
+        let binding = if binding.is_empty() { None } else { Some(binding.into_binding()) };
         let access = describe_access(role, node.as_deref(), binding.as_ref());
         let options = TokenOptions {
             tenant: String::new(),
@@ -46,17 +46,22 @@ impl CreateJoinToken {
             role: if role == JoinRole::Server { Role::Server } else { Role::Node },
             lifetime: Some(expires.get()),
         };
+
+        // The token lists standby servers last.
         let mut members = client.members().await?;
         members.sort_by_key(|member| member.role() == MemberRole::Standby);
         let addresses = members.into_iter().map(|member| member.client_address);
         let servers = addresses.filter(|address| !address.is_empty()).collect();
+
         let token = client.create_join_token(options, JoinTerms { node, binding }).await?;
         let join_token = JoinToken { servers, token };
+
         // Pass the token in the environment: other users on the host can read a process's arguments.
         let command = match role {
             JoinRole::Server => format!("BERTH_SERVER_JOIN={} berth server --address IP", join_token.text()),
             JoinRole::Agent => format!("BERTH_AGENT_JOIN={} berth agent{name_flag}", join_token.text()),
         };
+
         let is_local = |server: &String| server.starts_with("127.") || server.starts_with("localhost");
         if join_token.servers.iter().all(is_local) {
             session.output.warn(
@@ -64,6 +69,7 @@ impl CreateJoinToken {
                  reachable from other hosts",
             );
         }
+
         session.output.info(&format!("a host with this token {access}"));
         session.output.info(&format!("run this on the new host within {}:", expires.millis()));
         let json = || json!({ "join": join_token.text(), "command": command });

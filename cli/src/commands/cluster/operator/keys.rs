@@ -40,6 +40,7 @@ impl Keys {
             }
             Keys::RotateCa => {
                 let fingerprint = client.rotate_authority().await?;
+
                 session.output.info(
                     "once `berth operator keys status` lists no nodes, run `berth operator keys retire-ca`",
                 );
@@ -55,9 +56,8 @@ impl Keys {
             }
             Keys::RetireCa { force } => {
                 client.retire_authorities(force).await?;
-                session
-                    .output
-                    .data(|| "the previous CAs are retired\n".to_owned(), || json!({ "retired": true }))
+                let text = || "the previous CAs are retired\n".to_owned();
+                session.output.data(text, || json!({ "retired": true }))
             }
             Keys::RotateSecretsKey => {
                 let number = client.rotate_secrets_key().await?;

@@ -76,7 +76,13 @@ impl Restore {
         let server = self.target.stopped.config()?;
         let backup = read_backup(&self.file)?;
         super::snapshot::warn_of_missing_blobs(session, &backup);
-        self.logs.as_deref().map(saved_logs::find).transpose()?;
+
+        // Check the saved logs before anything is written.
+        if let Some(dir) = &self.logs {
+            saved_logs::find(dir)?;
+        }
+
+        // The default peer address is assumed only in a drill, or if the original cluster used it.
         let default_address = config::Server::default().peer_listen;
         let explicit =
             self.peer_listen.or(self.address.map(|ip| SocketAddr::new(ip, default_address.port())));
@@ -87,6 +93,7 @@ impl Restore {
             return Err(Failure::usage("the server's peer address is required")
                 .help("pass the same --address or --peer-listen that you will pass to `berth server`"));
         }
+
         let peer_address = address.to_string();
         let plan = Plan::restore(
             backup,
@@ -96,6 +103,7 @@ impl Restore {
             peer_address,
             self.trial,
         )?;
+
         if self.trial {
             session.output.warn(
                 "a restore drill runs real jobs: after `resume`, its agents write to the same data \
@@ -104,11 +112,18 @@ impl Restore {
         } else {
             self.target.ensure_others_stopped(&plan).await?
         }
-        let at =
-            self.address.map_or_else(|| format!("--peer-listen {address}"), |ip| format!("--address {ip}"));
-        let start = format!("start the server: berth server --data-dir {} {at}", server.data_dir.display());
+
+        let address_flag = match self.address {
+            Some(ip) => format!("--address {ip}"),
+            None => format!("--peer-listen {address}"),
+        };
+        let start =
+            format!("start the server: berth server --data-dir {} {address_flag}", server.data_dir.display());
         let exit = self.target.execute(session, plan, &start)?;
-        self.logs.map_or(Ok(()), |dir| saved_logs::restore(&dir, &server.data_dir))?;
+
+        if let Some(dir) = &self.logs {
+            saved_logs::restore(dir, &server.data_dir)?;
+        }
         Ok(exit)
     }
 }
@@ -116,12 +131,14 @@ impl Restore {
 impl Recover {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let plan = Plan::recover(&self.target.stopped.config()?.data_dir, self.target.epoch.is_some())?;
+
         let term = plan.backup.metadata.term;
         let index = plan.backup.metadata.index;
         let time = plan.backup.state.time().rfc3339();
         session
             .output
             .info(&format!("the log of server {} ends at term {term}, index {index} ({time})", plan.member));
+
         self.target.ensure_others_stopped(&plan).await?;
         self.target.execute(session, plan, "start this server as before")
     }
@@ -132,6 +149,7 @@ impl StoppedServer {
     pub(super) fn config(&self) -> Result<config::Server, Failure> {
         let flags = self.data_dir.iter().map(|dir| Flag::new("server.data_dir", "--data-dir", dir.clone()));
         let server = config::load(self.config.as_deref(), flags.collect())?.value.server;
+
         match server.data_dir.metadata().map(|dir| dir.uid()) {
             Ok(owner) if owner != nix::unistd::geteuid().as_raw() => {
                 let message = format!(
@@ -155,6 +173,7 @@ impl Target {
                  restore drill",
             ));
         }
+
         confirm(
             "The other servers of this cluster will never be able to rejoin. Are they all shut down?",
             self.yes,
@@ -164,15 +183,23 @@ impl Target {
     fn execute(&self, session: &Session, plan: Plan, start: &str) -> Result<Exit, Failure> {
         let member = plan.member;
         let as_of = plan.backup.state.time();
-        let Restored { cluster, epoch } =
-            plan.execute(self.epoch, u128::from_be_bytes(IdempotencyKey::random().bytes()))?;
+        let random = u128::from_be_bytes(IdempotencyKey::random().bytes());
+        let Restored { cluster, epoch } = plan.execute(self.epoch, random)?;
+
         let text = format!(
             "cluster {cluster} will start at epoch {epoch}, with server {member} as its only server and \
             the state as of {}\n1. {start}\n2. once the agents have reconnected: berth operator \
             resume\n3. for each additional server: berth operator join-token server\n",
             as_of.rfc3339()
         );
-        let json = || json!({ "cluster_id": cluster.to_string(), "cluster_epoch": epoch, "member_id": member, "as_of_ms": as_of.0 });
+        let json = || {
+            json!({
+                "cluster_id": cluster.to_string(),
+                "cluster_epoch": epoch,
+                "member_id": member,
+                "as_of_ms": as_of.0,
+            })
+        };
         session.output.data(|| text, json)
     }
 }

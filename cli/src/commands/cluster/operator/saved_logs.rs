@@ -17,17 +17,19 @@ pub(super) async fn save(session: &Session, dir: &Path) -> Result<(), Failure> {
     let write_error = |error: io::Error| Failure::cannot_write(dir, &error);
     let client = session.client()?;
     let mut store = Store::open(dir, Limits::default()).map_err(write_error)?;
+
     let mut copied = 0;
     for (text, length) in client.log_segments().await? {
         let unknown_format = || {
             Failure::usage(format!("unrecognized log segment `{text}`; use the same release as the servers"))
         };
         let name = SegmentName::parse(&text).ok_or_else(unknown_format)?;
+
         let mut offset = store.catalog().length_of(name.id);
         while offset < length {
-            store
-                .extend(name.clone(), offset, client.read_log_segment(&text, offset).await?)
-                .map_err(write_error)?;
+            let bytes = client.read_log_segment(&text, offset).await?;
+            store.extend(name.clone(), offset, bytes).map_err(write_error)?;
+
             let grown = store.catalog().length_of(name.id) - offset;
             // The server deleted the segment in the meantime.
             if grown == 0 {
@@ -37,6 +39,7 @@ pub(super) async fn save(session: &Session, dir: &Path) -> Result<(), Failure> {
             copied += u64::from(grown);
         }
     }
+
     session.output.info(&format!("saved {} of logs to {}", units::bytes(copied), dir.display()));
     Ok(())
 }
@@ -53,13 +56,19 @@ pub(super) fn find(dir: &Path) -> Result<Vec<SegmentName>, Failure> {
 pub(super) fn restore(dir: &Path, data_dir: &Path) -> Result<(), Failure> {
     let segments = find(dir)?;
     let to = data_dir.join(logs::DIR);
-    let copy =
-        |()| segments.iter().try_for_each(|segment| fs::copy(segment.path(dir), segment.path(&to)).map(drop));
-    fs::create_dir_all(&to).and_then(copy).map_err(|error| {
+    copy_segments(&segments, dir, &to).map_err(|error| {
         Failure::other(format!("restored the state, but cannot restore the logs: {error}")).help(format!(
             "copy the files in {} to {} before starting the server",
             dir.display(),
             to.display()
         ))
     })
+}
+
+fn copy_segments(segments: &[SegmentName], from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for segment in segments {
+        fs::copy(segment.path(from), segment.path(to))?;
+    }
+    Ok(())
 }

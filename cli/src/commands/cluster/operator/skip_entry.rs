@@ -30,12 +30,12 @@ impl SkipEntry {
         let data_dir = self.server.config()?.data_dir;
         let evidence = if self.force { Evidence::Forced } else { Evidence::Crashed };
         let plan = Plan::new(&data_dir, index, evidence).map_err(|error| with_causes(&error))?;
+
         let command = plan.command.clone();
-        session.output.info(&format!(
-            "log entry {index}: {}",
-            command.as_deref().unwrap_or("not in this server's log")
-        ));
+        let description = command.as_deref().unwrap_or("not in this server's log");
+        session.output.info(&format!("log entry {index}: {description}"));
         confirm("Every server of this cluster must skip the entry. Are they all stopped?", self.yes)?;
+
         plan.execute().map_err(|error| with_causes(&error))?;
         let text = format!(
             "this server will skip log entry {index}; do the same on the others, then start them all\n"

@@ -76,9 +76,11 @@ impl SwitchOver {
         let to = if self.to.is_empty() { default_target(client).await? } else { self.to };
         let started = Instant::now();
         let ids = view::member_ids(&to);
+
         let mut progress = client.switch_over(&to, None).await?;
         let resume = resume_command(&to);
         session.output.info(&format!("switching over; if this command is interrupted, run `{resume}`"));
+
         let mut shown = String::new();
         while !progress.waiting_for.is_empty() {
             let text = format!("waiting for {}", berth_spec::escape(&progress.waiting_for));
@@ -87,10 +89,12 @@ impl SwitchOver {
                 return Err(Failure::new(Exit::TimedOut, None, message)
                     .help(format!("check `berth operator members`, and run `{resume}` to keep waiting")));
             }
+
             if text != shown {
                 session.output.info(&text);
                 shown = text;
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
             match client.switch_over(&to, Some(progress.progress_token)).await {
                 Ok(newer) => progress = newer,
@@ -98,6 +102,7 @@ impl SwitchOver {
                 Err(error) => return Err(error.into()),
             }
         }
+
         session.output.data(|| format!("switchover complete; voters: {ids}\n"), || json!({ "voters": to }))
     }
 }
@@ -113,7 +118,13 @@ async fn default_target(client: &Client) -> Result<Vec<u64>, Failure> {
         return Err(conflict("cannot switch over: the cluster has no standbys")
             .help("start servers at the other site with `berth server --standby --join TOKEN`"));
     }
-    Ok(if site.switching_over { site.active } else { site.standbys.iter().map(|view| view.id).collect() })
+
+    // During a switchover, its target already counts as the active site.
+    if site.switching_over {
+        return Ok(site.active);
+    }
+
+    Ok(site.standbys.iter().map(|standby| standby.id).collect())
 }
 
 impl Remove {
@@ -123,14 +134,17 @@ impl Remove {
             return Err(conflict("cannot remove standbys: a switchover is in progress")
                 .help(format!("wait for it with `{}`", resume_command(&site.active))));
         }
+
         let ids = if self.all { site.standbys.iter().map(|view| view.id).collect() } else { self.ids };
         if let Some(id) = ids.iter().find(|id| site.active.contains(id)) {
             return Err(conflict(&format!("cannot remove server {id}: it is not a standby"))
                 .help(format!("to remove it anyway, run `berth operator remove {id}`")));
         }
+
         for id in &ids {
             client.remove_member(*id).await?;
         }
+
         let text = if ids.is_empty() {
             "the cluster has no standbys\n".to_owned()
         } else {

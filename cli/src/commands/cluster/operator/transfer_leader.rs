@@ -27,12 +27,15 @@ impl TransferLeader {
             tokio::time::sleep(LEADER_CONTACT_DELAY).await;
             candidates = client.members().await?;
         }
+
         candidates.retain(|member| member.role() == MemberRole::Voter && member.reachable == Some(true));
-        let best = candidates.iter().max_by_key(|member| member.match_index).map(|member| member.id);
-        let to = self.id.or(best).ok_or_else(|| {
+        let most_up_to_date =
+            candidates.iter().max_by_key(|member| member.match_index).map(|member| member.id);
+        let to = self.id.or(most_up_to_date).ok_or_else(|| {
             Failure::new(Exit::QuotaOrConflict, None, "no other voter is reachable")
                 .help("berth operator members")
         })?;
+
         client.transfer_leader(to).await?;
         session.output.data(|| format!("server {to} is now the leader\n"), || json!({ "leader": to }))
     }

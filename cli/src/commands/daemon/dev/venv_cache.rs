@@ -23,14 +23,15 @@ impl VenvCache {
         create(&path)?;
         let lock = File::open(&path)?;
         lock.try_lock_shared()?;
+
         // Any user can create the path first.
         let found = fs::symlink_metadata(&path)?;
-        if !found.is_dir() || found.uid() != user || found.mode() & 0o077 != 0 {
-            return Err(io::Error::other(format!(
-                "{} is not a private directory; remove it",
-                path.display()
-            )));
+        let is_accessible_to_others = found.uid() != user || found.mode() & 0o077 != 0;
+        if !found.is_dir() || is_accessible_to_others {
+            let message = format!("{} is not a private directory; remove it", path.display());
+            return Err(io::Error::other(message));
         }
+
         create(data_dir)?;
         symlink(&path, data_dir.join(VENVS))?;
         Ok(VenvCache { path, lock })
@@ -40,6 +41,7 @@ impl VenvCache {
 impl Drop for VenvCache {
     fn drop(&mut self) {
         if self.lock.try_lock().is_ok() {
+            // This fails, as intended, if the cache has entries.
             let _ = fs::remove_dir(&self.path);
         }
     }
@@ -53,14 +55,17 @@ mod tests {
     fn outlives_its_users_unless_it_is_empty_and_rejects_symlinks() {
         let home = tempfile::tempdir().unwrap();
         let link = |name| VenvCache::link(home.path(), &home.path().join(name));
+
         let first = link("a").unwrap();
         let path = first.path.clone();
         drop(link("b").unwrap());
         fs::create_dir(home.path().join("a/venvs/entry")).unwrap();
         drop(first);
+
         let next = link("c").unwrap();
         fs::remove_dir(home.path().join("c/venvs/entry")).unwrap();
         drop(next);
+
         symlink(home.path().join("a"), path).unwrap();
         assert!(link("d").is_err());
     }

@@ -1,7 +1,7 @@
 //! Lists connections, without their credentials.
 
 use std::collections::BTreeMap;
-use std::fs::{self};
+use std::fs;
 use std::io;
 
 use berth_client::api::SecretView;
@@ -34,7 +34,8 @@ impl ConnectionInfo {
     pub(super) fn to_json(&self) -> Value {
         let mut value = json!({ "name": self.name, "settings": self.settings });
         if let Some((at, by)) = &self.changed {
-            (value["changed_ms"], value["by"]) = (json!(at), json!(by));
+            value["changed_ms"] = json!(at);
+            value["by"] = json!(by);
         }
         value
     }
@@ -46,12 +47,15 @@ fn list_local() -> Result<Vec<ConnectionInfo>, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
+
     let read = |name: String| {
         let text = fs::read_to_string(local_dir()?.join(&name))?;
+        // The settings end at the first empty line, which the secret follows.
         let lines = text.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once('='));
         let settings = lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Ok(ConnectionInfo { name, settings, changed: None })
     };
+
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut connections = names.map(read).collect::<Result<Vec<ConnectionInfo>, Failure>>()?;
     connections.sort_by(|one, other| one.name.cmp(&other.name));
@@ -63,6 +67,7 @@ pub(super) async fn list(session: &Session, owner: &Owner) -> Result<Vec<Connect
     if owner.local {
         return list_local();
     }
+
     let secrets = session.client()?.secrets(&owner.tenant).await?;
     let to_info = |secret: SecretView| {
         let name = secret.name.strip_prefix(CONNECTION_PREFIX)?.to_owned();

@@ -50,6 +50,7 @@ impl SettingFlags {
             // Settings for another kind of store do not carry over.
             settings = Settings::from([("kind".to_owned(), kind)]);
         }
+
         let mut given = Settings::new();
         for (setting, value) in self.0 {
             let is_file = setting.is_pem_file && !value.is_empty();
@@ -57,7 +58,8 @@ impl SettingFlags {
             given.insert(setting.name.to_owned(), value);
         }
         settings.extend(given.clone());
-        // Neither do the settings of the previous credential provider.
+
+        // Drop the settings that were cleared, and those left over from the previous credential provider.
         let merged = settings.clone();
         settings.retain(|name, value| {
             !value.is_empty() && (given.contains_key(name) || connection::applies(name, &merged))

@@ -40,12 +40,15 @@ impl Files {
         } else {
             Box::new(File::open(file).map_err(read_error)?)
         };
+
+        // One byte more than the limit shows whether the input is too large.
         let mut bytes = Vec::new();
         source.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(read_error)?;
         if bytes.len() > MAX_INPUT_BYTES {
             let message = format!("`{file}` is larger than {MAX_INPUT_BYTES} bytes");
             return Err(Failure::other(message).help("split it into several files"));
         }
+
         String::from_utf8(bytes).map_err(|_| {
             let message = format!("`{file}` is not valid UTF-8");
             Failure::other(message).help("convert it with `iconv -f latin1 -t utf-8`")
@@ -59,10 +62,14 @@ impl Files {
         fields["name"] = json!(format!("{}{name}", self.prefix));
         fields["tenant"] = json!(self.tenant);
         remove_nulls(&mut fields);
+
         berth_spec::parse(fields.to_string().as_bytes(), name).map_err(|report| {
             let first = report.diagnostics.into_iter().find(|found| found.severity == Severity::Error);
-            let parts = first.into_iter().flat_map(|first| [Some(first.message), first.help]);
-            parts.flatten().collect::<Vec<String>>().join("; ")
+            let Some(first) = first else { return String::new() };
+            match first.help {
+                Some(help) => format!("{}; {help}", first.message),
+                None => first.message,
+            }
         })
     }
 
@@ -80,6 +87,7 @@ impl Files {
             let message = format!("`{}` already exists; nothing was written", path.display());
             return Err(Failure::other(message).help("choose another directory with --dir"));
         }
+
         let write_error = |path: &Path, error: io::Error| {
             Failure::other(format!("cannot write `{}`: {error}", path.display()))
         };

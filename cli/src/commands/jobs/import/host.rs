@@ -175,7 +175,8 @@ fn written_operands(command: &Command) -> &[String] {
             let precedes_expression = |word: &&String| {
                 !word.starts_with(['-', '(', '!']) || ["-H", "-L", "-P"].contains(&word.as_str())
             };
-            &arguments[..arguments.iter().take_while(precedes_expression).count()]
+            let expression_start = arguments.iter().take_while(precedes_expression).count();
+            &arguments[..expression_start]
         }
         (program, _) if WRITERS.contains(&program) => arguments,
         _ => &[],
@@ -211,7 +212,10 @@ fn possible_paths(command: &Command) -> Vec<&str> {
         if !(is_pattern || is_remote || is_bare_slash || inner_script == Some(word)) {
             words.push(word);
         }
-        expects_pattern &= !is_first_operand;
+
+        if is_first_operand {
+            expects_pattern = false;
+        }
         previous = word;
     }
     words
@@ -220,7 +224,7 @@ fn possible_paths(command: &Command) -> Vec<&str> {
 /// Returns the absolute paths in a word such as `/a`, `--out=/a`, `-o/a`, `/a:/b` or `open('/a')`.
 fn absolute_paths(word: &str) -> Vec<&str> {
     if let Some((_, rest)) = word.split_once("://") {
-        return Vec::from_iter(rest.starts_with('/').then_some(rest));
+        return if rest.starts_with('/') { vec![rest] } else { Vec::new() };
     }
 
     // A short option needs more than a slash, which is a delimiter in `-d/`.
@@ -244,6 +248,7 @@ fn uses_localhost(script: &Script, env: &BTreeMap<&str, &str>) -> bool {
     let has_host_variable = env.contains_key("PGHOST") || env.contains_key("MYSQL_HOST");
     let has_server_in_variable = may_expand_to_server(script, env);
     let is_server = |word: &str| names_server(word) || (word == "$" && has_server_in_variable);
+
     let mut commands = script.commands.iter().filter(|command| !TEXT_PROGRAMS.contains(&command.program()));
     commands.any(|command| {
         let has_server = has_host_variable || command.words.iter().any(|word| is_server(word));

@@ -1,7 +1,6 @@
 //! Derives valid job names from commands or from the source scheduler's names.
 
 use std::collections::BTreeSet;
-use std::mem;
 
 use berth_types::name::{NAME_MAX, NameKind};
 
@@ -37,11 +36,13 @@ pub(super) fn choose(
     let programs: Vec<&str> = commands.filter_map(program).collect();
     let program = programs.iter().find(|program| !SETUP_COMMANDS.contains(program)).or(programs.last());
     let program = sanitize(program.and_then(|file| file.split('.').next()).unwrap_or_default());
+
     let base = match file.map(sanitize) {
         Some(file) if file != program => format!("{file}-{program}"),
         _ => program,
     };
     let base = sanitize_with_limit(&base, NAME_MAX - SUFFIX_LEN);
+
     let mut name = base.clone();
     while taken.contains(&name) {
         name = format!("{base}-{number}");
@@ -54,18 +55,24 @@ pub(super) fn choose(
 fn program(command: &Command) -> Option<&str> {
     let mut previous = "";
     let mut expects_lock = false;
-    command.argv().iter().find_map(|word| {
+    for word in command.argv() {
         let name = file_name(word);
-        let is_user =
-            mem::replace(&mut previous, word) == "-u" && ["sudo", "runuser"].contains(&command.program());
+        let is_user = previous == "-u" && ["sudo", "runuser"].contains(&command.program());
+        previous = word;
+
         let is_option =
             is_user || word.contains('=') || word.starts_with(|c: char| c == '-' || c.is_ascii_digit());
         if is_option || name.is_empty() {
-            return None;
+            continue;
         }
-        let is_lock = mem::replace(&mut expects_lock, name == "flock");
-        (!is_lock && !WRAPPERS.contains(&name)).then_some(name)
-    })
+
+        // The first operand of `flock` is its lock file, not a program.
+        if !expects_lock && !WRAPPERS.contains(&name) {
+            return Some(name);
+        }
+        expects_lock = name == "flock";
+    }
+    None
 }
 
 /// Converts `name` to the closest valid job name.
@@ -77,7 +84,7 @@ fn sanitize_with_limit(text: &str, length_max: usize) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
     let name: String = text.to_lowercase().chars().map(plain).take(length_max).collect();
     let name = name.trim_matches(['-', '_']);
-    if NameKind::Object.is_valid(name) { name } else { FALLBACK_NAME }.to_owned()
+    if NameKind::Object.is_valid(name) { name.to_owned() } else { FALLBACK_NAME.to_owned() }
 }
 
 #[cfg(test)]

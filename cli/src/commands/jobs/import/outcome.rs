@@ -36,9 +36,12 @@ pub(super) fn check(drafts: Vec<Draft>, files: &Files) -> Vec<Outcome> {
         } else {
             Err(format!("an earlier job already maps to the name `{name}`; rename one of them"))
         };
+
         match parsed {
             Ok(parsed) => {
                 let job = without_secrets(parsed, &mut unsupported);
+
+                // Report each difference once, even if several tasks have it.
                 let mut seen = BTreeSet::new();
                 unsupported.retain(|item| seen.insert(item.clone()));
                 Outcome { source, job: Some(job), unsupported }
@@ -48,6 +51,7 @@ pub(super) fn check(drafts: Vec<Draft>, files: &Files) -> Vec<Outcome> {
             }
         }
     };
+
     drafts.into_iter().map(check).collect()
 }
 
@@ -83,19 +87,25 @@ fn without_secrets(parsed: Parsed, unsupported: &mut Vec<Unsupported>) -> JobSpe
 /// Writes the converted specs and prints a report. Returns `Exit::InvalidSpec` unless every job has a spec
 /// that can be applied.
 pub(super) fn write(outcomes: &[Outcome], files: &Files, session: &Session) -> Result<Exit, Failure> {
-    files.write(outcomes.iter().filter_map(|outcome| Some((outcome.job.as_ref()?, outcome.spec()?))))?;
+    let specs = outcomes.iter().filter_map(|outcome| Some((outcome.job.as_ref()?, outcome.spec()?)));
+    files.write(specs)?;
+
     let text = || outcomes.iter().map(|outcome| outcome.summary(files)).collect();
     session.output.data(text, || json(outcomes, files))?;
+
     let written = || outcomes.iter().filter(|outcome| outcome.job.is_some());
     if !written().all(Outcome::is_complete) {
         session
             .output
             .warn(&format!("a spec cannot be applied until its `{TODO}` list is resolved and deleted"));
     }
-    session.output.info(&match written().next() {
-        Some(_) => format!("{SANDBOX}\nreview each spec, then register it with `berth job apply FILE`"),
-        None => "no specs written".to_owned(),
-    });
+    if written().next().is_some() {
+        let next_step = "review each spec, then register it with `berth job apply FILE`";
+        session.output.info(&format!("{SANDBOX}\n{next_step}"));
+    } else {
+        session.output.info("no specs written");
+    }
+
     Ok(if outcomes.iter().all(Outcome::is_complete) { Exit::Ok } else { Exit::InvalidSpec })
 }
 
@@ -132,14 +142,22 @@ fn json(outcomes: &[Outcome], files: &Files) -> Value {
     let mut specs = Vec::new();
     let mut not_converted = Vec::new();
     for outcome @ Outcome { source, job, unsupported } in outcomes {
-        specs.extend(job.iter().map(|job| {
+        if let Some(job) = job {
             let file = files.path(job).display().to_string();
-            let complete = outcome.is_complete();
-            json!({ "from": source, "tenant": job.tenant, "job": job.name, "file": file, "complete": complete })
-        }));
-        not_converted.extend(unsupported.iter().map(|Unsupported { what, reason, is_blocking }| {
-            json!({ "from": source, "what": what, "reason": reason, "blocking": is_blocking })
-        }));
+            specs.push(json!({
+                "from": source,
+                "tenant": job.tenant,
+                "job": job.name,
+                "file": file,
+                "complete": outcome.is_complete(),
+            }));
+        }
+
+        for Unsupported { what, reason, is_blocking } in unsupported {
+            let item = json!({ "from": source, "what": what, "reason": reason, "blocking": is_blocking });
+            not_converted.push(item);
+        }
     }
+
     json!({ "specs": specs, "not_converted": not_converted })
 }

@@ -9,6 +9,9 @@ use crate::failure::Failure;
 use crate::host::host_name;
 use crate::spec_file::{Spec, cannot_read, work_tree};
 
+/// The mode of a submodule in the output of `git ls-files --stage`, with its separators.
+const SUBMODULE_MODE: &str = " 160000 ";
+
 /// A local directory and its place in a repository.
 #[derive(Debug)]
 pub(super) struct Checkout {
@@ -32,6 +35,7 @@ impl Checkout {
             (None, None) => (format!("{}:", host_name()?), Path::new("/")),
         };
         let prefix = absolute.strip_prefix(root).unwrap_or(&absolute).to_owned();
+
         let describe = ["describe", "--always", "--dirty", "--exclude=*", "--abbrev=12"];
         let commit = tree.and_then(|tree| git(tree, &describe).ok());
         Ok(Checkout { dir: dir.to_owned(), repository, prefix, commit })
@@ -58,14 +62,18 @@ impl Checkout {
     pub(super) fn omitted_paths(&self) -> Vec<PathBuf> {
         // This fails outside a work tree, where nothing is tracked.
         let index = git(&self.dir, &["ls-files", "-t", "--stage", "-z"]).unwrap_or_default();
-        let omitted = index.split('\0').filter_map(|entry| {
-            let (attributes, path) = entry.split_once('\t')?;
+
+        let mut omitted = Vec::new();
+        for entry in index.split('\0') {
+            let Some((attributes, path)) = entry.split_once('\t') else { continue };
             let path = self.dir.join(path);
             let is_sparse = attributes.starts_with("S ") && !path.exists();
-            let is_empty_submodule = attributes.contains(" 160000 ") && !path.join(".git").exists();
-            (is_sparse || is_empty_submodule).then_some(path)
-        });
-        omitted.collect()
+            let is_empty_submodule = attributes.contains(SUBMODULE_MODE) && !path.join(".git").exists();
+            if is_sparse || is_empty_submodule {
+                omitted.push(path);
+            }
+        }
+        omitted
     }
 }
 
@@ -79,14 +87,19 @@ fn origin(tree: &Path) -> Result<String, Failure> {
 fn normalize(url: &str, local_host: &str) -> String {
     let url = url.trim_end_matches("/.").trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/');
     let url = url.strip_prefix("file://").unwrap_or(url);
+
     let remote = match url.split_once("://") {
         Some((_, rest)) => Some(rest.split_once('/').unwrap_or((rest, ""))),
+        // Git recognizes the scp-like form, `HOST:PATH`, only if no slash precedes the colon.
         None => url.split_once(':').filter(|(authority, _)| !authority.contains('/')),
     };
     let Some((authority, path)) = remote else { return format!("{local_host}:{url}") };
+
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    let with_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    let host = with_port.map_or(host, |(host, _)| host);
+    let host = match host.rsplit_once(':') {
+        Some((name, port)) if port.parse::<u16>().is_ok() => name,
+        _ => host,
+    };
     format!("{}/{}", host.to_lowercase(), path.trim_start_matches('/'))
 }
 
@@ -94,6 +107,7 @@ fn git(tree: &Path, arguments: &[&str]) -> Result<String, Failure> {
     let mut command = Command::new("git");
     // Git sets GIT_DIR for its hooks, and it would override the directory.
     command.current_dir(tree).env_remove("GIT_DIR").args(arguments).stdin(Stdio::null());
+
     let cause = match command.output() {
         Ok(output) if output.status.success() => {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());

@@ -35,24 +35,34 @@ pub(crate) struct Example {
 
 impl Example {
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let Some(requested) = self.name else {
-            let purpose =
-                |text: &'static str| text.lines().next().unwrap_or_default().trim_start_matches("# ");
-            let table = || {
-                let mut table = Table::new(["EXAMPLE", "DESCRIPTION"]);
-                EXAMPLES
-                    .iter()
-                    .for_each(|(name, text)| table.row([(*name).to_owned(), purpose(text).to_owned()]));
-                table.render()
-            };
-            let json = || json!({ "examples": EXAMPLES.map(|(name, text)| json!({ "name": name, "purpose": purpose(text) })) });
-            session.output.data(table, json)?;
-            session.output.info("to start from an example, run: berth job example NAME > job.yaml");
-            return Ok(Exit::Ok);
-        };
+        let Some(requested) = self.name else { return list(session) };
+
         let text = EXAMPLES.iter().find(|(name, _)| *name == requested).map_or("", |(_, text)| text);
         session.output.data(|| text.to_owned(), || json!({ "name": requested, "spec": text }))
     }
+}
+
+fn list(session: &Session) -> Result<Exit, Failure> {
+    let table = || {
+        let mut table = Table::new(["EXAMPLE", "DESCRIPTION"]);
+        for (name, text) in EXAMPLES {
+            table.row([name.to_owned(), purpose(text).to_owned()]);
+        }
+        table.render()
+    };
+    let json = || {
+        let examples = EXAMPLES.map(|(name, text)| json!({ "name": name, "purpose": purpose(text) }));
+        json!({ "examples": examples })
+    };
+
+    session.output.data(table, json)?;
+    session.output.info("to start from an example, run: berth job example NAME > job.yaml");
+    Ok(Exit::Ok)
+}
+
+/// Returns the comment in the first line of a spec.
+fn purpose(spec: &str) -> &str {
+    spec.lines().next().unwrap_or_default().trim_start_matches("# ")
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use clap::{Args, ValueHint};
 use super::specs::Batch;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::spec_file::{self, Loader, UploadArgs, cannot_read};
+use crate::spec_file::{self, Loader, Spec, UploadArgs, cannot_read};
 
 /// Maximum number of skipped files that the note names. JSON output lists all of them.
 const SKIPPED_SHOWN: usize = 20;
@@ -45,27 +45,23 @@ impl SpecFiles {
             let count_before = batch.count();
             let files = if is_dir { find_candidates(Path::new(path))? } else { vec![path.clone()] };
             for file in files {
-                let is_job_file = if is_dir { loader.is_job_file(&file) } else { Ok(true) };
-                match is_job_file.and_then(|is_job_file| is_job_file.then(|| loader.load(&file)).transpose())
-                {
-                    Ok(Some(specs)) if !specs.is_empty() => batch.specs.extend(specs),
+                let loaded = if is_dir { load_candidate(&mut loader, &file) } else { loader.load(&file) };
+                match loaded {
+                    Ok(specs) if !specs.is_empty() => batch.specs.extend(specs),
                     Ok(_) => batch.skipped.push(file),
                     Err(failure) => batch.failures.push(failure),
                 }
             }
+
             if batch.count() == count_before && !allow_empty {
                 return Err(spec_file::no_jobs(path));
             }
         }
+
         if !batch.skipped.is_empty() {
-            let count = batch.skipped.len();
-            let shown = berth_spec::escape(&batch.skipped[..count.min(SKIPPED_SHOWN)].join(", "));
-            let more = if count > SKIPPED_SHOWN { ", ..." } else { "" };
-            output.info(&format!(
-                "note: skipped {} with tests or without jobs: {shown}{more}",
-                pluralize(count, "file")
-            ));
+            output.info(&skipped_note(&batch.skipped));
         }
+
         // A name that matches nothing may belong to a file that failed to load.
         if !self.jobs.is_empty() && batch.failures.is_empty() {
             spec_file::select(&mut batch.specs, &self.jobs)?;
@@ -79,17 +75,35 @@ impl SpecFiles {
     }
 }
 
+/// Loads a file that was found in a directory. Returns no specs if it is not meant to define jobs.
+fn load_candidate(loader: &mut Loader, file: &str) -> Result<Vec<Spec>, Failure> {
+    if !loader.is_job_file(file)? {
+        return Ok(Vec::new());
+    }
+
+    loader.load(file)
+}
+
+fn skipped_note(files: &[String]) -> String {
+    let count = files.len();
+    let shown = berth_spec::escape(&files[..count.min(SKIPPED_SHOWN)].join(", "));
+    let more = if count > SKIPPED_SHOWN { ", ..." } else { "" };
+    format!("note: skipped {} with tests or without jobs: {shown}{more}", pluralize(count, "file"))
+}
+
 /// Returns the YAML and Python files below a directory, sorted by name, except hidden files and installed packages.
 fn find_candidates(dir: &Path) -> Result<Vec<String>, Failure> {
     let read_error = |error| cannot_read(&dir.display().to_string(), &error);
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(read_error)?;
     let paths: BTreeSet<PathBuf> = entries.iter().map(fs::DirEntry::path).collect();
+
     let mut files = Vec::new();
     for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with('.') || name == "node_modules" || path.join("pyvenv.cfg").exists() {
             continue;
         }
+
         let is_candidate = [".yaml", ".yml", ".py"].iter().any(|extension| name.ends_with(extension));
         // A symlink to a directory could form a cycle. A dangling one is kept, so that it fails to load.
         if path.is_dir() && !path.is_symlink() {

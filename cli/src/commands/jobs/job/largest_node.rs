@@ -19,15 +19,16 @@ pub(crate) async fn annotate(session: &Session, failures: &mut [Failure]) {
     if amounts.is_empty() {
         return;
     }
+
     let Ok(client) = session.client_with_timeout(TIMEOUT) else { return };
     let nodes = client.nodes().collect().await.unwrap_or_default();
     for diagnostic in amounts {
         let Some(name) = resource(diagnostic.code, &diagnostic.path) else { continue };
         let largest = nodes.iter().filter_map(|node| node.facts.as_ref()?.capacity.get(name)).max();
-        let largest = largest.map(|largest| units::amount(name, *largest));
-        diagnostic
-            .why
-            .extend(largest.map(|largest| format!("the largest node in this cluster has {largest} {name}")));
+        if let Some(largest) = largest {
+            let amount = units::amount(name, *largest);
+            diagnostic.why.push(format!("the largest node in this cluster has {amount} {name}"));
+        }
     }
 }
 

@@ -35,16 +35,18 @@ pub(super) async fn find(
     tenant: Option<&str>,
 ) -> Result<(Vec<Orphan>, BTreeSet<String>), Failure> {
     let defined = specs::names(current);
-    let mut gone = BTreeMap::new();
-    let mut kept = BTreeSet::new();
     let mut tenants: BTreeSet<&str> = current.iter().map(|spec| spec.parsed.job.tenant.as_str()).collect();
     if tenants.is_empty() {
         tenants.insert(tenant.unwrap_or(default_tenant()));
     }
+
+    let mut gone = BTreeMap::new();
+    let mut kept = BTreeSet::new();
     for checkout in checkouts {
         for job in client.jobs_from(&checkout.repository).collect().await? {
             let Some(source) = job.source else { continue };
             let Some(file) = checkout.file_of(&source) else { continue };
+
             // One directory can be applied to several tenants, which must not prune each other's jobs.
             let is_candidate = match tenant {
                 Some(tenant) => job.tenant == tenant,
@@ -54,6 +56,7 @@ pub(super) async fn find(
             if !is_candidate || defined.contains(&key) {
                 continue;
             }
+
             // The tenant that a file names can depend on the environment or the branch.
             if tenants.contains(key.0.as_str()) {
                 gone.insert(key, file);
@@ -62,6 +65,18 @@ pub(super) async fn find(
             }
         }
     }
+
+    let orphans = load_orphans(client, checkouts, current, gone).await?;
+    Ok((downstream_first(orphans)?, kept))
+}
+
+/// Loads each job in `gone`, which maps a tenant and a name to the job's former file, and checks whether it can be deleted.
+async fn load_orphans(
+    client: &Client,
+    checkouts: &[Checkout],
+    current: &[Spec],
+    gone: BTreeMap<(String, String), PathBuf>,
+) -> Result<Vec<Orphan>, Failure> {
     let omitted: Vec<PathBuf> = checkouts.iter().flat_map(Checkout::omitted_paths).collect();
     let mut orphans = Vec::new();
     for ((tenant, name), file) in gone {
@@ -71,7 +86,8 @@ pub(super) async fn find(
         let has_queue = spec.events.is_some() && !job.is_template && !job.triggers_inactive;
         let pending_events = if has_queue { client.events(&tenant, &name).await?.waiting } else { 0 };
 
-        let obstacle = if file.exists() && !current.iter().any(|other| Path::new(&other.file) == file) {
+        let was_skipped = file.exists() && !current.iter().any(|other| Path::new(&other.file) == file);
+        let obstacle = if was_skipped {
             Some(format!(
                 "`{}` exists but was skipped; fix or remove it, or run `berth job delete {tenant}/{name}`",
                 file.display()
@@ -97,7 +113,7 @@ pub(super) async fn find(
         };
         orphans.push(Orphan { spec, file, obstacle });
     }
-    Ok((downstream_first(orphans)?, kept))
+    Ok(orphans)
 }
 
 /// Sorts orphans for deletion. One that has to stay is an obstacle for its upstream jobs.
@@ -134,6 +150,7 @@ impl Orphan {
                 format!("cannot prune {tenant}/{name}: {obstacle}"),
             ));
         }
+
         client.delete_job(tenant, name).await?;
         Ok(self.describe(&format!("deleted (was in {})", self.file.display())))
     }

@@ -56,7 +56,9 @@ impl Spec {
         if let Some(upload) = &self.upload {
             client.upload(&job.tenant, upload).await?;
         }
-        match client.submit(configure(Submit::spec(job_spec::to_proto(job)))).await {
+
+        let request = configure(Submit::spec(job_spec::to_proto(job)));
+        match client.submit(request).await {
             Ok(submitted) => Ok((submitted, self.print_warnings(session, validation))),
             Err(error) => Err(to_spec_failure(self.parsed, error)),
         }
@@ -100,12 +102,9 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &BatchTriggers) -> Option<J
     if jobs.len() == after.jobs.len() {
         return None;
     }
-    let rest = UpstreamJobs { jobs, ..after.clone() };
-    Some(JobSpec {
-        depends_on_past: false,
-        after: Some(rest).filter(|after| !after.jobs.is_empty()),
-        ..spec.clone()
-    })
+
+    let after = if jobs.is_empty() { None } else { Some(UpstreamJobs { jobs, ..after.clone() }) };
+    Some(JobSpec { depends_on_past: false, after, ..spec.clone() })
 }
 
 /// Removes the violations about callers that are in `batch`. Returns true if there were any.
@@ -145,7 +144,9 @@ impl Batch {
                 return Err(Failure::new(Exit::InvalidSpec, None, message));
             }
         }
-        Ok(Batch { specs: sort_by_dependencies(self.specs, |spec| &spec.parsed.job)?, ..self })
+
+        let specs = sort_by_dependencies(self.specs, |spec| &spec.parsed.job)?;
+        Ok(Batch { specs, ..self })
     }
 
     /// Resolves the dependencies of the Python tasks. A spec for which that fails becomes a failure.
@@ -169,30 +170,38 @@ impl Batch {
         let total = self.count();
         let Batch { specs, mut failures, .. } = self.pinned(client).await;
         largest_node::annotate(session, &mut failures).await;
+
         let batch = BatchTriggers::of(&specs);
         let mut results = Vec::new();
         // These jobs can change only after the jobs that run them as children have.
         let mut last = Vec::new();
         for spec in specs {
             let mut checked = spec.check(client, &batch).await;
-            let waits =
+            let waits_for_callers =
                 checked.as_mut().is_ok_and(|found| drop_batch_callers(found, &spec.parsed.job, &batch));
+
             match checked {
                 Ok(validation) if validation.violations.iter().all(|violation| violation.warning) => {
-                    if waits { &mut last } else { &mut results }.push((spec, validation));
+                    if waits_for_callers {
+                        last.push((spec, validation));
+                    } else {
+                        results.push((spec, validation));
+                    }
                 }
                 Ok(validation) => {
-                    failures
-                        .push(Failure::rejected_spec(spec_file::report(spec.parsed, &validation.violations)));
+                    let report = spec_file::report(spec.parsed, &validation.violations);
+                    failures.push(Failure::rejected_spec(report));
                 }
                 Err(error @ Error::Invalid { .. }) => failures.push(to_spec_failure(spec.parsed, error)),
                 Err(error) => return Err(error.into()),
             }
         }
+
         if failures.is_empty() {
             results.extend(last.into_iter().rev());
             return Ok(results);
         }
+
         let message = format!("{} of {total} specs are invalid; none were applied", failures.len());
         Err(Failure::several(failures, total, message))
     }
@@ -221,6 +230,7 @@ pub(super) fn sort_by_dependencies<T>(
         let first_without = |needs: fn(&JobSpec, &JobSpec) -> bool| {
             jobs().position(|next| !jobs().any(|other| needs(other, next)))
         };
+
         let Some(next) = first_without(is_needed_by).or_else(|| first_without(is_upstream)) else {
             let names: Vec<&str> = jobs().map(|job| job.name.as_str()).collect();
             let message = format!("dependency cycle between jobs: {}", names.join(", "));

@@ -50,16 +50,23 @@ pub(super) async fn show_spec(session: &Session, job: &JobArg, version: u64) -> 
 pub(super) async fn diff(session: &Session, Diff { job, from, to }: Diff) -> Result<Exit, Failure> {
     let client = session.client()?;
     let (tenant, name) = job.parts();
+
     let to = match to {
         Some(to) => to,
         None => client.job(tenant, name, 0).await?.version,
     };
-    let Some(from) = from.or((to > 1).then(|| to - 1)) else {
-        return Err(Failure::new(Exit::NotFound, None, format!("{tenant}/{name} has only one version")));
+    let from = match from {
+        Some(from) => from,
+        None if to > 1 => to - 1,
+        None => {
+            return Err(Failure::new(Exit::NotFound, None, format!("{tenant}/{name} has only one version")));
+        }
     };
+
     let before = fetch(&client, &job, from).await?;
     let after = fetch(&client, &job, to).await?;
     let (lines, differences) = compare(&before, &after);
+
     let lines = match lines.as_str() {
         "" if before == after => "  no differences\n",
         "" => "  the tasks are in a different order\n",

@@ -56,14 +56,18 @@ impl WaitArgs {
         if self.no_wait {
             return client.service(tenant, name).await.map_err(unanswered);
         }
+
         let mut progress = Progress::default();
         let report = |service: &ServiceView| {
             let time = units::time_of_day(units::now_ms());
-            progress.lines(service).iter().for_each(|line| session.output.info(&format!("{time}  {line}")));
+            for line in progress.lines(service) {
+                session.output.info(&format!("{time}  {line}"));
+            }
         };
+        let timeout = self.limit.timeout.map_or(Duration::MAX, DurationArg::get);
         let service = tokio::select! {
             service = client.wait_for_service(tenant, name, version, report) => service.map_err(unanswered)?,
-            () = tokio::time::sleep(self.limit.timeout.map_or(Duration::MAX, DurationArg::get)) => {
+            () = tokio::time::sleep(timeout) => {
                 let message = format!("timed out waiting for {tenant}/{name}; {resume}");
                 return Err(Failure::new(Exit::TimedOut, None, message).help(format!("see `berth why {tenant}/{name}`")));
             }
@@ -72,6 +76,7 @@ impl WaitArgs {
                 return Err(Failure::silent(Exit::Interrupted));
             }
         };
+
         match service.outcome() {
             ServiceOutcome::Succeeded => Ok(service),
             ServiceOutcome::Superseded => {
@@ -86,11 +91,17 @@ impl WaitArgs {
 async fn describe_failure(client: &Client, service: &ServiceView) -> Failure {
     let ServiceView { tenant, name, failure: cause, .. } = service;
     let update = service.update.as_ref().filter(|update| update.failure == *cause);
-    let reason =
-        update.map(view::update).or_else(|| Some(cause.as_ref()?.reason.clone())).unwrap_or_default();
+    let reason = match (update, cause) {
+        (Some(update), _) => view::update(update),
+        (None, Some(cause)) => cause.reason.clone(),
+        (None, None) => String::new(),
+    };
+
     let mut failure = Failure::new(Exit::RunFailed, None, format!("{tenant}/{name}: {reason}"));
     if let Some(cause) = cause {
-        failure = failure_output(client, service, cause).await.into_iter().fold(failure, Failure::note);
+        for line in failure_output(client, service, cause).await {
+            failure = failure.note(line);
+        }
     }
     failure
         .note(view::status(service))
@@ -105,6 +116,7 @@ pub(crate) async fn failure_output(
 ) -> Vec<String> {
     let query = LogQuery { attempt: failure.attempt, ..LogQuery::new(&failure.run, &service.name) };
     let mut lines = last_lines(client, &query).await.render();
+
     let attempt = failure.attempt.map(|number| format!(" --attempt {number}")).unwrap_or_default();
     lines.push(format!("full output: berth logs {}{attempt}", short_id(&failure.run)));
     lines

@@ -33,15 +33,19 @@ impl TaskCursor {
             self.latest = started.last().map_or(0, |last| last.saturating_sub(1));
         }
         self.task = task;
+
         for number in started {
             if number > self.latest {
                 self.latest = number;
                 self.next.push_back(number);
             }
         }
-        let queued = !self.busy && !self.next.is_empty();
-        self.busy |= queued;
-        queued
+
+        if self.busy || self.next.is_empty() {
+            return false;
+        }
+        self.busy = true;
+        true
     }
 }
 

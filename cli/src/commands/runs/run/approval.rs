@@ -49,12 +49,14 @@ impl Decide {
             (Some(task), index) => (task, index),
             (None, _) => only_pending(&run).map(|approval| (approval.task.clone(), approval.index))?,
         };
+
         let decision = Decision { task: task.clone(), index, comment: self.comment.unwrap_or_default() };
         let (id, status) = if approved {
             (client.approve(&run.id, decision, self.key).await?, "approved")
         } else {
             (client.reject(&run.id, decision, self.key).await?, "rejected")
         };
+
         let view = run.approvals.iter().find(|view| view.task == task && view.index == index);
         let name = task_name(&task, index, view.map_or("", |view| &view.value));
         let short = labels::short_id(&id);
@@ -71,29 +73,31 @@ async fn only_waiting_run(client: &Client, latest: &RunView) -> Result<Option<Ru
     let tenant = Some(latest.tenant.clone());
     let job = Some(latest.job.clone());
     let mut unfinished = client.runs(RunFilter { tenant, job, active_only: true, ..RunFilter::default() });
+
     let mut waiting = Vec::new();
     while waiting.len() < LISTED_RUNS_MAX
         && let Some(listed) = unfinished.try_next().await?
     {
         // A job can have thousands of queued runs, none of which has asked for anything.
-        if listed.state() == RunState::Active {
-            let run = client.run(&listed.id).await?;
-            if run.approvals.iter().any(|approval| approval.ended_at.is_none()) {
-                waiting.push(run);
-            }
+        if listed.state() != RunState::Active {
+            continue;
+        }
+
+        let run = client.run(&listed.id).await?;
+        if run.approvals.iter().any(|approval| approval.ended_at.is_none()) {
+            waiting.push(run);
         }
     }
     if waiting.len() <= 1 {
         return Ok(waiting.pop());
     }
+
     let ids = Vec::from_iter(waiting.iter().map(|run| labels::short_id(&run.id))).join(", ");
-    Err(Failure::usage(format!(
-        "several runs of job {} are waiting for approval: {ids}; name one",
-        latest.job
-    ))
-    .help(format!("to compare them: berth run list --job {}", latest.job)))
+    let message = format!("several runs of job {} are waiting for approval: {ids}; name one", latest.job);
+    Err(Failure::usage(message).help(format!("to compare them: berth run list --job {}", latest.job)))
 }
 
+/// Returns the approval that a run is waiting for, or an error unless there is exactly one.
 fn only_pending(run: &RunView) -> Result<&ApprovalView, Failure> {
     let pending: Vec<_> = run.approvals.iter().filter(|approval| approval.ended_at.is_none()).collect();
     let id = labels::short_id(&run.id);

@@ -18,11 +18,14 @@ const LINES_SHOWN: u32 = 10;
 pub(crate) async fn failed_tasks(client: &Client, run: &RunView) -> Vec<FailedTask> {
     let failed_steps = run.steps.iter().filter(|step| step.failed > 0 || step.state() == StepState::Failed);
     let mut failed_steps: Vec<_> = failed_steps.collect();
+    // Tolerated failures come last, because they did not fail the run.
     failed_steps.sort_by_key(|step| step.tolerated);
+
     let mut failed = Vec::new();
     for step in failed_steps.into_iter().take(STEPS_SHOWN) {
         let filter = TaskFilter { task: Some(step.name.clone()), failed_only: true, ..TaskFilter::default() };
         let mut tasks = client.tasks(&run.id, filter).take(TASKS_SHOWN);
+
         let mut is_first = true;
         while let Some(Ok(task)) = tasks.next().await {
             let lines = if is_first && !task.attempts.is_empty() {
@@ -50,6 +53,7 @@ pub(crate) async fn last_lines(client: &Client, query: &LogQuery) -> LastLines {
 async fn last_lines_of(client: &Client, query: &LogQuery, stream: LogStream) -> Option<Vec<String>> {
     let query = LogQuery { stream: Some(stream), from: LogFrom::TailLines(LINES_SHOWN), ..query.clone() };
     let mut chunks = client.logs(query);
+
     let mut text = Vec::new();
     while let Some(chunk) = chunks.next().await {
         if let LogItem::Data { bytes, .. } = chunk.ok()? {

@@ -19,20 +19,21 @@ pub(super) async fn warn_if_reduced(session: &Session, client: &Client, run: &Ru
     while let Some(Ok(mut task)) = tasks.next().await {
         nodes.extend(task.attempts.pop().map(|attempt| attempt.node));
     }
+
     let mut degraded = Vec::new();
     for name in nodes {
-        let statuses =
-            client.node(&name).await.ok().and_then(|node| node.facts).unwrap_or_default().executors;
-        degraded.extend(
-            statuses
-                .into_iter()
-                .filter(|status| !status.missing.is_empty())
-                .map(|status| (name.clone(), status)),
-        );
+        let Ok(node) = client.node(&name).await else { continue };
+        for status in node.facts.unwrap_or_default().executors {
+            if !status.missing.is_empty() {
+                degraded.push((name.clone(), status));
+            }
+        }
     }
     if degraded.is_empty() {
         return;
     }
+
+    // Warn only about the executors that the run uses.
     let Ok(Some(spec)) = client.run_spec(&run.id).await else { return };
     let Ok(spec) = spec_file::from_api(spec) else { return };
     for (node, status) in degraded {

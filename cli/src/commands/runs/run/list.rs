@@ -95,21 +95,22 @@ impl List {
                 tokio::time::sleep(REFRESH_INTERVAL).await;
             }
         }
+
         // Fetch one extra run to detect whether more exist.
         let fetch_limit = self.limit.saturating_add(1);
         let mut runs: Vec<RunView> = client.runs(filter.clone()).take(fetch_limit).try_collect().await?;
-        let more = runs.len() > self.limit;
+        let has_more = runs.len() > self.limit;
         runs.truncate(self.limit);
+
         let json = || json!({ "runs": json::render_all(&runs) });
         session.output.data(|| view::list(&runs, units::now_ms()), json)?;
-        if more {
-            session.output.info(&format!(
-                "older runs exist; use --limit {} to see more",
-                self.limit.saturating_mul(10)
-            ));
+
+        if has_more {
+            let larger_limit = self.limit.saturating_mul(10);
+            session.output.info(&format!("older runs exist; use --limit {larger_limit} to see more"));
         } else if runs.is_empty() {
             if let Some(tenant) = &filter.tenant {
-                // Fails if the tenant does not exist.
+                // Report a tenant that does not exist as an error, rather than as one without runs.
                 client.tenant(tenant).await?;
             }
             session.output.info(&self.empty_message(&filter));
@@ -134,6 +135,7 @@ impl List {
     fn empty_message(&self, filter: &RunFilter) -> String {
         let states = self.state.iter().filter_map(ValueEnum::to_possible_value);
         let states: Vec<String> = states.map(|state| state.get_name().to_owned()).collect();
+
         let owner = match (&filter.tenant, &filter.job) {
             (Some(tenant), Some(job)) => format!(" for job {tenant}/{job}"),
             (Some(tenant), None) => format!(" for tenant {tenant}"),
@@ -145,6 +147,7 @@ impl List {
         let until =
             self.until.map(|until| format!(" until {}", units::timestamp(until.0))).unwrap_or_default();
         let labels = self.selector.as_ref().map(|labels| format!(" matching {labels}")).unwrap_or_default();
+
         format!("no{states} runs found{owner}{labels}{since}{until}")
     }
 }

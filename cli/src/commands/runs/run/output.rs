@@ -37,14 +37,18 @@ impl Output {
         if self.file.is_some() && session.output.is_json() {
             return Err(Failure::usage("--file prints raw bytes, and cannot be combined with JSON output"));
         }
+
         let not_found = |message: String| Failure::new(Exit::NotFound, None, message);
         let run = self.run.find(client).await?;
         let (task, index) = task_name::resolve(client, &run.id, Some(self.task.as_str()), self.index).await?;
         let filter = TaskFilter { task, index, with_outputs: true, ..TaskFilter::default() };
         let tasks = client.tasks(&run.id, filter).collect().await?;
+
         let mut lists = Vec::new();
         for task in &tasks {
-            lists.extend(client.output(&run.tenant, task, &self.key).await?.map(|values| (task, values)));
+            if let Some(values) = client.output(&run.tenant, task, &self.key).await? {
+                lists.push((task, values));
+            }
         }
         if lists.is_empty() {
             let Output { task, key, .. } = &self;
@@ -52,17 +56,14 @@ impl Output {
                 "task `{task}` has no output `{key}`; outputs appear once a task succeeds"
             )));
         }
+
         let mut values =
             lists.iter().flat_map(|(task, values)| values.iter().map(move |value| (*task, value)));
         let Some(position) = self.file else {
             let values: Vec<&String> = values.map(|(_, value)| value).collect();
-            let is_terminal = io::stdout().is_terminal();
-            let line = |value: &str| {
-                if is_terminal { format!("{}\n", berth_spec::escape(value)) } else { format!("{value}\n") }
-            };
-            let lines = || values.iter().map(|value| line(value)).collect();
-            return session.output.data(lines, || json!({ "values": values }));
+            return print_values(session, &values);
         };
+
         let digest = values.nth(position).and_then(|(task, value)| file_of(task, value));
         let digest = digest
             .ok_or_else(|| not_found(format!("output `{}` has no file at position {position}", self.key)))?;
@@ -71,6 +72,18 @@ impl Output {
     }
 }
 
+/// Prints one value per line. They are escaped only on a terminal, so that scripts get them unchanged.
+fn print_values(session: &Session, values: &[&String]) -> Result<Exit, Failure> {
+    let is_terminal = io::stdout().is_terminal();
+    let line = |value: &str| {
+        if is_terminal { format!("{}\n", berth_spec::escape(value)) } else { format!("{value}\n") }
+    };
+
+    let lines = || values.iter().map(|value| line(value)).collect();
+    session.output.data(lines, || json!({ "values": values }))
+}
+
+/// Returns the digest in `value`, if it refers to one of the task's output files.
 fn file_of<'a>(task: &'a TaskView, value: &str) -> Option<&'a str> {
     let digest = value.strip_prefix(Outputs::FILE_PREFIX)?;
     task.output_files.iter().find(|file| *file == digest).map(String::as_str)

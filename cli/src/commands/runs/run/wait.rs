@@ -24,6 +24,7 @@ pub(crate) async fn report_waiting(session: &Session, client: &Client, run: &str
     // Ignore a failure to fetch the run, because the request has already been applied.
     let view = client.run(run).await.ok()?;
     let reason = view::run::wait_reason(&view)?;
+
     let text = labels::wait(Some(reason), units::now_ms());
     session.output.info(&format!("run {} is waiting ({})", short_id(run), escape(&text)));
     Some(reason.clone())
@@ -46,6 +47,7 @@ pub(super) async fn find_and_wait(
         Ok(found) => found?.id,
         Err(_) => return Err(Failure::new(Exit::TimedOut, None, "timed out looking up the run")),
     };
+
     let remaining = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
     Box::pin(wait(session, client, &run, remaining, &[])).await
 }
@@ -67,12 +69,11 @@ pub(crate) async fn wait(
             ));
             Err(Failure::silent(Exit::Interrupted))
         }
-        WaitOutcome::TimedOut => Err(Failure::new(
-            Exit::TimedOut,
-            None,
-            format!("timed out waiting for run {}; the run continues", escape(run)),
-        )
-        .help(format!("resume waiting with `berth run wait {}`", escape(short_id(run))))),
+        WaitOutcome::TimedOut => {
+            let message = format!("timed out waiting for run {}; the run continues", escape(run));
+            let help = format!("resume waiting with `berth run wait {}`", escape(short_id(run)));
+            Err(Failure::new(Exit::TimedOut, None, message).help(help))
+        }
     }
 }
 
@@ -90,6 +91,7 @@ pub(crate) async fn print_result(
         value["warnings"] = warnings.into();
         value
     };
+
     session.output.data(|| view::run::show(view, &failed, units::now_ms()), json)?;
     suggest_retry(session, view);
     Ok(exit_code(view))

@@ -17,10 +17,14 @@ pub(super) async fn explain(
     selection: &Selection,
 ) -> Result<Exit, Failure> {
     let service = &selection.service;
-    let update = service
-        .update
-        .as_ref()
-        .filter(|update| update.state() != RolloutState::Done && selection.index.is_none());
+
+    // An update concerns the whole service, so it is left out when one instance is selected.
+    let update = if selection.index.is_none() {
+        service.update.as_ref().filter(|update| update.state() != RolloutState::Done)
+    } else {
+        None
+    };
+
     let mut instances: Vec<_> = selection.instances().collect();
     if selection.index.is_none() {
         instances.retain(|instance| {
@@ -31,6 +35,7 @@ pub(super) async fn explain(
     } else if instances.is_empty() {
         instances.push(selection.choose()?);
     }
+
     let mut lines = vec![view::service::status(service)];
     lines.extend(update.map(view::service::update));
     lines.extend(instances.iter().copied().map(view::service::instance));
@@ -42,20 +47,25 @@ pub(super) async fn explain(
         .min_by_key(|instance| instance.state() == ServiceInstanceState::Ready);
     let failure =
         crashed.and_then(|instance| instance.last_failure.as_ref()).or_else(|| update?.failure.as_ref());
+
     let mut output = Vec::new();
     if let Some(failure) = failure {
-        lines
-            .extend(crashed.map(|instance| format!("last failure of {}: {}", instance.name, failure.reason)));
+        if let Some(instance) = crashed {
+            lines.push(format!("last failure of {}: {}", instance.name, failure.reason));
+        }
         output = failure_output(client, service, failure).await;
         lines.extend(output.iter().map(|line| format!("  {line}")));
     }
+
     lines.extend(service.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(view::service::next_step(service));
-    let placement = match instances.iter().find(|instance| instance.state() == ServiceInstanceState::Waiting)
-    {
+
+    let waiting = instances.iter().find(|instance| instance.state() == ServiceInstanceState::Waiting);
+    let placement = match waiting {
         Some(waiting) => Some(client.why(&waiting.run, None).await?),
         None => None,
     };
+
     let text = || {
         let placement = placement.iter().map(|why| format!("\n{}", view::why::why(why)));
         lines.iter().map(|line| escape(line) + "\n").chain(placement).collect()

@@ -29,6 +29,8 @@ pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) 
     if !needs_files()? {
         return Ok(());
     }
+
+    // Another task may fill the volume while this one waits for the lock.
     let dir = lock_current_dir()?;
     if !needs_files()? {
         return Ok(());
@@ -61,7 +63,7 @@ pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) 
 }
 
 fn needs_files() -> io::Result<bool> {
-    Ok(fs::read_dir(".")?.next().is_none() || Path::new(STAGING_DIR).exists())
+    Ok(fs::read_dir(".")?.next().is_none() || Path::new(STAGING_DIR).try_exists()?)
 }
 
 fn lock_current_dir() -> io::Result<File> {

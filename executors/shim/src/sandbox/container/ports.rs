@@ -33,9 +33,10 @@ const READY: &str = "ready";
 
 /// Starts the relay if the task needs one, and returns once it listens.
 pub(crate) fn forward(spec: &LaunchSpec) -> io::Result<()> {
-    let Some(container) = spec.container().filter(|container| !container.ports.is_empty()) else {
+    let Some(container) = spec.container() else { return Ok(()) };
+    if container.ports.is_empty() {
         return Ok(());
-    };
+    }
     let Some(address) = container.address else { return Ok(()) };
     let Some(user) = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user) else { return Ok(()) };
 
@@ -45,7 +46,10 @@ pub(crate) fn forward(spec: &LaunchSpec) -> io::Result<()> {
         sys::close_others(0, Some(writer.as_fd()));
         let relay =
             Relay::bind(address, &container.ports).and_then(|relay| confine(spec, user).map(|()| relay));
-        let message = relay.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
+        let message = match &relay {
+            Ok(_) => READY.to_owned(),
+            Err(error) => error.to_string(),
+        };
 
         // The write fails if the shim has died, and then nothing would stop the relay.
         let is_supervised = writer.write_all(message.as_bytes()).is_ok();
@@ -124,6 +128,7 @@ impl Relay {
                     Ready::Connection(index) => self.connections[index].transfer(&mut buffer),
                 };
             }
+
             self.connections.retain(|connection| connection.flows != [Flow::Ended; 2]);
             self.udp_clients.retain(|_, (_, last_use)| last_use.elapsed() < UDP_IDLE_TIMEOUT);
         }
@@ -132,6 +137,7 @@ impl Relay {
     fn wait(&self) -> Vec<Ready> {
         let mut watched = Vec::new();
         let mut watch = |socket, events, ready| watched.push((PollFd::new(socket, events), ready));
+
         if self.connections.len() < CLIENTS_MAX {
             for (index, (listener, _)) in self.tcp_ports.iter().enumerate() {
                 watch(listener.as_fd(), PollFlags::POLLIN, Ready::TcpPort(index));
@@ -169,7 +175,7 @@ impl Relay {
 
     fn accept(&mut self, index: usize) -> io::Result<()> {
         let (listener, target) = &self.tcp_ports[index];
-        // Without a free descriptor, the listener stays ready.
+        // Without a free descriptor, the listener stays ready, so the pause prevents a busy loop.
         let (client, _) = listener.accept().inspect_err(|_| std::thread::sleep(ACCEPT_ERROR_DELAY))?;
         client.set_nonblocking(true)?;
 
@@ -206,8 +212,11 @@ impl Relay {
     }
 
     fn return_datagram(&self, index: usize, client: SocketAddr, buffer: &mut [u8]) -> io::Result<()> {
-        let length = self.udp_clients[&(index, client)].0.recv(buffer)?;
-        self.udp_ports[index].0.send_to(&buffer[..length], client).map(drop)
+        let (to_container, _) = &self.udp_clients[&(index, client)];
+        let length = to_container.recv(buffer)?;
+
+        let (port, _) = &self.udp_ports[index];
+        port.send_to(&buffer[..length], client).map(drop)
     }
 }
 
@@ -248,6 +257,8 @@ fn copy_available(mut from: &TcpStream, mut to: &TcpStream, buffer: &mut [u8]) -
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Flow::AwaitsRoom),
         written => written?,
     };
+
+    // So far, the bytes were only peeked at.
     from.read_exact(&mut buffer[..written])?;
     Ok(Flow::AwaitsData)
 }

@@ -66,9 +66,11 @@ impl Plan {
         if self.created.contains(path) || self.is_visible(path) {
             return Ok(());
         }
+
         if let Some(parent) = path.parent() {
             self.dir(parent)?;
         }
+
         let op = MountOp::Dir(self.staged_path(path)?);
         self.root.read_only.push(op);
         self.created.insert(path.to_owned());
@@ -85,9 +87,11 @@ impl Plan {
     ) -> io::Result<()> {
         let at = self.staged_path(hidden)?;
         self.root.writable.push(MountOp::empty_tmpfs(at));
+
         for mount_point in mount_points.filter(|mount_point| mount_point.starts_with(hidden)) {
-            let mut dirs: Vec<&Path> = mount_point.ancestors().take_while(|dir| *dir != hidden).collect();
-            while let Some(dir) = dirs.pop() {
+            // Create parents before their children.
+            let dirs: Vec<&Path> = mount_point.ancestors().take_while(|dir| *dir != hidden).collect();
+            for dir in dirs.into_iter().rev() {
                 if self.created.insert(dir.to_owned()) {
                     let op = MountOp::Dir(self.staged_path(dir)?);
                     self.root.writable.push(op);
@@ -102,9 +106,11 @@ impl Plan {
         if self.is_visible(path) {
             return Ok(());
         }
+
         if let Some(parent) = path.parent() {
             self.dir(parent)?;
         }
+
         let op = MountOp::File(self.staged_path(path)?);
         self.root.read_only.push(op);
         Ok(())
@@ -115,6 +121,7 @@ impl Plan {
         if self.is_visible(Path::new(at)) || !self.created.insert(at.into()) {
             return Ok(());
         }
+
         let op = MountOp::Symlink { at: self.staged_path(Path::new(at))?, to: c_string(Path::new(to))? };
         self.root.read_only.push(op);
         Ok(())
@@ -134,6 +141,7 @@ impl Plan {
         if replacement.is_none() && self.is_visible(at) {
             return Ok(());
         }
+
         self.file(at)?;
         self.bind(replacement.unwrap_or(&file), at, Phase::ReadOnly)
     }
@@ -143,6 +151,7 @@ impl Plan {
         if !Path::new(PASSWD).exists() {
             return Ok(());
         }
+
         let copy = dir.join("users");
         passwd::write_copy(&copy, user, spec)?;
         self.file(Path::new(PASSWD))?;
@@ -159,6 +168,7 @@ impl Plan {
         let users = sandbox.writable_paths_owner.zip(sandbox.user);
         let mapping =
             users.and_then(|(owner, user)| UserNamespace::exchanging(owner, Owner::both(user)).ok());
+
         for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
             self.dir(path)?;
             match mapping.as_ref().map(|mapping| DetachedMount::mapped(path, mapping)) {
@@ -177,18 +187,19 @@ impl Plan {
         let Some(user) = user else {
             return Err(io::Error::other("volumes require an agent that runs as root"));
         };
-        // `/var/run` and `/var/tmp` are symlinks in every sandbox.
-        let in_var = spec
-            .target
-            .strip_prefix("/var")
-            .ok()
-            .filter(|rest| rest.starts_with("run") || rest.starts_with("tmp"));
-        let at = Path::new("/").join(in_var.unwrap_or(&spec.target));
+
+        // `/var/run` and `/var/tmp` are symlinks in every sandbox, and a volume's path must not contain one.
+        let resolved = match spec.target.strip_prefix("/var") {
+            Ok(rest) if rest.starts_with("run") || rest.starts_with("tmp") => rest,
+            Ok(_) | Err(_) => spec.target.as_path(),
+        };
+        let at = Path::new("/").join(resolved);
         if self.is_visible(&at) && !at.is_dir() {
             return Err(io::Error::other(
                 "the directory does not exist on the node, and its parent is mounted from the node",
             ));
         }
+
         self.dir(&at)?;
         let detached = DetachedMount::volume(spec, Owner::both(user))?;
         self.root.writable.push(MountOp::Volume { detached, root: self.root.at.clone(), at: c_string(&at)? });
@@ -210,6 +221,7 @@ impl Plan {
         if self.is_visible(path) {
             return Ok(());
         }
+
         if metadata.is_symlink() {
             if let (Some(parent), Ok(to)) = (path.parent(), fs::read_link(path)) {
                 self.dir(parent)?;
@@ -217,9 +229,11 @@ impl Plan {
                 self.root.read_only.push(op);
                 self.root.visible.push(path.to_owned());
             }
+
             let Ok(target) = fs::canonicalize(path) else { return Ok(()) };
             return self.bind_read_only(&target);
         }
+
         if metadata.is_dir() {
             self.dir(path)?
         } else {

@@ -49,7 +49,12 @@ impl Plan {
     }
 
     fn mask_proc_files(&mut self, names: &[&str]) -> io::Result<()> {
-        for path in names.iter().map(|name| Path::new("/proc").join(name)).filter(|path| path.exists()) {
+        for name in names {
+            let path = Path::new("/proc").join(name);
+            if !path.exists() {
+                continue;
+            }
+
             let op = MountOp::Bind { from: c"/dev/null".into(), at: self.staged_path(&path)? };
             self.root.read_only.push(op);
         }
@@ -61,8 +66,10 @@ impl Plan {
     pub(super) fn private_file_systems(&mut self, tmp: &Path) -> io::Result<()> {
         let at = self.writable_mount_point(Path::new(TMP))?;
         self.root.read_only.push(MountOp::Bind { from: c_string(tmp)?, at });
+
         let at = self.writable_mount_point(Path::new(SHARED_MEMORY))?;
         self.root.read_only.push(shared_memory(at));
+
         self.proc()
     }
 
@@ -84,6 +91,7 @@ impl Plan {
         let proc = Path::new("/proc");
         let at = self.writable_mount_point(proc)?;
         self.root.read_only.push(MountOp::Mount { kind: c"proc", at, flags: DATA_ONLY_FLAGS, options: c"" });
+
         self.mask_proc_files(&MASKED)?;
         for name in READ_ONLY {
             let path = proc.join(name);
@@ -95,16 +103,20 @@ impl Plan {
         Ok(())
     }
 
+    /// Fills `/dev` with the standard and `extra` devices that the host has, and with private pseudoterminals.
     pub(super) fn devices(&mut self, extra: &[PathBuf]) -> io::Result<()> {
-        for path in DEVICES.iter().map(|name| Path::new("/dev").join(name)).chain(extra.iter().cloned()) {
+        let standard = DEVICES.iter().map(|name| Path::new("/dev").join(name));
+        for path in standard.chain(extra.iter().cloned()) {
             if path.exists() {
                 self.file(&path)?;
                 self.bind(&path, &path, Phase::Devices)?;
             }
         }
+
         for (at, to) in DEVICE_LINKS {
             self.link(at, to)?;
         }
+
         let terminals = Path::new("/dev/pts");
         self.dir(terminals)?;
         let at = self.staged_path(terminals)?;

@@ -26,6 +26,7 @@ pub(crate) fn fill_unused<F: FnMut() -> io::Result<Option<Row>>>(
 ) -> io::Result<impl FnMut() -> io::Result<Option<Row>> + use<F>> {
     let is_nullable_json =
         |column: &Column| column.kind == Kind::Json && !column.is_required && !column.is_document_field();
+    // In all rows so far, the `unused` columns are NULL, and the `ambiguous` ones hold the JSON value `null`.
     let mut unused: Vec<usize> =
         (0..columns.len()).filter(|index| is_nullable_json(&columns[*index])).collect();
     let mut ambiguous = unused.clone();
@@ -58,6 +59,8 @@ pub(crate) fn fill_unused<F: FnMut() -> io::Result<Option<Row>>>(
     spool.rewind()?;
     let mut spooled = Reader::new(BufReader::new(spool));
     spooled.read_header()?;
+
+    // The rows that were read ahead come first.
     Ok(move || -> io::Result<Option<Row>> {
         if count == 0 {
             return if is_exhausted { Ok(None) } else { next() };

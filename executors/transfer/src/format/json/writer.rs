@@ -37,13 +37,19 @@ impl ObjectWriter {
             if value.is_none() && column.kind == Kind::Json {
                 continue;
             }
-            into.extend((into.len() > start).then_some(b','));
+
+            if into.len() > start {
+                into.push(b',');
+            }
             into.extend_from_slice(prefix.as_bytes());
+
             let Some(value) = value else {
                 into.extend_from_slice(b"null");
                 continue;
             };
-            *reformatted += u64::from(column.kind == Kind::Json && value.contains(['\n', '\r']));
+            if column.kind == Kind::Json && value.contains(['\n', '\r']) {
+                *reformatted += 1;
+            }
             write_value(column, value, into);
         }
         into.push(b'}');

@@ -161,7 +161,8 @@ impl Contents {
 
         for (slash, _) in path.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
             let ancestor = &path[..slash];
-            let is_known = matches!(self.members.get(ancestor), Some(Member { content: Content::Directory, .. }));
+            let is_known =
+                matches!(self.members.get(ancestor), Some(Member { content: Content::Directory, .. }));
             if !is_known {
                 let directory = Member { content: Content::Directory, attributes: Attributes::default() };
                 self.insert(ancestor, directory)?;

@@ -29,6 +29,7 @@ pub(super) fn read(mut from: impl BufRead + Seek, contents: &mut Contents) -> Re
         }
         error => rejected(format!("it is not a ZIP or tar archive, or it is truncated: {error}")),
     })?;
+
     // The library takes the last index that it finds, which in a truncated file can be that of a nested archive.
     if starts_with_entry && archive.offset() > 0 {
         return Err(corrupt("its first entries are not in its index"));
@@ -38,6 +39,7 @@ pub(super) fn read(mut from: impl BufRead + Seek, contents: &mut Contents) -> Re
             "several entries have the same name, and programs disagree on which one to extract",
         ));
     }
+
     for index in 0..archive.len() {
         let listed = archive.by_index_data(index).map_err(corrupt)?;
         // Only Unix stores names as plain bytes. Elsewhere they are UTF-8 or code page 437.
@@ -52,6 +54,7 @@ pub(super) fn read(mut from: impl BufRead + Seek, contents: &mut Contents) -> Re
                 "is encrypted, and password-protected archives are not supported",
             ));
         }
+
         let mut entry = archive.by_index(index).map_err(|error| match error {
             ZipError::CompressionMethodNotSupported(method) => {
                 entry_error(&name, format!("uses the unsupported compression method {method}"))
@@ -69,26 +72,30 @@ pub(super) fn read(mut from: impl BufRead + Seek, contents: &mut Contents) -> Re
 fn add(name: &[u8], entry: &mut ZipFile<'_, impl Read>, contents: &mut Contents) -> Result<(), Error> {
     let mode = entry.unix_mode().filter(|mode| entry.system() == System::Unix && *mode != 0);
     let attributes = Attributes { mode: mode.map(|mode| mode & 0o7777), modified: modified(entry) };
-    let content = match mode.map(|mode| mode & TYPE_BITS) {
-        _ if name.ends_with(b"/") && entry.size() > 0 => {
+
+    if name.ends_with(b"/") {
+        if entry.size() > 0 {
             return Err(entry_error(name, "is named like a directory, but has content"));
         }
-        _ if name.ends_with(b"/") => Content::Directory,
-        _ if entry.is_symlink() => {
-            let mut target = Vec::new();
-            entry.take(MAX_PATH_BYTES as u64).read_to_end(&mut target).map_err(corrupt)?;
-            Content::Symlink(target.into())
-        }
+        return contents.add(name, attributes, Content::Directory);
+    }
+
+    if entry.is_symlink() {
+        let mut target = Vec::new();
+        entry.take(MAX_PATH_BYTES as u64).read_to_end(&mut target).map_err(corrupt)?;
+        return contents.add(name, attributes, Content::Symlink(target.into()));
+    }
+
+    let content = match mode.map(|mode| mode & TYPE_BITS) {
         // What `zip` reads from a pipe has the type of a FIFO, but also has content.
         Some(FIFO) if entry.size() == 0 => Content::Special("FIFO"),
         Some(CHARACTER_DEVICE | BLOCK_DEVICE) if entry.size() == 0 => Content::Special("device"),
         _ => {
-            let is_complete = contents.add_file(name, attributes, entry)? == entry.size();
-            return if is_complete {
-                Ok(())
-            } else {
-                Err(entry_error(name, "does not have its recorded size"))
-            };
+            let extracted_bytes = contents.add_file(name, attributes, entry)?;
+            if extracted_bytes != entry.size() {
+                return Err(entry_error(name, "does not have its recorded size"));
+            }
+            return Ok(());
         }
     };
     contents.add(name, attributes, content)
@@ -103,6 +110,7 @@ fn modified(entry: &ZipFile<'_, impl Read>) -> Option<Timestamp> {
     if let Some(seconds) = seconds {
         return Timestamp::from_second(seconds.into()).ok();
     }
+
     let time = entry.last_modified()?;
     let [month, day, hour, minute, second] =
         [time.month(), time.day(), time.hour(), time.minute(), time.second()].map(u8::cast_signed);

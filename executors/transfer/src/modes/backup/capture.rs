@@ -236,7 +236,9 @@ impl<'a> Capture<'a> {
         } else {
             let current = self.source.read_current(file, offset, buffer)?;
             match current {
-                Some(current) if current.is_replaced || current.length != buffer.len() as u64 => Drift::Changed,
+                Some(current) if current.is_replaced || current.length != buffer.len() as u64 => {
+                    Drift::Changed
+                }
                 Some(current) if current.size > file.size => Drift::Grown,
                 Some(_) => Drift::Modified,
                 None => Drift::Changed,

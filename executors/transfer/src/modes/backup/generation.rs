@@ -137,7 +137,10 @@ impl Selector {
 
         let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
         if is_ambiguous && let Some(other) = find_foreign(generations, &selected.trailer) {
-            caveats.push(format!("generation {} is from another source or host; restore it by its name", other.name));
+            caveats.push(format!(
+                "generation {} is from another source or host; restore it by its name",
+                other.name
+            ));
         }
         caveats
     }

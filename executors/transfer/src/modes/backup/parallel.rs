@@ -27,6 +27,7 @@ pub(super) fn map_in_order<J: Send, R: Send>(
     let next_job = || receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
     let lost = || Error::new(Kind::Failed, "cannot continue: a worker thread has failed");
     let wait = |result: Receiver<Result<R, Error>>| result.recv().map_err(|_| lost())?;
+
     thread::scope(|scope| {
         // Dropping the sender, also on an error, ends the workers.
         let sender = sender;
@@ -38,19 +39,26 @@ pub(super) fn map_in_order<J: Send, R: Send>(
                 }
             });
         }
+
+        // Each job has its own reply channel. Reading those in turn restores the order.
         let mut pending = VecDeque::new();
         for job in jobs {
             shutdown::check()?;
             let (reply, result) = sync_channel(1);
             sender.send((job?, reply)).map_err(|_| lost())?;
             pending.push_back(result);
+
             if pending.len() > workers * WINDOW_PER_WORKER
                 && let Some(oldest) = pending.pop_front()
             {
                 consume(wait(oldest)?)?;
             }
         }
-        pending.into_iter().try_for_each(|result| consume(wait(result)?))
+
+        for result in pending {
+            consume(wait(result)?)?;
+        }
+        Ok(())
     })
 }
 

@@ -121,15 +121,20 @@ impl Pieces {
         for file in directory.files() {
             let file = file?;
             let Some(digest) = Digest::from_path(&file.path) else { continue };
+
             let json = serde_json::to_vec(&file).map_err(|error| temp_error(error.into()))?;
             entries.write_all(&json).map_err(temp_error)?;
-            let [size, entry_len] = [file.size, json.len() as u64].map(|n| n.try_into().unwrap_or(u32::MAX));
+
+            let size = u32::try_from(file.size).unwrap_or(u32::MAX);
+            let entry_len = u32::try_from(json.len()).unwrap_or(u32::MAX);
             slots.push(Slot { digest, size, entry_len, entry_offset });
             entry_offset += json.len() as u64;
         }
+
         slots.sort_unstable_by_key(|slot| slot.digest);
         // An object is listed twice if it is replaced during the listing.
         slots.dedup_by_key(|slot| slot.digest);
+
         let entries = entries.into_inner().map_err(|error| temp_error(error.into_error()))?;
         Ok(Pieces { directory, slots, entries, added: Mutex::default() })
     }
@@ -187,6 +192,7 @@ impl Pieces {
                 Err(error @ Error { kind: Kind::NotFound | Kind::Disk, .. }) => failure = error,
                 Err(error) => return Err(error),
             }
+
             existing = self.directory.find(&path)?;
             if existing.as_ref().is_some_and(|file| file.size == piece.length) {
                 return Ok(());
@@ -205,12 +211,15 @@ impl Pieces {
             Error::new(Kind::Rejected, format!("objects/{path} {cause} in the backup"))
                 .with_origin(Origin::IntegrityCheck)
         };
+
+        // The listing may be out of date, so later attempts look the object up again.
         let mut listed = self.listed(digest)?;
         for _ in 0..MAX_ATTEMPTS {
             let file = match listed.take() {
                 Some(file) => file,
                 None => self.directory.find(&path)?.ok_or_else(|| fault("is missing"))?,
             };
+
             if file.size == buffer.len() as u64
                 && self.directory.read(&file, 0, buffer)?.is_some()
                 && Digest::of(buffer) == digest

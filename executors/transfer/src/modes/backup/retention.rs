@@ -21,10 +21,12 @@ pub(super) fn apply(
         spec.report.warn(format_args!("generation {own} is not retained: {cause}"));
         return Ok(0);
     }
+
     let expired = generation::expired(&generations, retain, own);
     repository.delete(expired.iter().copied())?;
+
     match Lease::hold(repository, Purpose::Sweep, |lease| sweep(spec, repository, lease)) {
-        // A concurrent backup has deleted a generation, and sweeps after that.
+        // A concurrent backup has deleted a generation while it was being read. That backup sweeps instead.
         Ok(()) | Err(Error { kind: Kind::NotFound, .. }) => {}
         Err(error @ Error { kind: Kind::Rejected, .. }) => {
             spec.report.warn(format_args!("unreferenced objects were not deleted: {error}"));
@@ -39,6 +41,8 @@ fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease) -> Result<
     if lease.has_other_holder(Purpose::Backup)? {
         return Ok(());
     }
+
+    // Mark the objects that any remaining generation names.
     let pieces = Pieces::list(repository.objects())?;
     let mut is_referenced = vec![false; pieces.count()];
     for generation in repository.generations()? {
@@ -48,9 +52,14 @@ fn sweep(spec: &TransferSpec, repository: &Repository, lease: &Lease) -> Result<
             }
         }
     }
+
+    // If the lease has lapsed, another backup may have started to use unmarked objects.
     lease.ensure_unbroken()?;
     let unreferenced = (0..pieces.count()).filter(|index| !is_referenced[*index]).map(Ok);
-    let remove = |index| lease.ensure_fresh().and_then(|()| pieces.remove(index));
+    let remove = |index| {
+        lease.ensure_fresh()?;
+        pieces.remove(index)
+    };
     map_in_order(spec.options.concurrency, unreferenced, remove, Ok)?;
     repository.remove_partial_files(|| lease.ensure_fresh())
 }

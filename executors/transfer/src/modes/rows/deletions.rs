@@ -22,6 +22,7 @@ fn ensure_source_key(spec: &TransferSpec, columns: &[Column], key: &[String]) ->
     if is_same {
         return Ok(());
     }
+
     let remedy = if spec.options.id.is_some() {
         "remove `id`, or set it to that key"
     } else {
@@ -43,18 +44,21 @@ pub(super) fn collect(load: &mut Load<'_>, mut rejected: RejectedRows) -> Result
         return Ok(Deletions::default());
     }
     ensure_source_key(spec, source.columns(), &mapping.key_sources())?;
+
     let (indexes, columns): (Vec<usize>, Vec<_>) =
         mapping.columns().into_iter().enumerate().filter(|(_, column)| column.key_position.is_some()).unzip();
     let mut keys = Vec::new();
     for row in spec.batch.iter().flat_map(Batch::deleted_rows) {
-        let key: Row =
-            match source.transformer.apply(row).and_then(|row| mapping.convert(row, Purpose::Write)) {
-                Ok(mut row) => indexes.iter().map(|index| row.get_mut(*index)?.take()).collect(),
-                Err(failure) => {
-                    rejected.skip(&failure.row, &format!("{} (a deletion)", failure.reason))?;
-                    continue;
-                }
-            };
+        let converted = source.transformer.apply(row).and_then(|row| mapping.convert(row, Purpose::Write));
+        let mut row = match converted {
+            Ok(row) => row,
+            Err(failure) => {
+                rejected.skip(&failure.row, &format!("{} (a deletion)", failure.reason))?;
+                continue;
+            }
+        };
+
+        let key: Row = indexes.iter().map(|index| row.get_mut(*index)?.take()).collect();
         if key.contains(&None) {
             rejected.skip(&key, "the key is NULL (a deletion)")?;
         } else {

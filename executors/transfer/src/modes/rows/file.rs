@@ -36,6 +36,7 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
     if entries.is_empty() && !spec.options.allow_empty {
         return Err(Error::new(Kind::NotFound, "the source has no files to read rows from"));
     }
+
     let entries = data_files(spec, &spec.options.include, entries);
     let mut dirs = entries.iter().flat_map(|entry| entry.path.rsplit('/').skip(1));
     if let Some(dir) = dirs.find(|dir| hive::is_transactional(dir)) {
@@ -122,9 +123,13 @@ fn without_hidden(spec: &TransferSpec, include: &[String], mut entries: Vec<Entr
         let name = part.trim_end_matches('/');
         name.starts_with(['_', '.']) && !is_partition && !named.iter().any(|glob| glob.is_match(name))
     };
-    if matches!(&entries[..], [only] if location::name_of(&spec.from).as_ref() == Some(&only.path)) {
+
+    if let [only] = &entries[..]
+        && location::name_of(&spec.from).as_ref() == Some(&only.path)
+    {
         return entries;
     }
+
     for entry in entries.extract_if(.., |entry| entry.path.split_inclusive('/').any(is_hidden)) {
         spec.report
             .skipped(&entry.path, "a name that starts with `_` or `.` is read only if `include` names it");
@@ -139,8 +144,13 @@ pub(crate) fn refuse_unconverted(spec: &TransferSpec) -> Result<(), Error> {
         Some(format) => Some(if format.is_json() { "JSON" } else { "CSV" }),
         None => parquet::is_named(name).then_some("Parquet"),
     };
-    let is_meant_as_file = |_: &&str| !spec.to.ends_with('/') && location::name_of(&spec.from).is_none();
-    let Some(wanted) = format_of(&spec.to).filter(is_meant_as_file) else { return Ok(()) };
+
+    let Some(wanted) = format_of(&spec.to) else { return Ok(()) };
+    let is_meant_as_file = !spec.to.ends_with('/') && location::name_of(&spec.from).is_none();
+    if !is_meant_as_file {
+        return Ok(());
+    }
+
     let mut other = None;
     // The copy itself reports what cannot be listed.
     let entries = Filter::new(&spec.options)?.list(&*location::source(spec)?, &Report::default());
@@ -150,6 +160,7 @@ pub(crate) fn refuse_unconverted(spec: &TransferSpec) -> Result<(), Error> {
         }
         other = Some(found);
     }
+
     let Some(other) = other else { return Ok(()) };
     Err(Error::invalid(format!(
         "cannot copy {other} files to {}: they would not become {wanted}; to convert them from or to Parquet, name \

@@ -82,6 +82,7 @@ impl Azure {
             let rule = "3 to 63 lowercase letters, digits and dashes";
             return Err(Error::invalid(format!("invalid container name `{container}`; use {rule}")));
         }
+
         let account = Account::new(connection, account::Service::Blobs)?;
         let api = ObjectClient::new(&format!("az://{name}/{container}"), account, options);
         Ok(Azure {
@@ -101,20 +102,21 @@ impl Azure {
         let api = ObjectClient::new(&format!("az://{name}"), account, options);
         let response = api.send(&Request::get("").query("comp", "list").query("maxresults", 1))?;
         let code = error_code(&response);
+
         // The service checks permissions only after it has accepted the credentials.
         if response.is_success()
             || matches!(code, "AuthorizationPermissionMismatch" | "AuthorizationResourceTypeMismatch")
         {
             return Ok(());
         }
+
         let credential = api.account.access().credential()?;
         match &*credential {
             Credential::Anonymous if !code.is_empty() => Ok(()),
             // The signature of a service SAS covers a container or blob whose name the token does not include.
             Credential::Sas(_) if !code.is_empty() && credential.sas_field("sr").is_some() => {
-                api.account.access().explain_expiry().map_or(Ok(()), |cause| {
-                    Err(Error::new(Kind::AccessDenied, format!("cannot use az://{name}: {cause}")))
-                })
+                let Some(cause) = api.account.access().explain_expiry() else { return Ok(()) };
+                Err(Error::new(Kind::AccessDenied, format!("cannot use az://{name}: {cause}")))
             }
             _ => Err(api.status_error("list containers in", &response)),
         }
@@ -144,6 +146,7 @@ impl Azure {
         } else {
             return Ok(path);
         };
+
         let name = self.api.object_name(&path);
         Err(Error::new(
             Kind::Rejected,
@@ -203,12 +206,13 @@ impl Azure {
 
     /// Deletes `existing` if the service cannot overwrite it with `source`. Returns what is left.
     fn make_room<'a>(&self, source: &Entry, existing: Option<&'a Entry>) -> Result<Option<&'a Entry>, Error> {
-        match existing {
-            Some(old) if !can_overwrite(old, source) => {
-                self.delete(&self.blob(source), &old.version).map(|()| None)
-            }
-            _ => Ok(existing),
+        let Some(old) = existing else { return Ok(None) };
+        if can_overwrite(old, source) {
+            return Ok(existing);
         }
+
+        self.delete(&self.blob(source), &old.version)?;
+        Ok(None)
     }
 
     /// Deletes a blob, unless it has changed.
@@ -217,6 +221,7 @@ impl Azure {
         if !version.is_empty() {
             request = request.header("if-match", version);
         }
+
         let response = self.api.send(&request)?;
         match (response.status, error_code(&response)) {
             (200..300 | 404, _) | (_, "ConditionNotMet" | "DirectoryNotEmpty" | "DirectoryIsNotEmpty") => {
@@ -234,6 +239,7 @@ impl Azure {
     ) -> Result<WriteOutcome, Error> {
         let path = self.writable_blob(source)?;
         let existing = self.make_room(source, existing)?;
+
         let request = Request::put(&path)
             .header("x-ms-blob-type", "BlockBlob")
             .headers([RULES.own_header(BLAKE3, blake3::hash(bytes))])
@@ -255,6 +261,7 @@ impl Azure {
             self.discard_blocks(&path, None)?;
             response = self.create_blob(&request, source, existing)?;
         }
+
         self.write_outcome(&path, &response)
     }
 }
@@ -367,6 +374,7 @@ impl Sink for Azure {
         if source.properties.blob_type == BlobType::Block {
             return self.put_block_blob(source, bytes, existing);
         }
+
         self.write_in_place(source, existing, |offset, buffer| {
             let start = usize::try_from(offset).expect("the offset is within `bytes`");
             buffer.copy_from_slice(&bytes[start..start + buffer.len()]);
@@ -387,6 +395,7 @@ impl Sink for Azure {
                 format!("cannot write {name}: several tasks cannot share an append or page blob; use one");
             return Err(Error::new(Kind::Rejected, message));
         }
+
         Ok(if is_block_blob {
             Box::new(BlockUpload::begin(self, source, part, existing)?)
         } else {

@@ -211,7 +211,8 @@ impl Files {
 
             // What was read is valid only if the file has not changed since it was listed.
             let found = file.metadata()?;
-            let is_same = found.len() == entry.size && (self.is_staged || version::of(&found) == entry.version);
+            let is_same =
+                found.len() == entry.size && (self.is_staged || version::of(&found) == entry.version);
             if is_same { value.map(Some) } else { Ok(None) }
         });
 
@@ -368,7 +369,10 @@ impl Sink for Files {
 
         let opened = PartialFile::open(self, target, source, part);
         let Some(partial) = opened.map_err(|error| target::write_error(&path, &error))? else {
-            return Err(Error::new(Kind::Conflict, format!("another transfer is writing {}", path.display())));
+            return Err(Error::new(
+                Kind::Conflict,
+                format!("another transfer is writing {}", path.display()),
+            ));
         };
         Ok(Box::new(partial))
     }
@@ -408,9 +412,18 @@ impl Sink for Files {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        // If the directory cannot be opened, nothing was written to it.
-        let Ok(dir) = File::open(&self.dir) else { return Ok(()) };
-        rustix::fs::syncfs(&dir).map_err(|error| Error::from_disk("sync the file system", &error.into()))
+        let synced = match File::open(&self.dir) {
+            Ok(dir) => rustix::fs::syncfs(&dir).map_err(io::Error::from),
+            // Nothing was written.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            // A drop box is writable but not readable, so its file system can only be synced with all the others.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                rustix::fs::sync();
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
+        synced.map_err(|error| Error::from_disk("sync the file system", &error))
     }
 }
 

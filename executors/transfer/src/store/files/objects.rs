@@ -134,6 +134,7 @@ impl<A: Protocol> ObjectClient<A> {
         if !response.is_success() {
             return Err(self.status_error("list", &response));
         }
+
         parse(&response.body).ok_or_else(|| self.invalid_response("list"))
     }
 
@@ -144,12 +145,18 @@ impl<A: Protocol> ObjectClient<A> {
     /// Requests the properties of an object. Returns `None` if it does not exist.
     pub(in crate::store) fn head(&self, path: &str) -> Result<Option<Response>, Error> {
         let response = self.send(&Request::head(path))?;
-        // S3 has its error code in the body, which a response to HEAD lacks. This one may mean an expired token.
+        if response.status == 404 {
+            return Ok(None);
+        }
+
+        // S3 has its error code in the body, which a response to HEAD lacks. The status 400 may mean an
+        // expired token, so a GET of one byte fetches the code.
         if response.status == 400 && A::error_code(&response).is_empty() {
             let first_byte = Request::get(path).headers(A::range("bytes=0-0".to_owned()));
             self.ensure_success("examine", path, self.send(&first_byte)?)?;
         }
-        (response.status != 404).then(|| self.ensure_success("examine", path, response)).transpose()
+
+        self.ensure_success("examine", path, response).map(Some)
     }
 
     /// Reads part of an object into a nonempty buffer, without verifying checksums. Returns `None` if the
@@ -162,9 +169,11 @@ impl<A: Protocol> ObjectClient<A> {
         into: &mut [u8],
     ) -> Result<Option<Response>, Error> {
         self.ensure_addressable(path)?;
+
         let range = A::range(format!("bytes={at}-{}", at + into.len() as u64 - 1));
         let request = Request::get(path).headers(range).header("if-match", &entry.version);
         let response = self.service.read(|| request.prepare(&self.account), into)?;
+
         let is_whole_object = response.header("content-length") == Some(&entry.size.to_string());
         match response.status {
             206 => Ok(Some(response)),
@@ -186,6 +195,7 @@ impl<A: Protocol> ObjectClient<A> {
     ) -> Result<Option<Properties>, Error> {
         let response = self.send(request)?;
         properties.is_partial = false;
+
         let class = ErrorResponse::of(&response).class;
         properties.tags = match response.status {
             200..300 => xml::tags(&response.body).ok_or_else(|| self.invalid_response("read tags in"))?,

@@ -91,6 +91,7 @@ impl S3 {
                 "missing bucket in s3://{name}; use s3://{name}/BUCKET/PATH"
             )));
         }
+
         let account = Account::new(connection, bucket)?;
         Ok(S3 {
             api: ObjectClient::new(&format!("s3://{name}/{bucket}"), account, options),
@@ -105,6 +106,7 @@ impl S3 {
     pub(crate) fn check(name: &str, connection: &Connection, options: &Options) -> Result<(), Error> {
         let api = ObjectClient::new(&format!("s3://{name}"), Account::new(connection, "")?, options);
         let response = api.send(&Request::get(""))?;
+
         // An unknown key and a wrong signature have codes of their own.
         if response.is_success() || list::error_code(&response.body) == "AccessDenied" {
             Ok(())
@@ -153,9 +155,13 @@ impl S3 {
 
     /// Requests the headers of an entry's object. Returns `None` if it has changed or been deleted.
     fn head(&self, entry: &Entry) -> Result<Option<Response>, Error> {
-        let response = self.api.head(&self.scope.name(&entry.path))?;
-        Ok(response
-            .filter(|response| response.header("etag").is_none_or(|etag| quoted(etag) == entry.version)))
+        let Some(response) = self.api.head(&self.scope.name(&entry.path))? else { return Ok(None) };
+
+        let has_changed = response.header("etag").is_some_and(|etag| quoted(etag) != entry.version);
+        if has_changed {
+            return Ok(None);
+        }
+        Ok(Some(response))
     }
 
     /// Returns all properties of the object that `response` describes. Returns `None` if it is gone.
@@ -164,6 +170,7 @@ impl S3 {
         properties.tier = list::tier(properties.tier.as_deref());
         let unsupported = UNSUPPORTED.iter().filter(|(header, _)| response.headers.contains_key(*header));
         properties.unsupported = unsupported.map(|(_, name)| (*name).to_owned()).collect();
+
         if response.header("x-amz-tagging-count").is_none_or(|count| count == "0") {
             return Ok(Some(properties));
         }
@@ -174,6 +181,7 @@ impl S3 {
     fn read_range(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<Response>, Error> {
         let key = self.scope.name(&entry.path);
         let is_whole = buffer.len() as u64 == entry.size;
+
         let first = RefCell::new(None);
         let get = |at, into: &mut [u8]| self.api.read(&key, entry, offset + at, into);
         let read = checksum::read(&entry.path, buffer, get, |response| {
@@ -182,6 +190,7 @@ impl S3 {
                 headers: response.headers.clone(),
                 body: Vec::new(),
             }));
+
             if !is_whole {
                 Ok(None)
             } else if entry.version.contains('-') {
@@ -190,6 +199,7 @@ impl S3 {
                 Ok(checksum_of(entry, response))
             }
         })?;
+
         Ok(read.and(first.into_inner()))
     }
 }
@@ -197,20 +207,27 @@ impl S3 {
 /// Interprets the ETag as a checksum. It is an MD5 digest, followed by the number of parts (such as `-3`) for
 /// a multipart upload. `first` is the response for the first or only part.
 fn checksum_of(entry: &Entry, first: &Response) -> Option<Checksum> {
+    // The ETag of an object that is encrypted with a KMS key or a customer key is not its MD5.
     let is_custom_encrypted =
         first.header("x-amz-server-side-encryption").is_some_and(|kind| kind != "AES256")
             || first.header("x-amz-server-side-encryption-customer-algorithm").is_some();
+    if is_custom_encrypted {
+        return None;
+    }
+
     let (sum, rest) = entry.version.trim_matches('"').split_at_checked(32)?;
     let md5 = u128::from_str_radix(sum, 16).ok()?.to_be_bytes();
+
     let fits = |part: &u64| *part > 0 && rest == format!("-{}", entry.size.div_ceil(*part));
     // Some services ignore the part number and return the length of the whole object.
     let lengths = [first.header("content-length"), RULES.own_value(first, PART_SIZE)];
     let part = lengths.into_iter().filter_map(|length| length?.parse().ok()).find(fits);
-    (!is_custom_encrypted && (rest.is_empty() || part.is_some())).then_some(Checksum::Md5 {
-        md5,
-        part,
-        is_etag: true,
-    })
+    let is_multipart = !rest.is_empty();
+    if is_multipart && part.is_none() {
+        return None;
+    }
+
+    Some(Checksum::Md5 { md5, part, is_etag: true })
 }
 
 impl Catalog for S3 {
@@ -228,6 +245,7 @@ impl Catalog for S3 {
         let Some(response) = self.api.head(name)? else { return Ok(None) };
         // SeaweedFS answers for a directory too, but without an ETag.
         let Some(etag) = response.header("etag") else { return Ok(None) };
+
         let size = response.header("content-length").and_then(|length| length.parse().ok());
         Ok(Some(Entry {
             path: name.to_owned(),
@@ -250,12 +268,14 @@ impl Source for S3 {
     }
 
     fn properties(&self, entry: &Entry) -> Result<Option<Properties>, Error> {
-        self.head(entry)?.map_or(Ok(None), |response| self.properties_in(entry, &response))
+        let Some(response) = self.head(entry)? else { return Ok(None) };
+        self.properties_in(entry, &response)
     }
 
     fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {
         let response = if buffer.is_empty() { self.head(entry)? } else { self.read_range(entry, 0, buffer)? };
-        response.map_or(Ok(None), |response| self.properties_in(entry, &response))
+        let Some(response) = response else { return Ok(None) };
+        self.properties_in(entry, &response)
     }
 
     fn checksum(&self, entry: &Entry) -> Result<Option<Checksum>, Error> {
@@ -290,6 +310,7 @@ impl Sink for S3 {
             Err(Error { kind: Kind::AccessDenied, .. }) => None,
             response => response?,
         };
+
         let origin = response.as_ref().and_then(|response| RULES.own_value(response, ORIGIN));
         Ok(self.destination.compare(origin.unwrap_or_default(), source) == Comparison::Same)
     }

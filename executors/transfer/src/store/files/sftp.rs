@@ -373,8 +373,9 @@ impl Sink for Sftp {
         let is_dir = existing.path.ends_with('/');
         self.known_dirs().remove(&path);
 
-        let removed =
-            self.server.run(|session| if is_dir { session.remove_dir(&path) } else { session.remove(&path) })?;
+        let removed = self
+            .server
+            .run(|session| if is_dir { session.remove_dir(&path) } else { session.remove(&path) })?;
         match removed {
             // Version 3 has no status for a directory that is not empty.
             Err(status) if is_dir && status.code == StatusCode::Failure => Ok(()),

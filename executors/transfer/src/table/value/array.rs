@@ -18,7 +18,10 @@ pub(super) enum Item {
 /// Splits a literal into its explicit bounds, if it has any, and its elements: `[0:1]=` and `{5,6}`.
 pub(super) fn split_bounds(literal: &str) -> (&str, &str) {
     let is_bounds = |text: &str| text.starts_with('[') && !text.contains(['"', ',']);
-    literal.split_at(literal.find("={").filter(|at| is_bounds(&literal[..*at])).map_or(0, |at| at + 1))
+    match literal.find("={") {
+        Some(at) if is_bounds(&literal[..at]) => literal.split_at(at + 1),
+        _ => ("", literal),
+    }
 }
 
 impl Item {
@@ -28,8 +31,12 @@ impl Item {
         if rest.starts_with('[') {
             return Item::from_json(serde_json::from_str(rest).ok()?, 0);
         }
+
         let item = Item::from_literal(&mut rest, 0)?;
-        (rest.is_empty() && matches!(item, Item::Array(_))).then_some(item)
+        if !rest.is_empty() || !matches!(item, Item::Array(_)) {
+            return None;
+        }
+        Some(item)
     }
 
     fn from_json(raw: &RawValue, depth: usize) -> Option<Item> {
@@ -54,6 +61,7 @@ impl Item {
         *rest = rest.trim_ascii_start();
         let Some(inner) = rest.strip_prefix('{') else { return Item::from_element(rest) };
         *rest = inner.trim_ascii_start();
+
         let mut items = Vec::new();
         while !rest.starts_with('}') && depth < MAX_DEPTH {
             if !items.is_empty() {
@@ -62,10 +70,12 @@ impl Item {
             items.push(Item::from_literal(rest, depth + 1)?);
             *rest = rest.trim_ascii_start();
         }
+
         *rest = rest.strip_prefix('}')?;
         Some(Item::Array(items))
     }
 
+    /// Consumes one quoted or unquoted element from the start of `rest`.
     fn from_element(rest: &mut &str) -> Option<Item> {
         let Some(quoted) = rest.strip_prefix('"') else {
             let (text, after) = rest.split_at(rest.find([',', '}', '{', '"', '\\'])?);
@@ -76,6 +86,7 @@ impl Item {
                 text => Some(Item::Value(text.to_owned())),
             };
         };
+
         let mut value = String::new();
         let mut chars = quoted.chars();
         loop {
@@ -85,6 +96,7 @@ impl Item {
                 other => value.push(other),
             }
         }
+
         *rest = chars.as_str();
         Some(Item::Value(value))
     }
@@ -119,7 +131,8 @@ impl Item {
             Item::Value(value) => {
                 let mut text = Vec::new();
                 // Documents stay strings, or their arrays and nulls could not be told from the outer array's.
-                if element == Kind::Json { Kind::Text(None) } else { element }.to_json(value, &mut text);
+                let kind = if element == Kind::Json { Kind::Text(None) } else { element };
+                kind.to_json(value, &mut text);
                 String::from_utf8_lossy(&text).into_owned()
             }
             Item::Array(items) => {

@@ -37,6 +37,7 @@ impl Canonical {
                 let RawMembers(mut members) = serde_json::from_str(text).ok()?;
                 members.sort_by(|(one, _), (other, _)| one.cmp(other));
                 self.has_duplicate_keys |= members.windows(2).any(|pair| pair[0].0 == pair[1].0);
+
                 self.text.push('{');
                 for (name, value) in members {
                     self.text.push_str(&format!("{}:", Value::from(name)));
@@ -54,9 +55,11 @@ impl Canonical {
                 self.text.push(']');
             }
             b'"' => self.text.push_str(&serde_json::from_str::<Value>(text).ok()?.to_string()),
-            _ => self
-                .text
-                .push_str(&Decimal::parse(text).map_or(text.to_owned(), |number| number.to_scientific())),
+            _ => match Decimal::parse(text) {
+                Some(number) => self.text.push_str(&number.to_scientific()),
+                // `true`, `false` and `null` have only one notation.
+                None => self.text.push_str(text),
+            },
         }
         Some(())
     }
@@ -64,8 +67,13 @@ impl Canonical {
 
 /// Compares two documents, regardless of the order of members and the notation of numbers.
 pub(crate) fn is_equivalent(one: &str, other: &str) -> bool {
-    one == other
-        || Canonical::of(one).zip(Canonical::of(other)).is_some_and(|(one, other)| one.text == other.text)
+    if one == other {
+        return true;
+    }
+
+    let Some(one) = Canonical::of(one) else { return false };
+    let Some(other) = Canonical::of(other) else { return false };
+    one.text == other.text
 }
 
 /// The members of an object, including those with the same name.

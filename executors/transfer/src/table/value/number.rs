@@ -25,6 +25,7 @@ impl Decimal {
             Some((mantissa, exponent)) => (mantissa, i64::from(exponent.parse::<i32>().ok()?)),
             None => (text, 0),
         };
+
         let unsigned = mantissa.strip_prefix(['-', '+']).unwrap_or(mantissa);
         let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
         let digits = [whole, fraction].concat();
@@ -34,6 +35,7 @@ impl Decimal {
         {
             return None;
         }
+
         Some(Decimal::new(mantissa.starts_with('-'), digits, exponent - length(fraction)))
     }
 
@@ -53,7 +55,10 @@ impl Decimal {
         let significant = digits.trim_end_matches('0').len();
         let exponent = exponent + length(&digits[significant..]);
         digits.truncate(significant);
-        digits.drain(..digits.len() - digits.trim_start_matches('0').len());
+
+        let leading_zeros = digits.len() - digits.trim_start_matches('0').len();
+        digits.drain(..leading_zeros);
+
         if digits.is_empty() {
             return Decimal { is_negative: false, digits, exponent: 0 };
         }
@@ -75,13 +80,17 @@ impl Decimal {
         if self.fits_scale(scale) {
             return self;
         }
+
         let Ok(kept) = usize::try_from(length(&self.digits) + self.exponent + scale) else {
             return Decimal::new(false, String::new(), 0);
         };
         let (kept, dropped) = self.digits.split_at(kept);
+
+        // The dropped digits are a fraction, so comparing them as text tells whether they are below one half.
         if excess == Excess::Truncate || dropped < "5" {
             return Decimal::new(self.is_negative, kept.to_owned(), -scale);
         }
+
         // The carry turns trailing nines into zeros, and increments the digit before them.
         let mut digits = kept.trim_end_matches('9').to_owned();
         let zeros = length(&kept[digits.len()..]);
@@ -95,6 +104,7 @@ impl Decimal {
         if self.digits.is_empty() {
             return Some(0);
         }
+
         let factor = 10_i128.checked_pow(u32::try_from(self.exponent).ok()?)?;
         let magnitude = self.digits.parse::<i128>().ok()?.checked_mul(factor)?;
         Some(if self.is_negative { -magnitude } else { magnitude })
@@ -102,7 +112,8 @@ impl Decimal {
 
     /// Formats the number with an exponent, so that the text is about as long as the one it was parsed from.
     pub(super) fn to_scientific(&self) -> String {
-        format!("{}0{}e{}", if self.is_negative { "-" } else { "" }, self.digits, self.exponent)
+        let sign = if self.is_negative { "-" } else { "" };
+        format!("{sign}0{}e{}", self.digits, self.exponent)
     }
 
     /// Returns `true` if `float` gives this number back, in its shortest form or with this many digits.
@@ -120,10 +131,16 @@ impl fmt::Display for Decimal {
         let sign = if self.is_negative { "-" } else { "" };
         let digits = &self.digits;
         let zeros = |count: i64| "0".repeat(usize::try_from(count).unwrap_or_default());
+
+        if digits.is_empty() {
+            return f.write_str("0");
+        }
+        if self.exponent >= 0 {
+            return write!(f, "{sign}{digits}{}", zeros(self.exponent));
+        }
+
         let whole = length(digits) + self.exponent;
         match usize::try_from(whole) {
-            _ if digits.is_empty() => f.write_str("0"),
-            _ if self.exponent >= 0 => write!(f, "{sign}{digits}{}", zeros(self.exponent)),
             Ok(whole @ 1..) => write!(f, "{sign}{}.{}", &digits[..whole], &digits[whole..]),
             _ => write!(f, "{sign}0.{}{digits}", zeros(-whole)),
         }
@@ -146,7 +163,13 @@ pub(super) fn whole_float(text: &str, bytes: u8) -> Option<String> {
         4 => (f64::from(text.parse::<f32>().ok()?), f32::MANTISSA_DIGITS),
         _ => (text.parse::<f64>().ok()?, f64::MANTISSA_DIGITS),
     };
-    (float.is_finite() && float.abs() >= f64::from(bits).exp2()).then(|| format!("{float:.0}"))
+
+    // Every integer below this limit has an exact representation.
+    let exact_limit = f64::from(bits).exp2();
+    if !float.is_finite() || float.abs() < exact_limit {
+        return None;
+    }
+    Some(format!("{float:.0}"))
 }
 
 fn length(digits: &str) -> i64 {

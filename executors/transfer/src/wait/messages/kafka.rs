@@ -28,6 +28,7 @@ pub(super) fn poll(poller: &Messages, dir: &Path) -> Result<Batch<Position>, Err
     let (connection, topic) = Connection::of_location(dir, location)?;
     let name = location.split('/').nth(2).unwrap_or_default();
     let (end, _) = Connector::open("kafka", name, &connection, topic, None)?.position()?;
+
     let failed = |cause: String| Error::invalid(format!("cannot poll {location}: {cause}"));
     let end = serde_json::from_str(&end).map_err(|error| failed(format!("invalid position: {error}")))?;
     advance(poller.state(), end).map_err(failed)
@@ -36,27 +37,35 @@ pub(super) fn poll(poller: &Messages, dir: &Path) -> Result<Batch<Position>, Err
 /// Returns the events between two positions, and the position after these events.
 fn advance(reported: Option<Position>, end: Position) -> Result<Batch<Position>, String> {
     let Position { topic_id, offsets: ends } = end;
+
     // A topic that was created again starts over, and so does a new partition.
-    let reported = reported.filter(|reported| reported.topic_id == topic_id);
-    let mut offsets = reported.map(|reported| reported.offsets).unwrap_or_default();
+    let mut offsets = match reported {
+        Some(reported) if reported.topic_id == topic_id => reported.offsets,
+        _ => Vec::new(),
+    };
     offsets.resize(offsets.len().max(ends.len()), 0);
+
     let mut ranges: Vec<(usize, Range<u64>)> =
         offsets.iter().zip(ends).map(|(start, end)| *start..end).enumerate().collect();
-    if let Some((partition, Range { start, end })) = ranges.iter().find(|(_, range)| range.end < range.start)
-    {
+    let truncated = ranges.iter().find(|(_, range)| range.end < range.start);
+    if let Some((partition, Range { start, end })) = truncated {
         return Err(format!(
             "partition {partition} was reported up to offset {start}, but now ends at {end}; to start over, apply the \
              job without `events`, and then with them"
         ));
     }
+
     ranges.retain(|(_, range)| !range.is_empty());
     ranges.sort_by_key(|(_, range)| Reverse(range.end - range.start));
+
     let mut events = Vec::new();
     for (partition, Range { start, end }) in ranges.into_iter().take(EVENTS_MAX) {
         offsets[partition] = end;
         let data = format!(r#"{{"partition":{partition},"start":{start},"end":{end}}}"#);
-        events.push((format!("{partition}:{start}-{end}@{topic_id}"), data));
+        let id = format!("{partition}:{start}-{end}@{topic_id}");
+        events.push((id, data));
     }
+
     Ok(Batch { events, state: Position { topic_id, offsets } })
 }
 

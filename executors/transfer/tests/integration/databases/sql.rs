@@ -135,7 +135,8 @@ fn warns_if_a_retry_may_repeat_changes(database: &Database<'_>) -> Result<()> {
     for (engine, attempt, warns) in [("MyISAM", "1", false), ("MyISAM", "2", true), ("InnoDB", "2", false)] {
         database
             .query(&format!("DROP TABLE IF EXISTS visits; CREATE TABLE visits (id int) ENGINE = {engine}"))?;
-        let mut task = database.task(&format!("{engine}-{attempt}"), true, &["INSERT INTO visits VALUES (1)"])?;
+        let mut task =
+            database.task(&format!("{engine}-{attempt}"), true, &["INSERT INTO visits VALUES (1)"])?;
 
         let run = Run::of(task.env("BERTH_ATTEMPT", attempt))?.expect(exit::OK, "")?;
         ensure!(run.stderr.contains("may have made the same changes") == warns, "{engine}: {run:?}");

@@ -42,11 +42,14 @@ impl CommitMarker {
         let length = self.storage.len()?;
         let mut last = 0;
         for slot in SLOTS {
-            let mut marker = [0; MARKER_BYTES];
-            if length < slot + 12 {
+            if length < slot + MARKER_BYTES as u64 {
                 break;
             }
+
+            let mut marker = [0; MARKER_BYTES];
             self.storage.read(slot, &mut marker)?;
+
+            // A slot with a wrong checksum was torn or never written.
             let (sequence, checksum) = marker.split_at(8);
             if crc32c::crc32c(sequence).to_le_bytes() == *checksum {
                 let sequence = sequence.try_into().expect("the slice has 8 bytes");
@@ -62,6 +65,7 @@ impl CommitMarker {
         let bytes = sequence.to_le_bytes();
         marker[..8].copy_from_slice(&bytes);
         marker[8..].copy_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+
         let slot = SLOTS[usize::from(sequence % 2 == 1)];
         self.storage.write(slot, &marker)
     }

@@ -30,16 +30,25 @@ impl Compaction {
         batches: &[WriteBatch],
     ) -> Result<(), Error> {
         let failed = |error| Error::new(OPERATION, error);
+
         let requested = batches.iter().filter_map(|batch| batch.compact).map(|entry| entry.index).max();
         let upto = self.upto.load(Ordering::Relaxed).max(requested.unwrap_or(0));
         self.upto.store(upto, Ordering::Relaxed);
+
         let first = rows.first().map_err(failed)?.map(|(index, _)| index.value());
-        let Some(first) = first.filter(|first| *first <= upto) else { return Ok(()) };
+        let Some(first) = first else { return Ok(()) };
+        if first > upto {
+            return Ok(());
+        }
+
         let appended: u64 = batches.iter().map(|batch| batch.entries.len() as u64).sum();
         let index = upto.min(first + appended + SURPLUS_MAX - 1);
+
+        // The last deleted entry becomes the log's start, so read its term before it is gone.
         let last = rows.get(index).map_err(failed)?;
         let last = last.and_then(|record| decode_entry(verify_checksum(record.value())?).ok());
         let last = last.ok_or_else(|| Error::corrupt(format!("cannot decode entry {index}")))?;
+
         rows.retain_in(..=index, |_, _| false).map_err(failed)?;
         put(meta, START, &encode_id(EntryId { term: last.term, index }), OPERATION)
     }

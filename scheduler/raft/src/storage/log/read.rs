@@ -21,8 +21,10 @@ pub(super) fn peers(database: &Database) -> Result<Peers, Error> {
     if let Some(reason) = meta.get(INVALIDATED).map_err(|error| Error::new(OPERATION, error))? {
         return Err(Error::corrupt(String::from_utf8_lossy(reason.value())));
     }
+
     let record = meta.get(PEERS).map_err(|error| Error::new(OPERATION, error))?;
-    record.map_or_else(|| Ok(Peers::default()), |record| Peers::decode(record.value()))
+    let Some(record) = record else { return Ok(Peers::default()) };
+    Peers::decode(record.value())
 }
 
 pub(super) fn recover(database: &Database) -> Result<Recovered, Error> {
@@ -41,6 +43,7 @@ pub(super) fn recover(database: &Database) -> Result<Recovered, Error> {
             entries: Vec::new(),
         });
     };
+
     let identity = Identity::decode(&identity).map_err(|_| Error::corrupt("invalid identity record"))?;
     let start = read(START)?
         .as_deref()
@@ -61,6 +64,8 @@ pub(super) fn recover(database: &Database) -> Result<Recovered, Error> {
         previous = EntryId { term: entry.term, index: entry.index };
         entries.push(entry);
     }
+
+    // The hard state must agree with the last entry.
     if previous.term > hard_state.term {
         return Err(Error::corrupt(format!(
             "the term of entry {} is later than the current term stored in the log",
@@ -73,6 +78,7 @@ pub(super) fn recover(database: &Database) -> Result<Recovered, Error> {
             previous.index, hard_state.commit
         )));
     }
+
     let awaiting_handshake = super::awaiting_handshake(&meta, OPERATION)?;
     Ok(Recovered { identity: Some(identity), hard_state, awaiting_handshake, start, entries })
 }
@@ -81,6 +87,7 @@ fn validate_entry(index: u64, record: &[u8], previous: EntryId) -> Result<Entry,
     let entry = verify_checksum(record)
         .and_then(|bytes| decode_entry(bytes).ok())
         .ok_or_else(|| Error::corrupt(format!("checksum mismatch in entry {index}")))?;
+
     if entry.index != index || index != previous.index + 1 {
         return Err(Error::corrupt(format!("entry {} is missing", previous.index + 1)));
     }

@@ -116,7 +116,9 @@ impl SnapshotStore {
         hasher: &mut blake3::Hasher,
     ) -> Result<Vec<u8>, Error> {
         let Some(stored) = self.read_chunk(index, number)? else {
-            return Err(Error::corrupt(format!("chunk {number} of the snapshot at index {index} is missing")));
+            return Err(Error::corrupt(format!(
+                "chunk {number} of the snapshot at index {index} is missing"
+            )));
         };
 
         hasher.update(&stored.bytes);

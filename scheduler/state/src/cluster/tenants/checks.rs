@@ -104,6 +104,7 @@ pub(super) fn guarantees_fit_parents(state: &State, changed: &[TenantHandle]) ->
             let name = state.resource_name(resource);
             for (what, amounts) in [("guarantee", &tenant.policy.guarantee), ("limit", &tenant.limit)] {
                 let Some(max) = amounts.get(name).filter(|max| **max < sum) else { continue };
+
                 let who = if account.own.guarantee.get(resource) > 0 { "it" } else { "its descendants" };
                 let [max, sum] = [*max, sum].map(|amount| resources::display(name, amount));
                 return Err(Rejection::Invalid(format!(
@@ -123,10 +124,12 @@ pub(super) fn limits_cover_usage(
     changed: &[TenantHandle],
 ) -> Result<(), Rejection> {
     for (tenant, account) in changed.iter().flat_map(|tenant| after.index.quotas.path(*tenant)) {
+        // `None` stands for the limit on running tasks.
         for resource in account.tree.used.iter().map(|(resource, _)| Some(resource)).chain([None]) {
             let Some((used, limit)) = usage_and_limit(after, tenant, resource) else { continue };
             let was_over = usage_and_limit(before, tenant, resource)
                 .map_or(0, |(used, limit)| used.saturating_sub(limit));
+
             if used.saturating_sub(limit) > was_over {
                 let name = resource.map_or("running tasks", |resource| after.resource_name(resource));
                 let [used, limit] = [used, limit].map(|amount| resources::display(name, amount));
@@ -186,44 +189,35 @@ pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Re
             state.tenant(tenant).name
         )));
     }
+
+    // The message names one object of each kind, with the command that removes it.
     let token = index.tokens_of(tenant).next().and_then(|hash| tables.tokens().get(&hash));
+    let child = index.quotas.children(tenant).next().map(|child| &state.tenant(child).name);
+    let job = index.jobs().range(keys_of(tenant)).next().map(|((_, name), _)| name);
+    let calendar = tables.calendars().range(keys_of(tenant)).next().map(|((_, name), _)| name);
+    let volume = tables.volumes().range(keys_of(tenant)).next().map(|((_, name), _)| name);
+    let semaphore = tables.semaphores().range(keys_of(tenant)).next().map(|((_, name), _)| name);
+    let secret = tables.secrets().range(keys_of(tenant)).next().map(|((_, name), _)| name);
+
     let owned = [
-        (
-            "child",
-            "tenant delete",
-            index.quotas.children(tenant).next().map(|child| &state.tenant(child).name),
-        ),
-        ("job", "job delete", index.jobs().range(keys_of(tenant)).next().map(|((_, name), _)| name)),
-        (
-            "calendar",
-            "calendar delete",
-            tables.calendars().range(keys_of(tenant)).next().map(|((_, name), _)| name),
-        ),
-        (
-            "volume",
-            "volume delete",
-            tables.volumes().range(keys_of(tenant)).next().map(|((_, name), _)| name),
-        ),
-        (
-            "semaphore",
-            "semaphore delete",
-            tables.semaphores().range(keys_of(tenant)).next().map(|((_, name), _)| name),
-        ),
-        (
-            "secret",
-            "secret delete",
-            tables.secrets().range(keys_of(tenant)).next().map(|((_, name), _)| name),
-        ),
+        ("child", "tenant delete", child),
+        ("job", "job delete", job),
+        ("calendar", "calendar delete", calendar),
+        ("volume", "volume delete", volume),
+        ("semaphore", "semaphore delete", semaphore),
+        ("secret", "secret delete", secret),
         ("token", "token revoke", token.map(|token| &token.name)),
     ];
     let owned = owned.iter().filter_map(|(what, subcommand, name)| {
         name.map(|name| format!("the {what} `{name}` (`berth {subcommand}`)"))
     });
-    match owned.collect::<Vec<_>>().join(", ") {
-        list if list.is_empty() => Ok(()),
-        list => Err(Rejection::InUse(format!(
-            "tenant `{}` still has {list}; `berth tenant erase` deletes everything",
-            state.tenant(tenant).name
-        ))),
+    let list = owned.collect::<Vec<_>>().join(", ");
+    if list.is_empty() {
+        return Ok(());
     }
+
+    let name = &state.tenant(tenant).name;
+    Err(Rejection::InUse(format!(
+        "tenant `{name}` still has {list}; `berth tenant erase` deletes everything"
+    )))
 }

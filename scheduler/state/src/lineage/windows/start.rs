@@ -35,8 +35,9 @@ fn start_candidates(
     let by_inputs = applied_spec(cx.state, dataset).is_some_and(JobSpec::is_input_triggered);
     let all = by_inputs.then(|| numbers.clone().map(move |number| Window { dataset, number }));
     let missing = all.into_iter().flatten().filter(|window| !is_materialized(cx.state, *window));
-    missing
-        .chain(auto_rebuilds(cx, dataset).then(|| cx.state.stale_in(dataset, numbers)).into_iter().flatten())
+
+    let stale = auto_rebuilds(cx, dataset).then(|| cx.state.stale_in(dataset, numbers));
+    missing.chain(stale.into_iter().flatten())
 }
 
 /// Enqueues a `Start` for each candidate in the range. If the tenant's work queue is full, missing windows stay
@@ -45,21 +46,33 @@ pub(super) fn start_later(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: 
     if store::is_queue_full(cx, cx.state.dataset(dataset).tenant) {
         return;
     }
+
     cx.spend_on_reads(numbers.len());
     let windows: Vec<Window> = start_candidates(cx, dataset, numbers).collect();
-    windows.into_iter().for_each(|window| cx.enqueue_work(WorkItem::Start(window)));
+    for window in windows {
+        cx.enqueue_work(WorkItem::Start(window));
+    }
 }
 
+/// Starts a run for a window that needs one, or queues the window if its job cannot start a run now.
 pub(crate) fn start_window(cx: &mut Change<'_>, window: Window) {
     spend_on_inputs(cx, window);
     let is_blocked = || cx.state.blocker_of_new_run(window).is_some_and(|blocker| blocker != Blocker::NoJob);
     if rebuilds_of(cx.state, window).next().is_some() || is_blocked() || !needs_run(cx, window) {
         return;
     }
+
     cx.spend_on_reads(cx.state.dataset(window.dataset).job.map_or(0, |job| runs::busy_cost(cx.state, job)));
     if may_start(cx, window.dataset) && !postpone_queue_if_full(cx, window.dataset) {
         run_window(cx, window, |at| RunCause::Inputs { at });
-    } else if cx.state.dataset(window.dataset).queued < QUEUED_MAX
+    } else {
+        queue_window(cx, window);
+    }
+}
+
+/// Adds a window to its dataset's queue, unless it is already there or the queue is full.
+fn queue_window(cx: &mut Change<'_>, window: Window) {
+    if cx.state.dataset(window.dataset).queued < QUEUED_MAX
         && tables::queued_windows::insert(cx.state, window, ()).is_none()
     {
         tables::datasets::update(cx.state, &window.dataset, |dataset| dataset.queued += 1);
@@ -134,6 +147,7 @@ fn needs_run(cx: &Change<'_>, window: Window) -> bool {
     {
         return false;
     }
+
     // A missing window gets a run only if its input was first produced after the job was linked to it.
     // Repairing older data does not trigger a run.
     let is_new =

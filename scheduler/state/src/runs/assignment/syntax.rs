@@ -60,9 +60,11 @@ fn escape_url(before: &str, value: &str) -> Result<String, &'static str> {
     if before.contains('?') {
         return Ok(percent_encode(value, b""));
     }
+
     let before = before.trim_start();
     let url = before.split_once(' ').map_or(before, |(_, url)| url.trim_start());
     let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
+
     // A value at the start of the URL supplies the host on purpose.
     if !url.is_empty() && !after_scheme.contains('/') {
         // A dot after other text would turn `example.com` into a subdomain of another domain.
@@ -75,10 +77,12 @@ fn escape_url(before: &str, value: &str) -> Result<String, &'static str> {
             );
         }
     }
+
     let segment_start = url.rsplit('/').next().unwrap_or_default();
     if format!("{segment_start}{value}").split('/').any(|segment| matches!(segment, "." | "..")) {
         return Err("would add a `.` or `..` segment to the URL's path; pass the path without it");
     }
+
     Ok(percent_encode(value, b"/:"))
 }
 
@@ -100,25 +104,36 @@ fn is_json(text: &str) -> bool {
 /// are checked only as far as they decide where it ends.
 fn is_json_scalar(value: &str) -> bool {
     if let Some(rest) = value.strip_prefix('"') {
-        let mut bytes = rest.bytes();
-        while let Some(byte) = bytes.next() {
-            match byte {
-                b'"' => return bytes.next().is_none(),
-                b'\\' => _ = bytes.next(),
-                0..=0x1f => return false,
-                _ => {}
-            }
-        }
-        return false;
+        return is_rest_of_json_string(rest);
     }
+
+    is_json_number(value) || matches!(value, "true" | "false" | "null")
+}
+
+/// Returns true if `rest`, which follows an opening quote, closes the string with its last byte and no earlier.
+fn is_rest_of_json_string(rest: &str) -> bool {
+    let mut bytes = rest.bytes();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => return bytes.next().is_none(),
+            b'\\' => _ = bytes.next(),
+            0..=0x1f => return false,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Returns true if `value` follows the grammar of RFC 8259, section 6.
+fn is_json_number(value: &str) -> bool {
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let number = value.strip_prefix('-').unwrap_or(value);
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-    let is_number =
-        [whole, fraction, exponent].into_iter().all(is_digits) && (whole == "0" || !whole.starts_with('0'));
-    is_number || matches!(value, "true" | "false" | "null")
+
+    let has_leading_zero = whole != "0" && whole.starts_with('0');
+    [whole, fraction, exponent].into_iter().all(is_digits) && !has_leading_zero
 }
 
 /// Returns true if `text` is the beginning of a JSON object or array, and ends inside a string.

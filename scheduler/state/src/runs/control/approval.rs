@@ -18,6 +18,7 @@ pub(super) fn request_approval(cx: &mut Change<'_>, task: TaskHandle, message: S
     let step = cx.state.step(task.step);
     let run = cx.state.run(step.run);
     let spec = cx.state.task_spec(step);
+
     let event = NotificationEvent::ApprovalRequested {
         run: run.id,
         task: spec.name.clone(),
@@ -38,10 +39,12 @@ pub(crate) fn decide_approval(cx: &mut Change<'_>, request: &DecideApproval) -> 
         let tenant = cx.state.job(run_of_task(cx.state, task).job).tenant;
         store::check_overdraft(cx.state, tenant)?;
     }
+
     if let ControlSubject::Approval { decision, .. } = &mut attempt.subject {
         *decision = Some(Decision { by: cx.actor.clone(), comment: request.comment.clone() });
     }
     store_control_attempt(cx, task, attempt);
+
     if request.approved {
         complete_control_task(cx, task, Ok(outputs(&cx.actor, &request.comment)));
     } else {
@@ -56,9 +59,14 @@ fn find_pending_approval(
 ) -> Result<(TaskHandle, ControlAttempt), String> {
     let run = cx.state.run(cx.state.run_with_id(request.run).ok_or("the run has finished")?);
     let found = cx.state.spec(run.spec).task(&request.task).filter(|(_, spec)| spec.approval().is_some());
-    let step = cx.state.step(run.step(found.ok_or("it is not an approval")?.0));
+    let (position, _) = found.ok_or("it is not an approval")?;
+    let step = cx.state.step(run.step(position));
 
-    let index = request.index.or((step.size <= 1).then_some(0)).ok_or("it is an array; add `--index`")?;
+    let index = match request.index {
+        Some(index) => index,
+        None if step.size <= 1 => 0,
+        None => return Err("it is an array; add `--index`".to_owned()),
+    };
     let attempt = if index < step.size { cx.state.control_attempt(step.task(index)) } else { None };
     let attempt = attempt.ok_or("it is not waiting for approval")?;
 

@@ -12,8 +12,10 @@ pub(super) fn detail_counters_match(state: &State) -> Check {
     if !state.index.compacting_runs().is_empty() {
         return Ok(());
     }
+
     let tables = &state.tables;
     let counted: u64 = tables.runs().iter().map(|(_, run)| Details::of(tables, run).records).sum();
+
     // Control tasks count all of their attempts, but keep only the latest.
     let control_steps = tables.steps().iter().filter(|(_, step)| state.task_spec(step).control().is_some());
     let control_attempts: u64 = control_steps.map(|(_, step)| u64::from(step.attempts)).sum();
@@ -22,6 +24,7 @@ pub(super) fn detail_counters_match(state: &State) -> Check {
     ensure("run detail counters match the tables", counted == records, || {
         format!("counted {counted}, found {records}")
     })?;
+
     let compacted: u64 = tables.steps().iter().map(|(_, step)| u64::from(step.done)).sum();
     let records = tables.done_tasks().len() as u64;
     ensure("compact task counters match the tables", compacted == records, || {

@@ -62,8 +62,10 @@ pub(super) fn record_version(
     if number == cx.state.job(job).version {
         return;
     }
+
     let author = Arc::new(Author { user: cx.actor.clone(), note });
     tables::jobs::update(cx.state, job, |job| job.author = Some(author));
+
     // An instance's history is its template's, except that a restore needs the versions that nodes may report.
     let has_history = cx.state.job(job).template.is_none() || cx.state.is_frozen();
     if has_history {
@@ -82,8 +84,14 @@ pub(super) fn record_source(cx: &mut Change<'_>, job: JobHandle, source: Arc<Job
 /// Deletes the earlier versions, source and author of a deleted job.
 pub(super) fn delete_versions(cx: &mut Change<'_>, job: JobHandle) {
     let numbers: Vec<u64> = earlier_versions(cx.state, job).map(|(number, _)| number).collect();
-    numbers.into_iter().for_each(|number| delete_version(cx, job, number));
-    tables::jobs::update(cx.state, job, |job| (job.source, job.author) = (None, None));
+    for number in numbers {
+        delete_version(cx, job, number);
+    }
+
+    tables::jobs::update(cx.state, job, |job| {
+        job.source = None;
+        job.author = None;
+    });
 }
 
 /// Deletes a job's oldest versions while it has too many, or while less than a quarter of its tenant's share
@@ -93,16 +101,20 @@ fn trim_versions(cx: &mut Change<'_>, job: JobHandle) {
     if cx.state.is_frozen() {
         return;
     }
+
     let Job { tenant, spec, .. } = *cx.state.job(job);
     let mut count = earlier_versions(cx.state, job).count();
+
     // A rollback does not evict its target, which a retry of the request has to find.
     let evictable = earlier_versions(cx.state, job).filter(|(_, old)| old.spec != *cx.state.spec(spec));
     let evictable: Vec<u64> = evictable.map(|(number, _)| number).collect();
+
     for number in evictable {
         let is_low = |resource| {
             let share = cx.state.share(tenant, resource);
             share.room < share.limit() / 4
         };
+
         // Blobs are freed only later, so their share cannot tell when to stop.
         let limit = if is_low(SharedResource::Blobs) { 1 } else { EARLIER_VERSIONS_MAX };
         if count <= limit && !is_low(SharedResource::Memory) {

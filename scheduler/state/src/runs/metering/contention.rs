@@ -147,7 +147,8 @@ fn parties_to_charge(
     let earlier = state.waiting_tenants(TenantHandle(0)).take_while(|rival| *rival < tenant);
     for rival in later.chain(earlier).take(RIVALS_EXAMINED) {
         let charges_more = quotas.side(tenant, rival).count() > parties.len();
-        if charges_more && state.may_run_on(rival, node) && state.contending_steps(rival).any(&mut could_run) {
+        if charges_more && state.may_run_on(rival, node) && state.contending_steps(rival).any(&mut could_run)
+        {
             parties = quotas.side(tenant, rival).collect();
         }
 

@@ -28,16 +28,21 @@ pub(crate) fn kill_attempts_of(cx: &mut Change<'_>, handle: RunHandle) {
     // The run may have finished and been retried since the timer was set.
     let RunState::Cancelling { runs_finally: false, .. } = run.state else { return };
     let Some(reason) = run.state.cancel_reason() else { return };
+
     let tasks = run.step_handles().flat_map(|step| state.index.open_tasks_of(state.step(step)));
     let live = tasks.filter(|task| state.task(*task).state == TaskState::Live);
-    let spared = live.filter(|task| match state.task(*task).latest_attempt() {
+    let remaining = live.filter(|task| match state.task(*task).latest_attempt() {
         Some(attempt) => !state.is_killed(attempt),
         None => may_stop_control_task(cx, *task, ChildStop::Kill),
     });
-    for task in spared.take(state.limits.transitions + 1).collect::<Vec<_>>() {
+
+    // One task more than the budget allows makes the loop arm the timer if work remains.
+    let batch: Vec<_> = remaining.take(state.limits.transitions + 1).collect();
+    for task in batch {
         if !cx.try_spend() {
             return cx.arm(cx.now, Timer::Kill(handle));
         }
+
         match cx.state.task(task).latest_attempt() {
             Some(attempt) => kill_attempt(cx, attempt, reason.clone()),
             None => stop_control_task(cx, task, reason.clone(), ChildStop::Kill),

@@ -43,12 +43,14 @@ pub(in crate::runs) fn params_for_joins(cx: &mut Change<'_>, handle: RunHandle) 
     let mut reads = 0;
     let run = state.run(handle);
     let own = run.params.as_deref()?;
+
     let joins = state.downstream_of(run.job).filter(|job| {
         let spec = state.spec(state.job(*job).spec);
         reads += spec.params.len();
         spec.after.as_ref().is_some_and(UpstreamJobs::joins_by_date)
     });
     let values = to_values(joins.flat_map(|job| inheritable(state, own, job)));
+
     cx.spend_on_reads(reads + bytes_of(&values) / BYTES_PER_READ);
     (!values.is_empty()).then(|| Arc::new(values))
 }
@@ -72,11 +74,12 @@ pub(in crate::runs) fn value_reads(values: Option<&Values>) -> usize {
 /// Fails a step if its run has inherited a value that its own job does not accept. There was no request to reject.
 pub(super) fn check_inherited_params(state: &State, step: &Step) -> Result<(), EndReason> {
     let run = state.run(step.run);
-    let error =
-        inherited(run).and_then(|values| job_spec::params_error(&state.spec(run.spec).params, values));
-    error.map_or(Ok(()), |error| {
-        Err(start_failed(format!("cannot use the upstream run's parameters: {error}")))
-    })
+    let Some(values) = inherited(run) else { return Ok(()) };
+
+    if let Some(error) = job_spec::params_error(&state.spec(run.spec).params, values) {
+        return Err(start_failed(format!("cannot use the upstream run's parameters: {error}")));
+    }
+    Ok(())
 }
 
 /// Returns the size of a step whose `count` is the parameter `name`.
@@ -85,6 +88,7 @@ pub(super) fn size_from_param(state: &State, step: &Step, name: &str) -> Result<
     let limit = state.limits.array;
     let param = state.spec(run.spec).param(name).ok_or_else(|| format!("parameter `{name}` has no value"));
     let size = param.and_then(|param| param.array_size(run.params.as_deref())).map_err(start_failed)?;
+
     if size > limit {
         return Err(start_failed(format!(
             "`{name}` asks for {size} indexes, but an array is limited to {limit}"
@@ -99,8 +103,10 @@ pub(super) fn param_reads(state: &State, step: &Step) -> usize {
     let options = state.spec(run.spec).params.iter().map(|param| param.options.len());
     let checked =
         inherited(run).map_or(0, |values| bytes_of(values) / BYTES_PER_READ + options.sum::<usize>());
+
     let is_counted = matches!(state.task_spec(step).count, Count::Param(_));
-    checked + if is_counted { job_spec::PARAM_BYTES_MAX / BYTES_PER_READ } else { 0 }
+    let counted = if is_counted { job_spec::PARAM_BYTES_MAX / BYTES_PER_READ } else { 0 };
+    checked + counted
 }
 
 /// Copies the last value of each name.

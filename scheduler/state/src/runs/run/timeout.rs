@@ -38,6 +38,7 @@ pub(in crate::runs) fn disarm_timeouts(cx: &mut Change<'_>, handle: RunHandle) {
     if let Some(at) = times_out {
         cx.disarm(at, Timer::Timeout(handle));
     }
+
     for step in cx.state.run(handle).step_handles() {
         if let Some(at) = cx.state.step(step).cleanup_until {
             cx.disarm(at, Timer::Timeout(handle));
@@ -46,17 +47,19 @@ pub(in crate::runs) fn disarm_timeouts(cx: &mut Change<'_>, handle: RunHandle) {
     }
 }
 
+/// Terminates a run whose `queue_timeout` has expired, unless it has begun to execute.
 pub(crate) fn check_queue_timeout(cx: &mut Change<'_>, handle: RunHandle) {
     spend_on_steps(cx, handle);
     let Some(run) = cx.state.tables.runs().get(handle) else { return };
-    let waits = match run.state {
+
+    let is_queued = match run.state {
         RunState::Waiting(_) => true,
         RunState::Active => {
             run.retries.is_none() && run.step_handles().all(|step| cx.state.step(step).attempts == 0)
         }
         RunState::Cancelling { .. } | RunState::Ended { .. } => false,
     };
-    if waits {
+    if is_queued {
         terminate_run(cx, handle, "its queue_timeout", Termination::QueueTimeout);
     }
 }

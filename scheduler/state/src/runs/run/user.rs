@@ -18,6 +18,7 @@ pub(crate) fn set_user_ids(cx: &mut Change<'_>, ids: UserIds) -> Result<Reply, R
                  for tenants and containers"
         )));
     }
+
     cx.state.tables.header.user_ids = Some(ids);
     Ok(Reply::Done)
 }
@@ -27,8 +28,11 @@ pub(crate) fn set_user_ids(cx: &mut Change<'_>, ids: UserIds) -> Result<Reply, R
 pub(crate) fn skip_user_id(cx: &mut Change<'_>, user: u32) {
     let ids = cx.state.user_ids();
     let next = &mut cx.state.tables.header.next.user;
+
     let soon = *next..next.saturating_add(ids.count / 2).min(ids.count);
-    if let Some(offset) = user.checked_sub(ids.first).filter(|offset| soon.contains(offset)) {
+    if let Some(offset) = user.checked_sub(ids.first)
+        && soon.contains(&offset)
+    {
         *next = offset + 1;
     }
 }
@@ -38,8 +42,12 @@ pub(crate) fn skip_user_id(cx: &mut Change<'_>, user: u32) {
 pub(crate) fn restore_user_id(cx: &mut Change<'_>, handle: RunHandle, user: Option<u32>) {
     let ids = cx.state.user_ids();
     let used = cx.state.index.user_ids();
-    let is_free = |user: &u32| user.wrapping_sub(ids.first) < ids.count && !used.contains(user);
-    let Some(user) = user.filter(is_free) else { return };
+    let Some(user) = user else { return };
+    let is_in_range = user.wrapping_sub(ids.first) < ids.count;
+    if !is_in_range || used.contains(&user) {
+        return;
+    }
+
     tables::runs::update(cx.state, handle, |run| run.user = Some(user));
 }
 
@@ -49,6 +57,7 @@ pub(super) fn allocate_user_id(cx: &mut Change<'_>) -> Option<u32> {
     let ids = cx.state.user_ids();
     let next = &mut cx.state.tables.header.next.user;
     let used = cx.state.index.user_ids();
+
     // If any UID is free, one is found within this many probes.
     let probes = u32::try_from(used.len()).unwrap_or(u32::MAX).saturating_add(1).min(ids.count);
     for _ in 0..probes {

@@ -28,27 +28,35 @@ pub(crate) fn apply_report(cx: &mut Change<'_>, report: NodeReport) -> Result<Re
     if node.state != NodeState::Ready {
         return Err(Rejection::StaleEpoch);
     }
+
     let mut up_to = node.reported;
     check_no_gap(up_to, &report.reports)?;
+
     for attempt in report.reports {
-        if attempt.sequence > up_to && cx.has_budget() {
-            up_to = attempt.sequence;
-            if !hooks::update_recovered(cx, report.node, &attempt) {
-                apply_attempt_report(cx, report.node, attempt);
-            }
+        let is_duplicate = attempt.sequence <= up_to;
+        if is_duplicate || !cx.has_budget() {
+            continue;
+        }
+
+        up_to = attempt.sequence;
+        if !hooks::update_recovered(cx, report.node, &attempt) {
+            apply_attempt_report(cx, report.node, attempt);
         }
     }
+
     if cx.state.node(report.node).reported != up_to {
         cluster::record_reports(cx.state, report.node, up_to);
     }
     Ok(Reply::Reported { up_to })
 }
 
+/// Records that an attempt has started or ended. Does nothing unless the attempt is live on `node`.
 pub(crate) fn apply_attempt_report(cx: &mut Change<'_>, node: NodeHandle, report: AttemptReport) {
     let existing = cx.state.tables.attempts().get(report.attempt);
     if !existing.is_some_and(|attempt| attempt.node == node && attempt.is_live()) {
         return;
     }
+
     match report.update {
         AttemptUpdate::Started { at, ports } => {
             if !ports.is_empty() {
@@ -56,23 +64,15 @@ pub(crate) fn apply_attempt_report(cx: &mut Change<'_>, node: NodeHandle, report
             }
             attempt_started(cx, report.attempt, at);
         }
-        AttemptUpdate::Ended {
-            reason,
-            started,
-            at,
-            output,
-            usage,
-            failure_source: fault,
-            stopped,
-            progress,
-        } => {
+        AttemptUpdate::Ended { reason, started, at, output, usage, failure_source, stopped, progress } => {
             if !usage.is_unknown() {
                 tables::usages::insert(cx.state, report.attempt, usage);
             }
             if let Some(progress) = progress {
                 tables::progress::insert(cx.state, report.attempt, Arc::new(progress));
             }
-            let end = AttemptResult { reason, started, at, output: &output, source: fault, stopped };
+
+            let end = AttemptResult { reason, started, at, output: &output, source: failure_source, stopped };
             hooks::end_sessions_of(cx, report.attempt);
             attempt_ended(cx, report.attempt, end);
         }

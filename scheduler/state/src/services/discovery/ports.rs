@@ -37,29 +37,32 @@ pub(super) fn merge(state: &State, versions: &[&JobSpec], targets: &[Target]) ->
     let mut numbers = BTreeSet::new();
     let mut published = BTreeSet::new();
     let mut merged = Vec::new();
+
     for version in versions {
         let ports = version.instance_task().map(ports_of).unwrap_or_default();
         for port in ports {
+            // A published number belongs to the first port that asks for it.
             let mut claim = |number: Option<&u16>| number.copied().filter(|number| published.insert(*number));
             let mut routed = RoutedPort::from(port);
             routed.spec.publish = claim(port.publish.as_ref());
             routed.publish_leader = claim(version.leader().and_then(|leader| leader.publish.get(&port.name)));
             routed.publish_replicas =
                 claim(version.leader().and_then(|leader| leader.publish_replicas.get(&port.name)));
-            if !numbers.insert(port.port)
-                && routed.spec.publish.or(routed.publish_leader).or(routed.publish_replicas).is_none()
-            {
+
+            let is_new_number = numbers.insert(port.port);
+            let is_published =
+                routed.spec.publish.or(routed.publish_leader).or(routed.publish_replicas).is_some();
+            if !is_new_number && !is_published {
                 continue;
             }
+
             for target in targets {
-                let own = counterpart(
-                    port,
-                    ports,
-                    ports_of(state.task_spec(state.step_of_attempt(target.attempt))),
-                );
+                let task = state.task_spec(state.step_of_attempt(target.attempt));
+                let own = counterpart(port, ports, ports_of(task));
                 if own.is_none_or(|own| own.name != port.name) {
                     routed.other_names.insert(target.attempt, own.map(|own| own.name.clone()));
                 }
+
                 // Forwarding whole connections works for both protocols.
                 if target.ready && own.is_some_and(|own| own.protocol == Protocol::Tcp) {
                     routed.spec.protocol = Protocol::Tcp;

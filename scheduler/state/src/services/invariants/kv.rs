@@ -16,20 +16,23 @@ pub(super) fn key_spaces_match_their_records(state: &State) -> Check {
     let keys = tables.kv().iter().map(|((job, key), entry)| (*job, entry_bytes(key, entry)));
     let sessions =
         tables.sessions().iter().map(|((job, _), session)| (*job, session_bytes(&session.options)));
+
+    // Every key space starts at zero, so that those without records are checked too.
     let mut totals: BTreeMap<JobHandle, u64> = tables.key_spaces().iter().map(|(job, _)| (*job, 0)).collect();
     for (job, bytes) in keys.chain(sessions) {
         *totals.entry(job).or_default() += bytes;
     }
+
     for (key, volume) in tables.volumes().iter() {
         let exists = volume.owner.is_none_or(|job| state.service(job).is_some() || totals.contains_key(&job));
         ensure("a volume's owner is a service, or has left keys", exists, || format!("{key:?}"))?;
     }
+
     totals.into_iter().try_for_each(|(job, bytes)| {
         let space = tables.key_space(job);
         let has_volumes = || runs::volume_owners(state, state.job(job).tenant).any(|(_, owner)| owner == job);
-        let matches = (state.service(job).is_some() || has_volumes())
-            && space.bytes == bytes
-            && bytes <= SPACE_BYTES_MAX;
+        let is_in_use = state.service(job).is_some() || has_volumes();
+        let matches = is_in_use && space.bytes == bytes && bytes <= SPACE_BYTES_MAX;
         ensure("key spaces match their records", matches, || format!("{job:?} {space:?} {bytes}"))
     })
 }

@@ -23,6 +23,7 @@ pub(crate) struct Ledger {
     pub(crate) queued_requests: Tally,
     /// The size of all node records, in bytes.
     pub(crate) node_bytes: u64,
+
     /// Finished runs that have not been compacted, in bytes. The key is `(failed, end time, run)`.
     pub(crate) finished: FairCache<(bool, Timestamp, RunHandle)>,
     pub(crate) summaries: FairCache<(Timestamp, RunId)>,
@@ -54,6 +55,7 @@ impl Ledger {
         ] {
             tally.regroup(quotas);
         }
+
         self.finished.regroup(quotas);
         self.summaries.regroup(quotas);
         self.replies.regroup(quotas);

@@ -49,6 +49,7 @@ impl Tally {
             self.operators = change(self.operators);
             return;
         };
+
         for (tenant, _) in quotas.path(holder) {
             let held = self.tenants.entry(tenant).or_default();
             held.tree = change(held.tree);
@@ -72,7 +73,8 @@ impl Tally {
 
     /// Returns what a holder holds without its descendants.
     pub(super) fn own(&self, holder: Holder) -> u64 {
-        holder.map_or(self.operators, |tenant| self.tenants.get(&tenant).map_or(0, |held| held.own))
+        let Some(tenant) = holder else { return self.operators };
+        self.tenants.get(&tenant).map_or(0, |held| held.own)
     }
 
     /// Iterates over the holders with what each holds without its descendants.
@@ -84,7 +86,9 @@ impl Tally {
     /// Adds up the subtrees again, after tenants have moved in the tree.
     pub(super) fn regroup(&mut self, quotas: &QuotaTree) {
         let before = std::mem::take(self);
-        before.holders().for_each(|(holder, amount)| self.add(quotas, holder, amount));
+        for (holder, amount) in before.holders() {
+            self.add(quotas, holder, amount);
+        }
     }
 
     pub(crate) fn share(&self, quotas: &QuotaTree, tenant: TenantHandle, capacity: u64) -> Share {
@@ -93,6 +97,7 @@ impl Tally {
             Some(parent) => (self.share(quotas, parent, capacity).room, CHILD_FACTOR),
             None => (capacity.saturating_sub(self.total), TOP_FACTOR),
         };
+
         let held = self.held(tenant);
         // This is the largest `room` for which `held + room <= factor * (free - room)`.
         Share { held, room: free.saturating_mul(factor).saturating_sub(held) / (factor + 1) }

@@ -141,6 +141,7 @@ async fn serve(member: Member) -> Result<()> {
     let members: Vec<_> = membership.members().cloned().collect();
     let cluster = cluster_id("bench", &members);
     let identity = Identity { cluster, member: member.id, incarnation: member.id };
+
     let shutdown = CancellationToken::new();
     let config = Config {
         directory: member.directory,
@@ -152,6 +153,7 @@ async fn serve(member: Member) -> Result<()> {
         runtime: tokio::runtime::Handle::current(),
         shutdown: shutdown.clone(),
     };
+
     let forwarder = Arc::new(Forwarder::default());
     let metrics = Arc::new(Metrics::default());
     let deps = Deps {
@@ -162,19 +164,13 @@ async fn serve(member: Member) -> Result<()> {
         forward: Arc::clone(&forwarder) as Arc<dyn ForwardHandler>,
         metrics: Arc::clone(&metrics),
     };
+
     let (node, handle) = tokio::task::block_in_place(|| Node::start(config, deps))?;
     if forwarder.handle.set(handle.clone()).is_err() {
         bail!("the forwarder already has a handle");
     }
 
-    let (lines, mut requests) = tokio::sync::mpsc::channel(1);
-    std::thread::spawn(move || {
-        for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            if lines.blocking_send(line).is_err() {
-                return;
-            }
-        }
-    });
+    let mut requests = read_stdin_lines();
     while let Some(line) = requests.recv().await {
         let response = match serde_json::from_str(&line)? {
             Request::IsLeader => Response::IsLeader(handle.status().borrow().leader_ready_term.is_some()),
@@ -191,10 +187,24 @@ async fn serve(member: Member) -> Result<()> {
         println!("{}", serde_json::to_string(&response)?);
         std::io::stdout().flush()?;
     }
+
     drop((forwarder, handle));
     shutdown.cancel();
     node.join().await?;
     Ok(())
+}
+
+/// Reads standard input on its own thread. The channel closes when the input ends.
+fn read_stdin_lines() -> tokio::sync::mpsc::Receiver<String> {
+    let (lines, requests) = tokio::sync::mpsc::channel(1);
+    std::thread::spawn(move || {
+        for line in std::io::stdin().lock().lines().map_while(Result::ok) {
+            if lines.blocking_send(line).is_err() {
+                return;
+            }
+        }
+    });
+    requests
 }
 
 /// Keeps `in_flight` proposals outstanding for `duration`.
@@ -207,6 +217,7 @@ async fn propose(
     let done = Arc::new(AtomicU64::new(0));
     let rejected = Arc::new(AtomicU64::new(0));
     let start = Arc::new(Semaphore::new(0));
+
     let mut proposers = tokio::task::JoinSet::new();
     for proposer in 0..in_flight {
         let handle = handle.clone();
@@ -214,6 +225,7 @@ async fn propose(
         let rejected = Arc::clone(&rejected);
         let start = Arc::clone(&start);
         let data = Bytes::from(vec![u8::try_from(proposer % 251).expect("less than 251"); PROPOSAL_BYTES]);
+
         proposers.spawn(async move {
             let _permit = start.acquire().await;
             let started = Instant::now();
@@ -227,6 +239,7 @@ async fn propose(
                     }
                     Proposer::Follower => handle.forward(data.clone()).await.is_ok(),
                 };
+
                 if succeeded {
                     latencies.push(sent.elapsed());
                     done.fetch_add(1, Ordering::Relaxed);
@@ -238,6 +251,8 @@ async fn propose(
             latencies
         });
     }
+
+    // Release all proposers at once, so that spawning them is not measured.
     let started = Instant::now();
     start.add_permits(in_flight);
     let mut latencies = Vec::new();
@@ -245,12 +260,15 @@ async fn propose(
         latencies.extend(more?);
     }
     let seconds = started.elapsed().as_secs_f64();
+
     let done = done.load(Ordering::Relaxed);
     let rejected = rejected.load(Ordering::Relaxed);
     if rejected * 10 > done {
         bail!("{rejected} proposals were rejected and {done} succeeded: the leader changed or is overloaded");
     }
+
     let latencies = Distribution::new(latencies);
-    let [p50_ms, p99_ms] = [500, 990].map(|quantile| millis(latencies.per_mille(quantile)));
+    let p50_ms = millis(latencies.per_mille(500));
+    let p99_ms = millis(latencies.per_mille(990));
     Ok(Response::Proposed { done, seconds, p50_ms, p99_ms })
 }

@@ -34,6 +34,7 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
     report.section(&format!("a collection with {documents} documents, median of {ROUNDS} runs"));
     let Some(mongod) = path_from_env("BERTH_TEST_MONGODB", report) else { return Ok(()) };
     let Some(python) = path_from_env("BERTH_TEST_CLIENTS", report) else { return Ok(()) };
+
     let dir = home.join("mongodb");
     fs::create_dir(&dir)?;
     let server = Server::start(|port| {
@@ -43,6 +44,7 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
             .arg(&dir);
         command
     })?;
+
     let port = server.port.to_string();
     let script = |name: &str| {
         timed(
@@ -52,19 +54,22 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
         )
     };
     script("create")?;
+
     let spec_dir = home.join("order");
     fs::create_dir_all(&spec_dir)?;
     let connection = format!("kind=mongodb\nauth=anonymous\nendpoint=127.0.0.1:{port}/shop\n\n");
     fs::write(spec_dir.join("docs.connection"), connection)?;
+
     let transfer = std::env::current_exe()?.with_file_name("berth-transfer");
-    for [name, peer, from, to] in CASES {
+    for [name, script_name, from, to] in CASES {
         write_spec(&spec_dir, from, to)?;
         let mut ours = Vec::new();
         let mut theirs = Vec::new();
         for _ in 0..ROUNDS {
             ours.push(timed(Command::new(&transfer).arg(&spec_dir).current_dir(home))?);
-            theirs.push(script(peer)?);
+            theirs.push(script(script_name)?);
         }
+
         let ours = median(ours);
         let theirs = median(theirs);
         let peer = Baseline::from_seconds("Python", theirs / f64::from(documents));
@@ -76,7 +81,8 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
             .current_dir(home)
             .output()?;
         ensure!(output.status.success(), "{output:?}");
-        let bytes = String::from_utf8(output.stdout)?.trim().parse::<f64>()? * 1024.0;
+        let peak_kib: f64 = String::from_utf8(output.stdout)?.trim().parse()?;
+        let bytes = peak_kib * 1024.0;
         report.row(Row::size(&format!("{name}, largest process"), bytes, &Baseline::MIB));
     }
     Ok(())

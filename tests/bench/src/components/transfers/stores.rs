@@ -46,6 +46,7 @@ impl Server {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let child = command(port).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         let server = Server { child, port };
+
         let started = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             ensure!(started.elapsed() < START_TIMEOUT, "timed out waiting for the store to start");
@@ -76,6 +77,7 @@ pub(super) fn blobs(
     report.section("the same files to blob storage, compared with rclone");
     let Some(program) = path_from_env("BERTH_TEST_AZURITE", report) else { return Ok(()) };
     let Some(rclone) = path_from_env("BERTH_TEST_RCLONE", report) else { return Ok(()) };
+
     let data = home.join("blobs");
     let server = Server::start(|port| {
         let mut command = Command::new(program);
@@ -83,21 +85,25 @@ pub(super) fn blobs(
         command.args(["--blobPort", &port.to_string(), "--location"]).arg(&data);
         command
     })?;
+
     let endpoint = format!("http://127.0.0.1:{}/{ACCOUNT}", server.port);
     fs::write(
         home.join("order/lake.connection"),
         format!("kind=az\naccount={ACCOUNT}\nendpoint={endpoint}\n\n{KEY}\n"),
     )?;
+
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
     for round in 0..ROUNDS {
         ours.push(copy(home, &source.display().to_string(), &format!("az://lake/ours/{round}"))?);
+
         let mut rclone = Command::new(&rclone);
         rclone.env("RCLONE_CONFIG_AZ_TYPE", "azureblob").env("RCLONE_CONFIG_AZ_USE_EMULATOR", "true");
         rclone.env("RCLONE_CONFIG_AZ_ENDPOINT", &endpoint).env("RCLONE_CONFIG", home.join("rclone.conf"));
         rclone.args(["copy", "--transfers", "16"]).arg(source).arg(format!("az:theirs/{round}"));
         theirs.push(timed(&mut rclone)?);
     }
+
     let ours = median(ours);
     let theirs = median(theirs);
     let ratio = if is_large { RCLONE_LARGE_RATIO_MIN } else { RCLONE_SMALL_RATIO_MIN };
@@ -111,8 +117,57 @@ pub(super) fn tables(report: &mut Report, home: &Path, size: Size) -> Result<()>
     let rows = size.pick(1_000_000, 200_000);
     report.section(&format!("a table with {rows} rows, median of {ROUNDS} runs"));
     let Some(programs) = path_from_env("BERTH_TEST_POSTGRES", report) else { return Ok(()) };
+
+    let server = start_postgres(&programs, home)?;
+    let port = server.port;
+    let url = |database: &str| format!("postgresql://postgres@127.0.0.1:{port}/{database}");
+    let sql = |database: &str, text: &str| {
+        timed(Command::new(programs.join("psql")).args(["-v", "ON_ERROR_STOP=1", "-c", text, &url(database)]))
+    };
+
+    // PostgreSQL opens its port before it accepts queries.
+    let started = Instant::now();
+    while sql("postgres", "SELECT 1").is_err() && started.elapsed() < START_TIMEOUT {}
+
+    for database in ["crm", "dwh"] {
+        sql("postgres", &format!("CREATE DATABASE {database}"))?;
+        sql(
+            database,
+            "CREATE TABLE orders (id bigint PRIMARY KEY, name text, price numeric(10,2), at timestamptz)",
+        )?;
+        let connection = format!("kind=pg\naccount=postgres\nendpoint=127.0.0.1:{port}/{database}\n\nx\n");
+        fs::write(home.join(format!("order/{database}.connection")), connection)?;
+    }
+
+    let select =
+        format!("SELECT n, 'customer ' || n, n * 1.5 % 100000, now() FROM generate_series(1, {rows}) n");
+    sql("crm", &format!("INSERT INTO orders {select}"))?;
+
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
+    for _ in 0..ROUNDS {
+        sql("dwh", "TRUNCATE orders")?;
+        ours.push(copy(home, "pg://crm/orders", "pg://dwh/orders")?);
+        sql("dwh", "TRUNCATE orders")?;
+        let script =
+            "set -e; \"$1/pg_dump\" --data-only -t orders \"$2\" | \"$1/psql\" -q -v ON_ERROR_STOP=1 \"$3\"";
+        let mut piped = Command::new("sh");
+        theirs.push(timed(piped.args(["-c", script, "sh"]).arg(&programs).args([url("crm"), url("dwh")]))?);
+    }
+
+    let ours = median(ours);
+    let theirs = median(theirs);
+    let row =
+        Row::time("table in one transaction", ours, &Baseline::from_seconds("pg_dump and psql", theirs));
+    report.limit(row, theirs / PSQL_RATIO_MIN);
+    Ok(())
+}
+
+/// Initializes a database cluster under `home`, and starts its server.
+fn start_postgres(programs: &Path, home: &Path) -> Result<Server> {
     let data = home.join("database");
     fs::create_dir(&data)?;
+
     // PostgreSQL refuses to run as root.
     let is_root = fs::metadata("/proc/self").is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0);
     let program = |name: &str| {
@@ -128,47 +183,12 @@ pub(super) fn tables(report: &mut Report, home: &Path, size: Size) -> Result<()>
         timed(Command::new("chmod").arg("755").arg(home))?;
         timed(Command::new("chown").arg("postgres").arg(&data))?;
     }
+
     timed(program("initdb").args(["-A", "trust", "-U", "postgres", "-D"]).arg(&data).current_dir(&data))?;
-    let server = Server::start(|port| {
+    Server::start(|port| {
         let mut command = program("postgres");
         command.args(["-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories="]);
         command.args(["-p", &port.to_string(), "-D"]).arg(&data).current_dir(&data);
         command
-    })?;
-    let port = server.port;
-    let url = |database: &str| format!("postgresql://postgres@127.0.0.1:{port}/{database}");
-    let sql = |database: &str, text: &str| {
-        timed(Command::new(programs.join("psql")).args(["-v", "ON_ERROR_STOP=1", "-c", text, &url(database)]))
-    };
-    let started = Instant::now();
-    while sql("postgres", "SELECT 1").is_err() && started.elapsed() < START_TIMEOUT {}
-    for database in ["crm", "dwh"] {
-        sql("postgres", &format!("CREATE DATABASE {database}"))?;
-        sql(
-            database,
-            "CREATE TABLE orders (id bigint PRIMARY KEY, name text, price numeric(10,2), at timestamptz)",
-        )?;
-        let connection = format!("kind=pg\naccount=postgres\nendpoint=127.0.0.1:{port}/{database}\n\nx\n");
-        fs::write(home.join(format!("order/{database}.connection")), connection)?;
-    }
-    let select =
-        format!("SELECT n, 'customer ' || n, n * 1.5 % 100000, now() FROM generate_series(1, {rows}) n");
-    sql("crm", &format!("INSERT INTO orders {select}"))?;
-    let mut ours = Vec::new();
-    let mut theirs = Vec::new();
-    for _ in 0..ROUNDS {
-        sql("dwh", "TRUNCATE orders")?;
-        ours.push(copy(home, "pg://crm/orders", "pg://dwh/orders")?);
-        sql("dwh", "TRUNCATE orders")?;
-        let script =
-            "set -e; \"$1/pg_dump\" --data-only -t orders \"$2\" | \"$1/psql\" -q -v ON_ERROR_STOP=1 \"$3\"";
-        let mut piped = Command::new("sh");
-        theirs.push(timed(piped.args(["-c", script, "sh"]).arg(&programs).args([url("crm"), url("dwh")]))?);
-    }
-    let ours = median(ours);
-    let theirs = median(theirs);
-    let row =
-        Row::time("table in one transaction", ours, &Baseline::from_seconds("pg_dump and psql", theirs));
-    report.limit(row, theirs / PSQL_RATIO_MIN);
-    Ok(())
+    })
 }

@@ -126,14 +126,18 @@ impl Load {
         let array = |name: &str| TaskSpec { name: name.into(), ..backlog.tasks[0].clone() };
         backlog.tasks = ["a", "b", "c", "d"].map(array).into();
         let backlog = self.start(backlog).await?;
+
         let started = Instant::now();
         let started_ms = Now::read().wall.0;
         let due = (0..u32::MAX).map(|number| (number, Duration::from_secs_f64(f64::from(number) / rate)));
         let submits = stream::iter(due.take_while(|(_, due)| *due < duration)).map(async |(number, due)| {
             sleep_until(started + due).await;
-            anyhow::Ok((self.start(small("beside", number)).await?, Duration::from_millis(started_ms) + due))
+            let run = self.start(small("beside", number)).await?;
+            anyhow::Ok((run, Duration::from_millis(started_ms) + due))
         });
         let runs: Vec<_> = submits.buffer_unordered(IN_FLIGHT).try_collect().await?;
+
+        // Only the backlog's run remains, and it must still have queued tasks.
         self.wait_for_active_runs(1).await?;
         let steps = self.client.run(&backlog).await?.steps;
         ensure!(steps.iter().any(|step| step.ready > 0), "the backlog drained too early");
@@ -160,15 +164,17 @@ impl Load {
 
     /// Waits until every server reports at most `runs` active runs. Fails if any run failed.
     pub(super) async fn wait_for_active_runs(&self, runs: u64) -> Result<()> {
-        while !self
-            .client
-            .server_statuses()
-            .await
-            .iter()
-            .all(|(_, status)| status.as_ref().is_ok_and(|status| status.active_runs <= runs))
-        {
+        loop {
+            let statuses = self.client.server_statuses().await;
+            if statuses
+                .iter()
+                .all(|(_, status)| status.as_ref().is_ok_and(|status| status.active_runs <= runs))
+            {
+                break;
+            }
             sleep(POLL_INTERVAL).await;
         }
+
         let failed = RunFilter { statuses: vec![RunStatus::Failed], ..RunFilter::default() };
         let failed = self.client.runs(failed).collect().await?;
         ensure!(failed.is_empty(), "{} runs failed", failed.len());

@@ -65,6 +65,7 @@ impl Node {
         let name = format!("node-{number:04}");
         let id = u128::from(now.wall.0) << 64 | u128::from(number);
         let paths = Paths { data_dir: "/data".into(), contact: "/contact".into() };
+
         let facts = NodeFacts {
             capacity: [(CPU.into(), CORES * 1000), (MEMORY.into(), MEMORY_BYTES)].into(),
             attributes: [
@@ -75,6 +76,7 @@ impl Node {
             run_dirs: "/runs".into(),
             ..fixtures::test_node(&name).facts
         };
+
         let config = Config {
             node: name,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -90,6 +92,7 @@ impl Node {
             retention: Retention { attempts: 0, ..Retention::default() },
         };
         let (supervisor, journal) = Recovery::open(config, NoDisk)?.resume(Vec::new(), None, now);
+
         let world = World::real_time();
         let (sink, events) = sync_channel(EVENTS_MAX);
         let effect_runner =
@@ -101,6 +104,8 @@ impl Node {
         let mut input = Input::Tick;
         loop {
             self.process(input)?;
+
+            // Wait for a message, the supervisor's next timer or the end of a task.
             let now = Now::read();
             let wake = self.supervisor.next_wakeup().since(now.boot);
             let wake = self.world.next_end().map_or(wake, |end| wake.min(end.since(now.wall)));
@@ -114,7 +119,10 @@ impl Node {
 
     /// Handles an input and every input that results from it.
     fn process(&mut self, input: Input) -> Result<()> {
-        self.connection.take_if(|_| matches!(input, Input::Disconnected(_)));
+        if matches!(input, Input::Disconnected(_)) {
+            self.connection = None;
+        }
+
         let mut inputs = VecDeque::from([input]);
         let now = Now::read();
         while let Some(input) = inputs.pop_front() {
@@ -147,8 +155,10 @@ impl Node {
                     Output::Effect(effect) => effects.push(effect),
                 }
             }
+
             let stops = effects.iter().filter(|effect| matches!(effect, Effect::Stop { .. })).count();
             self.observed.stopped_tasks.fetch_add(stops, Ordering::Relaxed);
+
             inputs.extend(self.effect_runner.run(effects)?.into_iter().map(Input::EffectResult));
             self.world.advance(now.wall);
             inputs.extend(self.events.try_iter().map(Input::Executor));

@@ -1,3 +1,5 @@
+//! Applies commands to the production state machine, and measures how long they take.
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -50,6 +52,7 @@ impl Driver {
             index: 0,
             now: Timestamp(1_700_000_000_000),
         };
+
         // The benchmarks put more into one tenant than its default share allows.
         driver.apply(&[(None, Command::SetStateMemory { bytes: 1 << 40 })], &mut Measurement::default());
         driver
@@ -99,6 +102,7 @@ impl Driver {
                 events.extend_from_slice(&applied.events);
             }
         }
+
         measured.commands += commands.len();
         measured.transitions += events.iter().filter(|event| is_transition(event)).count() as u64;
         events
@@ -113,11 +117,13 @@ impl Driver {
         let cpu_before = thread_cpu_nanos();
         let started = Instant::now();
         let mut last = started;
+
         for (at, entry) in entries.iter().enumerate() {
             self.index += 1;
             let id = EntryId { term: 1, index: self.index };
-            outcomes
-                .push((id, self.machine.apply(id, entry).expect("the entry was written by this release")));
+            let applied = self.machine.apply(id, entry).expect("the entry was written by this release");
+            outcomes.push((id, applied));
+
             // The last command's latency includes publishing the view.
             if at + 1 == entries.len() {
                 self.publisher.on_batch(&self.machine, id, &outcomes);
@@ -126,6 +132,7 @@ impl Driver {
             measured.latencies.push(now - last);
             last = now;
         }
+
         measured.busy += last - started;
         measured.cpu_nanos += thread_cpu_nanos() - cpu_before;
         measured.bytes += entries.iter().map(Vec::len).sum::<usize>();
@@ -139,6 +146,7 @@ impl Driver {
             Command::Place(_) | Command::Advance => ("leader", Origin::Leader),
             _ => ("ann", Origin::Client),
         };
+
         let envelope = Envelope {
             feature_level: berth_types::encoding::level::MAX_SUPPORTED,
             cluster_epoch: 1,

@@ -59,6 +59,7 @@ pub(super) fn write_under_load(
             }
             Ok(writer.join().ok().context("the snapshot writer panicked")??)
         })?;
+
         if during.commands() >= commands {
             return Ok((during, written));
         }
@@ -81,16 +82,19 @@ fn job(driver: &Driver) -> SnapshotJob<<ClusterStateMachine as StateMachine>::Vi
 pub(super) fn restore(store: &SnapshotStore, driver: &Driver) -> Result<Restored> {
     let machine = driver.machine();
     let manifest = job(driver).write(store)?;
+
     let started = Instant::now();
     let restored: ClusterStateMachine = store.restore(&manifest)?;
     let total = started.elapsed();
     ensure!(restored.state_hash() == machine.state_hash(), "the restored state differs");
     drop(restored);
 
+    // Restore once more from memory, to time decoding and indexing separately.
     let chunks: Vec<Vec<u8>> = machine.view().chunks().collect();
     let started = Instant::now();
     let tables = snapshot::decode(chunks)?;
     let decode = started.elapsed();
+
     let started = Instant::now();
     let state = State::from_tables(tables);
     let index = started.elapsed();

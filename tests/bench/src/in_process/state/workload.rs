@@ -13,6 +13,7 @@ use super::driver::{Driver, Measurement};
 use super::fleet::{BACKOFF, Fleet};
 use crate::report::Report;
 
+/// A command with its idempotency key.
 type Keyed = (Option<RequestId>, Command);
 
 /// The number of changes per command.
@@ -51,6 +52,7 @@ pub(super) fn fill(fleet: &mut Fleet, driver: &mut Driver, report: &Report) {
     let mut measured = Measurement::default();
     driver.apply(&fleet.tenants(), &mut measured);
     driver.apply(&fleet.registrations(), &mut measured);
+
     let mut submissions = fleet.submissions();
     loop {
         let batch: Vec<Keyed> = submissions.by_ref().take(1024).collect();
@@ -73,6 +75,8 @@ pub(super) fn fill(fleet: &mut Fleet, driver: &mut Driver, report: &Report) {
 
     let started = report_all(fleet, driver, |_| true, &|at| AttemptUpdate::Started { at, ports: Vec::new() });
     report.note("started", &started.to_string());
+
+    // One third fails and waits out its backoff, so it is queued again.
     let pending = report_all(fleet, driver, |task| third(task) == Third::Pending, &failed);
     report.note("failed", &pending.to_string());
     let due = last_timer(driver);
@@ -80,6 +84,8 @@ pub(super) fn fill(fleet: &mut Fleet, driver: &mut Driver, report: &Report) {
     driver.advance_to(due);
     while !driver.apply(&[(None, Command::Advance)], &mut measured).is_empty() {}
     report.note("ready again", &measured.to_string());
+
+    // Another third fails, and stays in its backoff.
     let waiting = report_all(fleet, driver, |task| third(task) == Third::Waiting, &failed);
     report.note("failed", &waiting.to_string());
 
@@ -160,6 +166,7 @@ pub(super) fn round(fleet: &mut Fleet, driver: &mut Driver, batching: Batching, 
         let picked = take_random(fleet, node, batching.updates, |node_tasks| &mut node_tasks.ready);
         batches.push((node, picked));
     }
+
     let placed: Vec<u32> = batches.iter().flat_map(|(_, tasks)| tasks).copied().collect();
     let commands: Vec<Keyed> =
         placed.chunks(batching.placements).map(|tasks| (None, Fleet::place(tasks, driver.state()))).collect();
@@ -168,16 +175,16 @@ pub(super) fn round(fleet: &mut Fleet, driver: &mut Driver, batching: Batching, 
     let at = driver.state().time();
     let mut commands: Vec<Keyed> = Vec::new();
     for (node, tasks) in &batches {
-        commands.push((
-            None,
-            fleet.report(driver.state(), *node, tasks, &|| AttemptUpdate::Started { at, ports: Vec::new() }),
-        ));
+        let started = || AttemptUpdate::Started { at, ports: Vec::new() };
+        commands.push((None, fleet.report(driver.state(), *node, tasks, &started)));
+
         let ending = take_random(fleet, *node, batching.updates, |node_tasks| &mut node_tasks.running);
         commands.push((None, fleet.report(driver.state(), *node, &ending, &|| failed(at))));
         fleet.nodes[*node as usize].running.extend(tasks);
     }
     driver.apply(&commands, measured);
 
+    // Let as many retries become due as tasks were placed.
     let due = nth_retry(driver, placed.len());
     driver.advance_to(due);
     for event in driver.apply(&[(None, Command::Advance)], measured) {
@@ -188,6 +195,7 @@ pub(super) fn round(fleet: &mut Fleet, driver: &mut Driver, batching: Batching, 
     }
 }
 
+/// Removes up to `max` random tasks from one of a node's lists.
 fn take_random(
     fleet: &mut Fleet,
     node: u32,

@@ -16,6 +16,7 @@ const SANDBOX_VARIABLE: &str = "MESOS_SANDBOX";
 const FETCHED: &str =
     "each attempt downloads them with the node's curl; to verify a checksum, use `files` instead";
 
+/// Returns the task for a job, and adds what cannot be converted to `unsupported`.
 pub(super) fn convert(
     job: &mut Value,
     name: &str,
@@ -92,8 +93,8 @@ pub(super) fn convert(
     // Early versions of Mesos named images by URL.
     let image = literal(image.trim_start_matches("docker://").trim_start_matches('/'));
     let mut words: Vec<String> = words.iter().map(|word| literal(word)).collect();
-    let entrypoint = has_shell.then(|| [words.remove(0)]);
-    let command = (!words.is_empty()).then_some(words);
+    let entrypoint = if has_shell { Some([words.remove(0)]) } else { None };
+    let command = if words.is_empty() { None } else { Some(words) };
     task["container"] = json!({ "image": image, "entrypoint": entrypoint, "command": command });
     Ok(task)
 }

@@ -77,6 +77,7 @@ impl<'a> Graph<'a> {
                     "its parent `{parent}` maps to the same name as `{other}`; rename one of them"
                 ));
             }
+
             if boolean(&job["softError"]) != Some(true) {
                 continue;
             }
@@ -118,12 +119,15 @@ pub(super) fn convert(
     }
 
     let is_concurrent = flag(job, "/concurrent") == Some(true);
-    let concurrency = match field {
-        _ if is_concurrent => json!("unlimited"),
-        "after" => json!(1),
+    let concurrency = if is_concurrent {
+        json!("unlimited")
+    } else if parents.is_empty() {
         // A scheduled job has a limit of one run by default.
-        _ => Value::Null,
+        Value::Null
+    } else {
+        json!(1)
     };
+
     let mut fields = json!({ "concurrency": concurrency });
     fields[field] = trigger;
     Ok(fields)
@@ -158,6 +162,7 @@ fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value
         let reason =
             "it has no start, so its times count from the import; for a run at once, use `berth job run`";
         unsupported.push(Unsupported::note(format!("schedule {iso}"), reason));
+
         let repeats = if count.is_some() { "R" } else { repeats };
         let now = Timestamp::now().strftime("%FT%TZ").to_string();
         schedule["iso"] = json!(format!("{repeats}/{now}/{period}"));

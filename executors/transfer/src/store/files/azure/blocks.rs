@@ -42,7 +42,11 @@ impl BlockId {
 
     /// Returns `None` for the ID of another program's block.
     fn parse(id: &str) -> Option<BlockId> {
-        let id = BASE64.decode(id).ok().filter(|id| id.len() == BLOCK_ID_LEN)?;
+        let id = BASE64.decode(id).ok()?;
+        if id.len() != BLOCK_ID_LEN {
+            return None;
+        }
+
         let (fingerprint, rest) = id.strip_prefix(BLOCK_ID_PREFIX)?.split_at(16);
         let (number, value) = rest.split_at(4);
         Some(BlockId {
@@ -115,26 +119,33 @@ impl<'a> BlockUpload<'a> {
     ) -> Result<BlockUpload<'a>, Error> {
         let path = store.writable_blob(source)?;
         let mut existing = store.make_room(source, existing)?;
+
         // A single block is not worth a request to find out whether it exists.
         let mut blocks = if source.size > part { store.blocks(&path)? } else { Vec::new() };
         if store.must_take_over(&path, &blocks)? {
             store.discard_blocks(&path, existing.take())?;
             blocks.clear();
         }
+
         let fingerprint = source.fingerprint();
         // Committed blocks count too: another process may have just completed the blob, or only its
         // properties may have changed.
-        let present = blocks.iter().filter_map(|block| {
-            let id = BlockId::parse(&block.id)?;
-            let size = part.min(source.size.saturating_sub(u64::from(id.number).saturating_mul(part)));
-            (id.fingerprint == fingerprint && block.size == size).then_some(id)
-        });
+        let mut present = Vec::new();
+        for block in &blocks {
+            let Some(id) = BlockId::parse(&block.id) else { continue };
+            let offset = u64::from(id.number).saturating_mul(part);
+            let full_size = part.min(source.size.saturating_sub(offset));
+            if id.fingerprint == fingerprint && block.size == full_size {
+                present.push(id);
+            }
+        }
+
         Ok(BlockUpload {
             store,
             path,
             source: source.clone(),
             existing: existing.cloned(),
-            present: present.collect(),
+            present,
             md5: source.properties.md5.map_or_else(OnceLock::new, OnceLock::from),
         })
     }
@@ -164,12 +175,14 @@ impl<'a> BlockUpload<'a> {
             let _ = write!(list, "<Latest>{}</Latest>", self.block_id(number, *value));
         }
         list.push_str("</BlockList>");
+
         let request = Request::put(&self.path)
             .query("comp", "blocklist")
             .headers(headers)
             .headers(self.md5.get().map(super::md5_header))
             .body(list.as_bytes());
         let response = self.store.create_blob(&request, &self.source, self.existing.as_ref())?;
+
         match error_code(&response) {
             // An earlier request committed the blob, but its response was lost.
             "InvalidBlockList" => Ok(WriteOutcome::Changed),

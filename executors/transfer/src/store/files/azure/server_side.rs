@@ -63,6 +63,7 @@ impl Azure {
         let block_size = PART_SIZE.max(source.size.div_ceil(MAX_BLOCKS));
         let count = u32::try_from(source.size.div_ceil(block_size)).expect("the block count is bounded");
         let upload = BlockUpload::begin(self, source, block_size, existing)?;
+
         let request_for = |number: u32| {
             let start = u64::from(number) * block_size;
             let end = source.size.min(start.saturating_add(block_size)) - 1;
@@ -165,22 +166,25 @@ impl Azure {
         while response.header("x-ms-copy-status") == Some("pending") {
             shutdown::sleep(pause)?;
             pause = MAX_POLL.min(pause * 2);
+
             response = self.api.send(&Request::head(path))?;
             if response.status != 404 {
                 response = self.api.ensure_success("follow the copy to", path, response)?;
             }
+
+            // Another writer has deleted or replaced the blob.
             if response.header("x-ms-copy-id") != id.as_deref() {
                 return Ok(WriteOutcome::Changed);
             }
         }
+
         if response.header("x-ms-copy-status") == Some("success") {
             return self.write_outcome(path, &response);
         }
+
         // The next pass replaces the empty blob that a failed copy leaves.
-        self.note_failed_copy(
-            path,
-            response.header("x-ms-copy-status-description").unwrap_or("it was aborted"),
-        );
+        let cause = response.header("x-ms-copy-status-description").unwrap_or("it was aborted");
+        self.note_failed_copy(path, cause);
         Ok(WriteOutcome::Changed)
     }
 }

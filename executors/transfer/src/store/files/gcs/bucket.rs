@@ -70,14 +70,13 @@ impl Bucket {
         bucket: &str,
         options: &Options,
     ) -> Result<Bucket, Error> {
+        let location = format!("gs://{name}/{bucket}");
+        let service = Service::connect(location.trim_end_matches('/'), Store::Gcs, connection, options)?;
+        let endpoint = connection.get("endpoint").unwrap_or(DEFAULT_ENDPOINT);
+
         Ok(Bucket {
-            service: Service::connect(
-                format!("gs://{name}/{bucket}").trim_end_matches('/'),
-                Store::Gcs,
-                connection,
-                options,
-            )?,
-            endpoint: connection.get("endpoint").unwrap_or(DEFAULT_ENDPOINT).trim_end_matches('/').to_owned(),
+            service,
+            endpoint: endpoint.trim_end_matches('/').to_owned(),
             objects: format!("b/{}/o", encode(bucket)),
         })
     }
@@ -100,7 +99,9 @@ impl Bucket {
     /// Fetches a page of the objects whose names start with `prefix`. `token` is empty for the first page.
     pub(super) fn page(&self, prefix: &str, token: &str) -> Result<ObjectPage, Error> {
         let url = self.url("", "", &[("prefix", prefix), ("maxResults", "1000"), ("pageToken", token)]);
-        let mut page: ObjectPage = self.parse("list", &self.send(&Method::GET, &url, JSON, &[])?)?;
+        let response = self.send(&Method::GET, &url, JSON, &[])?;
+
+        let mut page: ObjectPage = self.parse("list", &response)?;
         page.next_page_token.take_if(|token| token.is_empty());
         Ok(page)
     }
@@ -131,11 +132,13 @@ impl Bucket {
         buffer: &mut [u8],
     ) -> Result<Option<Response>, Error> {
         let url = self.url("/download", &path_of(name), &[("alt", "media"), ("generation", generation)]);
+
         // Without `Accept-Encoding`, the service would decompress a gzip object and ignore the range.
         let range = format!("bytes={offset}-{}", offset + buffer.len() as u64 - 1);
         let headers = vec![("range", range), ("accept-encoding", "gzip".to_owned())];
         let request =
             || PreparedRequest { method: Method::GET, url: url.clone(), headers: headers.clone(), body: &[] };
+
         let response = self.service.read(request, buffer)?;
         match response.status {
             206 => Ok(Some(response)),
@@ -152,7 +155,7 @@ impl Bucket {
         bytes: &[u8],
         precondition: &Precondition,
     ) -> Result<Option<Object>, Error> {
-        // Content cannot contain its own digest.
+        // A multipart boundary must not occur in the content, and content cannot contain its own digest.
         let boundary = blake3::hash(bytes).to_hex();
         let description = json!(object);
         let content_type = &object.content.content_type;
@@ -161,6 +164,7 @@ impl Bucket {
              --{boundary}\r\nContent-Type: {content_type}\r\n\r\n"
         );
         let body = [head.as_bytes(), bytes, format!("\r\n--{boundary}--\r\n").as_bytes()].concat();
+
         let url = self.url("/upload", "", &[("uploadType", "multipart"), precondition.query()]);
         let content_type = format!("multipart/related; boundary={boundary}");
         for _ in 0..MAX_CORRUPTION_ATTEMPTS {
@@ -193,6 +197,7 @@ impl Bucket {
         let sources: Value = sources.iter().map(source).collect();
         let body = json!({ "sourceObjects": sources, "destination": destination });
         let url = self.url("", &(path_of(&destination.name) + "/compose"), &[]);
+
         let composed: Option<Object> = self.post("assemble the parts in", &url, &body)?;
         if composed.as_ref().is_some_and(|object| object.checksum() != destination.checksum()) {
             let cause = format!("the parts of {} do not add up to its checksum", destination.name);
@@ -213,12 +218,15 @@ impl Bucket {
     ) -> Result<Option<Object>, Error> {
         let path =
             format!("{}/rewriteTo/{}{}", path_of(&source.name), self.objects, path_of(&destination.name));
+
+        // A large copy takes several requests, each of which returns the token for the next.
         let mut token = String::new();
         loop {
             let url = self.url("", &path, &[precondition.query(), ("rewriteToken", &token)]);
             match self.post("complete an upload to", &url, &json!(destination))? {
                 Some(Rewrite { resource: None, rewrite_token: Some(next) }) => token = next,
-                progress => return Ok(progress.and_then(|progress| progress.resource)),
+                Some(finished) => return Ok(finished.resource),
+                None => return Ok(None),
             }
         }
     }
@@ -269,6 +277,7 @@ impl Bucket {
         if !response.is_success() {
             return Err(self.error(operation, response));
         }
+
         serde_json::from_slice(&response.body).map_err(|error| {
             let cause = format!("the response is not from the JSON API ({error}); check the endpoint");
             Error::invalid(format!("cannot {operation} {}: {cause}", self.location()))

@@ -25,9 +25,11 @@ const CLEANUP_THREADS: usize = 8;
 /// Returns `true` for the objects that an unfinished upload consists of.
 pub(super) fn is_temporary(name: &str) -> bool {
     let file = name.rsplit('/').next().unwrap_or_default();
-    let fields = file.strip_prefix(NAME_START).and_then(|rest| rest.strip_suffix(NAME_END));
-    fields
-        .is_some_and(|fields| fields.len() > 32 && fields.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-'))
+    let Some(rest) = file.strip_prefix(NAME_START) else { return false };
+    let Some(fields) = rest.strip_suffix(NAME_END) else { return false };
+
+    // The fields start with two hashes of 16 digits each.
+    fields.len() > 32 && fields.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-')
 }
 
 #[derive(Debug)]
@@ -38,7 +40,7 @@ pub(super) struct Upload<'a> {
     precondition: Precondition,
     /// The start of the names of all temporary objects for this destination.
     destination_prefix: String,
-    /// The start of the names of those for this version of the source and this part size.
+    /// The start of the names of the temporary objects for this version of the source and this part size.
     source_prefix: String,
     completed: BTreeMap<u32, ChainingValue>,
 }
@@ -55,6 +57,7 @@ impl<'a> Upload<'a> {
         let name = store.writable_name(source)?;
         let destination_prefix = format!("{}{NAME_START}{}-", store.scope.name(""), short_hash(&name));
         let version = short_hash(&format!("{} {part_size}", source.fingerprint()));
+
         let mut upload = Upload {
             store,
             source: source.clone(),
@@ -74,12 +77,17 @@ impl<'a> Upload<'a> {
         Ok(objects.into_iter().filter_map(|object| Some((self.identify(&object)?, object))).collect())
     }
 
+    /// Reads the number and chaining value from the name of a part. Returns `None` unless it is an intact part.
     fn identify(&self, object: &Object) -> Option<(u32, ChainingValue)> {
         let mut fields = object.name.strip_prefix(&self.source_prefix)?.strip_suffix(NAME_END)?.split('-');
         let number = fields.next()?.parse().ok()?;
         let value = blake3::Hash::from_hex(fields.next()?).ok()?;
         let crc32c = u32::from_str_radix(fields.next()?, 16).ok()?;
-        (object.checksum() == Some(crc32c)).then_some((number, *value.as_bytes()))
+
+        if object.checksum() != Some(crc32c) {
+            return None;
+        }
+        Some((number, *value.as_bytes()))
     }
 
     /// Composes objects in groups until one is left. Returns `None` if one of them is gone.
@@ -96,6 +104,7 @@ impl<'a> Upload<'a> {
             }
             objects = composed;
         }
+
         Ok(objects.pop())
     }
 
@@ -105,6 +114,7 @@ impl<'a> Upload<'a> {
         let object = Object::new(self.name.clone(), checksum_of(&parts))
             .with_properties(self.store.destination.stored(&self.source), digest);
         let Some(composed) = self.concatenate(parts)? else { return Ok(WriteOutcome::Changed) };
+
         let written = self.store.bucket.rewrite(&composed, &object, &self.precondition)?;
         Ok(self.store.write_outcome(&object, written))
     }
@@ -114,6 +124,7 @@ impl<'a> Upload<'a> {
         let bucket = &self.store.bucket;
         let mut objects = bucket.list(&self.destination_prefix)?;
         objects.retain(|object| is_temporary(&object.name));
+
         let delete =
             |share: &[Object]| share.iter().try_for_each(|one| bucket.delete(&one.name, &one.generation));
         thread::scope(|scope| {
@@ -141,6 +152,7 @@ impl Parts for Upload<'_> {
         let parts = (0..).zip(values).map(|(number, value)| stored.remove(&(number, *value)));
         // Parts are missing if another process has finished the file first.
         let Some(parts) = parts.collect() else { return Ok(WriteOutcome::Changed) };
+
         let outcome = self.assemble(parts, digest)?;
         self.clean_up()?;
         Ok(outcome)
@@ -149,11 +161,11 @@ impl Parts for Upload<'_> {
 
 /// Returns the CRC32C of the objects' concatenation.
 fn checksum_of(objects: &[Object]) -> u32 {
-    objects.iter().fold(0, |sum, object| {
-        crc32c::crc32c_combine(
-            sum,
-            object.checksum().unwrap_or(0),
-            usize::try_from(object.size).unwrap_or(usize::MAX),
-        )
-    })
+    let mut combined = 0;
+    for object in objects {
+        let checksum = object.checksum().unwrap_or(0);
+        let size = usize::try_from(object.size).unwrap_or(usize::MAX);
+        combined = crc32c::crc32c_combine(combined, checksum, size);
+    }
+    combined
 }

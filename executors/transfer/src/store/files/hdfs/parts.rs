@@ -43,16 +43,20 @@ impl<'a> Upload<'a> {
         let dir = parts_dir(&path);
         let prefix = format!("{}-{part} ", source.fingerprint());
         store.create_dir(&dir, None)?;
+
         let mut completed = BTreeMap::new();
         for found in store.children(dir.clone())? {
             let found = found?;
-            if let Some((number, value)) =
-                found.path_suffix.strip_prefix(&prefix).and_then(parse_manifest_line)
-                && found.length == source.size.saturating_sub(part.saturating_mul(number.into())).min(part)
-            {
+            let Some(line) = found.path_suffix.strip_prefix(&prefix) else { continue };
+            let Some((number, value)) = parse_manifest_line(line) else { continue };
+
+            let offset = part.saturating_mul(number.into());
+            let full_length = source.size.saturating_sub(offset).min(part);
+            if found.length == full_length {
                 completed.insert(number, value);
             }
         }
+
         Ok(Upload { store, path, dir, prefix, source: source.clone(), replaces, completed })
     }
 
@@ -66,17 +70,26 @@ impl<'a> Upload<'a> {
         let parts: Vec<String> =
             (0..).zip(values).map(|(number, value)| self.part_path(number, value)).collect();
         let Some((first, others)) = parts.split_first() else { return Ok(WriteOutcome::Changed) };
+
         client.rename(first, &whole, true)?;
-        for sources in others.chunks((MAX_SOURCES_LEN / first.len()).max(1)) {
+        let parts_per_request = (MAX_SOURCES_LEN / first.len()).max(1);
+        for sources in others.chunks(parts_per_request) {
             client.run(&Operation::post("CONCAT", &whole).with("sources", sources.join(",")))?;
         }
-        if let Some((parent, _)) = self.path.rsplit_once('/').filter(|(parent, _)| parent.contains(',')) {
+
+        // The parts are outside a directory whose path has a comma, so it may not exist yet.
+        if let Some((parent, _)) = self.path.rsplit_once('/')
+            && parent.contains(',')
+        {
             self.store.create_dir(parent, None)?;
         }
         let published = self.store.publish(&whole, &self.path, &self.source, self.replaces);
+
         // Whatever the outcome, no parts are left for another attempt.
         let deleted = self.store.delete_partial(&self.dir);
-        published.and_then(|outcome| deleted.map(|()| outcome))
+        let outcome = published?;
+        deleted?;
+        Ok(outcome)
     }
 }
 

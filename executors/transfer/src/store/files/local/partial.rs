@@ -24,7 +24,7 @@ pub(super) struct PartialFile<'a> {
     target: Target,
     file: File,
     source: Entry,
-    part: u64,
+    part_size: u64,
     completed: BTreeMap<u32, ChainingValue>,
     unsynced: Mutex<Unsynced>,
 }
@@ -43,21 +43,25 @@ impl<'a> PartialFile<'a> {
         store: &'a Files,
         target: Target,
         source: &Entry,
-        part: u64,
+        part_size: u64,
     ) -> io::Result<Option<Self>> {
         let mut manifest = target.open_partial(MANIFEST_SUFFIX, source)?;
         // If the file system does not support locks, assume that there is no other writer.
         if let Err(TryLockError::WouldBlock) = manifest.try_lock() {
             return Ok(None);
         }
-        let header = format!("{} {part}", source.fingerprint());
+
+        let header = format!("{} {part_size}", source.fingerprint());
         // A manifest that cannot be read records no parts, so the file starts over.
         let text = io::read_to_string(&manifest).unwrap_or_default();
         let mut lines = text.lines();
+
+        // The recorded parts are valid only for the same version of the source and the same part size.
         let file = target.open_partial(PARTIAL_SUFFIX, source)?;
         let can_resume = lines.next() == Some(&header) && file.metadata()?.len() == source.size;
         let completed: BTreeMap<u32, ChainingValue> =
             if can_resume { lines.filter_map(parse_manifest_line).collect() } else { BTreeMap::new() };
+
         if !can_resume {
             file.set_len(0)?;
             file.set_len(source.size)?;
@@ -68,15 +72,17 @@ impl<'a> PartialFile<'a> {
             // Start a new line, in case a crash left the manifest's last line incomplete.
             writeln!(manifest)?;
         }
+
         let unsynced = Mutex::new(Unsynced { manifest, bytes: 0, parts: Vec::new() });
-        Ok(Some(PartialFile { store, target, file, source: source.clone(), part, completed, unsynced }))
+        Ok(Some(PartialFile { store, target, file, source: source.clone(), part_size, completed, unsynced }))
     }
 
     fn write(&self, number: u32, bytes: &[u8], value: ChainingValue) -> io::Result<()> {
-        self.file.write_all_at(bytes, u64::from(number) * self.part)?;
+        self.file.write_all_at(bytes, u64::from(number) * self.part_size)?;
         let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
         unsynced.bytes += bytes.len() as u64;
         unsynced.parts.push((number, value));
+
         if unsynced.bytes >= SYNC_INTERVAL_BYTES {
             self.sync(&mut unsynced)?;
         }
@@ -104,12 +110,14 @@ impl Parts for PartialFile<'_> {
     }
 
     fn read(&self, number: u32, buffer: &mut [u8]) -> bool {
-        self.file.read_exact_at(buffer, u64::from(number) * self.part).is_ok()
+        self.file.read_exact_at(buffer, u64::from(number) * self.part_size).is_ok()
     }
 
     fn finish(&self, _: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {
         let committed =
             self.file.sync_data().and_then(|()| self.store.commit(&self.target, &self.file, &self.source));
+
+        // The manifest is no longer needed, so leave nothing for `drop` to record in it.
         self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).parts.clear();
         self.target.remove_partial(MANIFEST_SUFFIX);
         committed.map_err(|error| self.target.abandon(&error))

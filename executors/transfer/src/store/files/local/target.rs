@@ -124,7 +124,8 @@ impl Target {
             return false;
         }
 
-        let named = rustix::fs::statat(&self.parent, self.partial_name(PARTIAL_SUFFIX), AtFlags::SYMLINK_NOFOLLOW);
+        let named =
+            rustix::fs::statat(&self.parent, self.partial_name(PARTIAL_SUFFIX), AtFlags::SYMLINK_NOFOLLOW);
         let Ok(named) = named else { return false };
         file.metadata().is_ok_and(|own| own.ino() == named.st_ino)
     }

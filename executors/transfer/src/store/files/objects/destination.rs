@@ -138,17 +138,18 @@ impl Destination {
     ) -> Result<Response, Error> {
         let mut refused = self.refused.read().unwrap_or_else(PoisonError::into_inner).clone();
         let mut is_reduced = false;
+
         loop {
             let stored = self.rules.translate(source, &refused);
             let response = send(&stored)?;
             if response.is_success() {
                 if is_reduced {
-                    let mut known = self.refused.write().unwrap_or_else(PoisonError::into_inner);
-                    known.tags = known.tags.or(refused.tags);
-                    known.tiers.extend(refused.tiers);
+                    self.remember(refused);
                 }
                 return Ok(response);
             }
+
+            // Find the property that may have caused the failure, and try again without it.
             let code = P::error_code(&response);
             let blames_tier =
                 code.contains("Tier") || matches!(&*code, "InvalidStorageClass" | "InvalidHeaderValue");
@@ -162,6 +163,13 @@ impl Destination {
             }
             is_reduced = true;
         }
+    }
+
+    /// Records what the service has refused, so that later writes leave it out from the start.
+    fn remember(&self, refused: Refused) {
+        let mut known = self.refused.write().unwrap_or_else(PoisonError::into_inner);
+        known.tags = known.tags.or(refused.tags);
+        known.tiers.extend(refused.tiers);
     }
 
     /// Omits a tier from now on, so that it appears in [`Stored::losses`].

@@ -48,10 +48,9 @@ impl Scope {
     /// Lists the selected objects, in the service's order.
     pub(in crate::store) fn entries<'a>(&'a self, catalog: &'a impl Catalog) -> Entries<'a> {
         if let Some(only) = &self.only {
-            let found = find(catalog, &self.name(only));
-            let file = found.map(|found| found.and_then(|found| self.relative(found)));
-            return Box::new(file.map(|file| file.filter(|file| !file.is_dir())).transpose().into_iter());
+            return Box::new(self.single_entry(catalog, only).transpose().into_iter());
         }
+
         let mut entries = Vec::<Entry>::new().into_iter();
         let mut next = Some(String::new());
         Box::new(std::iter::from_fn(move || {
@@ -59,12 +58,24 @@ impl Scope {
                 if let Some(entry) = entries.find_map(|entry| self.relative(entry)) {
                     return Some(Ok(entry));
                 }
-                match catalog.page(&self.prefix, &next.take()?) {
-                    Ok(page) => (entries, next) = (page.entries.into_iter(), page.marker),
+
+                // No marker is left after the last page or an error, which ends the listing.
+                let marker = next.take()?;
+                match catalog.page(&self.prefix, &marker) {
+                    Ok(page) => {
+                        entries = page.entries.into_iter();
+                        next = page.marker;
+                    }
                     Err(error) => return Some(Err(error)),
                 }
             }
         }))
+    }
+
+    /// Looks up the object at a path. A directory marker counts as missing.
+    fn single_entry(&self, catalog: &impl Catalog, path: &str) -> Result<Option<Entry>, Error> {
+        let Some(found) = find(catalog, &self.name(path))? else { return Ok(None) };
+        Ok(self.relative(found).filter(|entry| !entry.is_dir()))
     }
 
     /// Like [`Scope::entries`], but yields an error if a single object is selected and it does not exist.
@@ -76,6 +87,7 @@ impl Scope {
     ) -> Entries<'a> {
         let mut entries = self.entries(catalog);
         let Some(only) = &self.only else { return entries };
+
         let found = entries.next().unwrap_or_else(|| {
             let name = self.name(only);
             let text = format!("{store}/{name} does not exist; if it is a directory, add a trailing slash");
@@ -89,16 +101,19 @@ impl Scope {
         if entry.is_file() && entry.size == 0 && entry.path.ends_with('/') {
             entry.kind = EntryKind::Directory;
         }
+
         entry.path = entry.path.strip_prefix(&self.prefix)?.to_owned();
         if let Some(raw) = &mut entry.raw_path {
             *raw = raw.strip_prefix(self.prefix.as_bytes())?.to_vec();
         }
+
         if entry.path.is_empty() {
             if entry.is_dir() {
                 return None;
             }
             let description = "object with content that has the name of the directory".to_owned();
-            (entry.path, entry.kind) = (".".to_owned(), EntryKind::Special { description });
+            entry.path = ".".to_owned();
+            entry.kind = EntryKind::Special { description };
         }
         Some(entry)
     }

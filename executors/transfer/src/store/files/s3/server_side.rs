@@ -23,12 +23,11 @@ impl S3 {
         source: &Entry,
         existing: Option<&Entry>,
     ) -> Result<Option<WriteOutcome>, Error> {
-        if reference.scheme != SCHEME
-            || reference.endpoint != self.service
-            || !self.destination.accepts_copies()
-        {
+        let is_same_service = reference.scheme == SCHEME && reference.endpoint == self.service;
+        if !is_same_service || !self.destination.accepts_copies() {
             return Ok(None);
         }
+
         let from = vec![
             ("x-amz-copy-source".to_owned(), utf8_percent_encode(&reference.path, IN_PATH).to_string()),
             ("x-amz-copy-source-if-match".to_owned(), source.version.clone()),
@@ -36,6 +35,7 @@ impl S3 {
         if source.size > PART_SIZE {
             return self.copy_parts(&from, source, existing);
         }
+
         let key = self.scope.name(&source.path);
         let request = Request::put(&key)
             .with_fallback()
@@ -45,6 +45,7 @@ impl S3 {
         let response = self.destination.write::<Account>(source, |stored| {
             self.write_if_unchanged(request.clone().headers(RULES.headers(stored)), existing)
         })?;
+
         Ok(self.copied_etag(&key, &response).map(|etag| WriteOutcome::Done { version: Some(etag) }))
     }
 
@@ -76,13 +77,16 @@ impl S3 {
         let part_size = PART_SIZE.max(source.size.div_ceil(u64::from(LABEL_PART - 1)));
         let count = u32::try_from(source.size.div_ceil(part_size)).expect("the part count is bounded");
         let upload = Upload::begin(self, source, part_size, existing)?;
+
         let copy = PartCopy { upload, from, size: source.size, part_size };
         let indexes: Vec<u32> = (0..count).collect();
-        if copy_concurrently(&indexes, |index| copy.copy(index))? {
-            copy.upload.complete(count as usize).map(Some)
-        } else {
-            copy.upload.abort().map(|()| None)
+        let is_complete = copy_concurrently(&indexes, |index| copy.copy(index))?;
+        if !is_complete {
+            copy.upload.abort()?;
+            return Ok(None);
         }
+
+        copy.upload.complete(count as usize).map(Some)
     }
 }
 
@@ -104,10 +108,12 @@ impl PartCopy<'_> {
         if self.upload.part(number).is_some_and(|part| part.size == size) {
             return Ok(true);
         }
+
         let range = format!("bytes={offset}-{}", offset + size - 1);
         let request = self.upload.part_request(number).headers(self.from.clone());
         let store = self.upload.store;
         let response = store.api.send(&request.header("x-amz-copy-source-range", range))?;
+
         let Some(etag) = store.copied_etag(&self.upload.key, &response) else { return Ok(false) };
         self.upload.add_part(Part { number, size, etag });
         Ok(true)

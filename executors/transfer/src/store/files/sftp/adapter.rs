@@ -28,6 +28,7 @@ pub(super) fn adapt(server: impl AsyncRead + AsyncWrite + Send + 'static, runtim
     let (library, client) = tokio::io::duplex(BUFFER_SIZE);
     let (requests, to_client) = tokio::io::split(client);
     let (responses, to_server) = tokio::io::split(server);
+
     // When either direction ends, both streams are closed, which fails the library's pending requests.
     runtime.spawn(async {
         tokio::select! {
@@ -38,6 +39,7 @@ pub(super) fn adapt(server: impl AsyncRead + AsyncWrite + Send + 'static, runtim
     library
 }
 
+/// Copies length-prefixed packets, passing each through `rewrite`, until either stream fails or ends.
 async fn relay(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -49,10 +51,12 @@ async fn relay(
         if length > MAX_PACKET_SIZE {
             return Err(io::ErrorKind::InvalidData.into());
         }
+
         packet.resize(size_of::<u32>() + length as usize, 0);
         let (prefix, body) = packet.split_at_mut(size_of::<u32>());
         prefix.copy_from_slice(&length.to_be_bytes());
         from.read_exact(body).await?;
+
         rewrite(&mut packet).ok_or(io::ErrorKind::InvalidData)?;
         to.write_all(&packet).await?;
     }
@@ -67,6 +71,7 @@ fn rewrite_request(packet: &mut Vec<u8>) -> Option<()> {
         }
         _ => return Some(()),
     };
+
     let text = str::from_utf8(string_at(packet, offset)?).ok()?;
     let handle: Option<Vec<u8>> = text.chars().map(|char| u8::try_from(char).ok()).collect();
     replace_string(packet, offset, &handle?)
@@ -90,6 +95,7 @@ fn rewrite_response(packet: &mut Vec<u8>) -> Option<()> {
     }
 }
 
+/// Returns the content of the length-prefixed string at `offset`.
 fn string_at(packet: &[u8], offset: usize) -> Option<&[u8]> {
     let (length, rest) = packet.get(offset..)?.split_first_chunk()?;
     rest.get(..u32::from_be_bytes(*length) as usize)
@@ -99,8 +105,9 @@ fn replace_string(packet: &mut Vec<u8>, offset: usize, value: &[u8]) -> Option<(
     let end = offset + size_of::<u32>() + string_at(packet, offset)?.len();
     let length = u32::try_from(value.len()).ok()?.to_be_bytes();
     packet.splice(offset..end, [&length, value].concat());
-    let (length, body) = packet.split_first_chunk_mut()?;
-    *length = u32::try_from(body.len()).ok()?.to_be_bytes();
+
+    let (packet_length, body) = packet.split_first_chunk_mut()?;
+    *packet_length = u32::try_from(body.len()).ok()?.to_be_bytes();
     Some(())
 }
 

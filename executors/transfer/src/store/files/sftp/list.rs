@@ -20,6 +20,7 @@ impl Sftp {
         if let Err(error) = self.resolve_base() {
             return Box::new(std::iter::once(Err(error)));
         }
+
         match &self.only {
             Some(name) => Box::new(std::iter::once(self.single_entry(name, symlinks))),
             None => walk(prune, |dir| self.children(dir)),
@@ -30,6 +31,7 @@ impl Sftp {
         let path = format!("{}{name}", self.dir);
         let failed = |status| self.server.status_error("read", &path, &status);
         let found = self.server.run(|session| session.stat(&path, symlinks))?.map_err(failed)?;
+
         match self.kind_of(&path, &found)?.map_err(failed)? {
             EntryKind::Directory => {
                 Err(Error::invalid(format!("{path} is a directory; use `{path}/` to copy its contents")))
@@ -47,18 +49,21 @@ impl Sftp {
         let path = if prefix.is_empty() { "." } else { &prefix };
         let found = self.server.run(|session| session.read_dir(path))?;
         let found = found.map_err(|status| self.server.status_error("read directory", path, &status))?;
+
         let mut suspect_names = HashSet::new();
         Ok(Box::new(found.into_iter().filter_map(move |(name, found)| {
             let path = format!("{prefix}{name}");
+
             // Names that are not UTF-8 arrive with U+FFFD in them. At most one such name is genuine.
             let is_suspect = name.contains(char::REPLACEMENT_CHARACTER);
             if is_suspect && !suspect_names.insert(name.clone()) {
                 return Some(Ok(not_utf8(&dir, &name, &path)));
             }
+
             // Some servers leave attributes out of listings.
-            let found =
-                Some(found).filter(|found| found.mode.is_some() && !found.is_incomplete && !is_suspect);
-            match self.examine(&path, found) {
+            let is_reliable = found.mode.is_some() && !found.is_incomplete && !is_suspect;
+            let listed = if is_reliable { Some(found) } else { None };
+            match self.examine(&path, listed) {
                 Ok(Ok((kind, found))) => {
                     Some(Ok(self.with_attributes(walk::child(&dir, name.as_bytes(), kind), &path, &found)))
                 }
@@ -84,6 +89,7 @@ impl Sftp {
             Some(found) => Ok(found),
             None => self.server.run(|session| session.stat(path, Symlinks::NoFollow))?,
         };
+
         match found {
             Ok(found) => Ok(self.kind_of(path, &found)?.map(|kind| (kind, found))),
             Err(status) => Ok(Err(status)),

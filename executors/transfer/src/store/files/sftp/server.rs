@@ -47,15 +47,20 @@ impl Server {
         })
     }
 
+    /// Returns the next connection in round-robin order, and opens it if it is missing or lost.
     fn session(&self) -> Result<Arc<Session>, SftpError> {
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(error) = &connections.login_error {
             return Err(SftpError::Fatal(error.clone()));
         }
+
         let slot = self.next_slot.fetch_add(1, Relaxed) % CONNECTIONS;
-        if let Some(session) = connections.open[slot].as_ref().filter(|session| !session.is_lost()) {
+        if let Some(session) = &connections.open[slot]
+            && !session.is_lost()
+        {
             return Ok(session.clone());
         }
+
         match Session::open(&self.ssh) {
             Ok(session) => Ok(connections.open[slot].insert(Arc::new(session)).clone()),
             Err(SftpError::Fatal(error)) => {
@@ -81,16 +86,20 @@ impl Server {
             let permit = self.limiter.acquire()?;
             let done = self.session().and_then(|session| operation(&session));
             drop(permit);
+
             let result = match done {
                 Ok(done) => Ok(done),
                 Err(SftpError::Status(status)) => Err(status),
                 Err(SftpError::Fatal(error)) => return Err(error),
                 Err(SftpError::Lost(cause)) => {
                     let cause = format!("{}: {cause}", self.name);
-                    shutdown::sleep(self.limiter.record_failure(&mut backoff, None, &cause)?)?;
+                    let delay = self.limiter.record_failure(&mut backoff, None, &cause)?;
+                    shutdown::sleep(delay)?;
                     continue;
                 }
             };
+
+            // Even an error status shows that the server is available.
             self.limiter.record_success();
             return Ok(result);
         }

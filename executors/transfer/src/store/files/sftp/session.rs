@@ -76,6 +76,7 @@ impl Session {
             read_chunk: DEFAULT_CHUNK,
             write_chunk: DEFAULT_CHUNK,
         };
+
         session.extensions = match session.request(session.client.init()) {
             Ok(version) => version.extensions,
             Err(_) if session.link.responds() => {
@@ -88,6 +89,7 @@ impl Session {
             }
             Err(error) => return Err(error),
         };
+
         if session.supports(LIMITS) {
             let limits = session.request(session.client.limits())?;
             session.read_chunk = chunk_size(limits.max_read_len);
@@ -110,8 +112,11 @@ impl Session {
         request: impl Future<Output = Result<T, ClientError>> + 'a,
     ) -> Pending<'a, T> {
         let mut request = Box::pin(request);
+
         // The library queues a request when it is first polled.
-        match self.link.block_on(async { request.as_mut().poll(&mut Context::from_waker(Waker::noop())) }) {
+        let first_poll =
+            self.link.block_on(async { request.as_mut().poll(&mut Context::from_waker(Waker::noop())) });
+        match first_poll {
             Poll::Ready(response) => Pending(Box::pin(std::future::ready(response))),
             Poll::Pending => Pending(request),
         }
@@ -138,6 +143,7 @@ impl Session {
                 }
             }
         });
+
         let cause = match response {
             Some(Ok(response)) => return Ok(response),
             Some(Err(ClientError::Status(status))) => {
@@ -150,6 +156,7 @@ impl Session {
             Some(Err(ClientError::UnexpectedPacket)) => "the server sent an invalid response",
             Some(Err(_)) | None => "the connection was lost",
         };
+
         self.is_lost.store(true, Relaxed);
         Err(SftpError::Lost(cause.to_owned()))
     }
@@ -190,16 +197,9 @@ impl Session {
     /// Renames a file, replacing any existing destination. This is atomic if the server has `posix-rename`.
     pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), SftpError> {
         if self.supports(POSIX_RENAME) {
-            let arguments =
-                russh_sftp::ser::to_bytes(&PosixRename { from, to }).map_err(|_| invalid_response())?;
-            return self.request(async {
-                match self.client.extended(POSIX_RENAME, arguments.into()).await? {
-                    Packet::Status(status) if status.status_code == StatusCode::Ok => Ok(()),
-                    Packet::Status(status) => Err(status.into()),
-                    _ => Err(ClientError::UnexpectedPacket),
-                }
-            });
+            return self.posix_rename(from, to);
         }
+
         let rename = || self.request(self.client.rename(from, to)).map(drop);
         match rename() {
             // Version 3 has no status for an existing destination.
@@ -209,6 +209,19 @@ impl Session {
             }
             renamed => renamed,
         }
+    }
+
+    fn posix_rename(&self, from: &str, to: &str) -> Result<(), SftpError> {
+        let arguments =
+            russh_sftp::ser::to_bytes(&PosixRename { from, to }).map_err(|_| invalid_response())?;
+
+        self.request(async {
+            match self.client.extended(POSIX_RENAME, arguments.into()).await? {
+                Packet::Status(status) if status.status_code == StatusCode::Ok => Ok(()),
+                Packet::Status(status) => Err(status.into()),
+                _ => Err(ClientError::UnexpectedPacket),
+            }
+        })
     }
 }
 

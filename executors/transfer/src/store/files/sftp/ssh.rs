@@ -278,7 +278,8 @@ impl Ssh {
             AuthResult::Success => return Ok(true),
             AuthResult::Failure { remaining_methods: others, .. } => {
                 // Some servers accept a password only through keyboard-interactive authentication.
-                let needs_prompt = others.contains(&MethodKind::KeyboardInteractive) && !others.contains(&MethodKind::Password);
+                let needs_prompt = others.contains(&MethodKind::KeyboardInteractive)
+                    && !others.contains(&MethodKind::Password);
                 if !needs_prompt {
                     return Ok(false);
                 }

@@ -27,10 +27,13 @@ impl Parts<'_> {
     fn of(url: &str) -> Parts<'_> {
         let (scheme, after) = url.split_once("://").unwrap_or(("", url));
         let authority = after.split(['/', '?', '#']).next().unwrap_or_default();
+
         // What looks like an invalid port is the start of a password with an unescaped delimiter.
         let host = authority.rsplit(['@', ']']).next().unwrap_or_default();
         let is_cut = host.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err());
-        match (if is_cut { after } else { authority }).rfind('@') {
+        let searched = if is_cut { after } else { authority };
+
+        match searched.rfind('@') {
             Some(at) => Parts { scheme, user_info: Some(&after[..at]), rest: &after[at + 1..] },
             None => Parts { scheme, user_info: None, rest: after },
         }
@@ -41,16 +44,20 @@ impl Address {
     pub(super) fn parse(text: &str) -> Result<Address, Error> {
         let Parts { scheme, user_info, rest } = Parts::of(text);
         let url = format!("{scheme}://{}", rest.split('#').next().unwrap_or_default());
+
         let is_ambiguous = user_info.is_some_and(|info| info.contains(['/', '?', '#']));
-        if is_ambiguous
-            || !url.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(|host| !host.is_empty()))
-        {
+        let has_host = url.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(|host| !host.is_empty()));
+        if is_ambiguous || !has_host {
             let cause = "the URL is invalid; percent-encode spaces and other special characters";
             return Err(Error::invalid(format!("cannot read {}: {cause}", masked(text))));
         }
+
         let authorization = user_info.map(|info| {
             let mut credentials: Vec<u8> = percent_decode_str(info).collect();
-            credentials.extend((!info.contains(':')).then_some(b':'));
+            // Basic authentication needs the colon even without a password.
+            if !info.contains(':') {
+                credentials.push(b':');
+            }
             format!("Basic {}", BASE64.encode(credentials))
         });
         Ok(Address { url, authorization })
@@ -66,6 +73,7 @@ pub(crate) fn masked(url: &str) -> String {
         Some(_) => format!("{MASK}@"),
         None => String::new(),
     };
+
     match rest.split_once(['?', '#']) {
         Some((path, _)) => format!("{scheme}://{user_info}{path}?{MASK}"),
         None => format!("{scheme}://{user_info}{rest}"),

@@ -11,6 +11,7 @@ impl Connector {
     pub(crate) fn position(&mut self) -> Result<(String, Option<String>), Error> {
         self.require(Capability::Stream, "`changes`")?;
         self.require_reading()?;
+
         self.exchange("read", |process| match process.call(Request::Position)? {
             Reply::Position { position, stream_id } => Ok((position, stream_id)),
             _ => Err(process.unexpected()),
@@ -24,6 +25,7 @@ impl Connector {
             let Reply::Batch(batch) = process.call(Request::Batch(range))? else {
                 return Err(process.unexpected());
             };
+
             let key_width = batch.columns.iter().filter(|column| column.key.is_some()).count();
             if !columns::are_valid(&batch.columns) || batch.deleted.iter().any(|key| key.len() != key_width) {
                 return Err(process.violation("the columns or the deleted keys of a batch are invalid"));
@@ -33,17 +35,21 @@ impl Connector {
             }
             Ok(batch)
         })?;
+
         self.columns = Some(batch.columns.clone());
         Ok(batch)
     }
 
     /// Adds deletions to the open load.
     pub(super) fn delete(&mut self, deletions: &Deletions) -> Result<(), Error> {
-        // Otherwise the stream would get stuck at its first deletion.
+        // Check the capability even if there are no keys yet, or the stream would get stuck at its first deletion.
         if !deletions.columns.is_empty() {
             self.require(Capability::Delete, "deletions, which merging a stream requires")?;
         }
-        let mut frames = deletions.keys.chunks(FRAME_ROWS);
-        frames.try_for_each(|keys| self.run("write to", Request::Delete { keys: keys.to_vec() }))
+
+        for keys in deletions.keys.chunks(FRAME_ROWS) {
+            self.run("write to", Request::Delete { keys: keys.to_vec() })?;
+        }
+        Ok(())
     }
 }

@@ -20,9 +20,12 @@ impl Splittable for Mysql {
 
     fn select_split(&mut self, split: Option<&str>) -> Result<(), Error> {
         self.split = None;
-        let Some(range) = split.map(Range::parse).transpose()? else { return Ok(()) };
+        let Some(split) = split else { return Ok(()) };
+
+        let range = Range::parse(split)?;
         let column = self.columns()?.into_iter().flatten().find(|column| column.name == range.column);
-        self.split = Some(condition(&column.unwrap_or_else(|| Column::text(&range.column)), &range));
+        let column = column.unwrap_or_else(|| Column::text(&range.column));
+        self.split = Some(condition(&column, &range));
         Ok(())
     }
 
@@ -42,6 +45,8 @@ impl Splittable for Mysql {
             format!("coalesce(md5({}), '')", values::select_expression(column, values::Timestamps::Instants))
         };
         let hashes = columns.iter().map(hash).collect::<Vec<_>>().join(", ");
+
+        // Each row becomes a 64-bit number. Their sum does not depend on the order of the rows.
         let number = format!("cast(conv(left(md5(concat_ws(',', {hashes})), 16), 16, 10) AS unsigned)");
         let query = format!("SELECT concat_ws('/', count(*), sum({number})) FROM {}", self.rows());
         self.conn.query_first(query).map_err(|error| self.failed(&error))
@@ -74,6 +79,7 @@ impl RangeSource for Mysql {
         let condition = condition(column, range);
         let query =
             format!("SELECT {value} FROM {table} WHERE {condition} ORDER BY {name} LIMIT 1 OFFSET {offset}");
+
         let bytes = self.conn.query_first(query).map_err(|error| self.failed(&error))?;
         bytes.map(|bytes| values::read(column, bytes)).transpose().map_err(|cause| {
             Error::new(error::Kind::Rejected, format!("cannot split {}: {cause}", self.display_name))
@@ -84,7 +90,10 @@ impl RangeSource for Mysql {
 impl Mysql {
     /// Evaluates a call to a function of named locks, whose parameter is the name.
     fn call_lock(&mut self, call: &str, name: &str) -> Result<Option<u64>, Error> {
-        let name = format!("berth {}", &blake3::hash((self.name() + name).as_bytes()).to_hex()[..32]);
+        // The name of a lock can have at most 64 characters.
+        let digest = blake3::hash((self.name() + name).as_bytes()).to_hex();
+        let name = format!("berth {}", &digest[..32]);
+
         let result = self.conn.exec_first::<Option<u64>, _, _>(format!("SELECT {call}"), (name,));
         result.map(Option::flatten).map_err(|error| self.failed(&error))
     }
@@ -120,6 +129,7 @@ impl Staging for Mysql {
             &records,
             "destination varchar(64), name varchar(64), value longtext NOT NULL, PRIMARY KEY (destination, name)",
         )?;
+
         sql::privilege_checks(&records).iter().try_for_each(|statement| self.execute(statement))
     }
 
@@ -135,6 +145,7 @@ impl Staging for Mysql {
         if values.is_empty() {
             return Ok(());
         }
+
         let records = self.qualified(CHECKPOINTS_TABLE);
         let names = vec!["?"; values.len()].join(", ");
         values.push(table.to_owned());
@@ -146,10 +157,14 @@ impl Staging for Mysql {
         let all = self.columns()?.unwrap_or_default();
         let (mut staged, omitted): (Vec<Column>, Vec<Column>) =
             all.into_iter().partition(|own| columns.iter().any(|column| column.name == own.name));
+
         // Some servers require a primary key, but a part of one would not be unique.
         if !column::primary_key(&omitted).is_empty() {
-            staged.iter_mut().for_each(|column| column.key_position = None);
+            for column in &mut staged {
+                column.key_position = None;
+            }
         }
+
         let declared = column::table_definition(&staged, quoted, |column| self.column_definition(column));
         self.ensure_table(&self.qualified(name), &declared)
     }

@@ -83,9 +83,9 @@ pub(super) fn exists(client: &mut Client, table: &str) -> Result<bool, Error> {
 }
 
 pub(super) fn is_partitioned(client: &mut Client, table: &str) -> Result<bool, Error> {
-    Ok(client
-        .query_opt("SELECT FROM pg_class WHERE oid = to_regclass($1) AND relkind = 'p'", &[&table])?
-        .is_some())
+    let row =
+        client.query_opt("SELECT FROM pg_class WHERE oid = to_regclass($1) AND relkind = 'p'", &[&table])?;
+    Ok(row.is_some())
 }
 
 pub(super) fn children(client: &mut Client, table: &str) -> Result<Vec<Child>, Error> {
@@ -100,21 +100,26 @@ pub(super) fn describe_table(client: &mut Client, table: &str) -> Result<Option<
     if rows.is_empty() && !exists(client, table)? {
         return Ok(None);
     }
+
     let declared =
         rows.iter().map(|row| Declared { name: row.get(0), type_id: row.get(1), modifier: row.get(2) });
     let mut description = resolve(client, &declared.collect::<Vec<_>>())?;
+
     for (column, row) in description.columns.iter_mut().zip(&rows) {
         column.is_required = row.get(3);
         column.generated = generated(row);
-        column.key_position =
-            row.get::<_, Option<i32>>(6).and_then(|position| u16::try_from(position - 1).ok());
+
+        // Positions in SQL arrays start at 1.
+        let key_position: Option<i32> = row.get(6);
+        column.key_position = key_position.and_then(|position| u16::try_from(position - 1).ok());
     }
     Ok(Some(description))
 }
 
 fn generated(row: &Row) -> Option<Generated> {
+    let is_computed: bool = row.get(4);
     let is_identity: bool = row.get(5);
-    if row.get(4) { Some(Generated::Computed) } else { is_identity.then_some(Generated::Identity) }
+    if is_computed { Some(Generated::Computed) } else { is_identity.then_some(Generated::Identity) }
 }
 
 pub(super) fn describe_query(client: &mut Client, query: &str) -> Result<Description, Error> {
@@ -131,14 +136,17 @@ fn resolve(client: &mut Client, declared: &[Declared<'_>]) -> Result<Description
     let (type_ids, modifiers): (Vec<u32>, Vec<i32>) =
         declared.iter().map(|column| (column.type_id, column.modifier)).unzip();
     let rows = client.query(BASE_TYPES, &[&type_ids, &modifiers])?;
+
     let mut columns = Vec::new();
     for (declared, row) in declared.iter().zip(&rows) {
         let mut column = types::column(declared.name, row.get(0));
         if let Some(type_id) = row.get::<_, Option<u32>>(2) {
-            column.restriction = Some(Restriction::Parts(client.query_one(PARTS, &[&type_id])?.try_get(0)?));
+            let parts = client.query_one(PARTS, &[&type_id])?.try_get(0)?;
+            column.restriction = Some(Restriction::Parts(parts));
         }
         columns.push(column);
     }
+
     Ok(Description { columns, is_portable: rows.iter().all(|row| row.get(1)) })
 }
 
@@ -147,8 +155,9 @@ pub(super) fn ensure_table(client: &mut Client, name: &str, columns: &str) -> Re
     if exists(client, name)? {
         return Ok(());
     }
+
     match client.batch_execute(&format!("CREATE TABLE {name} ({columns})")) {
-        // Another task has just created it.
+        // Another task has just created it: `unique_violation`, `duplicate_table` or `duplicate_object`.
         Err(error) if error.code().is_some_and(|code| matches!(code.code(), "23505" | "42P07" | "42710")) => {
             Ok(())
         }

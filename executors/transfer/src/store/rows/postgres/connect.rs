@@ -27,11 +27,14 @@ pub(crate) fn connect(connection: &Connection, display_name: &str) -> Result<Cli
         TlsMode::Prefer => SslMode::Prefer,
         TlsMode::Disable => SslMode::Disable,
     };
+
     let mut config = Config::new();
     config.host(host).port(port).dbname(database);
     config.user(connection.require("account")?).password(&connection.secret);
     config.application_name("berth").ssl_mode(ssl_mode).connect_timeout(CONNECT_TIMEOUT);
-    config.connect(MakeRustlsConnect::new(tls.rustls_config()?)).map_err(|error| {
+
+    let connector = MakeRustlsConnect::new(tls.rustls_config()?);
+    config.connect(connector).map_err(|error| {
         if error.source().is_some_and(|cause| cause.to_string() == TLS_DECLINED) {
             return tls::not_offered(display_name);
         }

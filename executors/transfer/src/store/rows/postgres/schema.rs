@@ -69,7 +69,8 @@ impl Postgres {
                 reload.report.skipped(subject, error);
                 self.execute("ROLLBACK TO berth; RELEASE berth")
             }
-            result => result.and_then(|()| self.execute("RELEASE berth")),
+            Err(error) => Err(error),
+            Ok(()) => self.execute("RELEASE berth"),
         }
     }
 
@@ -78,6 +79,7 @@ impl Postgres {
         let name = quoted(&index.name);
         let sql = &index.sql;
         let unique = if index.is_unique { "UNIQUE " } else { "" };
+
         if !is_native {
             let columns = index.columns.iter().map(|column| quoted(&column.name) + column.order());
             format!("CREATE {unique}INDEX ON {table} ({})", columns.collect::<Vec<_>>().join(", "))
@@ -95,10 +97,14 @@ impl Schema for Postgres {
     }
 
     fn switch_to(&mut self, table: &str) -> Result<(), Error> {
-        [&self.schema, table].into_iter().try_for_each(super::check_name)?;
+        super::check_name(&self.schema)?;
+        super::check_name(table)?;
+
         let prefix = self.display_name.strip_suffix(&self.table).unwrap_or_default();
         self.display_name = format!("{prefix}{table}");
-        (self.table, self.name) = (table.to_owned(), self.qualified(table));
+        self.name = self.qualified(table);
+        self.table = table.to_owned();
+
         // A partitioned table has no rows other than those of its partitions.
         let is_partitioned = self.query.is_none()
             && catalog::is_partitioned(&mut self.client, &self.name).map_err(|error| self.failed(&error))?;
@@ -112,6 +118,7 @@ impl Schema for Postgres {
         if self.query_count(&format!("SELECT count(to_regnamespace({}))", literal(&schema)))? > 0 {
             return Ok(());
         }
+
         self.execute(&format!("CREATE SCHEMA {schema}"))
     }
 
@@ -122,8 +129,11 @@ impl Schema for Postgres {
 
     fn indexes(&mut self) -> Result<Vec<Index>, Error> {
         let index = |row: &Row| {
-            let names: Vec<String> = if row.get(3) { row.get(4) } else { Vec::new() };
-            let columns = names.into_iter().zip(row.get::<_, Vec<bool>>(5));
+            let is_ordinary: bool = row.get(3);
+            let names: Vec<String> = if is_ordinary { row.get(4) } else { Vec::new() };
+            let descending: Vec<bool> = row.get(5);
+            let columns = names.into_iter().zip(descending);
+
             Index {
                 name: row.get(0),
                 is_unique: row.get(1),
@@ -131,12 +141,16 @@ impl Schema for Postgres {
                 columns: columns.map(|(name, is_descending)| IndexColumn { name, is_descending }).collect(),
             }
         };
+
         Ok(self.query_catalog(INDEXES, &self.name.clone())?.iter().map(index).collect())
     }
 
     fn definition(&mut self) -> Result<Definition, Error> {
         let name = self.name.clone();
+
+        // Unlike the catalog queries, this fails if the table is missing or cannot be read.
         self.execute(&format!("SELECT FROM {name} LIMIT 0"))?;
+
         let foreign_key = |row: &Row| ForeignKey {
             name: row.get(0),
             columns: row.get(1),
@@ -160,6 +174,7 @@ impl Schema for Postgres {
     /// Drops the foreign keys until the commit. Adding one checks all rows with a single join.
     fn begin_reload(&mut self, reload: &Reload<'_>) -> Result<(), Error> {
         self.execute("BEGIN")?;
+
         let mut restore = Vec::new();
         for Definition { table, .. } in reload.tables {
             for row in self.query_catalog(REFERENCES, &self.qualified(table))? {
@@ -167,6 +182,7 @@ impl Schema for Postgres {
                 restore.push(row.get(1));
             }
         }
+
         self.after_reload = Some(restore);
         Ok(())
     }
@@ -174,6 +190,7 @@ impl Schema for Postgres {
     fn commit_reload(&mut self, reload: &Reload<'_>) -> Result<(), Error> {
         // A table with deferred checks cannot be altered.
         self.execute("SET CONSTRAINTS ALL IMMEDIATE")?;
+
         for Definition { table, indexes, .. } in reload.tables {
             self.switch_to(table)?;
             for index in indexes {
@@ -182,6 +199,8 @@ impl Schema for Postgres {
             }
             import::advance_sequences(self)?;
         }
+
+        // Foreign keys come second, because each needs a unique index on the table that it references.
         for Definition { table, foreign_keys, .. } in reload.tables {
             self.switch_to(table)?;
             for key in foreign_keys {
@@ -190,8 +209,13 @@ impl Schema for Postgres {
                 self.try_add(&statement, &schema::subject("foreign key", &key.name, table), reload)?;
             }
         }
+
+        // Restore the foreign keys that `begin_reload` dropped.
         self.switch_to("*")?;
-        self.after_reload.take().iter().flatten().try_for_each(|statement| self.execute(statement))?;
+        for statement in self.after_reload.take().unwrap_or_default() {
+            self.execute(&statement)?;
+        }
+
         reload.report.ensure_exact()?;
         self.execute("COMMIT")
     }

@@ -175,7 +175,9 @@ impl Session {
         for (index, column) in row.columns().iter().enumerate() {
             let text = match row.try_get::<_, Option<Binary<'_>>>(index)? {
                 Some(value) if *column.type_() != Type::VOID => {
-                    let converted = self.client.query_typed_one("SELECT $1::text", &[(&value, column.type_().clone())])?;
+                    let converted = self
+                        .client
+                        .query_typed_one("SELECT $1::text", &[(&value, column.type_().clone())])?;
                     converted.try_get(0)?
                 }
                 _ => String::new(),

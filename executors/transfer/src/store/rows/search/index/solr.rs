@@ -64,13 +64,17 @@ impl Destination for Collection<'_> {
         let Collection { spec, solr, schema, builder } = self;
         let (shape, mut documents) = builder.spool(rows, import)?;
         fields::extend(solr, schema, &spec.options.types, &shape, documents.spool())?;
+
         documents.check(schema, import)?.report(&import.report);
         import.ensure_exact()?;
+
         import.rejected.is_non_atomic = true;
         let written = documents.write(schema, &spec.options, import, |batch| {
-            solr.write(&batch.iter().map(|document| document.source.as_str()).collect::<Vec<_>>())
+            let sources: Vec<&str> = batch.iter().map(|document| document.source.as_str()).collect();
+            solr.write(&sources)
         })?;
         import.ensure_exact()?;
+
         if import.rows == RowsMode::Replace {
             self.commit_replacement(&mut documents, written)?;
         } else {
@@ -95,11 +99,9 @@ impl Lookup for Collection<'_> {
         documents.compare(&self.schema, self.solr.count()?, import, |batch| {
             let found = find(&self.solr, &self.schema, batch)?;
             let is_equal = |document: &Checked| {
-                Some(fit::is_stored(
-                    &self.schema,
-                    &Json::parse(&document.source).ok()?,
-                    found.get(&document.id)?,
-                ))
+                let sent = Json::parse(&document.source).ok()?;
+                let stored = found.get(&document.id)?;
+                Some(fit::is_stored(&self.schema, &sent, stored))
             };
             Ok(batch.iter().map(is_equal).collect())
         })
@@ -115,11 +117,13 @@ impl<'a> Collection<'a> {
     /// Deletes the documents that are not in the source, commits, and checks the number of documents.
     fn commit_replacement(&self, documents: &mut Documents, written: u64) -> Result<(), Error> {
         self.spec.refuse_empty(written)?;
+
         let mut count = self.delete_stale_and_commit(documents)?;
         if count > written {
             // The commit has revealed documents that an interrupted transfer left behind.
             count = self.delete_stale_and_commit(documents)?;
         }
+
         if count != written && self.spec.options.verify != Verify::None {
             let cause = format!(
                 "{written} documents were written, but it has {count}; check for other writers, and for update \
@@ -130,9 +134,10 @@ impl<'a> Collection<'a> {
         Ok(())
     }
 
-    /// Returns the number of documents afterwards.
+    /// Deletes the documents that are not in the source, commits, and returns the number that remain.
     fn delete_stale_and_commit(&self, documents: &mut Documents) -> Result<u64, Error> {
-        // The spool finds repeated IDs in bounded memory. An ID is stale if the collection is the first to have it.
+        // The spool finds repeated IDs in bounded memory. The source's IDs go in first, so an ID whose first
+        // occurrence comes from the collection is not in the source.
         let mut ids = SpoolWriter::new()?;
         let mut push = |id: String, is_stored: bool| {
             let header = Header { origin: String::new(), id: Some(id) };
@@ -142,6 +147,7 @@ impl<'a> Collection<'a> {
             batch.iter().try_for_each(|document| push(document.id.clone(), false))
         })?;
         self.solr.scan_ids(&self.schema, |id| push(id, true))?;
+
         let mut stale = Vec::new();
         ids.finish()?.for_each(|Record { header, document }, occurrence| {
             let is_only_in_index = occurrence == 0 && document == Json::Bool(true);
@@ -156,6 +162,7 @@ impl<'a> Collection<'a> {
             }
         })?;
         self.solr.delete(&stale)?;
+
         self.solr.commit()?;
         self.solr.count()
     }
@@ -164,6 +171,14 @@ impl<'a> Collection<'a> {
 /// Fetches the stored versions of documents, by ID.
 fn find(solr: &Solr, schema: &Schema, documents: &[Checked]) -> Result<HashMap<String, Json>, Error> {
     let ids: Vec<&str> = documents.iter().map(|document| document.id.as_str()).collect();
-    let found = solr.find(&ids)?.into_iter().filter_map(|object| Json::parse(&object.to_string()).ok());
-    Ok(found.filter_map(|stored| Some((stored.get(&schema.unique_key)?.to_cell()?, stored))).collect())
+
+    let mut by_id = HashMap::new();
+    for object in solr.find(&ids)? {
+        let Ok(stored) = Json::parse(&object.to_string()) else { continue };
+        let Some(key) = stored.get(&schema.unique_key) else { continue };
+        if let Some(id) = key.to_cell() {
+            by_id.insert(id, stored);
+        }
+    }
+    Ok(by_id)
 }

@@ -54,11 +54,15 @@ impl SpoolWriter {
     /// Adds a record. Its identity is its ID, or else its content.
     pub(super) fn push(&mut self, record: &Record) -> Result<(), Error> {
         let document = record.document.to_string();
-        let hash = blake3::hash(record.header.id.as_ref().unwrap_or(&document).as_bytes());
+        let identity = record.header.id.as_ref().unwrap_or(&document);
+        let hash = blake3::hash(identity.as_bytes());
+
+        // The last byte of the hash picks the partition, and its first half stands for the identity.
         let partition = &mut self.partitions[usize::from(hash.as_bytes()[31]) % PARTITIONS];
         partition.write_all(&hash.as_bytes()[..16]).map_err(failed)?;
         partition.write_all(&self.count.to_le_bytes()).map_err(failed)?;
         self.count += 1;
+
         serde_json::to_writer(&mut self.records, &record.header).map_err(|error| failed(error.into()))?;
         writeln!(self.records, "\t{document}").map_err(failed)
     }
@@ -66,6 +70,7 @@ impl SpoolWriter {
     pub(super) fn finish(self) -> Result<Spool, Error> {
         let finish = || {
             let records = self.records.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
+
             // The file is sparse, because most numbers are 0.
             let occurrences = tempfile::tempfile()?;
             occurrences.set_len(self.count * NUMBER_BYTES)?;
@@ -82,6 +87,7 @@ impl SpoolWriter {
 fn number_occurrences(mut partition: File, occurrences: &File) -> io::Result<()> {
     partition.rewind()?;
     let mut partition = BufReader::new(partition);
+
     let mut counts: HashMap<[u8; 16], u64> = HashMap::new();
     while !partition.fill_buf()?.is_empty() {
         let count = counts.entry(read_array(&mut partition)?).or_default();
@@ -111,11 +117,15 @@ impl Spool {
         &mut self,
         mut visit: impl FnMut(Record, u64) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.records.rewind().and_then(|()| self.occurrences.rewind()).map_err(failed)?;
+        self.records.rewind().map_err(failed)?;
+        self.occurrences.rewind().map_err(failed)?;
         let mut occurrences = BufReader::new(&self.occurrences);
-        for line in BufReader::new(zstd::Decoder::new(&self.records).map_err(failed)?).lines() {
-            let record = line.and_then(|line| parse_record(&line)).map_err(failed)?;
-            visit(record, u64::from_le_bytes(read_array(&mut occurrences).map_err(failed)?))?;
+        let decoder = zstd::Decoder::new(&self.records).map_err(failed)?;
+
+        for line in BufReader::new(decoder).lines() {
+            let record = parse_record(&line.map_err(failed)?).map_err(failed)?;
+            let occurrence = u64::from_le_bytes(read_array(&mut occurrences).map_err(failed)?);
+            visit(record, occurrence)?;
         }
         Ok(())
     }

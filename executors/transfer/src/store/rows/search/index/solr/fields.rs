@@ -35,18 +35,29 @@ pub(super) fn extend(
     let chosen =
         |name: &str| types.iter().find(|(known, _)| known == name).map(|(_, chosen)| chosen.as_str());
     let mut observed = observe(solr, spool, |name| schema.field(name).is_none())?;
+
     // A column needs its field even if it has only NULLs.
-    for (name, _) in columns.fields().iter().filter(|(name, column)| {
-        (column.declared().is_some() || chosen(name).is_some()) && schema.field(name).is_none()
-    }) {
-        observed.entry(name.clone()).or_default();
+    for (name, column) in columns.fields() {
+        let has_type = column.declared().is_some() || chosen(name).is_some();
+        if has_type && schema.field(name).is_none() {
+            observed.entry(name.clone()).or_default();
+        }
     }
-    let fields = observed.iter().filter(|(name, _)| check_name(name).is_ok()).filter_map(|(name, values)| {
+
+    let mut fields = Vec::new();
+    for (name, values) in &observed {
+        // The rows that use an invalid name are rejected when they are checked.
+        if check_name(name).is_err() {
+            continue;
+        }
+
         let declared = columns.fields().get(name).and_then(Shape::declared);
-        let type_name = chosen(name).or_else(|| values.shape.resolve(declared).map(default_type))?;
-        Some(NewField { name, type_name, is_list: values.is_list })
-    });
-    let fields: Vec<NewField<'_>> = fields.collect();
+        let type_name = chosen(name).or_else(|| values.shape.resolve(declared).map(default_type));
+        if let Some(type_name) = type_name {
+            fields.push(NewField { name, type_name, is_list: values.is_list });
+        }
+    }
+
     if !columns.fields().is_empty() {
         check_types(schema, &fields, types)?;
     }
@@ -72,9 +83,12 @@ fn observe(
                 );
                 return Err(solr.error(Kind::Invalid, "add fields to", cause));
             }
+
             let field = fields.entry(name).or_default();
             field.is_list |= values.is_list;
-            values.scalars.iter().for_each(|value| field.shape.add_scalar(value));
+            for value in &values.scalars {
+field.shape.add_scalar(value);
+}
         }
         Ok(())
     })?;

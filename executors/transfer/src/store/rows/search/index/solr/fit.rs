@@ -38,11 +38,13 @@ impl Fit for Schema {
                 check_key(&name, &values, id)?;
                 continue;
             }
+
             let mut lose = |reason| losses.push(Loss { path: name.clone(), reason });
             if let Some(value) = fit_field(self, &name, &values, &mut lose)? {
                 members.push((name, value));
             }
         }
+
         record.document = Json::Object(members);
         Ok(losses)
     }
@@ -81,30 +83,41 @@ fn fit_field(
     lose: &mut impl FnMut(&'static str),
 ) -> Result<Option<Json>, String> {
     check_name(name)?;
+
     let (empty, texts): (Vec<&str>, Vec<&str>) =
         values.scalars.iter().filter_map(|value| value.scalar()).partition(|text| text.is_empty());
-    empty.iter().for_each(|_| lose(EMPTY));
+    for _ in &empty {
+        lose(EMPTY);
+    }
     if texts.is_empty() {
         return Ok(None);
     }
+
     let field = schema.field(name).ok_or_else(|| format!("the schema has no field `{name}`; add it"))?;
-    if !(field.is_stored || field.is_indexed || field.has_doc_values || schema.is_copy_source(name)) {
+    let is_kept = field.is_stored || field.is_indexed || field.has_doc_values || schema.is_copy_source(name);
+    if !is_kept {
         lose(IGNORED);
         return Ok(None);
     }
     if values.has_lost_structure {
         lose(FLATTENED);
     }
+
     let mut items = Vec::new();
     for text in texts {
         let (item, loss) = convert(field.class, text).map_err(|cause| {
             format!("the `{}` field `{name}` cannot hold `{text:.60}`: {cause}", field.type_name)
         })?;
-        loss.into_iter().for_each(&mut *lose);
+        if let Some(reason) = loss {
+            lose(reason);
+        }
         items.push(item);
     }
+
+    if field.is_list {
+        return Ok(Some(Json::Array(items)));
+    }
     match items.len() {
-        _ if field.is_list => Ok(Some(Json::Array(items))),
         1 => Ok(items.pop()),
         count => Err(format!("the field `{name}` has {count} values; make it `multiValued` in the schema")),
     }
@@ -126,19 +139,21 @@ fn convert(class: Class, text: &str) -> Converted {
 }
 
 fn convert_integer<T: TryFrom<i128> + ToString>(text: &str) -> Converted {
-    let integer = Decimal::parse_quantity(text).ok_or("it is not a number")?.to_integer();
-    let integer = integer.and_then(|integer| T::try_from(integer).ok());
-    Ok((Json::Number(integer.ok_or("it has a fraction or is out of range")?.to_string()), None))
+    let decimal = Decimal::parse_quantity(text).ok_or("it is not a number")?;
+    let Some(Ok(integer)) = decimal.to_integer().map(T::try_from) else {
+        return Err("it has a fraction or is out of range");
+    };
+
+    Ok((Json::Number(integer.to_string()), None))
 }
 
 fn convert_float<T: FromStr + LowerExp + Into<f64> + Copy>(text: &str) -> Converted {
     let exact = Decimal::parse_quantity(text).ok_or("it is not a number")?;
-    let float = text
-        .trim_ascii()
-        .parse::<T>()
-        .ok()
-        .filter(|float| (*float).into().is_finite())
-        .ok_or("it is out of range")?;
+    let float = match text.trim_ascii().parse::<T>() {
+        Ok(float) if f64::is_finite(float.into()) => float,
+        _ => return Err("it is out of range"),
+    };
+
     let is_exact = exact.is_kept_by(float) || exact.is_kept_by(float.into());
     Ok((Json::Number(format!("{float:e}")), (!is_exact).then_some(ROUNDED)))
 }
@@ -156,11 +171,14 @@ pub(super) fn is_stored(schema: &Schema, sent: &Json, stored: &Json) -> bool {
     let canonical = |field: &Field, values: &Values<'_>| -> Vec<Option<Json>> {
         values.scalars.iter().map(|value| Some(convert(field.class, value.scalar()?).ok()?.0)).collect()
     };
+
     flatten(sent).iter().all(|(name, sent)| {
-        let field = schema.field(name).filter(|field| field.is_stored && !schema.is_copy_target(name));
-        field.is_none_or(|field| {
-            stored.get(name).is_some_and(|stored| canonical(field, stored) == canonical(field, sent))
-        })
+        let Some(field) = schema.field(name) else { return true };
+        if !field.is_stored || schema.is_copy_target(name) {
+            return true;
+        }
+
+        stored.get(name).is_some_and(|stored| canonical(field, stored) == canonical(field, sent))
     })
 }
 

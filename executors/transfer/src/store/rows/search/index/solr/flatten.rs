@@ -36,19 +36,15 @@ fn collect<'a>(fields: &mut BTreeMap<String, Values<'a>>, path: &str, value: &'a
         Json::Null => {}
         Json::Object(members) => {
             for (name, value) in members {
-                // Solr does not allow the `$` of MongoDB's references, and `rename` cannot reach a nested field.
-                let (separator, name) = match name.strip_prefix('$') {
-                    _ if path.is_empty() => ("", name.as_str()),
-                    Some(rest) => ("._", rest),
-                    None => (".", name.as_str()),
-                };
-                collect(fields, &format!("{path}{separator}{name}"), value, position);
+                collect(fields, &member_path(path, name), value, position);
             }
         }
         Json::Array(items) => {
             let is_plain = position == Position::Single && items.iter().all(|item| item.scalar().is_some());
             let position = if is_plain { Position::InList } else { Position::InStructure };
-            items.iter().for_each(|item| collect(fields, path, item, position));
+            for item in items {
+                collect(fields, path, item, position);
+            }
         }
         Json::Bool(_) | Json::Number(_) | Json::String(_) => {
             let values = fields.entry(path.to_owned()).or_default();
@@ -56,6 +52,19 @@ fn collect<'a>(fields: &mut BTreeMap<String, Values<'a>>, path: &str, value: &'a
             values.has_lost_structure |= position == Position::InStructure;
             values.scalars.push(value);
         }
+    }
+}
+
+/// Returns the dotted path of a member of the object at `parent`.
+fn member_path(parent: &str, name: &str) -> String {
+    if parent.is_empty() {
+        return name.to_owned();
+    }
+
+    // Solr does not allow the `$` of MongoDB's references, and `rename` cannot reach a nested field.
+    match name.strip_prefix('$') {
+        Some(rest) => format!("{parent}._{rest}"),
+        None => format!("{parent}.{name}"),
     }
 }
 
