@@ -59,6 +59,8 @@ impl ExecBroker {
     pub async fn open(&self, node: &str, purpose: Purpose) -> Option<Inspection> {
         let inspection = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, call) = oneshot::channel();
+        // A cancelled request leaves its entry behind.
+        lock(&self.pending).retain(|_, pending| !pending.sender.is_closed());
         lock(&self.pending).insert(inspection, PendingInspection { node: node.to_owned(), sender });
 
         let open = InspectionOpen { inspection, purpose: Some(purpose) };
