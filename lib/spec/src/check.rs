@@ -3,7 +3,6 @@
 use berth_types::job_spec::JoinPolicy;
 
 use crate::code::Code;
-use crate::diagnostic::Diagnostic;
 use crate::fields::JobFields;
 use crate::reader::{Reader, Slot};
 

@@ -159,10 +159,8 @@ fn unit_error(node: &Node, field: &str, text: &str) -> Diagnostic {
     };
 
     // Suggest the binary and the decimal unit that start with the same letter, such as `Gi` and `G` for `gb`.
-    let letter = match unit.chars().next().map(|c| c.to_ascii_uppercase()) {
-        Some(letter @ ('K' | 'G' | 'T' | 'P')) => letter,
-        _ => 'M',
-    };
+    let first = unit.chars().next().unwrap_or_default().to_ascii_uppercase();
+    let letter = if "KGTP".contains(first) { first } else { 'M' };
     let number = if number.is_empty() { "512" } else { number };
     let decimal = if letter == 'K' { "k".to_owned() } else { letter.to_string() };
     let forms: Vec<String> =

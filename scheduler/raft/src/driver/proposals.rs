@@ -86,14 +86,13 @@ impl<O> Driver<O> {
         message.set_entries(entries.into());
 
         let term = self.term();
-        let mut index = self.raw.raft.raft_log.last_index();
+        let first_index = self.raw.raft.raft_log.last_index() + 1;
         if self.with_raw(|raw| raw.raft.step(message)).is_err() {
             self.reject_dropped_proposals(queued);
             return;
         }
 
-        for Queued { request, data } in queued {
-            index += 1;
+        for (index, Queued { request, data }) in (first_index..).zip(queued) {
             let entry = EntryId { term, index };
             self.proposals.pending.push_back(Pending { request, entry, bytes: data.len() });
         }
