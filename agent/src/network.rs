@@ -271,11 +271,7 @@ impl ServiceNetwork {
 
     /// Marks a task as known to the proxy, and links it if it is a container. The caller holds the proxy's lock.
     fn announce(&self, name: &str) -> Result<Option<berth_proxy::Task>, Error> {
-        let marked = lock(&self.state).tasks.get_mut(name).map(|task| {
-            task.is_announced = true;
-            task.clone()
-        });
-        let Some(mut task) = marked else { return Ok(None) };
+        let Some(mut task) = lock(&self.state).mark_announced(name) else { return Ok(None) };
 
         if let TaskNetwork::Container { pid, start_ticks, ref hosts } = task.endpoint.network {
             let init = Process { pid, start_ticks };
@@ -370,6 +366,7 @@ impl ServiceNetwork {
 
     /// Returns the proxy's counters, or `None` if it is not running. Blocks.
     pub(crate) fn counters(&self) -> Option<Counters> {
+        // The proxy runs only while it is needed.
         lock(&self.state).needed_at?;
         self.client
             .counters()
@@ -389,7 +386,9 @@ impl ServiceNetwork {
             (Discovery::SATURATED_ATTRIBUTE, state.findings.saturated_ports.clone()),
         ] {
             has_changed |= attributes.remove(name) != value;
-            attributes.extend(value.map(|value| (name.to_owned(), value)));
+            if let Some(value) = value {
+                attributes.insert(name.to_owned(), value);
+            }
         }
         has_changed
     }
@@ -409,9 +408,10 @@ impl Registry for ServiceNetwork {
         let name = &launch.name;
         let scope = Scope::of(launch);
         let address = if let TaskNetwork::Private(address) = endpoint.network { Some(address) } else { None };
-        let hosts = address
-            .map(|address| lock(&self.hosts).acquire(name, &scope, HostsFile::Shared(address)))
-            .transpose();
+        let hosts = match address {
+            Some(address) => lock(&self.hosts).acquire(name, &scope, HostsFile::Shared(address)).map(Some),
+            None => Ok(None),
+        };
 
         let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
         let instance_dir = (virtual_ip.is_some() && scope.run.is_none()).then(|| launch.dir.clone());
@@ -463,6 +463,13 @@ impl Registry for ServiceNetwork {
 }
 
 impl State {
+    /// Records that the proxy may know a task, and returns a copy of the task.
+    fn mark_announced(&mut self, name: &str) -> Option<Task> {
+        let task = self.tasks.get_mut(name)?;
+        task.is_announced = true;
+        Some(task.clone())
+    }
+
     /// Returns the names of the tasks that started before their tenant had routes.
     fn unannounced_tasks(&self) -> Vec<String> {
         let is_missing = |task: &Task| !task.is_announced && self.tenants.contains(&task.scope.tenant);

@@ -22,7 +22,8 @@ use std::time::Duration;
 
 use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_executors::executor::{Event, EventSink, Executor};
+use berth_executors::executor::{Event, EventSink, Executor, Recovered};
+use berth_executors::inspect::Inspector;
 use berth_proto::bearer::Bearer;
 use berth_tls::{Credentials, Dialer};
 use berth_types::id::JournalId;
@@ -255,16 +256,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     });
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
 
-    // Each executor looks for the processes of the attempts that the journal lists.
-    let mut found = Vec::new();
-    let mut inspectors = BTreeMap::new();
-    for executor in &mut deps.executors {
-        let kinds = executor.kinds();
-        let journaled = kinds.iter().flat_map(|kind| recovery.launches(*kind)).collect();
-        found.extend(executor.recover(journaled));
-        inspectors.extend(kinds.iter().filter_map(|kind| Some((*kind, executor.inspector()?))));
-    }
-
+    let (found, inspectors) = recover_attempts(&mut deps.executors, &recovery);
     let erasers = deps.executors.iter().filter_map(|executor| executor.eraser()).collect();
     let monitors = Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
     if let Some(network) = &config.network {
@@ -318,6 +310,23 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     let run = move || runtime.block_on(driver.run(receiver, stop));
     tasks.spawn_thread("agent.supervisor", run).map_err(Error::Thread)?;
     Ok(handle)
+}
+
+/// Has each executor look for the processes of the attempts that the journal lists. Returns what they found, and
+/// their inspectors.
+fn recover_attempts(
+    executors: &mut [Box<dyn Executor>],
+    recovery: &Recovery<FsDisk>,
+) -> (Vec<Recovered>, BTreeMap<ExecutorKind, Arc<dyn Inspector>>) {
+    let mut found = Vec::new();
+    let mut inspectors = BTreeMap::new();
+    for executor in executors {
+        let kinds = executor.kinds();
+        let journaled = kinds.iter().flat_map(|kind| recovery.launches(*kind)).collect();
+        found.extend(executor.recover(journaled));
+        inspectors.extend(kinds.iter().filter_map(|kind| Some((*kind, executor.inspector()?))));
+    }
+    (found, inspectors)
 }
 
 /// Adds the executors that the operator has disabled since they started attempts, so that those can still finish.

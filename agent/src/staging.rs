@@ -293,9 +293,10 @@ impl Stager {
     }
 
     fn drain_and_stop(&self, executor: &SharedExecutor, attempt: AttemptHandle, grace: Millis) {
-        let network =
-            self.network.clone().filter(|network| grace > Millis(0) && network.needs_drain(attempt));
-        let Some(network) = network else { return lock(executor).stop(attempt, grace) };
+        let network = match &self.network {
+            Some(network) if grace > Millis(0) && network.needs_drain(attempt) => Arc::clone(network),
+            _ => return lock(executor).stop(attempt, grace),
+        };
 
         tracing::debug!("draining traffic before the stop");
         let span = Span::current();

@@ -214,21 +214,7 @@ pub(crate) async fn start_agent(
     };
     let config = &config::Agent { servers: servers.clone(), ..config.clone() };
 
-    let invalid = |reason| Failure::new(Exit::InvalidSpec, None, reason);
-    let capacity = Capacity {
-        cpu_milli: config.cpu_milli().map_err(invalid)?,
-        memory: config.memory_bytes().map_err(invalid)?,
-        reserved_cpu_milli: config.reserved_cpu_milli().map_err(invalid)?,
-        reserved_memory: config.reserved_memory_bytes().map_err(invalid)?,
-        others: config.other_resources().map_err(invalid)?.0,
-    };
-    let disk = quota::Settings {
-        tenant: config.tenant_disk_bytes().map_err(invalid)?,
-        reserve: config.disk_reserve_bytes().map_err(invalid)?,
-        venv_retention: Some(config.python.retention.get()),
-        image_retention: Some(config.image_retention.get()),
-        image_bytes_max: Some(config.image_bytes().map_err(invalid)?),
-    };
+    let (capacity, disk) = resource_settings(config)?;
 
     let secret_client = SecretClient::new(tokio::runtime::Handle::current());
     let network = network_config(config, policy, log, &name, keys.as_deref(), lifetime, &capacity)?;
@@ -279,6 +265,26 @@ pub(crate) async fn start_agent(
         .map_err(|error| startup_error(AGENT, &error))?;
     health.report(AGENT, Status::Ready);
     Ok(StartedAgent { name, handle, metrics, missing, rootless_summary, _data_dir: data_dir })
+}
+
+/// Returns the resources that the node offers, and the limits on the use of its disk.
+fn resource_settings(config: &config::Agent) -> Result<(Capacity, quota::Settings), Failure> {
+    let invalid = |reason| Failure::new(Exit::InvalidSpec, None, reason);
+    let capacity = Capacity {
+        cpu_milli: config.cpu_milli().map_err(invalid)?,
+        memory: config.memory_bytes().map_err(invalid)?,
+        reserved_cpu_milli: config.reserved_cpu_milli().map_err(invalid)?,
+        reserved_memory: config.reserved_memory_bytes().map_err(invalid)?,
+        others: config.other_resources().map_err(invalid)?.0,
+    };
+    let disk = quota::Settings {
+        tenant: config.tenant_disk_bytes().map_err(invalid)?,
+        reserve: config.disk_reserve_bytes().map_err(invalid)?,
+        venv_retention: Some(config.python.retention.get()),
+        image_retention: Some(config.image_retention.get()),
+        image_bytes_max: Some(config.image_bytes().map_err(invalid)?),
+    };
+    Ok((capacity, disk))
 }
 
 fn network_config(

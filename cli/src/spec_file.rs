@@ -72,6 +72,7 @@ pub(crate) struct Spec {
 pub(crate) struct UploadArgs {
     /// Upload a directory with the spec (by default, the spec file's directory); tasks find it at ${spec.dir}
     /// on any node. Python projects are always uploaded. Put this flag after the spec file argument
+    // This is how clap represents an optional value: `Some(None)` is the flag without a directory.
     #[arg(long = "upload", value_name = "DIR", num_args = 0..=1)]
     dir: Option<Option<PathBuf>>,
 }
@@ -150,7 +151,7 @@ impl Loader {
         if !self.upload.is_enabled() {
             let parsed = parse(&with_spec_dir(text.clone(), &dir)?, name)?;
             if !parsed.job.needs_upload() {
-                return self.finish(file, parsed);
+                return self.assign_tenant(file, parsed);
             }
         }
 
@@ -158,7 +159,7 @@ impl Loader {
         let dir_in_upload = dir.strip_prefix(&root).unwrap_or(Path::new(""));
         let mounted = Path::new(Upload::MOUNT_PATH).join(dir_in_upload);
         let text = with_spec_dir(text, &mounted)?;
-        let spec = self.finish(file, parse(&text, name)?)?;
+        let spec = self.assign_tenant(file, parse(&text, name)?)?;
 
         let mut upload = self.read_directory(&root)?;
         if spec.parsed.job.service.is_some() {
@@ -224,7 +225,7 @@ impl Loader {
             let text = with_spec_dir(format!("{:#}", job.spec).into_bytes(), Path::new(Upload::MOUNT_PATH))?;
             let parsed =
                 berth_spec::parse_generated(&text, file, job.origins_by_line()).map_err(Failure::spec)?;
-            let spec = Spec { warnings: job.warnings, ..self.finish(file, check_size(parsed)?)? };
+            let spec = Spec { warnings: job.warnings, ..self.assign_tenant(file, check_size(parsed)?)? };
             specs.push(spec.with_upload(&export.root, Arc::clone(&upload), &text));
         }
         Ok(specs)
@@ -260,8 +261,8 @@ impl Loader {
         }
     }
 
-    /// Sets a spec's tenant.
-    fn finish(&self, file: &str, mut parsed: Parsed) -> Result<Spec, Failure> {
+    /// Sets a spec's tenant if it names none. Fails if it names another than the requested one.
+    fn assign_tenant(&self, file: &str, mut parsed: Parsed) -> Result<Spec, Failure> {
         if !parsed.has_field("tenant") {
             self.tenant.as_deref().unwrap_or(default_tenant()).clone_into(&mut parsed.job.tenant);
         } else if let Some(tenant) = &self.tenant
@@ -338,7 +339,8 @@ pub(crate) fn select(specs: &mut Vec<Spec>, names: &[String]) -> Result<(), Fail
         let job = &spec.parsed.job;
         split_qualified(name, &job.tenant) == (job.tenant.as_str(), job.name.as_str())
     };
-    if let Some(name) = names.iter().find(|name| !specs.iter().any(|spec| matches(spec, name))) {
+    let is_defined = |name: &str| specs.iter().any(|spec| matches(spec, name));
+    if let Some(name) = names.iter().find(|name| !is_defined(name.as_str())) {
         let message = format!("no job is named `{name}`; the jobs are: {}", list_names(specs));
         return Err(Failure::new(Exit::NotFound, None, message));
     }

@@ -213,11 +213,18 @@ impl BlobStore {
         offset: u64,
     ) -> Result<Bytes, Error> {
         let key = (tenant, blob.digest);
-        if offset == 0 && (blob.size > VERIFY_FIRST_BYTES_MAX || self.verify(key).await.is_err()) {
-            self.replica.verify_later(&[key]);
+        if offset == 0 {
+            // Verifying a large blob would keep the client waiting for too long.
+            let is_small = blob.size <= VERIFY_FIRST_BYTES_MAX;
+            let is_verified = is_small && self.verify(key).await.is_ok();
+            if !is_verified {
+                self.replica.verify_later(&[key]);
+            }
         }
 
-        Ok(self.read(tenant, &[blob.range_at(offset)], false).await?.pop().unwrap_or_default())
+        let verify = false;
+        let mut contents = self.read(tenant, &[blob.range_at(offset)], verify).await?;
+        Ok(contents.pop().unwrap_or_default())
     }
 
     /// Deletes this member's copy of a blob if it is corrupt, so that it is fetched again.
@@ -262,7 +269,8 @@ impl BlobStore {
         let mut result = Ok(());
         for mut ranges in batches(blobs) {
             ranges.retain(|range| !failed.contains(&range.digest));
-            let contents = self.read_each(tenant, &ranges, true).await;
+            let verify = true;
+            let contents = self.read_each(tenant, &ranges, verify).await;
 
             let mut parts = Vec::new();
             for (BlobRange { digest, offset, .. }, content) in ranges.into_iter().zip(contents) {
@@ -283,13 +291,8 @@ impl BlobStore {
         self.replica.on_disk(tenant, move |disk| disk.sync(tenant)).await.and(result)
     }
 
-    /// Reads each range from the first member that has it: this one, then its own site, then the other site.
-    async fn read_each(
-        &self,
-        tenant: TenantHandle,
-        ranges: &[BlobRange],
-        verify: bool,
-    ) -> Vec<Result<Bytes, Error>> {
+    /// Returns this member, then its own site, then the other site. The peer that failed most recently comes last.
+    fn members_in_read_order(&self) -> Vec<MemberId> {
         let own = self.log.node().identity().member;
         let failed_peer = self.failed_peer.load(Ordering::Relaxed);
         let mut members = self.log.members();
@@ -297,9 +300,19 @@ impl BlobStore {
         let is_remote = |member| membership.is_standby(member) != membership.is_standby(own);
         members.sort_by_key(|member| (*member != own, *member == failed_peer, is_remote(*member)));
 
+        members
+    }
+
+    /// Reads each range from the first member that has it.
+    async fn read_each(
+        &self,
+        tenant: TenantHandle,
+        ranges: &[BlobRange],
+        verify: bool,
+    ) -> Vec<Result<Bytes, Error>> {
         let mut contents = vec![None::<Bytes>; ranges.len()];
         let mut all_responded = true;
-        for member in members {
+        for member in self.members_in_read_order() {
             let unread: Vec<usize> = (0..ranges.len()).filter(|index| contents[*index].is_none()).collect();
             if unread.is_empty() {
                 break;
@@ -309,7 +322,9 @@ impl BlobStore {
             let read = peer::ReadBlobs { ranges: convert::ranges_to_proto(&wanted), verify };
             let request =
                 BlobRequest { tenant: tenant.0, min_index: 0, operation: Some(Operation::Read(read)) };
-            match self.ask(member, request, if verify { VERIFY_TIMEOUT } else { PEER_TIMEOUT }).await {
+            let timeout = if verify { VERIFY_TIMEOUT } else { PEER_TIMEOUT };
+
+            match self.ask(member, request, timeout).await {
                 Ok(reply) => {
                     for ((index, present), data) in unread.into_iter().zip(reply.present).zip(reply.data) {
                         contents[index] = present.then_some(data);
@@ -415,6 +430,8 @@ fn confirmation(tenant: TenantHandle, min_index: u64, blobs: &[Blob]) -> BlobReq
 
 fn by_tenant(blobs: impl Iterator<Item = (TenantHandle, Blob)>) -> BTreeMap<TenantHandle, Vec<Blob>> {
     let mut grouped: BTreeMap<TenantHandle, Vec<Blob>> = BTreeMap::new();
-    blobs.for_each(|(tenant, blob)| grouped.entry(tenant).or_default().push(blob));
+    for (tenant, blob) in blobs {
+        grouped.entry(tenant).or_default().push(blob);
+    }
     grouped
 }

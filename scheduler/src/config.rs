@@ -16,6 +16,8 @@ use crate::raft_log::rate_limit::RateLimit;
 use crate::recovery::scheduled_backups;
 use crate::{leader, logs};
 
+const HEARTBEATS_PER_LEASE_MIN: u64 = 3;
+
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The data directory. Only one process may use it at a time.
@@ -110,9 +112,10 @@ impl Config {
     /// # Errors
     /// Returns the first problem found.
     pub fn validate(&self) -> Result<(), Error> {
-        if self.leader.lease.0 < 3 * self.leader.heartbeat.0 {
+        if self.leader.lease.0 < HEARTBEATS_PER_LEASE_MIN * self.leader.heartbeat.0 {
             return Err(Error::ShortLease);
         }
+
         match &self.bootstrap {
             Bootstrap::Standalone { .. } => Ok(()),
             Bootstrap::Initial { id, members, .. } => {

@@ -61,6 +61,8 @@ const HELD_RETRY_MS: u64 = 5_000;
 /// Retry delay while this server's clock has not yet been compared with a peer's.
 const UNMEASURED_RETRY_MS: u64 = 50;
 
+const MINUTE_MS: u64 = 60_000;
+
 /// A command with its idempotency key and sender.
 #[derive(Debug, Clone)]
 pub struct Request {
@@ -179,7 +181,7 @@ impl Log {
         }
 
         // Round to minutes, so that all servers report the same text.
-        let lead = Millis((lead + Millis(30_000)).0 / 60_000 * 60_000);
+        let lead = Millis((lead + Millis(MINUTE_MS / 2)).0 / MINUTE_MS * MINUTE_MS);
         Some(format!(
             "cluster time is {lead} ahead of the wall clock, which delays schedules; if the wall clock is \
              right, run `berth operator reset-clock`"
@@ -489,8 +491,8 @@ impl Log {
             return None;
         }
 
-        let wait =
-            self.rate_limiter.admit(state, payer, &request.command, std::time::Instant::now()).err()?;
+        let now = std::time::Instant::now();
+        let Err(wait) = self.rate_limiter.admit(state, payer, &request.command, now) else { return None };
 
         let sender = match payer {
             Some(tenant) => format!("tenant {}", state.tenant(tenant).name),

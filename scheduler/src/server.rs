@@ -163,17 +163,9 @@ impl Server {
         config.validate()?;
         let tasks = tasks.group();
 
-        // The log contains every tenant's specs, and an existing directory may be readable by others. If it cannot
-        // be restricted, `DataDir::open` warns.
-        if config.data_dir.is_dir() {
-            let _ = fs::set_permissions(&config.data_dir, fs::Permissions::from_mode(0o700));
-        }
-
-        // Refuse a data directory that has diverged, is partly restored, or has been replaced by a restore elsewhere.
-        let data_dir = DataDir::open(&config.data_dir)?;
-        StateHashCheck::check(&config.data_dir)?;
-        restore::check_finished(&config.data_dir)?;
+        let data_dir = open_data_dir(&config)?;
         let keys = keys::open(&config)?;
+        // Refuse to start if a restore elsewhere has replaced this server.
         epoch_fencing::check(keys.as_deref())?;
         let names = keys::server_names(&config, keys.as_deref())?;
 
@@ -384,6 +376,21 @@ impl Server {
     }
 }
 
+/// Locks the data directory, and checks that its state can be used.
+fn open_data_dir(config: &Config) -> Result<DataDir, StartError> {
+    // The log contains every tenant's specs, and an existing directory may be readable by others. If it cannot
+    // be restricted, `DataDir::open` warns.
+    if config.data_dir.is_dir() {
+        let _ = fs::set_permissions(&config.data_dir, fs::Permissions::from_mode(0o700));
+    }
+
+    // Refuse a data directory that has diverged or is partly restored.
+    let data_dir = DataDir::open(&config.data_dir)?;
+    StateHashCheck::check(&config.data_dir)?;
+    restore::check_finished(&config.data_dir)?;
+    Ok(data_dir)
+}
+
 /// Links the lifetimes of the server and its Raft node: when either stops, so does the other. A leader first
 /// transfers leadership, so that clients need not wait for an election.
 async fn transfer_on_shutdown(
@@ -417,9 +424,10 @@ fn node_config(
 ) -> Result<node::Config, StartError> {
     let (mode, peers, address) = match &config.bootstrap {
         Bootstrap::Standalone { cluster } => {
-            let members = vec![(1, peer_address.to_string())];
+            let only_member: MemberId = 1;
+            let members = vec![(only_member, peer_address.to_string())];
             let name = format!("{cluster}/{:032x}", random()?);
-            (bootstrap(&name, 1, &members)?, Vec::new(), peer_address.to_string())
+            (bootstrap(&name, only_member, &members)?, Vec::new(), peer_address.to_string())
         }
         Bootstrap::Initial { cluster, id, members } => {
             (bootstrap(cluster, *id, members)?, members.clone(), address_of(*id, members, peer_address))

@@ -3,24 +3,25 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
+const EMBEDDED_EXTENSIONS: [&str; 4] = ["js", "css", "svg", "txt"];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=ui");
     let mut list = String::new();
-    add(Path::new("ui"), &mut list)?;
+    add_entries(Path::new("ui"), &mut list)?;
     fs::write(PathBuf::from(env::var("OUT_DIR")?).join("files.rs"), format!("&[{list}]"))?;
     Ok(())
 }
 
-fn add(dir: &Path, list: &mut String) -> io::Result<()> {
+/// Appends a Rust tuple of URL path and content for each file to embed below `dir`.
+fn add_entries(dir: &Path, list: &mut String) -> io::Result<()> {
     let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.sort();
+
     for path in paths {
         if path.is_dir() {
-            add(&path, list)?;
-        } else if path
-            .extension()
-            .is_some_and(|extension| ["js", "css", "svg", "txt"].iter().any(|known| extension == *known))
-        {
+            add_entries(&path, list)?;
+        } else if is_embedded(&path) {
             let name = format!("/{}", path.display());
             list.push_str(&format!(
                 "({name:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), {name:?}))),\n"
@@ -28,4 +29,9 @@ fn add(dir: &Path, list: &mut String) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn is_embedded(path: &Path) -> bool {
+    let Some(extension) = path.extension() else { return false };
+    EMBEDDED_EXTENSIONS.iter().any(|known| extension == *known)
 }

@@ -173,7 +173,9 @@ impl Client {
                 Ok(reply) => replies.push(reply),
                 Err(error) => {
                     tracing::info!(%error, "a replaced proxy has exited, or will because it does not answer");
-                    let _ = fs::remove_dir_all(entry.path());
+                    if let Err(error) = fs::remove_dir_all(entry.path()) {
+                        tracing::debug!(%error, "cannot remove the directory of a replaced proxy");
+                    }
                 }
             }
         }

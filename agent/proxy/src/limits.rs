@@ -148,9 +148,11 @@ impl Limits {
         let permit = self.admit_within(tenant, origin, shares);
         if permit.is_none()
             && let PortId::Service(Destination::Published(port)) = port
-            && lock(&self.refused_at).insert(port, Instant::now()).is_none()
         {
-            tracing::warn!(tenant, port, ?client, "refusing connections that exceed a limit");
+            let was_saturated = lock(&self.refused_at).insert(port, Instant::now()).is_some();
+            if !was_saturated {
+                tracing::warn!(tenant, port, ?client, "refusing connections that exceed a limit");
+            }
         }
         permit
     }
@@ -177,6 +179,7 @@ impl Limits {
         let must_stay_free = match origin {
             // Anyone can connect to the published ports of all tenants, so they never get the last third.
             Origin::Published => held(origin) + self.total / 3,
+            // The last sixteenth is left to the built-in service.
             Origin::Task | Origin::Peer => held(Origin::Task) + held(Origin::Peer) + self.total / 16,
             Origin::Builtin => held(origin),
         };

@@ -67,16 +67,19 @@ struct Entry {
 struct Admission {
     address: SocketAddr,
     source: Option<Ipv4Addr>,
+    /// Whether the task expects a PROXY protocol header.
     needs_header: bool,
+    /// Counts a load-balanced connection as open, so that a drain waits for it.
     hold: Option<GaugeGuard>,
     address_released: CancellationToken,
 }
 
 impl LocalTasks {
+    /// Adds or updates a task. An update keeps the connection counts, unless the address has changed.
     pub(crate) fn add(&self, mut task: Task) {
         let mut index = self.write();
-        if let Some(old) =
-            index.by_attempt.get(&task.attempt).filter(|old| old.task.restarts == task.restarts)
+        if let Some(old) = index.by_attempt.get(&task.attempt)
+            && old.task.restarts == task.restarts
         {
             // A restarted agent does not know the earlier verdicts.
             task.health.is_ready = task.health.is_ready.or(old.task.health.is_ready);
@@ -87,15 +90,11 @@ impl LocalTasks {
         }
 
         let task = Arc::new(task);
-        let owner =
-            task.address.and_then(|address| index.by_address.get(&address)).map(|owner| owner.attempt);
-        if let Some(owner) = owner.filter(|owner| *owner != task.attempt) {
-            self.remove_from(&mut index, owner);
+        self.remove_stale_entries(&mut index, &task);
+
+        if let Some(address) = task.address {
+            index.by_address.insert(address, Arc::clone(&task));
         }
-        if index.by_attempt.get(&task.attempt).is_some_and(|old| old.task.address != task.address) {
-            self.remove_from(&mut index, task.attempt);
-        }
-        index.by_address.extend(task.address.map(|address| (address, Arc::clone(&task))));
         let entry = index.by_attempt.entry(task.attempt).and_modify(|entry| entry.task = Arc::clone(&task));
         entry.or_insert_with(|| Entry {
             task,
@@ -103,6 +102,20 @@ impl LocalTasks {
             connections_total: AtomicU64::new(0),
             address_released: CancellationToken::new(),
         });
+    }
+
+    /// Removes the previous owner of the task's address, and the task's own entry if that has another address.
+    fn remove_stale_entries(&self, index: &mut Index, task: &Task) {
+        if let Some(address) = task.address
+            && let Some(owner) = index.by_address.get(&address).map(|owner| owner.attempt)
+            && owner != task.attempt
+        {
+            self.remove_from(index, owner);
+        }
+
+        if index.by_attempt.get(&task.attempt).is_some_and(|old| old.task.address != task.address) {
+            self.remove_from(index, task.attempt);
+        }
     }
 
     /// Wakes the links, which watch the set of draining tasks.
@@ -195,7 +208,8 @@ impl LocalTasks {
         self.read().by_attempt.values().filter(|entry| !entry.task.ports.is_empty()).map(count).collect()
     }
 
-    /// Connects to a task, from the caller's virtual IP address if possible. A drain waits for the hold.
+    /// Connects to a task, from the caller's virtual IP address if possible. A drain waits until the returned
+    /// guard is dropped.
     pub(crate) async fn connect(
         &self,
         target: &Target,
@@ -203,6 +217,7 @@ impl LocalTasks {
     ) -> Result<(TcpStream, Option<GaugeGuard>), Refusal> {
         let Admission { address, source: from, needs_header, hold, address_released } =
             self.admit(target, source.virtual_ip())?;
+
         let opening = async {
             let mut stream = open(address, from).await?;
             if needs_header {
@@ -247,6 +262,7 @@ impl LocalTasks {
             }
             TargetPort::Direct(_) => return Err(Refusal::Unknown),
         };
+
         Ok(Admission {
             address: (task.address.unwrap_or(Ipv4Addr::LOCALHOST), port).into(),
             // A task would drop a packet that comes from its own address.

@@ -143,7 +143,8 @@ impl DiskQuotas {
         let mut tenants = self.volumes_and_attempts(users, per_file, stop);
         self.add_forgotten(&mut tenants, users, per_file, stop);
         let volumes_confirmed = self.confirm_volumes(&mut tenants);
-        let is_complete = self.add_run_dirs(&mut tenants, users, per_file, stop) && volumes_confirmed;
+        let run_dirs_confirmed = self.add_run_dirs(&mut tenants, users, per_file, stop);
+        let is_complete = volumes_confirmed && run_dirs_confirmed;
 
         let mut actions = quota::enforce(&tenants, quota);
         let missing_bytes = self.missing_bytes();
@@ -270,8 +271,7 @@ impl DiskQuotas {
         }
     }
 
-    /// Measures volumes, tracked attempts and caches. A cache entry in use is charged to an attempt that uses it, and
-    /// any other counts as a leftover of its tenant.
+    /// Measures volumes, tracked attempts and caches.
     fn volumes_and_attempts(
         &self,
         users: &DiskUsers,
@@ -297,6 +297,26 @@ impl DiskQuotas {
             charge(*attempt, measure::log_usage(dir, per_file, stop));
         }
 
+        self.add_caches(&mut tenants, users, per_file, stop, charge);
+
+        for (attempt, bytes) in attempts {
+            let Some((tenant, _)) = users.owners.get(&attempt) else { continue };
+            tenants.entry(Owner::Tenant(tenant.clone())).or_default().attempts.push((bytes, attempt));
+        }
+        tenants
+    }
+
+    /// Measures the cached uploads, Python environments and image layers. An entry in use is passed to `charge`
+    /// with an attempt that uses it, and any other counts as a leftover of its tenant.
+    fn add_caches(
+        &self,
+        tenants: &mut BTreeMap<Owner, TenantUsage>,
+        users: &DiskUsers,
+        per_file: u64,
+        stop: &impl Fn() -> bool,
+        mut charge: impl FnMut(AttemptHandle, u64),
+    ) {
+        // The name of an upload or an environment starts with its tenant and a dot.
         let uploads = self.data_dir.join(UPLOADS);
         for name in names_in(&uploads) {
             let bytes = measure::charged_bytes(&uploads.join(&name), per_file, stop);
@@ -331,12 +351,6 @@ impl DiskQuotas {
                 usage.finished.push((bytes, Leftover::Layer(entry.path)));
             }
         }
-
-        for (attempt, bytes) in attempts {
-            let Some((tenant, _)) = users.owners.get(&attempt) else { continue };
-            tenants.entry(Owner::Tenant(tenant.clone())).or_default().attempts.push((bytes, attempt));
-        }
-        tenants
     }
 
     /// Adds the working files and logs of the attempts that the servers no longer track.

@@ -15,6 +15,8 @@ use berth_types::id::AttemptHandle;
 
 /// Maximum walk depth. A walk holds one open directory per level.
 const DEPTH_MAX: usize = 256;
+/// The unit of `st_blocks`, whatever the block size of the file system; see stat(2).
+const BLOCK_BYTES: u64 = 512;
 
 /// Returns the disk usage in bytes of each live attempt, given its directory. `per_file` is the minimum
 /// number of bytes charged per file; see [`charged_bytes`].
@@ -118,7 +120,7 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
 /// hard-linked file is split among its links.
 fn allocated_bytes(metadata: &Metadata) -> u64 {
     let links = if metadata.is_dir() { 1 } else { metadata.nlink().max(1) };
-    metadata.blocks() * 512 / links
+    metadata.blocks() * BLOCK_BYTES / links
 }
 
 /// Reasons why a walk was incomplete.

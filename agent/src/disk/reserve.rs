@@ -87,9 +87,15 @@ impl InodeReserve {
     pub(crate) fn allocate(&self, space: Space) {
         let count = (space.inodes / 20).min(INODES_MAX);
         let file = |number: u64| self.0.join(number.to_string());
-        if count == 0 || file(count).exists() || !(2 * count..INODES_PLENTY).contains(&space.free_inodes) {
+
+        // The files are created in order, so the last one shows that all exist.
+        if count == 0 || file(count).exists() {
             return;
         }
+        if space.free_inodes < 2 * count || space.free_inodes >= INODES_PLENTY {
+            return;
+        }
+
         let created = fs::create_dir_all(&self.0)
             .and_then(|()| (1..=count).try_for_each(|number| File::create(file(number)).map(drop)));
         if let Err(error) = created {

@@ -99,16 +99,7 @@ impl<D: Disk> EffectRunner<D> {
                 }
                 Effect::RecordAck(up_to) => self.journal.record_ack(up_to)?,
                 Effect::Start(assignments) => {
-                    for assignment in assignments {
-                        match &rejection {
-                            None => self.start(&assignment, 0),
-                            Some(cause) => {
-                                let attempt = assignment.attempt;
-                                let cause = cause.clone();
-                                results.push(EffectResult::StartFailed { attempt, cause });
-                            }
-                        }
-                    }
+                    self.start_all(&assignments, rejection.as_deref(), &mut results)
                 }
                 Effect::Restart { assignment, state } => {
                     match self.journal.prepare_restart(&assignment.name, &state) {
@@ -149,6 +140,26 @@ impl<D: Disk> EffectRunner<D> {
             }
         }
         Ok(results)
+    }
+
+    /// Starts new attempts, or fails each of them with `rejection` if they could not be journaled.
+    fn start_all(
+        &mut self,
+        assignments: &[Assignment],
+        rejection: Option<&str>,
+        results: &mut Vec<EffectResult>,
+    ) {
+        for assignment in assignments {
+            match rejection {
+                None => self.start(assignment, 0),
+                Some(cause) => {
+                    results.push(EffectResult::StartFailed {
+                        attempt: assignment.attempt,
+                        cause: cause.to_owned(),
+                    });
+                }
+            }
+        }
     }
 
     /// Removes an attempt's directory. Only a failure has a result.

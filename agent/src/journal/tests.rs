@@ -209,7 +209,7 @@ fn unsupported_format_prevents_startup() {
         line
     };
     for (path, bytes) in [
-        ("journal", with_newer_version("journal", "berth-record 1", "berth-record 2")),
+        ("journal", with_newer_version("journal", "berth-record 2", "berth-record 3")),
         (LOG, format!("{:08x} []", crc32c::crc32c(b"[]")).into_bytes()),
         (LOG, accepted(&invalid_assignment.encode_to_vec())),
         (LOG, accepted(b"\xff\xff\xff")),

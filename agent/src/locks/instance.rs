@@ -83,15 +83,18 @@ impl Instance {
             Write::DestroySession(session) => WriteKind::DestroySession(session),
             _ => WriteKind::Other,
         };
+
         // An instance must not get a lock for which it cannot be fenced.
         if matches!(kind, WriteKind::Acquire(_)) {
             let fence = self.fence().await?.clone();
             blocking(move || fence.check_share()).await?;
         }
+
         let reply = servers.write(self.write_request(write)).await?;
         let step = Step::after_write(kind, reply.outcome(), holder(reply.leader)?);
         match self.drive(servers, step).await {
             Ok(()) => Ok(reply),
+            // The servers have already handled the write, so the caller must not assume that it had no effect.
             Err(Error::Unavailable(cause)) => Err(Error::OutcomeUnknown(cause)),
             Err(error) => Err(error),
         }
@@ -133,11 +136,12 @@ impl Instance {
                 Step::Renew(renewing) => {
                     let renewal =
                         servers.renew(self.task.attempt.0, self.task.restarts, renewing.session).await?;
-                    renewing
-                        .on_renewed(parse_renewal(renewing.session, &renewal)?, BootTime(clock::boot_ms()))
+                    let renewed = parse_renewal(renewing.session, &renewal)?;
+                    renewing.on_renewed(renewed, BootTime(clock::boot_ms()))
                 }
                 Step::Store(storing) => {
-                    self.set(guard.take().ok_or(Error::Unconfirmed)?, storing.deadline).await?;
+                    let locked = guard.take().ok_or(Error::Unconfirmed)?;
+                    self.store_deadline(locked, storing.deadline).await?;
                     storing.on_stored()
                 }
                 Step::Finish(Verdict::Deliver) => return Ok(()),
@@ -147,10 +151,12 @@ impl Instance {
         }
     }
 
-    async fn set(&self, guard: FenceGuard, deadline: Option<Deadline>) -> Result<(), Error> {
+    /// Arms the fence with a deadline, or disarms it if there is none.
+    async fn store_deadline(&self, guard: FenceGuard, deadline: Option<Deadline>) -> Result<(), Error> {
         let was_armed = guard.deadline().is_some();
         let armed = deadline.is_some();
         blocking(move || guard.set(deadline)).await?;
+
         if armed != was_armed {
             tracing::info!(
                 tenant = self.task.tenant,
@@ -171,6 +177,7 @@ impl Instance {
         if holder.is_none() && !self.fence().await?.exists() {
             return Ok(None);
         }
+
         match (self.lock().await, holder) {
             // Another instance took the tenant's last watchdog during the request, so the lock must be given back.
             (Err(error), Some(session)) if error.kind() == io::ErrorKind::QuotaExceeded => {
@@ -192,6 +199,7 @@ impl Instance {
         }
     }
 
+    /// Returns the instance's fence. Waits up to [`RECORD_TIMEOUT`] for the shim to record the task.
     async fn fence(&self) -> io::Result<&Fence> {
         let started = Instant::now();
         loop {

@@ -170,9 +170,12 @@ impl HostsFiles {
 
             match self.write(&path, scope) {
                 Ok(Some(names)) => *written += names,
-                deferred => {
+                Ok(None) => {
                     self.outdated.insert(path);
-                    result = result.and(deferred.map(drop));
+                }
+                Err(error) => {
+                    self.outdated.insert(path);
+                    result = result.and(Err(error));
                 }
             }
         }
@@ -182,43 +185,44 @@ impl HostsFiles {
     /// Returns the number of names that it has written, or `None` if a task holds a lease on the file (fcntl(2)). Waiting for
     /// that would hold up every tenant.
     fn write(&self, path: &Path, scope: &Scope) -> Result<Option<usize>, Error> {
-        let is_shared = path.starts_with(&self.dir);
-        let write = || -> io::Result<usize> {
-            fs::create_dir_all(&self.dir)?;
-            let file = File::options()
-                .read(true)
-                .write(true)
-                .create(is_shared)
-                .truncate(false)
-                .custom_flags(OFlag::O_NONBLOCK.bits())
-                .open(path)?;
-            file.set_permissions(Permissions::from_mode(0o644))?;
-
-            let names = self.routes.as_ref().map(|routes| routes.names(scope));
-            let name_bytes = BYTES_PER_NAME * names.as_ref().map_or(0, Names::len);
-            let bytes_max = if is_shared { BYTES_MAX } else { CONTAINER_BYTES_MAX + name_bytes };
-            let old = read(&file, bytes_max)?;
-
-            let base = if is_shared { &self.host_entries } else { &old };
-            let mut lines = match &names {
-                Some(names) => entries(base, names),
-                // Keep the names from the previous agent process while the servers are unreachable.
-                None if old.contains('\n') => old.split_inclusive('\n').map(str::to_owned).collect(),
-                None => entries(base, &Names::new()),
-            };
-            lines.extend(self.task_entries.get(path).into_iter().flatten().cloned());
-
-            let new = arrange(&old, &lines);
-            file.write_all_at(new.as_bytes(), 0)?;
-            file.set_len(new.len() as u64)?;
-            Ok(names.as_ref().map_or(0, Names::len))
-        };
-
-        match write() {
+        match self.rewrite_in_place(path, scope) {
             Ok(names) => Ok(Some(names)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(source) => Err(Error::HostsFile { path: path.to_owned(), source }),
         }
+    }
+
+    /// Returns the number of names in the file.
+    fn rewrite_in_place(&self, path: &Path, scope: &Scope) -> io::Result<usize> {
+        let is_shared = path.starts_with(&self.dir);
+        fs::create_dir_all(&self.dir)?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create(is_shared)
+            .truncate(false)
+            .custom_flags(OFlag::O_NONBLOCK.bits())
+            .open(path)?;
+        file.set_permissions(Permissions::from_mode(0o644))?;
+
+        let names = self.routes.as_ref().map(|routes| routes.names(scope));
+        let name_bytes = BYTES_PER_NAME * names.as_ref().map_or(0, Names::len);
+        let bytes_max = if is_shared { BYTES_MAX } else { CONTAINER_BYTES_MAX + name_bytes };
+        let old = read(&file, bytes_max)?;
+
+        let base = if is_shared { &self.host_entries } else { &old };
+        let mut lines = match &names {
+            Some(names) => entries(base, names),
+            // Keep the names from the previous agent process while the servers are unreachable.
+            None if old.contains('\n') => old.split_inclusive('\n').map(str::to_owned).collect(),
+            None => entries(base, &Names::new()),
+        };
+        lines.extend(self.task_entries.get(path).into_iter().flatten().cloned());
+
+        let new = arrange(&old, &lines);
+        file.write_all_at(new.as_bytes(), 0)?;
+        file.set_len(new.len() as u64)?;
+        Ok(names.as_ref().map_or(0, Names::len))
     }
 }
 

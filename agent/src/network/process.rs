@@ -183,6 +183,8 @@ impl ProxyProcess {
         Err(io::Error::other(format!("it ended with {}; see the agent's log", child.wait()?)))
     }
 
+    /// Returns the address for other nodes. Its IP address is the configured one, or else the one that the proxy is
+    /// bound to, or else the one from which this host reaches the servers.
     fn advertised(&self, bound: SocketAddr) -> SocketAddr {
         let detect = || {
             let servers =
@@ -216,7 +218,10 @@ impl ProxyProcess {
     pub(super) fn set_tasks(&mut self, tasks: Vec<Task>) -> Result<(), Error> {
         let wanted: BTreeMap<AttemptId, Task> =
             tasks.iter().map(|task| (task.attempt, task.clone())).collect();
-        if self.running()?.tasks.take().is_none_or(|known| known != wanted) {
+
+        // Taking the tasks leaves them unknown if the call fails, so that the next call sends them again.
+        let known = self.running()?.tasks.take();
+        if known.is_none_or(|known| known != wanted) {
             self.call(|client| client.set_tasks(tasks))?;
         }
         self.running()?.tasks = Some(wanted);

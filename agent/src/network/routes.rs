@@ -35,7 +35,8 @@ impl Scope {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Routes {
-    /// Their `tenant` is the text of a [`TenantKey`], so that a task never gets the routes of a namesake.
+    /// Their `tenant` is the text of a [`TenantKey`], so that a task never gets the routes of another tenant
+    /// that had the same name.
     routes: BTreeMap<String, Route>,
     peers: BTreeMap<String, ProxyPeer>,
 }
@@ -48,6 +49,7 @@ impl Routes {
         for node in &update.removed_peers {
             self.peers.remove(node);
         }
+
         for (key, route) in update.routes {
             let owner = TenantKey { name: route.tenant.clone(), id: TenantId(route.tenant_id) };
             self.routes.insert(key, Route { tenant: owner.to_string(), ..route });
@@ -94,7 +96,9 @@ impl Routes {
         let mut names = Names::new();
         let runs = std::iter::once(None).chain(scope.run.map(Some));
         for route in runs.flat_map(|run| self.owned_by(&scope.tenant, run)) {
-            names.extend(route.virtual_ip.map(|ip| (route.name.clone(), Ipv4Addr::from_bits(ip))));
+            if let Some(ip) = route.virtual_ip {
+                names.insert(route.name.clone(), Ipv4Addr::from_bits(ip));
+            }
             if let Some(leader) = route.leader {
                 let addresses = [leader.leader_ip, leader.replicas_ip].map(Ipv4Addr::from_bits);
                 names.extend(Leader::host_names(&route.name).into_iter().zip(addresses));
@@ -103,6 +107,7 @@ impl Routes {
                 names.insert(InstanceName::format(&route.name, index), Ipv4Addr::from_bits(*ip));
             }
         }
+
         if !names.is_empty() {
             names.insert(locks::HOSTNAME.to_owned(), VirtualIp::PROXY.address());
         }
@@ -132,7 +137,7 @@ fn peer(peer: &ProxyPeer) -> Peer {
 
 /// Returns the load-balanced names of a route: its own, and those of its leader and its replicas.
 fn services(route: &Route) -> Vec<Service> {
-    let name = |virtual_ip: u32, publish: fn(&RoutePort) -> Option<u32>| Service {
+    let without_endpoints = |virtual_ip: u32, publish: fn(&RoutePort) -> Option<u32>| Service {
         virtual_ip: Ipv4Addr::from_bits(virtual_ip),
         tenant: route.tenant.clone(),
         run: route.run,
@@ -143,21 +148,26 @@ fn services(route: &Route) -> Vec<Service> {
         term: None,
         leader_restarts: 0,
     };
-    let mut services = Vec::from_iter(route.virtual_ip.map(|virtual_ip| Service {
-        ready: endpoints(route, |target| target.ready),
-        fallback: endpoints(route, |target| target.fallback),
-        ..name(virtual_ip, |port| port.publish)
-    }));
+
+    let mut services = Vec::new();
+    if let Some(virtual_ip) = route.virtual_ip {
+        services.push(Service {
+            ready: endpoints(route, |target| target.ready),
+            fallback: endpoints(route, |target| target.fallback),
+            ..without_endpoints(virtual_ip, |port| port.publish)
+        });
+    }
+
     if let Some(leader) = route.leader {
         services.push(Service {
             ready: endpoints(route, |target| leader.holder == Some(target.attempt)),
             term: Some(leader.term),
             leader_restarts: leader.holder_restarts,
-            ..name(leader.leader_ip, |port| port.publish_leader)
+            ..without_endpoints(leader.leader_ip, |port| port.publish_leader)
         });
         services.push(Service {
             ready: endpoints(route, |target| target.ready && leader.holder != Some(target.attempt)),
-            ..name(leader.replicas_ip, |port| port.publish_replicas)
+            ..without_endpoints(leader.replicas_ip, |port| port.publish_replicas)
         });
     }
     services

@@ -42,19 +42,22 @@ pub fn check(
     if fence.cluster_epoch < highest.cluster_epoch {
         return Err(Error::ClusterEpoch { highest: highest.cluster_epoch, received: fence.cluster_epoch });
     }
+
     // Terms and registration epochs start over after a restore from backup. Only a `Welcome` message may
     // announce a restore.
     let restored = fence.cluster_epoch > highest.cluster_epoch && registration == RegistrationKind::Renewed;
     if fence.term < highest.term && !restored {
         return Err(Error::Term { highest: highest.term, received: fence.term });
     }
-    let fits = match registration {
+
+    let is_accepted_epoch = match registration {
         RegistrationKind::Same => fence.epoch == highest.epoch,
         RegistrationKind::Renewed => restored || fence.epoch >= highest.epoch,
     };
-    if !fits {
+    if !is_accepted_epoch {
         return Err(Error::Epoch { highest: highest.epoch.0, received: fence.epoch.0 });
     }
+
     Ok(HighestFence {
         cluster: Some(fence.cluster),
         cluster_epoch: fence.cluster_epoch,

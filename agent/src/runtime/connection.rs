@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 use tracing::Instrument as _;
 
 use super::SecretClient;
@@ -126,7 +126,7 @@ async fn run_session(
     }
 
     let mut client = AgentsClient::new(server.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut incoming = match client.session(ReceiverStream::new(queue)).await {
+    let incoming = match client.session(ReceiverStream::new(queue)).await {
         Ok(response) => {
             restore::save_signed_epoch(&context, response.metadata());
             response.into_inner()
@@ -149,12 +149,23 @@ async fn run_session(
     let session = context.session;
     let tasks = context.tasks.clone();
     let closed = open.clone();
-    let (renewed, mut reconnect) = oneshot::channel();
+    let (renewed, reconnect) = oneshot::channel();
     let serving = Box::pin(run_other_rpcs(context, server, welcome, renewed, closed));
     tasks.spawn("agent.logs", OnFailure::Log, async move {
         open.run_until_cancelled(serving).await;
     });
 
+    forward_messages(incoming, reconnect, &handle, session, &address).await;
+}
+
+/// Passes the leader's messages to the supervisor, until the stream ends or `reconnect` completes.
+async fn forward_messages(
+    mut incoming: Streaming<proto::ToAgent>,
+    mut reconnect: oneshot::Receiver<()>,
+    handle: &AgentHandle,
+    session: SessionId,
+    address: &str,
+) {
     loop {
         let received = tokio::select! {
             received = incoming.message() => received,

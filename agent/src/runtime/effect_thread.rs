@@ -77,7 +77,8 @@ impl EffectThread {
                 let current_problem = network.problem();
                 let has_new_problem = current_problem != network_problem;
                 network_problem = current_problem;
-                if network.advertise(&mut self.inventory.attributes) || has_new_problem {
+                let has_new_attributes = network.advertise(&mut self.inventory.attributes);
+                if has_new_attributes || has_new_problem {
                     probe_at = Instant::now();
                 }
             }

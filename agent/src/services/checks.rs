@@ -64,8 +64,10 @@ async fn command(instance: &Instance, command: Vec<String>, limit: Millis) -> Op
     let (to_process, input) = mpsc::channel(1);
     let (output, frames) = mpsc::channel(1);
     to_process.try_send(Frame::EndOfInput).ok()?;
+
     let channels = ExecChannels { input, output };
     let process = instance.with_files(|inspector, attempt| inspector.exec(attempt, spec, channels)).await?;
+
     // A timeout drops `frames`, which kills the command. Waiting for that keeps commands from piling up.
     let ((), outcome) = tokio::join!(process, within(limit, wait_for_exit(frames)));
     Some(outcome)
@@ -90,6 +92,7 @@ async fn wait_for_exit(mut frames: mpsc::Receiver<Frame>) -> Result<(), Error> {
     Err(Error::Unexpected("the command wrote more than 1 MiB; redirect its output to /dev/null".to_owned()))
 }
 
+/// Judges the sd_notify(3) messages of an instance. Returns `None` if this agent has not listened for long enough.
 fn notify(
     notified: Notified,
     watchdog: Option<Millis>,
@@ -99,13 +102,18 @@ fn notify(
     if !notified.ready {
         return Some(Err(Error::Unexpected("waiting for READY=1".to_owned())));
     }
+
     let Some(watchdog) = watchdog else { return Some(Ok(())) };
     let is_overdue = |last: BootTime| now > last + watchdog + Millis(Notified::LAG_MS);
     if !is_overdue(BootTime(notified.alive_boot_ms)) {
         return Some(Ok(()));
     }
+
     // A container's messages are lost while no agent is running.
-    is_overdue(since).then(|| Err(Error::Unexpected(format!("no WATCHDOG=1 for {watchdog}"))))
+    if !is_overdue(since) {
+        return None;
+    }
+    Some(Err(Error::Unexpected(format!("no WATCHDOG=1 for {watchdog}"))))
 }
 
 #[cfg(test)]

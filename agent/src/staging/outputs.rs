@@ -81,7 +81,8 @@ pub(super) async fn store(
 }
 
 fn read(dir: &Path) -> Result<Vec<u8>, Error> {
-    let file = open_output(dir).ok_or_else(|| Error::Io(io::ErrorKind::NotFound.into()))?;
+    let file =
+        open_output(dir).map_err(Error::Io)?.ok_or_else(|| Error::Io(io::ErrorKind::NotFound.into()))?;
     let mut bytes = Vec::new();
     file.take(OUTPUT_MAX + 1).read_to_end(&mut bytes).map_err(Error::Io)?;
     check_size(bytes.len()).map_err(Error::Refused)?;

@@ -37,6 +37,7 @@ impl Python {
             let value = first(names).unwrap_or_default();
             value.split([' ', '\n', ',']).filter(|item| !item.is_empty()).map(without_name).collect()
         };
+
         // Like pip, ignore directories that do not exist.
         let locate = |link: String| {
             let link = link.trim_start_matches("file://");
@@ -46,6 +47,7 @@ impl Python {
                 Some(std::fs::canonicalize(link).ok()?.display().to_string())
             }
         };
+
         Python {
             index: first(&["UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_INDEX_URL"]).as_deref().map(without_name),
             extra_indexes: list(&["UV_INDEX", "UV_EXTRA_INDEX_URL", "PIP_EXTRA_INDEX_URL"]),
@@ -77,7 +79,11 @@ fn is_url(text: &str) -> bool {
 
 /// Removes the name from uv's `NAME=URL`.
 fn without_name(index: &str) -> String {
-    index.split_once('=').filter(|(name, _)| !name.contains('/')).map_or(index, |(_, url)| url).to_owned()
+    match index.split_once('=') {
+        // An equals sign after a slash is part of the URL.
+        Some((name, url)) if !name.contains('/') => url.to_owned(),
+        _ => index.to_owned(),
+    }
 }
 
 #[cfg(test)]

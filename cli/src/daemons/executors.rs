@@ -76,14 +76,16 @@ impl ExecutorFactory {
 
     /// Creates the configured executors.
     pub(super) fn create_all(&self) -> Vec<Box<dyn Executor>> {
-        let kinds = self
-            .runtimes
-            .kinds
-            .first()
-            .copied()
-            .into_iter()
-            .chain(self.has_fake.then_some(ExecutorKind::Fake));
-        kinds.map(|kind| self.create(kind)).collect()
+        let mut executors = Vec::new();
+
+        // One executor serves all real kinds.
+        if let Some(&kind) = self.runtimes.kinds.first() {
+            executors.push(self.create(kind));
+        }
+        if self.has_fake {
+            executors.push(self.create(ExecutorKind::Fake));
+        }
+        executors
     }
 
     /// Creates the executor for a kind. All real kinds share one, so it must be created only once.
@@ -110,6 +112,7 @@ fn docker_config(node: &Node<'_>, journal: JournalId) -> Result<docker::Config, 
         shim_program: std::env::current_exe()?,
         dir: config.data_dir.join(DISCONNECT_TIMEOUTS),
     };
+
     Ok(docker::Config {
         secrets: node.secrets.clone(),
         registry: Some(Arc::clone(&node.registry)),
@@ -142,6 +145,7 @@ fn exec_config(node: &Node<'_>, end_with: Option<Process>) -> Result<exec::Confi
     let &Node { config, policy, name, .. } = node;
     let root_dir = std::path::absolute(config.data_dir.join(ROOT))?;
     let cores = thread::available_parallelism().map_or(1, usize::from);
+
     Ok(exec::Config {
         secrets: node.secrets.clone(),
         registry: Some(Arc::clone(&node.registry)),
@@ -169,6 +173,7 @@ fn python_config(config: &config::Agent) -> Result<exec::PythonConfig, Failure> 
     let dir = |variable: &str| std::env::var_os(variable).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let data_home = dir("XDG_DATA_HOME").or_else(|| Some(dir("HOME")?.join(".local/share")));
     let search_path = std::env::var_os("PATH").unwrap_or_else(|| berth_shim::DEFAULT_PATH.into());
+
     Ok(exec::PythonConfig {
         cache: std::path::absolute(config.data_dir.join(journal::VENVS))?,
         search_path: std::env::split_paths(&search_path).collect(),
@@ -187,12 +192,11 @@ fn exec_health(executors: &[Box<dyn Executor>]) -> Option<executor::Health> {
 
 /// Warnings about reduced isolation of `exec` tasks; empty if there are none.
 pub(super) fn isolation_warnings(executors: &[Box<dyn Executor>]) -> Vec<String> {
-    let missing = exec_health(executors).into_iter().filter_map(|health| match health {
-        executor::Health::Ready { missing, .. } if missing.is_empty() => None,
-        executor::Health::Ready { detail, .. } => Some(detail),
-        executor::Health::Unavailable { reason } => Some(format!("exec tasks cannot run: {reason}")),
-    });
-    missing.collect()
+    match exec_health(executors) {
+        Some(executor::Health::Ready { missing, detail, .. }) if !missing.is_empty() => vec![detail],
+        Some(executor::Health::Unavailable { reason }) => vec![format!("exec tasks cannot run: {reason}")],
+        Some(executor::Health::Ready { .. }) | None => Vec::new(),
+    }
 }
 
 /// Summarizes what `exec` tasks lack because the agent is not root. Returns `None` for a root agent, or if
@@ -202,6 +206,7 @@ pub(super) fn rootless_summary(executors: &[Box<dyn Executor>]) -> Option<String
         return None;
     }
     let executor::Health::Ready { missing, .. } = exec_health(executors)? else { return None };
+
     let features = [
         (Isolation::Cgroups, "resource limits"),
         (Isolation::Sandbox, "a sandbox"),
@@ -209,6 +214,7 @@ pub(super) fn rootless_summary(executors: &[Box<dyn Executor>]) -> Option<String
     ];
     let lacking: Vec<&str> =
         features.iter().filter(|(feature, _)| missing.contains(feature)).map(|(_, text)| *text).collect();
+
     let (last, others) = lacking.split_last()?;
     let list =
         if others.is_empty() { (*last).to_owned() } else { format!("{} or {last}", others.join(", ")) };

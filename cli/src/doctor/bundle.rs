@@ -55,12 +55,21 @@ fn select_fields(paths: &str, objects: impl Iterator<Item = Value>) -> Value {
         let mut selected = json!({});
         for path in paths.split_whitespace() {
             if let Some(value) = object.pointer(&format!("/{path}")) {
-                *path.split('/').fold(&mut selected, |parent, name| &mut parent[name]) = value.clone();
+                insert_at(&mut selected, path, value.clone());
             }
         }
         selected
     };
     objects.map(select).collect()
+}
+
+/// Sets the field at a slash-separated path. Indexing creates the objects that are missing along the way.
+fn insert_at(object: &mut Value, path: &str, value: Value) {
+    let mut field = object;
+    for name in path.split('/') {
+        field = &mut field[name];
+    }
+    *field = value;
 }
 
 #[cfg(test)]

@@ -60,12 +60,14 @@ pub(crate) fn default_tenant() -> &'static str {
     if let Some(tenant) = TOKEN_TENANT.get() {
         return tenant;
     }
+
     TENANT.get_or_init(|| {
         let selected = std::env::var("BERTH_CONTEXT").ok();
         if selected.is_none() && std::env::var_os(SERVER_VARIABLE).is_some_and(|servers| !servers.is_empty())
         {
             return DEFAULT_TENANT.to_owned();
         }
+
         let contexts = Contexts::load().unwrap_or_default();
         let context = contexts.find(selected.as_deref()).ok().flatten();
         context.and_then(|context| context.tenant.clone()).unwrap_or_else(|| DEFAULT_TENANT.to_owned())
@@ -79,8 +81,10 @@ pub(crate) fn split_qualified<'a>(name: &'a str, tenant: &'a str) -> (&'a str, &
 
 /// Resolves `--tenant` and `--job` to a list filter.
 pub(crate) fn scope(tenant: Option<&str>, job: Option<&str>) -> (Option<String>, Option<String>) {
-    let (owner, job) = job.map(|job| split_qualified(job, tenant.unwrap_or(default_tenant()))).unzip();
-    (owner.or(tenant).map(str::to_owned), job.map(str::to_owned))
+    let Some(job) = job else { return (tenant.map(str::to_owned), None) };
+
+    let (owner, name) = split_qualified(job, tenant.unwrap_or(default_tenant()));
+    (Some(owner.to_owned()), Some(name.to_owned()))
 }
 
 /// Context names, for shell completion.

@@ -14,6 +14,7 @@ pub(super) fn paragraphs(run: &RunView, now_ms: u64) -> String {
         text.push('\n');
         text.extend(run.approvals.iter().map(|view| approval(view, now_ms)));
     }
+
     if !run.child_runs.is_empty() {
         let mut table = Table::new(["TASK", "CHILD RUN", "JOB", "STATE"]);
         for child in &run.child_runs {
@@ -29,6 +30,7 @@ pub(super) fn paragraphs(run: &RunView, now_ms: u64) -> String {
     text
 }
 
+/// Renders the status of an approval, followed by its indented message.
 fn approval(view: &ApprovalView, now_ms: u64) -> String {
     let when = |at: time::Timestamp| units::relative(now_ms, time::timestamp_ms(at));
     let status = match (view.ended_at, view.expires_at) {
@@ -40,9 +42,11 @@ fn approval(view: &ApprovalView, now_ms: u64) -> String {
         }
         (Some(at), _) => format!("{} {}", view.status().to_string().replace('_', " "), when(at)),
     };
+
     let separator = if view.comment.is_empty() { "" } else { ": " };
     let heading =
         format!("{}: {status}{separator}{}", task_name(&view.task, view.index, &view.value), view.comment);
+
     let message = view.message.lines().map(|line| format!("  {line}"));
     [heading].into_iter().chain(message).map(|line| escape(&line) + "\n").collect()
 }

@@ -12,6 +12,8 @@ use crate::view::run;
 
 pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
     let header = ["JOB", "VERSION", "STATE", "SCHEDULE", "NEXT", "ACTIVE", "LAST", "OWNER", "LABELS"];
+
+    // The last two columns appear only if a job has an owner or labels.
     let has_metadata = jobs.iter().any(|job| !job.owner.is_empty() || !job.labels.is_empty());
     let columns = if has_metadata { header.len() } else { header.len() - 2 };
     let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
@@ -94,6 +96,29 @@ fn concurrency(job: &JobView, overlap: Option<Overlap>) -> String {
 
 /// Renders the details of a job. `local_zone` is the user's time zone.
 pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String {
+    let mut text = details(job, now_ms);
+
+    if !job.next_times.is_empty() {
+        text.push('\n');
+        text.push_str(&next_fire_times(job, local_zone));
+    }
+    if !job.batches.is_empty() {
+        text.push('\n');
+        text.push_str(&super::batch::list(&job.batches, now_ms));
+    }
+    if !job.runs.is_empty() {
+        text.push('\n');
+        text.push_str(&run::list(&job.runs, now_ms));
+    }
+    if !job.outcomes.is_empty() {
+        text.push('\n');
+        text.push_str(&outcomes(job));
+    }
+    text
+}
+
+/// Renders the settings and the state of a job, one per line.
+fn details(job: &JobView, now_ms: u64) -> String {
     // A newer server may send schedule settings that this version does not know.
     let rules = job.schedule.clone().and_then(|schedule| schedule_from_proto(schedule).ok());
     let concurrency = concurrency(job, rules.as_ref().map(|schedule| schedule.overlap));
@@ -113,7 +138,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         format!("{}/{}", job.template_tenant, job.name)
     };
 
-    let mut text = key_values([
+    key_values([
         ("job", format!("{}/{}", job.tenant, job.name)),
         ("description", job.description.split_whitespace().collect::<Vec<_>>().join(" ")),
         ("owner", job.owner.clone()),
@@ -134,25 +159,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         ("next", next.unwrap_or_default()),
         ("tasks", job.tasks.to_string()),
         ("updated", describe_time(time::timestamp_ms(job.updated_at))),
-    ]);
-
-    if !job.next_times.is_empty() {
-        text.push('\n');
-        text.push_str(&next_fire_times(job, local_zone));
-    }
-    if !job.batches.is_empty() {
-        text.push('\n');
-        text.push_str(&super::batch::list(&job.batches, now_ms));
-    }
-    if !job.runs.is_empty() {
-        text.push('\n');
-        text.push_str(&run::list(&job.runs, now_ms));
-    }
-    if !job.outcomes.is_empty() {
-        text.push('\n');
-        text.push_str(&outcomes(job));
-    }
-    text
+    ])
 }
 
 /// The next scheduled times, in the schedule's time zone and, if it differs, in the user's.
@@ -184,7 +191,11 @@ fn next_fire_times(job: &JobView, local_zone: &TimeZone) -> String {
 fn schedule_zone(job: &JobView) -> (&str, TimeZone) {
     let zone_name =
         job.schedule.as_ref().and_then(|schedule| schedule.when.as_ref()).map(|when| &*when.timezone);
-    let zone_name = zone_name.filter(|name| !name.is_empty()).unwrap_or("UTC");
+    let zone_name = match zone_name {
+        None | Some("") => "UTC",
+        Some(name) => name,
+    };
+
     match berth_calendar::time_zone(zone_name) {
         Ok(zone) => (zone_name, zone),
         Err(_) => ("UTC", TimeZone::UTC),

@@ -50,44 +50,7 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
     };
 
     for group in lineage.windows.chunk_by(is_same) {
-        let first = &group[0];
-        let last = &group[group.len() - 1];
-        let role = match first.depth {
-            ..0 => "upstream",
-            0 => "this",
-            1.. => "downstream",
-        };
-
-        let (window, run, data_version) = match (group.len(), first.run.as_str()) {
-            (1, "") if first.materialized_at.is_some() => {
-                (name(first).to_owned(), "accepted".to_owned(), String::new())
-            }
-            (1, run) => {
-                (name(first).to_owned(), labels::short_id(run).to_owned(), first.data_version.clone())
-            }
-            (count, _) => {
-                (format!("{}..{}", name(first), name(last)), format!("({count} windows)"), String::new())
-            }
-        };
-
-        let materialized = group
-            .iter()
-            .filter_map(|window| window.materialized_at.map(time::timestamp_ms))
-            .max()
-            .map(units::timestamp)
-            .unwrap_or_default();
-
-        let job = format!("{}/{}", first.tenant, first.job);
-        table.row([
-            role.to_owned(),
-            job,
-            window,
-            first.state().to_string(),
-            run,
-            materialized,
-            data_version,
-            first.reason.clone(),
-        ]);
+        table.row(window_row(group));
     }
 
     let mut text = if lineage.windows.is_empty() {
@@ -108,6 +71,46 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
     }
     text.extend(lineage.suggestions.iter().map(|line| format!("suggestion: {}\n", escape(line))));
     text
+}
+
+/// Returns the cells for one or more consecutive time windows of a job.
+fn window_row(group: &[WindowView]) -> [String; 8] {
+    let first = &group[0];
+    let last = &group[group.len() - 1];
+    let role = match first.depth {
+        ..0 => "upstream",
+        0 => "this",
+        1.. => "downstream",
+    };
+
+    let (window, run, data_version) = match (group.len(), first.run.as_str()) {
+        (1, "") if first.materialized_at.is_some() => {
+            (name(first).to_owned(), "accepted".to_owned(), String::new())
+        }
+        (1, run) => (name(first).to_owned(), labels::short_id(run).to_owned(), first.data_version.clone()),
+        (count, _) => {
+            (format!("{}..{}", name(first), name(last)), format!("({count} windows)"), String::new())
+        }
+    };
+
+    let materialized = group
+        .iter()
+        .filter_map(|window| window.materialized_at.map(time::timestamp_ms))
+        .max()
+        .map(units::timestamp)
+        .unwrap_or_default();
+
+    let job = format!("{}/{}", first.tenant, first.job);
+    [
+        role.to_owned(),
+        job,
+        window,
+        first.state().to_string(),
+        run,
+        materialized,
+        data_version,
+        first.reason.clone(),
+    ]
 }
 
 pub(crate) fn datasets_as_dot(datasets: &[DatasetView]) -> String {

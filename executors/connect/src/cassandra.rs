@@ -24,6 +24,9 @@ use crate::text::UTC;
 use client::Client;
 use table::Table;
 
+/// How much of an unreadable value an error quotes.
+const VALUE_CHARS_SHOWN: usize = 60;
+
 pub(crate) struct Cassandra {
     client: Rc<Client>,
     table_name: String,
@@ -39,7 +42,7 @@ impl Cassandra {
         }
 
         let is_select = |query: &str| {
-            query.trim_start().get(..6).is_some_and(|start| start.eq_ignore_ascii_case("SELECT"))
+            query.trim_start().get(.."SELECT".len()).is_some_and(|start| start.eq_ignore_ascii_case("SELECT"))
         };
         if !hello.query.as_deref().is_none_or(is_select) {
             return Err(Error::invalid("invalid `query`: use a CQL statement that starts with SELECT"));
@@ -316,7 +319,7 @@ fn changed() -> Error {
 }
 
 fn unreadable(column: &Column, value: &CqlValue) -> Error {
-    let start: String = format!("{value:?}").chars().take(60).collect();
+    let start: String = format!("{value:?}").chars().take(VALUE_CHARS_SHOWN).collect();
     let cause = format!("`{start}` in column `{}` is empty or invalid", column.name);
     Error::new(ErrorKind::Rejected, format!("{cause}; correct it, or convert it with `query`"))
 }

@@ -14,6 +14,7 @@ pub(crate) fn widen(one: Type, other: Type) -> Option<Type> {
     use Type::*;
     let is_number =
         |kind| matches!(kind, Int16 | Int32 | Int64 | Float32 | Float64 | Decimal { .. } | Numeric);
+
     Some(match (one, other) {
         _ if one == other => one,
         (Int16 | Int32, Int16 | Int32) => Int32,
@@ -92,9 +93,11 @@ impl Fields {
     pub(crate) fn add(&mut self, record: &[(&str, Option<FieldType>)]) -> Result<(), String> {
         let room = MAX_FIELDS.saturating_sub(self.all.len());
         let new_fields = record.iter().filter(|(name, _)| !self.indexes.contains_key(*name));
+        // The first comparison spares most records the lookups of the second.
         if record.len() > room && new_fields.count() > room {
             return Err(format!("there would be more than {MAX_FIELDS} different fields"));
         }
+
         for (name, found) in record {
             self.widen(name, found.as_ref()).records += 1;
         }
@@ -108,6 +111,7 @@ impl Fields {
             self.indexes.insert(name.to_owned(), index);
             self.all.push(Field { name: name.to_owned(), ..Field::default() });
         }
+
         let field = &mut self.all[index];
         if let Some(found) = found {
             let known = field.value_type.as_ref().unwrap_or(found);

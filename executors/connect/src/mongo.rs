@@ -102,7 +102,11 @@ impl Connector for Mongo {
 
     fn describe(&self, since: Option<&Since>) -> Result<Option<Vec<Column>>> {
         let exists = self.collection_names()?.iter().any(|name| name == self.collection.name());
-        exists.then(|| schema::describe(self, since)).transpose()
+        if !exists {
+            return Ok(None);
+        }
+
+        schema::describe(self, since).map(Some)
     }
 
     fn omissions(&self) -> Result<Vec<Omission>> {
@@ -112,6 +116,7 @@ impl Connector for Mongo {
             Omission::of_column(name, "the type of some documents", reason)
         };
         let mut found: Vec<Omission> = self.ambiguous_fields.borrow().iter().map(ambiguity).collect();
+
         // The definitions do not apply to the results of an aggregation.
         if self.pipeline.iter().all(changes::preserves_id) {
             found.extend(empty_if_denied(catalog::definitions(&self.databases.own, self.collection.name()))?);
@@ -129,6 +134,7 @@ impl Connector for Mongo {
                 .run()
                 .map_err(failure);
         }
+
         let mut count = 0;
         self.scan(Some(doc! { "$count": "n" }), |result| {
             count = result.get_i64("n").or_else(|_| result.get_i32("n").map(i64::from)).map_err(malformed)?;
@@ -166,15 +172,16 @@ impl Connector for Mongo {
         let indexes: HashMap<&str, usize> =
             columns.iter().map(|column| column.name.as_str()).zip(0..).collect();
         let filter = since.as_ref().map(since_filter).transpose()?;
+
         let visit = |document: &RawDocument| {
             let mut row = vec![None; columns.len()];
             for field in document {
                 let (name, value) = field.map_err(malformed)?;
-                match indexes
-                    .get(name.as_str())
-                    .map(|index| (*index, value::to_text(value, &columns[*index])))
-                {
+                let converted =
+                    indexes.get(name.as_str()).map(|&index| (index, value::to_text(value, &columns[index])));
+                match converted {
                     Some((index, Some(text))) => row[index] = text,
+                    // In the remaining cases, the field has no column, or its value does not fit the column's type.
                     _ if !mapped => return Err(column_changed(name.as_str())),
                     Some((index, None)) if name.as_str() == ID && value.as_object_id().is_some() => {
                         row[index] = value.as_object_id().map(|id| id.to_hex());
@@ -186,6 +193,7 @@ impl Connector for Mongo {
             }
             emit(row)
         };
+
         match split {
             Some(split) => {
                 drain(split::find(&self.collection, split, filter.unwrap_or_default())?, visit)?;
@@ -236,6 +244,7 @@ fn parse_query(text: &str) -> Result<Vec<Document>> {
         Bson::Document(stage) => Ok(stage),
         _ => Err(invalid("a stage is not an object")),
     };
+
     match json::parse(text).map_err(|cause| invalid(&cause))? {
         Bson::Document(filter) => Ok(vec![doc! { "$match": filter }]),
         Bson::Array(stages) => stages.into_iter().map(stage).collect(),

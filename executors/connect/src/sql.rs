@@ -98,11 +98,14 @@ impl<D: Dialect> Connector for Sql<D> {
         if self.query.is_some() {
             return Ok(Vec::new());
         }
+
+        // Both queries return one column, which names what is left out.
         let parameters = self.name()?.parameters();
         let subjects = |query| {
             let rows = empty_if_denied(self.database.session.rows(query, &parameters));
             rows.map(|rows| rows.into_iter().flatten().flatten())
         };
+
         let reason = "a read of the table does not return this; select what you need with `query`";
         let data = subjects(D::CATALOG.omissions)?.map(|subject| Omission::data(subject, reason));
         Ok(data.chain(subjects(D::CATALOG.definitions)?.map(Omission::definition)).collect())
@@ -125,8 +128,8 @@ impl<D: Dialect> Connector for Sql<D> {
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {
-        let table = self.database.table(&self.name()?)?;
-        table.map_or_else(|| Ok(Checkpoints::new()), |table| checkpoints::read(&self.database, &table))
+        let Some(table) = self.database.table(&self.name()?)? else { return Ok(Checkpoints::new()) };
+        checkpoints::read(&self.database, &table)
     }
 
     fn begin(&self, receipt: &str) -> Result<Option<String>> {

@@ -58,6 +58,8 @@ const POLL_INTERVAL_MS: u16 = 500;
 const FAILURE_TEXT_MAX: u16 = 4_096;
 /// The exit code of a child that could not run its program, as in a shell. The cause is reported separately.
 pub(crate) const EXIT_NOT_STARTED: i32 = 127;
+/// The exit code of a child whose shim has died. Nothing records it.
+const EXIT_SHIM_GONE: i32 = 1;
 /// Makes the OOM killer prefer tasks to the host's other processes. See proc_pid_oom_score_adj(5).
 const TASK_OOM_SCORE_ADJ: &[u8] = b"500";
 
@@ -387,7 +389,7 @@ impl Prepared<'_> {
         // shim dies.
         let _ = set_pdeathsig(Signal::SIGKILL);
         if self.shim_is_gone() {
-            return Ok(1);
+            return Ok(EXIT_SHIM_GONE);
         }
 
         for tasks_file in &self.v1_tasks_files {
@@ -405,17 +407,23 @@ impl Prepared<'_> {
         }
         reset_inherited_limits(self.open_files);
 
-        match (&self.role, &self.sandbox) {
-            (Role::Program { args, .. }, Some(sandbox)) => self.exec_container(sandbox, args),
-            _ if !self.fetch() => Ok(EXIT_NOT_STARTED),
-            (Role::Program { args, .. }, None) => {
+        if let (Role::Program { args, .. }, Some(sandbox)) = (&self.role, &self.sandbox) {
+            return self.exec_container(sandbox, args);
+        }
+
+        if !self.download_files() {
+            return Ok(EXIT_NOT_STARTED);
+        }
+
+        match &self.role {
+            Role::Program { args, .. } => {
                 sandbox::enter(&args.work_dir, None)?;
                 Err((Step::Exec, args.exec()))
             }
-            (Role::Init(channel), sandbox) => {
+            Role::Init(channel) => {
                 let settings = sandbox::init::Settings {
-                    security: sandbox.as_ref().map(Sandbox::security),
-                    has_own_network: sandbox.as_ref().is_some_and(Sandbox::has_own_network),
+                    security: self.sandbox.as_ref().map(Sandbox::security),
+                    has_own_network: self.sandbox.as_ref().is_some_and(Sandbox::has_own_network),
                 };
                 sandbox::init::run(channel.as_fd(), settings);
                 Ok(0)
@@ -442,7 +450,7 @@ impl Prepared<'_> {
         // Changing the user has cleared the parent-death signal.
         let _ = set_pdeathsig(Signal::SIGKILL);
         if self.shim_is_gone() {
-            return Ok(1);
+            return Ok(EXIT_SHIM_GONE);
         }
 
         // PID 1 would discard a request to stop that arrives before the init waits for it.
@@ -452,7 +460,7 @@ impl Prepared<'_> {
 
     /// Downloads the task's files in a child that runs as the task's user. Returns false after reporting a
     /// failure.
-    fn fetch(&self) -> bool {
+    fn download_files(&self) -> bool {
         if self.downloads.is_empty() {
             return true;
         }
@@ -475,10 +483,15 @@ impl Prepared<'_> {
             1
         });
 
-        match child.map(|child| waitpid(Pid::from_raw(child), None)) {
-            Ok(Ok(WaitStatus::Exited(_, code))) => code == 0,
+        let child = child.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)));
+        match child.and_then(|child| waitpid(Pid::from_raw(child), None)) {
+            Ok(WaitStatus::Exited(_, code)) => code == 0,
+            Err(errno) => {
+                self.report(Step::Fork, errno);
+                false
+            }
             // The download process was killed, possibly for exceeding the task's memory limit.
-            _ => {
+            Ok(_) => {
                 self.explain("the process that downloads the task's files was killed", false);
                 false
             }

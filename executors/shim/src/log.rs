@@ -55,6 +55,18 @@ struct Segment {
 }
 
 impl Segment {
+    /// Reads a segment's extent. Returns `None` if its index is empty or its data is not a regular file.
+    fn read(dir: &Path, stream: Stream, number: u64) -> io::Result<Option<Segment>> {
+        let index = File::open(Segment::index_path(dir, stream, number))?;
+        let Some((base, _)) = entry_at(&index, 0)? else { return Ok(None) };
+
+        let data = fs::symlink_metadata(Segment::path(dir, stream, number))?;
+        if !data.is_file() {
+            return Ok(None);
+        }
+        Ok(Some(Segment { number, base, length: data.len() }))
+    }
+
     fn path(dir: &Path, stream: Stream, number: u64) -> PathBuf {
         dir.join(LOG_DIR).join(format!("{}.{number}", stream.as_str()))
     }
@@ -92,11 +104,10 @@ fn segments(dir: &Path, stream: Stream) -> io::Result<Vec<Segment>> {
             .and_then(|number| number.parse().ok());
         let Some(number) = number else { continue };
 
-        let Ok(index) = File::open(Segment::index_path(dir, stream, number)) else { continue };
-        let Some((base, _)) = entry_at(&index, 0) else { continue };
-        let Ok(data) = fs::symlink_metadata(Segment::path(dir, stream, number)) else { continue };
-        if data.is_file() {
-            found.push(Segment { number, base, length: data.len() });
+        match Segment::read(dir, stream, number) {
+            Ok(segment) => found.extend(segment),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
         }
     }
 
@@ -105,10 +116,13 @@ fn segments(dir: &Path, stream: Stream) -> io::Result<Vec<Segment>> {
 }
 
 /// Reads one index entry, or returns `None` past the end.
-fn entry_at(index: &File, position: u64) -> Option<(u64, u64)> {
+fn entry_at(index: &File, position: u64) -> io::Result<Option<(u64, u64)>> {
     let mut entry = [0; INDEX_ENTRY_BYTES];
-    index.read_exact_at(&mut entry, position * INDEX_ENTRY_BYTES as u64).ok()?;
-    Some(decode_entry(&entry))
+    match index.read_exact_at(&mut entry, position * INDEX_ENTRY_BYTES as u64) {
+        Ok(()) => Ok(Some(decode_entry(&entry))),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 fn encode_entry(offset: u64, wall_ms: u64) -> [u8; INDEX_ENTRY_BYTES] {

@@ -197,8 +197,9 @@ impl Project {
 
     /// Returns the entries of one of the project's directories that are copied.
     fn originals(&self, dir: &Path) -> BTreeMap<OsString, Metadata> {
-        let entries = fs::read_dir(self.source.join(dir)).into_iter().flatten().flatten();
+        let Ok(entries) = fs::read_dir(self.source.join(dir)) else { return BTreeMap::new() };
         entries
+            .flatten()
             .filter(|entry| !self.skipped.contains(&dir.join(entry.file_name())))
             .filter_map(|entry| Some((entry.file_name(), entry.metadata().ok()?)))
             .collect()
@@ -246,10 +247,17 @@ fn entry_metadata(parent: &File, name: &OsStr) -> Option<Metadata> {
 impl Comparison {
     /// Finds the files that the task passes on with `KEY<PATH` lines, which are neither reported nor deleted.
     fn find_outputs(&mut self, work_dir: &File) {
-        let Some(output) = open_output(&self.project.attempt_dir) else { return };
+        let Ok(output) = open_output(&self.project.attempt_dir) else {
+            // An unreadable output may refer to any of the copies.
+            self.needs_copies = true;
+            return;
+        };
+        let Some(output) = output else { return };
+
         let mut bytes = Vec::new();
         let read = output.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
+        // The first separator decides, because the value in `KEY=VALUE` may contain `<`.
         let mut paths = text.lines().filter_map(|line| line[line.find(['=', '<'])?..].strip_prefix('<'));
 
         // A task can know its working directory under any of these absolute paths.
@@ -295,7 +303,8 @@ impl Comparison {
         }
 
         // New entries come last, so that they cannot crowd out the project's own files.
-        for entry in Dir::read_from(dir).into_iter().flatten().map_while(Result::ok) {
+        let Ok(entries) = Dir::read_from(dir) else { return };
+        for entry in entries.map_while(Result::ok) {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             let path = dir_path.join(name);
             let is_known = originals.contains_key(name) || self.project.skipped.contains(&path);

@@ -166,8 +166,10 @@ impl Sandbox {
         if let Some(id_maps) = &self.id_maps {
             id_maps.write()?;
         }
+
         // Without a cgroup namespace, the only downside is that the task can see its cgroup's path.
         let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
+
         if let Some(network) = &self.network {
             setns(network, CloneFlags::CLONE_NEWNET)?;
         }
@@ -180,6 +182,7 @@ impl Sandbox {
             // The network still works without this, for example where `/proc/sys` is read-only.
             let _ = allow_low_ports();
         }
+
         match &self.root {
             RootDir::Private(root) => root.enter(),
             RootDir::Container(_) => Ok(()),
@@ -263,15 +266,20 @@ impl SecurityContext {
         let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
         umask(self.umask);
         sys::join_new_keyring();
+
         // A container gets the rest in its user namespace.
         if self.container.is_some() {
             return Ok(());
         }
 
         sys::drop_capabilities(&self.capabilities);
-        let grouped = if self.user.is_some() { setgroups(&self.groups) } else { Ok(()) };
-        grouped.and_then(|()| set_no_new_privs()).map_err(|error| (Step::User, error))?;
-        self.filter.map_or(Ok(()), seccomp::install).map_err(|error| (Step::Seccomp, error))
+        if self.user.is_some() {
+            setgroups(&self.groups).map_err(|error| (Step::User, error))?;
+        }
+        set_no_new_privs().map_err(|error| (Step::User, error))?;
+
+        let Some(filter) = self.filter else { return Ok(()) };
+        seccomp::install(filter).map_err(|error| (Step::Seccomp, error))
     }
 
     /// Leaves this process only the privileges that it needs to run tasks.
@@ -280,11 +288,10 @@ impl SecurityContext {
 
         // A rootless shim could not enter the namespaces of an init that is not dumpable. The capabilities keep tasks out
         // of its memory too; see "Ptrace access mode checking" in ptrace(2).
-        set_dumpable(self.user.is_none())
-            .and_then(|()| {
-                sys::retain_capabilities(&[self.capabilities.as_slice(), &INIT_CAPABILITIES].concat())
-            })
-            .map_err(|error| (Step::User, error))
+        set_dumpable(self.user.is_none()).map_err(|error| (Step::User, error))?;
+
+        let retained = [self.capabilities.as_slice(), &INIT_CAPABILITIES].concat();
+        sys::retain_capabilities(&retained).map_err(|error| (Step::User, error))
     }
 
     /// Switches to the task's user, and drops all capabilities except those that the node grants.
@@ -318,7 +325,9 @@ pub(crate) fn prepare_mounts() {
 ///
 /// Runs between clone and exec: allocates nothing.
 pub(crate) fn enter(work_dir: &CStr, security: Option<&SecurityContext>) -> Result<(), (Step, Errno)> {
-    security.map_or(Ok(()), SecurityContext::confine)?;
+    if let Some(security) = security {
+        security.confine()?;
+    }
     enter_as_user(work_dir, security)
 }
 
@@ -327,6 +336,9 @@ pub(crate) fn enter(work_dir: &CStr, security: Option<&SecurityContext>) -> Resu
 fn enter_as_user(work_dir: &CStr, security: Option<&SecurityContext>) -> Result<(), (Step, Errno)> {
     setsid().map_err(|error| (Step::Session, error))?;
     nix::sys::signal::SigSet::all().thread_unblock().map_err(|error| (Step::Session, error))?;
-    security.map_or(Ok(()), SecurityContext::assume_user).map_err(|error| (Step::User, error))?;
+
+    if let Some(security) = security {
+        security.assume_user().map_err(|error| (Step::User, error))?;
+    }
     chdir(work_dir).map_err(|error| (Step::WorkDir, error))
 }

@@ -143,7 +143,7 @@ impl<'a> Supervisor<'a> {
             pipe: Some(pipe),
             // A restarted service continues its log.
             log: Writer::resume(Path::new("."), stream, spec.log)
-                .unwrap_or_else(|_| Writer::new(Path::new("."), stream, spec.log))
+                .unwrap_or_else(|_| Writer::resume_later(Path::new("."), stream, spec.log))
                 .masking_tokens(spec.secrets.as_ref()),
         };
         let mut supervisor = Supervisor {
@@ -196,14 +196,20 @@ impl<'a> Supervisor<'a> {
 
     /// Returns true if the finished task lets another one follow in its slot.
     fn leaves_slot_usable(&self) -> bool {
+        if !self.is_clean() || self.frozen_since.is_some() || self.termination.is_stopping() {
+            return false;
+        }
+
         // The helper of a `berth exec` session could still start a process in the namespaces.
-        self.is_clean()
-            && self.frozen_since.is_none()
-            && !self.termination.is_stopping()
-            && !self.termination.was_status_queried()
-            && !self.watchdog.as_ref().is_some_and(Watchdog::has_fired)
-            // The kernel's counter cannot be reset, so the next task would be blamed for an OOM kill.
-            && self.spec.cgroups.oom_kills() == 0
+        if self.termination.was_status_queried() {
+            return false;
+        }
+        if self.watchdog.as_ref().is_some_and(Watchdog::has_fired) {
+            return false;
+        }
+
+        // The kernel's counter cannot be reset, so the next task would be blamed for an OOM kill.
+        self.spec.cgroups.oom_kills() == 0
     }
 
     /// Returns what the next task can use. Also joins the watchdog, because the shim must have one thread when it forks.
@@ -250,7 +256,9 @@ impl<'a> Supervisor<'a> {
             }
             if self.termination.kill_is_due() {
                 // Report the task as killed even if its main process exited in time, as an init would.
-                self.exit_status = self.exit_status.map(|_| ExitStatus::Signaled(libc::SIGKILL));
+                if let Some(status) = &mut self.exit_status {
+                    *status = ExitStatus::Signaled(libc::SIGKILL);
+                }
                 self.kill_all();
             }
         }
@@ -328,16 +336,9 @@ impl<'a> Supervisor<'a> {
         if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
         }
-        if let Err(error) = crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref()) {
-            self.log(&format!("error: the outputs are discarded, because they may contain a token: {error}"));
-            if let Err(error) = std::fs::remove_file(crate::OUTPUT_FILE)
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                self.log(&format!("error: cannot delete the outputs: {error}"));
-            }
-            if outcome == Outcome::Exited(0) {
-                outcome = Outcome::Exited(1);
-            }
+        let were_discarded = self.discard_outputs_with_tokens();
+        if were_discarded && outcome == Outcome::Exited(0) {
+            outcome = Outcome::Exited(1);
         }
 
         for output in &mut self.outputs {
@@ -348,6 +349,21 @@ impl<'a> Supervisor<'a> {
         let stopped = self.termination.is_stopping();
         let exit = if let Some(Report::Exited { exit, .. }) = self.report { Some(exit) } else { None };
         TaskResult { outcome, exit, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
+    }
+
+    /// Deletes the task's outputs if they may contain one of its tokens, and returns true in that case.
+    fn discard_outputs_with_tokens(&mut self) -> bool {
+        let Err(error) = crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref()) else {
+            return false;
+        };
+
+        self.log(&format!("error: the outputs are discarded, because they may contain a token: {error}"));
+        if let Err(error) = std::fs::remove_file(crate::OUTPUT_FILE)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            self.log(&format!("error: cannot delete the outputs: {error}"));
+        }
+        true
     }
 
     /// Copies the rest of the output, until both pipes are closed or [`DRAIN_TIMEOUT`] has passed.

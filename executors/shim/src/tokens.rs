@@ -111,7 +111,7 @@ impl TokenMask {
 /// Replaces the outputs of the finished attempt in `dir` with [`REJECTED_OUTPUT`] if they contain a token.
 pub(crate) fn check_output(dir: &Path, secrets: Option<&SecretDir>) -> io::Result<()> {
     let Some(mut mask) = TokenMask::of(secrets) else { return Ok(()) };
-    let Some(file) = open_output(dir) else { return Ok(()) };
+    let Some(file) = open_output(dir)? else { return Ok(()) };
 
     let mut output = file.take(OUTPUT_MAX);
     while !mask.has_matched {

@@ -24,6 +24,11 @@ const CPU_PERIOD_US: u64 = 100_000;
 const MILLICORES_PER_WEIGHT: u64 = 10;
 /// The range of CFS quotas that is passed to the kernel, in microseconds. It rejects values far outside it.
 const CPU_QUOTA_US: RangeInclusive<u64> = 1_000..=1 << 40;
+/// The kernel's bounds for v2 weights, BFQ weights and v1 CPU shares.
+const V2_WEIGHT_MAX: u64 = 10_000;
+const BFQ_WEIGHT_MAX: u64 = 1_000;
+const V1_SHARES_MIN: u64 = 2;
+const V1_SHARES_MAX: u64 = 262_144;
 
 pub(super) fn limit(groups: &CgroupSet, limits: &CgroupLimits) -> Result<(), Error> {
     let v2 = groups.v1.is_empty();
@@ -31,6 +36,7 @@ pub(super) fn limit(groups: &CgroupSet, limits: &CgroupLimits) -> Result<(), Err
         path: groups.controller_dir(controller).expect("the controller is required in every mode"),
         v2,
     };
+
     cgroup("cpu").limit_cpu(limits)?;
     cgroup("memory").limit_memory(limits)?;
     if v2 {
@@ -65,23 +71,26 @@ struct Cgroup<'a> {
 impl Cgroup<'_> {
     fn weigh_cpu(&self, cpu_milli: u64) -> Result<(), Error> {
         let shares = if self.v2 {
-            (cpu_milli / MILLICORES_PER_WEIGHT).clamp(1, 10_000)
+            (cpu_milli / MILLICORES_PER_WEIGHT).clamp(1, V2_WEIGHT_MAX)
         } else {
             // One core maps to the default of 1024 shares.
-            (cpu_milli.saturating_mul(1024) / 1000).clamp(2, 262_144)
+            (cpu_milli.saturating_mul(1024) / 1000).clamp(V1_SHARES_MIN, V1_SHARES_MAX)
         };
         self.check("cpu", self.controller(CpuController::new).set_shares(shares))
     }
 
     fn limit_cpu(&self, limits: &CgroupLimits) -> Result<(), Error> {
         self.weigh_cpu(limits.cpu_milli)?;
+
         let Some(max) = limits.cpu_max else { return Ok(()) };
         let quota =
             (max.saturating_mul(CPU_PERIOD_US) / 1000).clamp(*CPU_QUOTA_US.start(), *CPU_QUOTA_US.end());
+
         // Cgroup v1 rejects a quota above an ancestor's, which limits the task anyway.
         if !self.v2 && self.inherited_v1_quota().is_some_and(|inherited| inherited <= quota) {
             return Ok(());
         }
+
         let cpu = self.controller(CpuController::new);
         self.check("cpu", cpu.set_cfs_quota_and_period(Some(signed(quota)), Some(CPU_PERIOD_US)))
     }
@@ -101,9 +110,11 @@ impl Cgroup<'_> {
             // processes missing.
             self.write("memory", "memory.oom.group", 1)?;
         }
+
         let Some(bytes) = limits.memory_max.map(signed) else { return Ok(()) };
         let memory = self.controller(MemController::new);
         self.check("memory", memory.set_limit(bytes))?;
+
         // Cgroup v2 limits swap separately, while v1 limits the sum of memory and swap. The file does not
         // exist if swap accounting is disabled.
         let (file, swap) =
@@ -114,8 +125,8 @@ impl Cgroup<'_> {
     /// Sets the v2 I/O weight in proportion to the CPU weight, for both iocost and BFQ. A kernel may have neither.
     fn weigh_io(&self, cpu_milli: u64) -> Result<(), Error> {
         let weight = cpu_milli / MILLICORES_PER_WEIGHT;
-        self.if_supported("io.weight", self.write("io", "io.weight", weight.clamp(1, 10_000)))?;
-        let bfq = self.controller(BlkIoController::new).set_weight(weight.clamp(1, 1_000));
+        self.if_supported("io.weight", self.write("io", "io.weight", weight.clamp(1, V2_WEIGHT_MAX)))?;
+        let bfq = self.controller(BlkIoController::new).set_weight(weight.clamp(1, BFQ_WEIGHT_MAX));
         self.if_supported("io.bfq.weight", self.check("io", bfq))
     }
 
@@ -137,7 +148,10 @@ impl Cgroup<'_> {
 
     /// Ignores a failed write if the kernel does not provide `file`. Other failures are returned.
     fn if_supported(&self, file: &str, result: Result<(), Error>) -> Result<(), Error> {
-        result.or_else(|error| if self.path.join(file).exists() { Err(error) } else { Ok(()) })
+        if result.is_err() && !self.path.join(file).exists() {
+            return Ok(());
+        }
+        result
     }
 
     fn check(&self, limit: &'static str, result: Result<(), LibraryError>) -> Result<(), Error> {
@@ -170,6 +184,7 @@ fn signed(value: u64) -> i64 {
 /// Enables the v2 controllers that tasks need for the children of `path`.
 pub(super) fn enable_for_tasks(path: &Path) -> Result<(), Error> {
     enable_in_subtree(path, &REQUIRED_CONTROLLERS)?;
+
     // The kernel may lack the `io` controller, or the service manager may not have delegated it.
     let offered = fs::read_to_string(path.join("cgroup.controllers")).unwrap_or_default();
     if offered.split_whitespace().any(|controller| controller == "io") {
@@ -185,6 +200,7 @@ fn enable_in_subtree(path: &Path, wanted: &[&str]) -> Result<(), Error> {
     if wanted.iter().all(|wanted| enabled.split_whitespace().any(|controller| controller == *wanted)) {
         return Ok(());
     }
+
     let request = format!("+{}", wanted.join(" +"));
     fs::write(&file, request).map_err(|error| {
         let hint = if error.kind() == io::ErrorKind::ResourceBusy {

@@ -28,6 +28,7 @@ impl Mounts {
         let path = Path::new("/proc/self/mountinfo");
         let text =
             fs::read_to_string(path).map_err(|source| Error::List { path: path.to_owned(), source })?;
+
         let mut mounts = Mounts::parse(&text);
         if let Some(unified) = &mounts.unified {
             let available = fs::read_to_string(unified.join("cgroup.controllers")).unwrap_or_default();
@@ -41,11 +42,13 @@ impl Mounts {
     pub(super) fn parse(text: &str) -> Mounts {
         let mut mounts = Mounts::default();
         for line in text.lines() {
+            // A line reads `ID PARENT DEVICE ROOT MOUNT_POINT ... - TYPE SOURCE OPTIONS`; see proc_pid_mountinfo(5).
             let Some((left, right)) = line.split_once(" - ") else { continue };
             let Some(point) = left.split(' ').nth(4) else { continue };
             let mut right = right.split(' ');
             let kind = right.next();
             let options = right.nth(1).unwrap_or_default();
+
             match kind {
                 Some("cgroup2") if mounts.unified.is_none() => mounts.unified = Some(point.into()),
                 Some("cgroup") => {
@@ -67,14 +70,16 @@ impl Mounts {
         let missing = |has: &dyn Fn(&str) -> bool| -> Vec<&str> {
             REQUIRED_CONTROLLERS.into_iter().filter(|controller| !has(controller)).collect()
         };
-        let v2 = missing(&|name| self.unified_controllers.iter().any(|available| available == name));
-        let v1 = missing(&|name| self.v1.contains_key(name));
+        let missing_in_v2 =
+            missing(&|name| self.unified_controllers.iter().any(|available| available == name));
+        let missing_in_v1 = missing(&|name| self.v1.contains_key(name));
+
         match &self.unified {
-            Some(_) if v2.is_empty() => Ok(Mode::V2),
-            Some(_) if v1.is_empty() => Ok(Mode::Hybrid),
-            None if v1.is_empty() => Ok(Mode::V1),
+            Some(_) if missing_in_v2.is_empty() => Ok(Mode::V2),
+            Some(_) if missing_in_v1.is_empty() => Ok(Mode::Hybrid),
+            None if missing_in_v1.is_empty() => Ok(Mode::V1),
             None if self.v1.is_empty() => Err("no cgroups are mounted".to_owned()),
-            _ => Err(format!("missing cgroup controllers: {}", v2.join(", "))),
+            _ => Err(format!("missing cgroup controllers: {}", missing_in_v2.join(", "))),
         }
     }
 }

@@ -47,8 +47,11 @@ impl TenantGroups {
     pub(super) fn new(parent: PathBuf, is_v2: bool) -> Result<TenantGroups, Error> {
         let inherited = parent.ancestors().skip(1).map(|group| read_limit(group, "pids.max"));
         let pids = inherited.flatten().fold(host_pids(), u64::min);
-        controllers::limit_pids(&parent, pids / 4 * 3)?;
-        let groups = TenantGroups { parent, is_v2, pids_max: pids / 2, members: Mutex::default() };
+        let pids_of_all_tasks = pids / 4 * 3;
+        let pids_per_tenant = pids / 2;
+        controllers::limit_pids(&parent, pids_of_all_tasks)?;
+
+        let groups = TenantGroups { parent, is_v2, pids_max: pids_per_tenant, members: Mutex::default() };
         groups.discover(&mut groups.members());
         Ok(groups)
     }
@@ -108,10 +111,13 @@ impl TenantGroups {
     fn update(&self, members: &HashMap<String, Member>, group: &Path) {
         for group in group.ancestors().take_while(|group| *group != self.parent.as_path()) {
             let own = members.values().filter(|member| member.group.starts_with(group));
-            match own.map(|member| member.cpu_milli).reduce(u64::saturating_add) {
-                None => _ = fs::remove_dir(group),
-                Some(cpu_milli) if self.is_v2 => _ = controllers::set_v2_weights(group, cpu_milli),
-                Some(_) => {}
+            let Some(cpu_milli) = own.map(|member| member.cpu_milli).reduce(u64::saturating_add) else {
+                let _ = fs::remove_dir(group);
+                continue;
+            };
+
+            if self.is_v2 {
+                let _ = controllers::set_v2_weights(group, cpu_milli);
             }
         }
     }

@@ -139,7 +139,7 @@ impl Attempt {
         let mut kill_at: Option<Instant> = None;
         // `delivered` is the last stop request that the init has received. `timed` is the last stop request
         // for which a kill deadline was set.
-        let mut delivered = None;
+        let mut delivered: Option<Millis> = None;
         let mut timed = None;
         loop {
             let requested = *self.stop_request.borrow_and_update();
@@ -153,21 +153,9 @@ impl Attempt {
             }
 
             if delivered != requested {
-                if !self.stopped {
-                    // Persist the stop request before sending the signal, so that a restarted agent knows
-                    // about it.
-                    self.stopped = true;
-                    self.container_record(started_at).update(&self.launch.dir);
-                }
-                match signal(&self.shared, &self.container, STOP_REQUEST).await {
-                    SignalOutcome::Delivered => delivered = requested,
-                    SignalOutcome::NotRunning if delivered.is_none() => {
-                        // The container finished before any request reached it, so its exit code counts.
-                        self.stopped = false;
-                        delivered = requested;
-                    }
-                    SignalOutcome::NotRunning => delivered = requested,
-                    SignalOutcome::Unconfirmed => {}
+                let is_first = delivered.is_none();
+                if self.request_stop(started_at, is_first).await != SignalOutcome::Unconfirmed {
+                    delivered = requested;
                 }
             }
 
@@ -178,11 +166,14 @@ impl Attempt {
                 kill_at = Some(Instant::now() + if killed { KILL_INTERVAL } else { RETRY_DELAY });
             }
 
-            match engine.inspect(container).await.inspect(|response| storage::record(launch, response)) {
-                Ok(response) => match parse_phase(response) {
-                    Phase::Running { .. } => *missed_engine = false,
-                    exited => return Some(self.recheck_oom(exited).await),
-                },
+            match engine.inspect(container).await {
+                Ok(response) => {
+                    storage::record(launch, &response);
+                    match parse_phase(response) {
+                        Phase::Running { .. } => *missed_engine = false,
+                        exited => return Some(self.recheck_oom(exited).await),
+                    }
+                }
                 Err(error) if error.is_not_found() => return None,
                 Err(error) => {
                     tracing::debug!(container, %error, "cannot inspect container; retrying");
@@ -200,6 +191,22 @@ impl Attempt {
                 changed = stop_request.changed() => if changed.is_err() { pending::<()>().await },
             }
         }
+    }
+
+    /// Asks the container's init to stop the task. `is_first` is true if no earlier request has reached it.
+    async fn request_stop(&mut self, started_at: Option<Timestamp>, is_first: bool) -> SignalOutcome {
+        if !self.stopped {
+            // Persist the stop request before sending the signal, so that a restarted agent knows about it.
+            self.stopped = true;
+            self.container_record(started_at).update(&self.launch.dir);
+        }
+
+        let outcome = signal(&self.shared, &self.container, STOP_REQUEST).await;
+        if outcome == SignalOutcome::NotRunning && is_first {
+            // The container finished before any request reached it, so its exit code counts.
+            self.stopped = false;
+        }
+        outcome
     }
 
     /// Inspects a killed container again, because the engine can report an OOM kill after the exit.

@@ -195,6 +195,7 @@ impl Lookup<'_> {
         let by_digest = reference.with_digest(&digest).map_err(images::Error::from)?;
         let image = self.inspect(&by_digest).await?.ok_or_else(gone)?;
 
+        // Record the pull under both names. An image that the engine had before Berth pulled it must stay.
         let images = &self.shared.config.images;
         let _records = self.shared.pulls.records.lock();
         let is_removable =

@@ -250,20 +250,7 @@ impl Monitor {
 
     async fn handle_request(&mut self, request: Request) {
         match request {
-            Request::Start(launch) => {
-                if launch.params.disconnect_timeout.is_some() {
-                    self.ensure_enforcer();
-                }
-                let starting = Arc::clone(&self.starting);
-                let handle = launch.attempt;
-                let span = launch.span();
-                let attempt = self.register_attempt(*launch);
-                self.tasks.spawn(async move {
-                    // An error means that the event receiver was dropped, so there is nothing left to do.
-                    let _ = Box::pin(attempt.start(starting)).instrument(span).await;
-                    TaskOutcome::Attempt(handle)
-                });
-            }
+            Request::Start(launch) => self.start_attempt(*launch),
             Request::RejectDuplicate { attempt } => {
                 let reason = EndReason::StartFailed("the attempt was already started".into());
                 let end = exit::not_started(reason, FailureSource::Task);
@@ -292,6 +279,22 @@ impl Monitor {
                 }
             }
         }
+    }
+
+    fn start_attempt(&mut self, launch: Launch) {
+        if launch.params.disconnect_timeout.is_some() {
+            self.ensure_enforcer();
+        }
+
+        let starting = Arc::clone(&self.starting);
+        let handle = launch.attempt;
+        let span = launch.span();
+        let attempt = self.register_attempt(launch);
+        self.tasks.spawn(async move {
+            // An error means that the event receiver was dropped, so there is nothing left to do.
+            let _ = Box::pin(attempt.start(starting)).instrument(span).await;
+            TaskOutcome::Attempt(handle)
+        });
     }
 
     /// Registers an attempt. Its container is retained until the result is acknowledged.
@@ -387,6 +390,7 @@ impl Monitor {
 
     /// Wakes every attempt so that it inspects its container.
     fn wake_attempts(&self) {
+        // A modification notifies the receiver even if it leaves the value as it is.
         self.attempts.values().for_each(|stop_request| stop_request.send_modify(|_| ()));
     }
 
@@ -424,13 +428,15 @@ impl Monitor {
         let Some(before) = &mut self.unknown else { return };
         let mut unknown = BTreeMap::new();
         let containers: BTreeSet<&String> = self.containers.values().collect();
-        for (name, is_running) in listed.iter().filter_map(name_and_state) {
+        for summary in listed {
+            let Some(name) = container::listed_name(summary) else { continue };
             if containers.contains(&name) {
                 continue;
             }
 
             let seen = before.get(&name).map_or(1, |seen| seen + 1);
             if seen == ORPHAN_SWEEPS {
+                let is_running = summary.state == Some(ContainerSummaryStateEnum::RUNNING);
                 tracing::error!(container = name, is_running, "removing orphaned container");
                 self.pending_removals.insert(name);
             } else {
@@ -448,9 +454,4 @@ async fn list(shared: &Shared, home: Option<Registration>) -> Result<Vec<Contain
         listed.extend(orphans::list(shared, home).await?);
     }
     Ok(listed)
-}
-
-/// Returns a listed container's name and whether it is running.
-fn name_and_state(listed: &ContainerSummary) -> Option<(String, bool)> {
-    Some((container::listed_name(listed)?, listed.state == Some(ContainerSummaryStateEnum::RUNNING)))
 }

@@ -35,6 +35,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Name of the file in the log directory that records how much of the engine's log has been copied.
 const CURSOR_FILE: &str = "engine.rec";
+/// How far into a log entry to look for the end of its timestamp.
+const TIMESTAMP_BYTES_MAX: usize = 64;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// The log of one container.
 #[derive(Debug)]
@@ -162,18 +165,12 @@ impl OutputLog {
         let client = engine.client().ok()?;
         self.streams.iter_mut().for_each(StreamState::rewind);
 
-        // Replay from just before the earliest saved position. A stream without a saved position had no
-        // messages before then. The margin is needed because the engine timestamps each stream in its own
-        // thread, so timestamps can be slightly out of order.
-        let known = self.streams.iter().map(|track| track.position.time).filter(|time| *time > 0);
-        let earliest_seconds = known.min().unwrap_or(0) / 1_000_000_000;
-        let since = (earliest_seconds - 1).max(0);
         let options = LogsOptions {
             follow,
             stdout: true,
             stderr: true,
             timestamps: true,
-            since: i32::try_from(since).unwrap_or(0),
+            since: self.replay_start_seconds(),
             ..Default::default()
         };
 
@@ -202,20 +199,31 @@ impl OutputLog {
         }
     }
 
-    fn append(&mut self, message: LogOutput) {
-        let (track, message) = match message {
-            LogOutput::StdOut { message } | LogOutput::Console { message } => (0, message),
-            LogOutput::StdErr { message } => (1, message),
-            LogOutput::StdIn { .. } => return,
-        };
+    /// Returns the Unix time from which the engine must replay its log.
+    fn replay_start_seconds(&self) -> i32 {
+        // Replay from just before the earliest saved position. A stream without a saved position had no
+        // messages before then. The margin is needed because the engine timestamps each stream in its own
+        // thread, so timestamps can be slightly out of order.
+        let known = self.streams.iter().map(|track| track.position.time).filter(|time| *time > 0);
+        let earliest_seconds = known.min().unwrap_or(0) / NANOS_PER_SECOND;
+        let since = (earliest_seconds - 1).max(0);
+        i32::try_from(since).unwrap_or(0)
+    }
 
-        let new_bytes = self.streams[track].append(&message);
-        let is_stdout = track == 0;
-        if is_stdout {
-            for report in self.marks.scan(new_bytes) {
-                self.progress.apply(report);
+    fn append(&mut self, message: LogOutput) {
+        let [stdout, stderr] = &mut self.streams;
+        match message {
+            LogOutput::StdOut { message } | LogOutput::Console { message } => {
+                let new_bytes = stdout.append(&message);
+                for report in self.marks.scan(new_bytes) {
+                    self.progress.apply(report);
+                }
+                self.progress.save(&self.dir, false);
             }
-            self.progress.save(&self.dir, false);
+            LogOutput::StdErr { message } => {
+                stderr.append(&message);
+            }
+            LogOutput::StdIn { .. } => return,
         }
 
         if self.saved.is_none_or(|saved| saved.elapsed() >= CURSOR_SAVE_INTERVAL) {
@@ -240,10 +248,12 @@ impl OutputLog {
 
 /// Waits until the socket is readable. Never completes if there is no socket.
 async fn readable(socket: Option<&UnixDatagram>) -> &UnixDatagram {
-    match socket {
-        Some(socket) if socket.readable().await.is_ok() => socket,
-        _ => pending().await,
+    if let Some(socket) = socket
+        && socket.readable().await.is_ok()
+    {
+        return socket;
     }
+    pending().await
 }
 
 /// A message's timestamp and its start offset in the stream.
@@ -268,7 +278,7 @@ impl StreamState {
     fn new(dir: &Path, stream: Stream, sizes: LogSizes, position: Position) -> StreamState {
         let writer = Writer::resume(dir, stream, sizes).unwrap_or_else(|error| {
             tracing::error!(dir = %dir.display(), %error, "cannot resume log");
-            Writer::new(dir, stream, sizes)
+            Writer::resume_later(dir, stream, sizes)
         });
         StreamState { writer, position, at: None }
     }
@@ -308,7 +318,9 @@ impl StreamState {
 
 /// Splits an engine log entry into its timestamp and message.
 fn split(message: &[u8]) -> (Option<i64>, &[u8]) {
-    let Some(space) = message.iter().take(64).position(|&byte| byte == b' ') else { return (None, message) };
+    let Some(space) = message.iter().take(TIMESTAMP_BYTES_MAX).position(|&byte| byte == b' ') else {
+        return (None, message);
+    };
 
     match parse_time_ns(&message[..space]) {
         Some(time) => (Some(time), &message[space + 1..]),

@@ -115,6 +115,7 @@ async fn run_helper(engine: &Engine, dir: &Path, owners: Owners) -> Result<(), E
 
 /// Returns the name of the helper's image, and creates it if necessary.
 async fn helper_image(engine: &Engine) -> Result<String, Error> {
+    // This turns `sha256:HEX` into `berth-init:HEX`, so that each version of the init has its own tag.
     let name = berth_shim::image::digest_of(init::PROGRAM).replace("sha256", IMAGE);
     if engine.image(&name).await?.is_none() {
         let mut header = tar::Header::new_gnu();

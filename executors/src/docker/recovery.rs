@@ -53,6 +53,22 @@ enum RecordedState {
     Absent,
 }
 
+/// What the engine's list says about a container that is in it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listing {
+    Started,
+    Inconclusive,
+}
+
+impl Listing {
+    fn of(state: Option<State>) -> Listing {
+        match state {
+            Some(State::RUNNING | State::PAUSED | State::RESTARTING | State::EXITED) => Listing::Started,
+            _ => Listing::Inconclusive,
+        }
+    }
+}
+
 /// Recovers the given attempts and returns the outcomes in the same order. Takes at most `within`, plus the
 /// time to read their directories.
 pub(super) async fn recover_all(shared: &Shared, known: &[Launch], within: Duration) -> Vec<Recovery> {
@@ -114,7 +130,7 @@ fn is_from_other_boot(record: &ContainerRecord, boot_id: Option<&str>) -> bool {
 }
 
 /// Returns the states of this agent's containers by name, or `None` if the engine fails or times out.
-async fn list(shared: &Shared, deadline: Instant) -> Option<BTreeMap<String, Option<State>>> {
+async fn list(shared: &Shared, deadline: Instant) -> Option<BTreeMap<String, Listing>> {
     let labels = container::agent_labels(&shared.config);
     let listed = match timeout_at(deadline, shared.engine.list(&labels)).await {
         Ok(Ok(listed)) => listed,
@@ -130,16 +146,20 @@ async fn list(shared: &Shared, deadline: Instant) -> Option<BTreeMap<String, Opt
         }
     };
 
-    Some(listed.iter().filter_map(|one| Some((container::listed_name(one)?, one.state))).collect())
+    Some(
+        listed
+            .iter()
+            .filter_map(|one| Some((container::listed_name(one)?, Listing::of(one.state))))
+            .collect(),
+    )
 }
 
-/// Reconciles the recorded state with the engine's listing. `state` is `None` if the container is not listed, and
-/// `Some(None)` if it is listed without a state.
+/// Reconciles the recorded state with the engine's listing. `state` is `None` if the container is not listed.
 async fn reconcile(
     shared: &Shared,
     launch: &Launch,
     recorded: RecordedState,
-    state: Option<Option<State>>,
+    state: Option<Listing>,
     deadline: Instant,
 ) -> Recovery {
     let started = match (recorded, state) {
@@ -149,11 +169,9 @@ async fn reconcile(
         (RecordedState::Started { started }, _) => started,
     };
 
-    let is_listed_as_started =
-        matches!(state.flatten(), Some(State::RUNNING | State::PAUSED | State::RESTARTING | State::EXITED));
     // Report an exited container as running for now, because recovery must not wait for its log to be
     // copied, which can take a long time.
-    if started.is_some() && is_listed_as_started {
+    if started.is_some() && state == Some(Listing::Started) {
         return assume_running(launch, started);
     }
 

@@ -446,9 +446,11 @@ async fn look_up_grants(host: &Host, launch: &Launch) -> Vec<TokenGrant> {
         }
     };
 
+    // These grants only serve to wait for tokens, so no file is written.
+    let unused_file = 0;
     cloud_connections(launch, &values)
         .filter(|(_, settings)| uses_node_identity(settings))
-        .map(|(_, settings)| TokenGrant::new(launch, &settings, 0))
+        .map(|(_, settings)| TokenGrant::new(launch, &settings, unused_file))
         .collect()
 }
 

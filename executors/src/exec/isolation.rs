@@ -108,6 +108,20 @@ impl Isolation {
         }
     }
 
+    fn disabled(unusable: Option<String>) -> Isolation {
+        let detail = "plain: isolation is disabled".to_owned();
+        let missing = [Missing::Cgroups, Missing::PidNamespace, Missing::Sandbox, Missing::Network].into();
+        Isolation {
+            cgroups: None,
+            namespaces: false,
+            sandbox: false,
+            networks: None,
+            missing,
+            detail,
+            unusable,
+        }
+    }
+
     /// Determines the isolation from the result of cgroup detection (`None` if isolation is disabled) and the
     /// result of the shim's feature probe.
     fn from_probe(found: Option<Result<Cgroups, cgroups::Error>>, probe: Result<Probe, Error>) -> Isolation {
@@ -121,20 +135,7 @@ impl Isolation {
             Err(cause) => Some(cause.to_string()),
         };
 
-        let Some(found) = found else {
-            let detail = "plain: isolation is disabled".to_owned();
-            let missing =
-                [Missing::Cgroups, Missing::PidNamespace, Missing::Sandbox, Missing::Network].into();
-            return Isolation {
-                cgroups: None,
-                namespaces: false,
-                sandbox: false,
-                networks: None,
-                missing,
-                detail,
-                unusable,
-            };
-        };
+        let Some(found) = found else { return Isolation::disabled(unusable) };
 
         let user = if geteuid().is_root() { "" } else { " (not root)" };
         let namespaces = probe.as_ref().is_ok_and(|probe| probe.namespaces);

@@ -114,6 +114,15 @@ struct Plan<'a> {
     interpreters: Vec<PathBuf>,
 }
 
+impl Plan<'_> {
+    /// Returns the package sources that are local directories, which the sandbox of the builder must see.
+    fn local_sources(&self) -> Vec<PathBuf> {
+        let urls = self.find_links.iter().chain(self.extra_indexes).chain(self.index);
+        let paths = urls.map(|url| PathBuf::from(url.trim_start_matches("file://")));
+        paths.filter(|path| path.is_absolute()).collect()
+    }
+}
+
 /// Where the builder learns which packages to install.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -164,13 +173,10 @@ impl<'a> Source<'a> {
 
         // Only the builder parses these files, so any sign of a declaration leads to a build.
         let metadata = inline_metadata(&text);
-        let exists = |path: PathBuf| upload.is_some_and(|root| root.join(path).is_file());
-        let is_project =
-            |dir: &Path| ["pyproject.toml", "requirements.txt"].iter().any(|name| exists(dir.join(name)));
         let may_declare = dependencies.is_some()
             || !python.requirements.is_empty()
             || !metadata.is_empty()
-            || Path::new(script.unwrap_or_default()).ancestors().any(is_project);
+            || is_in_project(upload, script);
         if !may_declare {
             return Ok(None);
         }
@@ -178,6 +184,16 @@ impl<'a> Source<'a> {
         let code = script.is_none().then_some(metadata);
         Ok(Some(Source::Declared { script, code, dependencies, requirements: &python.requirements }))
     }
+}
+
+/// Returns true if a project file is at the root of the upload, or in a directory that leads to the script.
+fn is_in_project(upload: Option<&Path>, script: Option<&str>) -> bool {
+    let Some(root) = upload else { return false };
+
+    Path::new(script.unwrap_or_default())
+        .ancestors()
+        .map(|dir| root.join(dir))
+        .any(|dir| dir.join("pyproject.toml").is_file() || dir.join("requirements.txt").is_file())
 }
 
 /// Returns the block of comments that starts with [`METADATA_START`], or an empty string.
@@ -334,11 +350,9 @@ impl PythonTasks {
             error_file,
         })?;
 
-        // The sandbox of the builder must see the package sources that are local directories.
-        let sources = plan.find_links.iter().chain(plan.extra_indexes).chain(plan.index);
-        let wheel_dirs = sources
-            .map(|url| PathBuf::from(url.trim_start_matches("file://")))
-            .filter(|path| path.is_absolute());
+        let mut read_only_paths = plan.local_sources();
+        read_only_paths.push(uv.to_owned());
+        read_only_paths.extend(config.ca_file.clone());
 
         Ok(BuildSpec {
             entry: self.cache_entry(launch, &plan)?,
@@ -346,7 +360,7 @@ impl PythonTasks {
                 .map(str::to_owned)
                 .into(),
             variables: variables.into_iter().collect(),
-            read_only_paths: wheel_dirs.chain([uv.to_owned()]).chain(config.ca_file.clone()).collect(),
+            read_only_paths,
         })
     }
 
@@ -425,7 +439,8 @@ pub(super) fn preload_warning(launch: &Launch, spec: &LaunchSpec) -> Option<Stri
 
 fn find_program(name: &str, dirs: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
     let is_executable = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
-    dirs.map(|dir| dir.join(name)).find(|path| path.metadata().is_ok_and(is_executable))?.canonicalize().ok()
+    let found = dirs.map(|dir| dir.join(name)).find(|path| path.metadata().is_ok_and(is_executable))?;
+    found.canonicalize().ok()
 }
 
 /// Returns the binary behind a wrapper script, such as a pyenv shim, which would not work in a sandbox.

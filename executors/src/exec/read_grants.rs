@@ -50,9 +50,12 @@ pub(super) fn granted_paths<'a>(policy: &'a Policy, launch: &Launch) -> Option<V
 
 /// Returns the `from` location of a transfer.
 fn source(launch: &Launch) -> Option<PathBuf> {
-    let is_transfer = launch.params.program == Program::Transfer;
+    if launch.params.program != Program::Transfer {
+        return None;
+    }
+
     let spec_file = format!("{TRANSFER_DIR}/{}", Document::FILE);
-    let file = launch.params.files.iter().find(|file| is_transfer && file.path == spec_file)?;
+    let file = launch.params.files.iter().find(|file| file.path == spec_file)?;
     let FileSource::Text(spec) = &file.source else { return None };
     let Ok(Document::Transfer(transfer)) = Document::from_json(spec) else { return None };
     Some(PathBuf::from(transfer.from.strip_prefix("file://").unwrap_or(&transfer.from)))
@@ -100,15 +103,25 @@ pub(super) fn apply(
 /// Returns the first of `path` and its ancestors that is a symlink, or that a user other than root could replace
 /// with one between this check and the mount.
 fn replaceable_component(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|component| is_replaceable(component))
+}
+
+fn is_replaceable(component: &Path) -> bool {
     const WRITABLE_BY_OTHERS: u32 = 0o022;
     const STICKY: u32 = 0o1000;
-    path.ancestors().find(|component| {
-        let Some(parent) = component.parent() else { return false };
-        let (Ok(own), Ok(parent)) = (component.symlink_metadata(), parent.metadata()) else { return true };
-        let is_protected =
-            parent.mode() & WRITABLE_BY_OTHERS == 0 || (parent.mode() & STICKY != 0 && own.uid() == 0);
-        own.is_symlink() || component.ends_with("..") || parent.uid() != 0 || !is_protected
-    })
+
+    let Some(parent) = component.parent() else { return false };
+    let (Ok(own), Ok(parent)) = (component.symlink_metadata(), parent.metadata()) else { return true };
+    if own.is_symlink() || component.ends_with("..") || parent.uid() != 0 {
+        return true;
+    }
+    if parent.mode() & WRITABLE_BY_OTHERS == 0 {
+        return false;
+    }
+
+    // In a sticky directory, users can rename or delete only their own entries.
+    let is_protected = parent.mode() & STICKY != 0 && own.uid() == 0;
+    !is_protected
 }
 
 /// The mounts of this process's namespace, in the order of their creation.
@@ -124,11 +137,13 @@ struct Mount {
 
 impl MountTable {
     fn parse(mountinfo: &str) -> MountTable {
+        // The kernel writes whitespace and backslashes in paths as octal escapes.
         let path = |field: &str| {
             let unescaped = field.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n");
             PathBuf::from(unescaped.replace("\\134", "\\"))
         };
         let mount = |line: &str| {
+            // A line starts with the IDs of the mount and of its parent.
             let mut fields = line.split(' ').skip(2);
             let device = fields.next()?.to_owned();
             Some(Mount { device, root: path(fields.next()?), mount_point: path(fields.next()?) })

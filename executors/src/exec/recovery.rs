@@ -96,14 +96,14 @@ pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) 
     let mut found = Vec::with_capacity(known.len());
     let mut waiting = known;
     loop {
-        waiting.retain(|launch| match recover_one(host, watcher, launch) {
-            Recovery::Found(recovered) => {
-                found.push(recovered);
-                false
+        for launch in std::mem::take(&mut waiting) {
+            match recover_one(host, watcher, &launch) {
+                Recovery::Found(recovered) => found.push(recovered),
+                Recovery::NoRecord => {}
+                Recovery::Pending => waiting.push(launch),
             }
-            Recovery::NoRecord => false,
-            Recovery::Pending => true,
-        });
+        }
+
         if waiting.is_empty() || Instant::now() >= deadline {
             break;
         }

@@ -103,14 +103,7 @@ impl Watcher {
             let count = self.epoll.wait(&mut ready, timeout).unwrap_or(0);
 
             for event in &ready[..count] {
-                let source = self.sources.get(&event.data()).copied();
-                let result = match source {
-                    Some(Source::StatusPipe(attempt)) => self.handle_status(event.data(), attempt),
-                    Some(Source::Shim(attempt)) => self.handle_shim_exit(event.data(), attempt),
-                    Some(Source::ShimChannel(attempt)) => self.handle_channel(event.data(), attempt),
-                    None => Ok(()),
-                };
-                if result.is_err() {
+                if self.handle_ready(event.data()).is_err() {
                     return;
                 }
             }
@@ -137,6 +130,16 @@ impl Watcher {
         }
     }
 
+    /// Handles a file descriptor that epoll has reported as ready.
+    fn handle_ready(&mut self, token: u64) -> Result<(), SinkClosed> {
+        match self.sources.get(&token).copied() {
+            Some(Source::StatusPipe(attempt)) => self.handle_status(token, attempt),
+            Some(Source::Shim(attempt)) => self.handle_shim_exit(token, attempt),
+            Some(Source::ShimChannel(attempt)) => self.handle_channel(token, attempt),
+            None => Ok(()),
+        }
+    }
+
     fn handle_request(&mut self, request: Request) -> Result<(), SinkClosed> {
         match request {
             Request::Expect { attempt, name, dir, stopped } => {
@@ -145,11 +148,12 @@ impl Watcher {
             Request::Spawned { attempt, spawned } => self.watch_spawned(attempt, spawned),
             Request::NotStarted { attempt, reason, fault } => {
                 let end = exit::not_started(reason, fault);
-                let holds_slot = |watched: &WatchedAttempt| self.host.slots.held_by(&watched.name).is_some();
-                return match self.attempts.remove(&attempt).filter(holds_slot) {
-                    Some(watched) => self.finish(Straggler::new(attempt, watched.name, None, end)),
-                    None => self.emit(Event::Ended { attempt, end }),
-                };
+                if let Some(watched) = self.attempts.remove(&attempt)
+                    && self.host.slots.held_by(&watched.name).is_some()
+                {
+                    return self.finish(Straggler::new(attempt, watched.name, None, end));
+                }
+                return self.emit(Event::Ended { attempt, end });
             }
             Request::RejectDuplicate { attempt } => {
                 let reason = EndReason::StartFailed("the attempt was already started".into());
@@ -244,10 +248,15 @@ impl Watcher {
             Phase::Supervised { shim, .. } if is_free => {
                 idle = watched.escalation.is_none().then_some((shim, reusable))
             }
-            Phase::Supervised { shim, status } if self.watch(&shim, Source::Shim(attempt)) => {
-                watched.phase = Phase::Supervised { shim, status };
+            Phase::Supervised { shim, status } => {
+                let is_watched = self.watch(&shim, Source::Shim(attempt));
+                if is_watched {
+                    watched.phase = Phase::Supervised { shim, status };
+                } else {
+                    self.polling = true;
+                }
             }
-            Phase::Supervised { .. } | Phase::Queued { .. } | Phase::Polled => self.polling = true,
+            Phase::Queued { .. } | Phase::Polled => self.polling = true,
         }
         self.attempts.insert(attempt, watched);
 

@@ -109,7 +109,7 @@ pub(crate) fn convert_failure_source(fault: record::FailureSource) -> FailureSou
 /// Reads [`AttemptResult::output`]. It is empty if the file is missing or not a regular file.
 fn output(dir: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if let Some(file) = fsync::open_output(dir) {
+    if let Some(file) = fsync::open_output(dir)? {
         file.take(OUTPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     }
 
@@ -137,7 +137,10 @@ pub(crate) fn record_not_started(dir: &Path, cause: &str, fault: record::Failure
 
 /// Writes an exit record into the attempt's directory.
 pub(crate) fn write(dir: &Path, record: &ExitRecord) {
-    fsync::sync_output(dir);
+    if let Err(error) = fsync::sync_output(dir) {
+        tracing::error!(dir = %dir.display(), %error, "cannot sync task output");
+    }
+
     if let Err(error) = record.write_atomically(&dir.join(EXIT_FILE)) {
         // Not fatal: the result is still reported as an event. It is lost only if the agent restarts before
         // it is acknowledged.

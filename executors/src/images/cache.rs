@@ -130,6 +130,7 @@ impl Cache {
         Ok(lease)
     }
 
+    /// Leases the tenant's own entry, or else the public one, and reads `file` in it.
     fn find<T: DeserializeOwned>(&self, key: &str, file: &Path) -> Option<(Lease, T)> {
         let mut entries = [self.own_entry(key)].into_iter().chain(self.public_entry(key));
         let lease = Lease::acquire(&entries.find(|entry| entry.join(file).exists())?).ok()?;
@@ -212,31 +213,35 @@ pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
         let _ = fs::remove_file(link);
     }
 
-    let describe = |path: PathBuf| {
-        let tenant = charged_tenant(&path)?;
-        let metadata = path.metadata().ok()?;
-        let layer = path.join(LAYER_DIR);
-        let info: LayerInfo = read(&layer.join(LAYER_INFO_FILE)).unwrap_or_default();
-        let records = [layer.join(USERS_FILE), path.join(IMAGE_FILE)];
-        let record_bytes: u64 = records.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
-
-        Some(CacheEntry {
-            tenant,
-            bytes: info.bytes.saturating_add(metadata.len() + record_bytes),
-            files: info.files,
-            last_used: metadata.modified().ok()?,
-            path,
-        })
-    };
-    let mut entries: Vec<CacheEntry> = list(dir).filter_map(describe).collect();
+    let mut entries: Vec<CacheEntry> = list(dir).filter_map(describe_entry).collect();
     entries.sort_by_key(|entry| entry.last_used);
     entries
+}
+
+fn describe_entry(path: PathBuf) -> Option<CacheEntry> {
+    let tenant = charged_tenant(&path)?;
+    let metadata = path.metadata().ok()?;
+
+    let layer = path.join(LAYER_DIR);
+    let info: LayerInfo = read(&layer.join(LAYER_INFO_FILE)).unwrap_or_default();
+    let records = [layer.join(USERS_FILE), path.join(IMAGE_FILE)];
+    let record_bytes: u64 = records.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
+
+    Some(CacheEntry {
+        tenant,
+        bytes: info.bytes.saturating_add(metadata.len() + record_bytes),
+        files: info.files,
+        last_used: metadata.modified().ok()?,
+        path,
+    })
 }
 
 /// Returns the value of [`CacheEntry::tenant`].
 fn charged_tenant(entry: &Path) -> Option<String> {
     let name = entry.file_name()?.to_str()?;
     let claims = entry.join(USED_BY_DIR);
+
+    // Erasing the owner withdraws its claim. The first of the remaining users then pays for the entry.
     if let Some(owner) = TenantKey::of_entry(name)
         && !claims.join(owner.to_string()).exists()
         && let Ok(files) = fs::read_dir(&claims)

@@ -34,6 +34,9 @@ pub(crate) fn find(policy: &Policy, reference: &Reference, tenant: &str) -> Resu
 
 /// Returns the name and the canonical path of each image.
 fn entries(policy: &Policy) -> Vec<(Reference, PathBuf)> {
+    let Some(dir) = &policy.image_dir else { return Vec::new() };
+    let Ok(listed) = fs::read_dir(dir) else { return Vec::new() };
+
     let describe = |entry: fs::DirEntry| {
         let file_name = entry.file_name().into_string().ok()?;
         let path = entry.path().canonicalize().ok()?;
@@ -43,5 +46,5 @@ fn entries(policy: &Policy) -> Vec<(Reference, PathBuf)> {
         let name = if path.is_dir() { &file_name } else { file_name.strip_suffix(".tar")? };
         Some((name.parse().ok()?, path))
     };
-    policy.image_dir.iter().flat_map(fs::read_dir).flatten().flatten().filter_map(describe).collect()
+    listed.flatten().filter_map(describe).collect()
 }

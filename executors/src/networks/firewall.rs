@@ -75,6 +75,15 @@ struct State {
     has_warned_of_ipv6: bool,
 }
 
+/// Which sets of rules a check installs again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Repair {
+    /// Those that differ from the host's.
+    Damaged,
+    /// Intact ones too, which moves them ahead of the rules of other software.
+    All,
+}
+
 impl Firewall {
     /// Creates the firewall without changing the host. Tasks cannot reach `blocked_addresses`, such as
     /// `server.example:7070`, and can reach the `cloud_endpoints` of their tenant.
@@ -105,7 +114,7 @@ impl Firewall {
     pub fn install(&self) -> Result<(), Error> {
         let mut state = self.state();
         if !state.is_required {
-            self.reconcile_all(&mut state, false)?;
+            self.reconcile_all(&mut state, Repair::Damaged)?;
             routing::revoke_endpoints(&self.endpoints_of_all())?;
             state.is_required = true;
         }
@@ -119,7 +128,7 @@ impl Firewall {
             return Ok(());
         }
 
-        self.reconcile_all(&mut state, false)
+        self.reconcile_all(&mut state, Repair::Damaged)
     }
 
     /// Like [`Firewall::reconcile`], but also moves intact rules ahead of those that other software has put before them.
@@ -129,7 +138,7 @@ impl Firewall {
             return Ok(());
         }
 
-        self.reconcile_all(&mut state, true)
+        self.reconcile_all(&mut state, Repair::All)
     }
 
     /// Checks and repairs the rules for IPv4, unless that was done a moment ago.
@@ -140,7 +149,7 @@ impl Firewall {
             return Ok(());
         }
 
-        self.reconcile_ipv4(&mut state, false)
+        self.reconcile_ipv4(&mut state, Repair::Damaged)
     }
 
     pub fn is_required(&self) -> bool {
@@ -156,14 +165,22 @@ impl Firewall {
     pub fn redirect(&self, port: u16) -> Result<(), Error> {
         let mut state = self.state();
         let has_changed = state.redirect_port.replace(port) != Some(port);
-        if state.is_required && has_changed { self.reconcile_ipv4(&mut state, false) } else { Ok(()) }
+        if state.is_required && has_changed {
+            self.reconcile_ipv4(&mut state, Repair::Damaged)
+        } else {
+            Ok(())
+        }
     }
 
     /// Sends the DNS queries that the agent's tasks address to their gateway to its relay.
     pub(super) fn redirect_dns(&self, ports: RelayPorts) -> Result<(), Error> {
         let mut state = self.state();
         let has_changed = state.dns_relay.replace(ports) != Some(ports);
-        if state.is_required && has_changed { self.reconcile_ipv4(&mut state, false) } else { Ok(()) }
+        if state.is_required && has_changed {
+            self.reconcile_ipv4(&mut state, Repair::Damaged)
+        } else {
+            Ok(())
+        }
     }
 
     /// Reverses [`Firewall::redirect`].
@@ -187,27 +204,28 @@ impl Firewall {
         granted(&self.cloud_endpoints, tenant).copied().collect()
     }
 
-    fn reconcile_all(&self, state: &mut State, is_forced: bool) -> Result<(), Error> {
+    fn reconcile_all(&self, state: &mut State, repair: Repair) -> Result<(), Error> {
         // Each layer is repaired even if the other cannot be.
         let routed = routing::reconcile_host(&self.endpoints_of_all());
         if Path::new("/proc/net/if_inet6").exists()
-            && let Err(error) = replace_if_different("ip6tables", |_| vec![ipv6_rules()], is_forced)
-            && !std::mem::replace(&mut state.has_warned_of_ipv6, true)
+            && let Err(error) = replace_if_different("ip6tables", |_| vec![ipv6_rules()], repair)
+            && !state.has_warned_of_ipv6
         {
+            state.has_warned_of_ipv6 = true;
             tracing::warn!(
                 %error,
                 "cannot block IPv6 traffic from tasks; do not enable IPv6 for their networks"
             );
         }
 
-        self.reconcile_ipv4(state, is_forced).and(routed)
+        self.reconcile_ipv4(state, repair).and(routed)
     }
 
     fn endpoints_of_all(&self) -> BTreeSet<Ipv4Addr> {
         self.cloud_endpoints.iter().filter(|grant| grant.tenants.is_all()).map(|grant| grant.value).collect()
     }
 
-    fn reconcile_ipv4(&self, state: &mut State, is_forced: bool) -> Result<(), Error> {
+    fn reconcile_ipv4(&self, state: &mut State, repair: Repair) -> Result<(), Error> {
         let started = Instant::now();
         state.valid_until = None;
 
@@ -215,7 +233,7 @@ impl Firewall {
             let redirect = state.redirect_port.map(|port| self.proxy_rules(port));
             [host_rules(installed), self.agent_rules(state)].into_iter().chain(redirect).collect()
         };
-        let installed = replace_if_different("iptables", wanted, is_forced)?;
+        let installed = replace_if_different("iptables", wanted, repair)?;
         let validity = CHECK_VALIDITY_MIN.max(started.elapsed() * CHECK_VALIDITY_FACTOR);
         state.valid_until = Some(started + validity);
 
@@ -338,14 +356,14 @@ fn ipv6_rules() -> Ruleset {
     rules
 }
 
-/// Installs each of the `wanted` sets that differs from the host's, or all of them if `is_forced`. Returns the host's rules.
+/// Installs those of the `wanted` sets that `repair` selects. Returns the host's rules.
 fn replace_if_different(
     program: &'static str,
     wanted: impl Fn(&Installed) -> Vec<Ruleset>,
-    is_forced: bool,
+    repair: Repair,
 ) -> Result<Installed, Error> {
     let mut installed = Installed::read(program)?;
-    if !is_forced && wanted(&installed).iter().all(|rules| rules.is_installed(&installed)) {
+    if repair == Repair::Damaged && wanted(&installed).iter().all(|rules| rules.is_installed(&installed)) {
         return Ok(installed);
     }
 
@@ -353,7 +371,7 @@ fn replace_if_different(
     // Another agent may have repaired the shared rules while this one waited for the lock.
     installed = Installed::read(program)?;
     for rules in wanted(&installed) {
-        if is_forced || !rules.is_installed(&installed) {
+        if repair == Repair::All || !rules.is_installed(&installed) {
             rules.install(&installed)?;
             installed = Installed::read(program)?;
         }

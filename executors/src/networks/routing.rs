@@ -50,6 +50,7 @@ pub(super) fn change_endpoints(
     if old == new {
         return Ok(());
     }
+
     let change = || {
         old.difference(new).try_for_each(|address| allow(*address).delete())?;
         new.difference(old).try_for_each(|address| allow(*address).add())
@@ -63,6 +64,7 @@ pub(super) fn change_endpoints(
 pub(super) fn reconcile_host(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), Error> {
     let from_containers = allowed.iter().copied().map(allow).chain(deny_endpoints()).chain([deny(RANGE)]);
     let between_tasks = Rule { source: Some(RANGE), ..deny(RANGE) };
+
     // Each rule is added even if another cannot be.
     let mut added = Ok(());
     for rule in from_containers.map(for_containers).chain([between_tasks]) {
@@ -73,7 +75,12 @@ pub(super) fn reconcile_host(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), Error> 
         }
     }
     added?;
+
     isolate_bridge_ports();
+    enable_forwarding()
+}
+
+fn enable_forwarding() -> Result<(), Error> {
     if fs::read_to_string(IP_FORWARD).is_ok_and(|text| text.trim() != "1") {
         fs::write(IP_FORWARD, "1").map_err(|source| Error::File {
             verb: "write",
@@ -97,8 +104,11 @@ pub(super) fn revoke_endpoints(allowed: &BTreeSet<Ipv4Addr>) -> Result<(), Error
 /// Keeps the bridge from switching frames between containers. Failures are ignored, because a port disappears when its
 /// container exits, and because an agent that is not root leaves this to the engine's firewall rules.
 pub(crate) fn isolate_bridge_ports() {
-    let ports = fs::read_dir(Path::new("/sys/class/net").join(CONTAINER_BRIDGE).join("brif"));
-    for flag in ports.into_iter().flatten().flatten().map(|port| port.path().join("isolated")) {
+    let ports_dir = Path::new("/sys/class/net").join(CONTAINER_BRIDGE).join("brif");
+    let Ok(ports) = fs::read_dir(ports_dir) else { return };
+
+    for port in ports.flatten() {
+        let flag = port.path().join("isolated");
         if fs::read_to_string(&flag).is_ok_and(|value| value.trim() == "0") {
             let _ = fs::write(flag, "1");
         }

@@ -82,7 +82,10 @@ impl Grantable for PortRange {
 
 /// Returns whether an entry of `images` covers a spelling of an image's name.
 fn covers(pattern: &str, spelling: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == spelling, |prefix| spelling.starts_with(prefix))
+    match pattern.strip_suffix('*') {
+        Some(prefix) => spelling.starts_with(prefix),
+        None => pattern == spelling,
+    }
 }
 
 impl Policy {
@@ -133,14 +136,20 @@ impl Policy {
     pub fn port_overlap_error(&self) -> Option<String> {
         let grants = || self.static_ports.iter().chain(&self.publish_ports);
         let pairs = grants().flat_map(|one| grants().map(move |other| (one, other)));
-        pairs.filter(|(one, other)| one.tenants != other.tenants).find_map(|(one, other)| {
-            let port = Some(one.value.0.start()).filter(|port| other.value.0.contains(port))?;
-            Some(format!(
+        for (one, other) in pairs {
+            // If two ranges overlap, one of them starts within the other.
+            let port = one.value.0.start();
+            if one.tenants == other.tenants || !other.value.0.contains(port) {
+                continue;
+            }
+
+            return Some(format!(
                 "`static_ports` and `publish_ports` grant port {port} both to `{}` and to `{}`; split the range so that each \
                  port has one list of tenants",
                 one.tenants, other.tenants
-            ))
-        })
+            ));
+        }
+        None
     }
 
     pub(crate) fn is_static_port(&self, port: u16, tenant: &str) -> bool {

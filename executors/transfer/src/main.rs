@@ -101,6 +101,11 @@ fn main() -> ExitCode {
         });
     }
 
+    run_task(dir, is_interactive)
+}
+
+/// Runs the task that is specified in `dir`, and reports how it ended.
+fn run_task(dir: &Path, is_interactive: bool) -> ExitCode {
     let result = read_document(dir).and_then(|document| match document {
         Document::Transfer(task) => copy(task, dir),
         Document::Wait(task) => wait(task, dir),
@@ -260,9 +265,9 @@ fn describe_plan(plan: &Plan) -> Result<String, Error> {
     Ok(match rate {
         Some(rate) => {
             let seconds = bytes / rate + 1;
-            let rate = rate >> 20;
+            let mib_per_s = rate >> 20;
             format!(
-                "{message}\nthe source can be read at {rate} MiB/s, so the transfer would take at least \
+                "{message}\nthe source can be read at {mib_per_s} MiB/s, so the transfer would take at least \
             {seconds} s"
             )
         }
@@ -324,10 +329,17 @@ fn short_summary(summary: &Summary) -> String {
 
 /// Names the backup generation, and counts the deleted files or generations, or the splits that were read.
 fn summary_suffix(summary: &Summary) -> String {
-    let generation = summary.generation.as_ref().map(|name| format!(", generation {name}"));
-    let deleted = (summary.deleted > 0).then(|| format!(", {} deleted", summary.deleted));
-    let splits = summary.splits_read.map(|count| format!(", {count} splits read by this attempt"));
-    [generation, deleted, splits].into_iter().flatten().collect()
+    let mut suffix = String::new();
+    if let Some(name) = &summary.generation {
+        suffix.push_str(&format!(", generation {name}"));
+    }
+    if summary.deleted > 0 {
+        suffix.push_str(&format!(", {} deleted", summary.deleted));
+    }
+    if let Some(count) = summary.splits_read {
+        suffix.push_str(&format!(", {count} splits read by this attempt"));
+    }
+    suffix
 }
 
 fn file_count(files: u64) -> String {

@@ -55,7 +55,14 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
         if shard.index > 0 {
             return Ok(Outcome::Copied(Summary::default()));
         }
-        spec.report.warn(format_args!("`count` has no effect: {reason}, so the first task does all of it"));
+
+        let warning = format!("`count` has no effect: {reason}, so the first task does all of it");
+        if spec.options.restore.is_some() {
+            // The restored data is the same, so this must not fail `exact`.
+            task::progress::warn(&warning);
+        } else {
+            spec.report.warn(warning);
+        }
     }
 
     let outcome = match &spec.options.restore {

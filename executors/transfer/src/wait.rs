@@ -197,19 +197,12 @@ impl Condition {
                     .map_err(|why| Error::new(Kind::Unavailable, format!("cannot reach {shown}: {why}")))?;
                 Ok((status != self.status).then(|| format!("{shown} returned HTTP {status}")))
             }
-            Subject::Tcp(address) => {
-                let found = address.to_socket_addrs().map(|mut found| found.next());
-                let reached = found.and_then(|found| match found {
-                    Some(found) => TcpStream::connect_timeout(&found, CONNECT_TIMEOUT),
-                    None => Err(std::io::Error::other("cannot resolve the host name")),
-                });
-                match reached {
-                    Ok(_) => Ok(None),
-                    Err(error) => {
-                        Err(Error::new(Kind::Unavailable, format!("cannot connect to {address}: {error}")))
-                    }
+            Subject::Tcp(address) => match connect_tcp(address) {
+                Ok(_) => Ok(None),
+                Err(error) => {
+                    Err(Error::new(Kind::Unavailable, format!("cannot connect to {address}: {error}")))
                 }
-            }
+            },
             Subject::Command(command) => run(command, COMMAND_TIMEOUT),
             Subject::Connection(name) => location::check_connection(dir, name).map(|()| None),
             Subject::Absent(location)
@@ -225,10 +218,12 @@ impl Condition {
             }
             Subject::Exists(location) => {
                 let now = observe(dir, location)?;
-                if now != seen.0 {
-                    *seen = (now, Instant::now());
+                let (previous, changed_at) = seen;
+                if now != *previous {
+                    *previous = now;
+                    *changed_at = Instant::now();
                 }
-                Ok(self.unmet_constraint(location, now, seen.1.elapsed()))
+                Ok(self.unmet_constraint(location, now, changed_at.elapsed()))
             }
         }
     }
@@ -254,6 +249,18 @@ impl Condition {
         }
         None
     }
+}
+
+/// Connects to `HOST:PORT`. Tries each address of the host, because a server often listens on only IPv4 or IPv6.
+fn connect_tcp(address: &str) -> std::io::Result<TcpStream> {
+    let mut last_error = std::io::Error::other("cannot resolve the host name");
+    for resolved in address.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&resolved, CONNECT_TIMEOUT) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
 }
 
 fn unix_ms(time: Timestamp) -> u64 {
@@ -301,21 +308,27 @@ fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
     Ok(seen)
 }
 
+/// Splits a location into what is listed and the `include` patterns, of which there is at most one.
+fn split_pattern(location: &str) -> (&str, Vec<String>) {
+    let is_url = location.starts_with("http://") || location.starts_with("https://");
+    let star = if is_url { None } else { location.find('*') };
+    let Some(star) = star else { return (location, Vec::new()) };
+
+    // The pattern starts at the last slash before the first `*`. Its leading slash anchors it to that
+    // directory.
+    match location[..star].rfind('/') {
+        Some(slash) => (&location[..=slash], vec![location[slash..].to_owned()]),
+        None => ("./", vec![format!("/{location}")]),
+    }
+}
+
 /// Calls `visit` for each file that matches a location or pattern, along with the base directory of its path.
 fn each_file(
     dir: &Path,
     location: &str,
     mut visit: impl FnMut(&str, Entry) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    // The pattern starts at the last slash before the first `*`. Its leading slash anchors it to that
-    // directory.
-    let star = if location.starts_with("http") { None } else { location.find('*') };
-    let (from, include) = match star.map(|star| location[..star].rfind('/')) {
-        Some(Some(slash)) => (&location[..=slash], vec![location[slash..].to_owned()]),
-        Some(None) => ("./", vec![format!("/{location}")]),
-        None => (location, Vec::new()),
-    };
-
+    let (from, include) = split_pattern(location);
     let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, include, ..Options::default() };
     let spec = TransferSpec {
         from: from.to_owned(),

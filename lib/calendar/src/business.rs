@@ -38,6 +38,8 @@ impl Adjustment {
             {
                 return Some(found);
             }
+
+            // The rule drops all other times of this day too.
             after = self.end_of(date)?.max(found.at);
         }
         None
@@ -50,9 +52,14 @@ impl Adjustment {
             Roll::Next => Date::tomorrow,
             Roll::Previous => Date::yesterday,
         };
+
         let local = time.at.in_zone(&self.zone)?.datetime();
-        let day =
-            self.find_business_day(local.date(), step, evaluations).filter(|day| *day != local.date())?;
+        let day = self.find_business_day(local.date(), step, evaluations)?;
+        if day == local.date() {
+            return None;
+        }
+
+        // If a clock change skipped the scheduled time of day, the moved run still uses that time.
         let time_of_day = match time.change {
             Some(ClockChange::Skipped { time, .. }) => time,
             _ => local.time(),
@@ -62,10 +69,12 @@ impl Adjustment {
 
     /// Returns whether a business day has one of the positions in `of_month`.
     fn is_selected(&self, date: Date, evaluations: &mut u64) -> bool {
+        // Counting back to the first of the month gives the position from its start, and counting forward that from its end.
         let mut position = |step: Step| -> i32 {
             let in_month = days(date, step, evaluations).take_while(|day| day.month() == date.month());
             in_month.map(|day| i32::from(self.calendar.is_business_day(day))).sum()
         };
+
         let selected = &self.rule.of_month;
         selected.is_empty()
             || selected.contains(&position(Date::yesterday))

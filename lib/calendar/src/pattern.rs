@@ -67,8 +67,10 @@ impl Source {
             Pattern::Quartz(text) => (text, quartz::parse(text)?),
         };
         ensure_fires(text, &parsed)?;
+
         let zone = zone.cloned().unwrap_or(TimeZone::UTC);
-        Ok(Source::WallClock(WallClock::new(parsed, zone, dst == Dst::Literal)))
+        let is_literal = dst == Dst::Literal;
+        Ok(Source::WallClock(WallClock::new(parsed, zone, is_literal)))
     }
 
     /// Returns the first fire time after `after`, if any.
@@ -119,6 +121,7 @@ fn parse_macro(text: &str) -> Result<Macro, ScheduleDiagnostic> {
     {
         return Ok(Macro::Cron(long));
     }
+
     Ok(Macro::Source(match (&*word, rest) {
         ("every", period) => Source::Every(Every::parse(period.trim())?),
         ("at", instant) => Source::At(parse_timestamp(instant.trim())?),
@@ -155,6 +158,7 @@ fn ensure_fires(text: &str, parsed: &ParsedPattern) -> Result<(), ScheduleDiagno
     if parsed.pattern.next(EPOCH).is_some() {
         return Ok(());
     }
+
     let message = format!("{} never fires: no date matches all of its fields", quote(text));
     let help = "February has 28 or 29 days; April, June, September and November have 30";
     Err(ScheduleDiagnostic::new(Code::ScheduleRange, message, help))

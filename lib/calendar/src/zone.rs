@@ -44,14 +44,19 @@ pub fn format_date(name: &str, logical_date: Timestamp, expression: &DateExpress
 /// # Errors
 /// See [`find`].
 pub fn offsets(name: &str) -> Result<Vec<Offset>, ScheduleDiagnostic> {
-    const UNTIL_MS: u64 = 4_102_444_800_000;
+    const YEAR_2100_MS: u64 = 4_102_444_800_000;
     let zone = find(name)?;
     let first = jiff::Timestamp::UNIX_EPOCH;
-    let later = zone.following(first).map(|change| {
-        (Timestamp(change.timestamp().as_millisecond().unsigned_abs()), change.offset().seconds())
-    });
-    let all = std::iter::once((Timestamp(0), zone.to_offset(first).seconds())).chain(later);
-    Ok(all.take_while(|(from, _)| from.0 < UNTIL_MS).collect())
+
+    let mut offsets = vec![(Timestamp(0), zone.to_offset(first).seconds())];
+    for change in zone.following(first) {
+        let from_ms = change.timestamp().as_millisecond().unsigned_abs();
+        if from_ms >= YEAR_2100_MS {
+            break;
+        }
+        offsets.push((Timestamp(from_ms), change.offset().seconds()));
+    }
+    Ok(offsets)
 }
 
 /// Suggests a zone for a city name that lacks its region or has a typo.
@@ -61,10 +66,17 @@ fn suggest(name: &str) -> Option<String> {
     if query.len() > SUGGESTED_BYTES_MAX {
         return None;
     }
+
     let distance = |zone: &str| strsim::osa_distance(&city(zone), &query);
     let zones = TimeZoneDatabase::bundled();
     let nearest = zones.available().min_by_key(|zone| distance(zone.as_str()))?;
-    (query.len() > 3 && distance(nearest.as_str()) <= query.len() / 4).then(|| nearest.to_string())
+
+    // Allow one typo in four letters. Anything shorter is probably an abbreviation, not a city.
+    let typos_max = query.len() / 4;
+    if typos_max == 0 || distance(nearest.as_str()) > typos_max {
+        return None;
+    }
+    Some(nearest.to_string())
 }
 
 /// A time at which a schedule fires.
@@ -86,10 +98,12 @@ pub(crate) enum Precision {
 impl Precision {
     /// Returns the precision of a time given in milliseconds.
     pub(crate) fn of(millis: u64) -> Precision {
-        match (millis.is_multiple_of(1000), millis.is_multiple_of(60_000)) {
-            (_, true) => Precision::Minute,
-            (true, false) => Precision::Second,
-            (false, false) => Precision::Subsecond,
+        if millis.is_multiple_of(60_000) {
+            Precision::Minute
+        } else if millis.is_multiple_of(1000) {
+            Precision::Second
+        } else {
+            Precision::Subsecond
         }
     }
 }

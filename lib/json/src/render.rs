@@ -27,10 +27,12 @@ pub fn render_dynamic(message: &DynamicMessage) -> Json {
     if let Some(summary) = summary::find(&message.descriptor()) {
         return render_dynamic(&summary.convert(message));
     }
+
     let properties = match Layout::of(&message.descriptor()) {
         Layout::Object(properties) => properties,
         Layout::Transparent(property) => return render_property(message, property),
     };
+
     let mut object = Map::new();
     for property in properties {
         if property.is_variant() && !message.has_field(&property.field) {
@@ -38,7 +40,9 @@ pub fn render_dynamic(message: &DynamicMessage) -> Json {
         }
         match render_property(message, property) {
             Json::Object(inner) if property.is_flattened() => object.extend(inner),
-            value => drop(object.insert(property.key().to_owned(), value)),
+            value => {
+                object.insert(property.key().to_owned(), value);
+            }
         }
     }
     Json::Object(object)
@@ -48,6 +52,7 @@ fn render_property(message: &DynamicMessage, property: &Property) -> Json {
     if property.is_nullable() && !message.has_field(&property.field) {
         return Json::Null;
     }
+
     let kind = match property.field.kind() {
         Kind::Message(entry) if property.field.is_map() => entry.map_entry_value_field().kind(),
         kind => kind,

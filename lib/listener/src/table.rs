@@ -168,10 +168,11 @@ impl Table {
 
     pub(crate) fn remove(&mut self, key: Key) {
         self.take_unauthenticated(key);
-        if let Some(Some(owner)) = self.authenticated.remove(&key.sequence)
-            && let Some(count) = self.count_by_owner.remove(&owner)
-            && count > 1
-        {
+        let Some(owner) = self.authenticated.remove(&key.sequence).flatten() else { return };
+
+        // An owner has an entry only while it has connections.
+        let Some(count) = self.count_by_owner.remove(&owner) else { return };
+        if count > 1 {
             self.count_by_owner.insert(owner, count - 1);
         }
     }

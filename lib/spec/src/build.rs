@@ -30,24 +30,9 @@ use implicit_tasks::{Conditional, expand};
 
 /// Builds the job. Returns `None` if a field is missing or invalid, which the reader has already reported.
 pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
-    let TaskList { tasks, roles, .. } = fields.tasks.value()?;
-
-    // Maps each task's position in the source to its position in the job.
-    let mut positions = vec![0u16; tasks.len()];
-    for (position, &task) in (0u16..).zip(graph.order()) {
-        positions[task] = position;
-    }
-
-    let ordered: Vec<&TaskFields> = graph.order().iter().map(|&at| &tasks[at].value).collect();
-    let conditional = |(&at, fields): (&usize, &&TaskFields)| {
-        Some(Conditional {
-            task: task(fields, roles[at], at, graph, &positions)?,
-            before: fields.preconditions.value().map(|wait| wait.0.clone()),
-            after: fields.postconditions.value().map(|wait| wait.0.clone()),
-        })
-    };
-    let mut conditionals: Vec<Conditional> =
-        graph.order().iter().zip(&ordered).map(conditional).collect::<Option<_>>()?;
+    let list = fields.tasks.value()?;
+    let ordered: Vec<&TaskFields> = graph.order().iter().map(|&at| &list.tasks[at].value).collect();
+    let mut conditionals = tasks_with_conditions(list, graph)?;
 
     let data = data::declared(fields);
     if let Some(data) = &data {
@@ -77,11 +62,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         tenant: fields.tenant.value()?.0.clone(),
         tenancy: fields.for_each_tenant.value().map(|tenancy| tenancy.0.clone()).unwrap_or_default(),
         name: fields.name.value()?.0.clone(),
-        metadata: Metadata {
-            description: fields.description.value().map(|text| text.0.clone()).unwrap_or_default(),
-            owner: fields.owner.value().map(|text| text.0.clone()).unwrap_or_default(),
-            labels: fields.labels.value().map(|labels| labels.0.clone()).unwrap_or_default(),
-        },
+        metadata: metadata(fields),
         priority: u8::try_from(fields.priority.value()?.0).ok()?,
         schedule,
         tasks: expand(conditionals),
@@ -104,6 +85,36 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         upload: None,
         concurrency_limit: concurrency.and_then(|concurrency| concurrency.limit?.0),
     })
+}
+
+/// Builds the tasks in the graph's order, each with its preconditions and postconditions.
+fn tasks_with_conditions(list: &TaskList, graph: &Graph) -> Option<Vec<Conditional>> {
+    let TaskList { tasks, roles, .. } = list;
+
+    // Maps each task's position in the source to its position in the job.
+    let mut positions = vec![0u16; tasks.len()];
+    for (position, &task) in (0u16..).zip(graph.order()) {
+        positions[task] = position;
+    }
+
+    let mut conditionals = Vec::new();
+    for &at in graph.order() {
+        let fields = &tasks[at].value;
+        conditionals.push(Conditional {
+            task: task(fields, roles[at], at, graph, &positions)?,
+            before: fields.preconditions.value().map(|wait| wait.0.clone()),
+            after: fields.postconditions.value().map(|wait| wait.0.clone()),
+        });
+    }
+    Some(conditionals)
+}
+
+fn metadata(fields: &JobFields) -> Metadata {
+    Metadata {
+        description: fields.description.value().map(|text| text.0.clone()).unwrap_or_default(),
+        owner: fields.owner.value().map(|text| text.0.clone()).unwrap_or_default(),
+        labels: fields.labels.value().map(|labels| labels.0.clone()).unwrap_or_default(),
+    }
 }
 
 fn param(name: &str, fields: &ParamFields) -> Option<Param> {
@@ -155,23 +166,14 @@ fn task(
     graph: &Graph,
     positions: &[u16],
 ) -> Option<TaskSpec> {
-    let count = match fields.count.value() {
-        None => Count::Single,
-        Some(CountShape::Fixed(count)) => Count::Fixed(*count),
-        Some(CountShape::Each(values)) => Count::Each(values.clone()),
-        Some(CountShape::Param(name)) => Count::Param(name.clone()),
-        Some(CountShape::LengthOf { task, key }) => {
-            Count::LengthOf { task: positions[graph.position(task)?], key: key.clone() }
-        }
-    };
-
+    let count = task_count(fields, graph, positions)?;
     let name = fields.name.value()?.0.clone();
     let after = graph.after(at).map(|before| positions[before]).collect();
     let trigger = fields.trigger_rule.value().and_then(|rule| rule.0).unwrap_or_default();
     let flow = flow(fields)?;
 
     if let Some(boundary) = fields.boundary() {
-        let placement = placing(fields);
+        let placement = placement_options(fields);
         return Some(TaskSpec {
             after,
             trigger,
@@ -184,15 +186,7 @@ fn task(
     }
 
     let program = program(fields)?;
-    let has_resources = fields.resources.valid().is_some_and(|at| !at.is_default());
-    let only_polls = matches!(program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
-    let resources = if only_polls && !has_resources {
-        Wait::default_resources()
-    } else if matches!(program, ProgramSpec::Control(_)) && !has_resources {
-        NamedResources::new()
-    } else {
-        resources(fields.resources.value()?)?
-    };
+    let resources = task_resources(fields, &program)?;
 
     Some(TaskSpec {
         name,
@@ -228,9 +222,38 @@ fn task(
         disk_max: fields.resources.value()?.disk_max.value().map(|disk| disk.0),
         processes: fields.resources.value()?.processes.value().map(|limit| limit.0),
         security: fields.security.value()?.rights()?,
-        placement: placing(fields),
+        placement: placement_options(fields),
         service: None,
     })
+}
+
+fn task_count(fields: &TaskFields, graph: &Graph, positions: &[u16]) -> Option<Count> {
+    let count = match fields.count.value() {
+        None => Count::Single,
+        Some(CountShape::Fixed(count)) => Count::Fixed(*count),
+        Some(CountShape::Each(values)) => Count::Each(values.clone()),
+        Some(CountShape::Param(name)) => Count::Param(name.clone()),
+        Some(CountShape::LengthOf { task, key }) => {
+            Count::LengthOf { task: positions[graph.position(task)?], key: key.clone() }
+        }
+    };
+
+    Some(count)
+}
+
+/// Returns a task's request. Unless the spec says otherwise, a task that only polls needs little, and one that the
+/// servers carry out needs nothing.
+fn task_resources(fields: &TaskFields, program: &ProgramSpec) -> Option<NamedResources> {
+    let is_explicit = fields.resources.valid().is_some_and(|at| !at.is_default());
+    let only_polls = matches!(program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
+    if !is_explicit && only_polls {
+        return Some(Wait::default_resources());
+    }
+    if !is_explicit && matches!(program, ProgramSpec::Control(_)) {
+        return Some(NamedResources::new());
+    }
+
+    resources(fields.resources.value()?)
 }
 
 fn flow(fields: &TaskFields) -> Option<ControlFlow> {
@@ -255,7 +278,7 @@ fn environment(fields: &TaskFields) -> Vec<(String, Template)> {
     env
 }
 
-fn placing(fields: &TaskFields) -> PlacementOptions {
+fn placement_options(fields: &TaskFields) -> PlacementOptions {
     let spread = fields.spread.value().and_then(|spread| {
         let shares = spread.shares.value().map(|shares| shares.0.clone()).unwrap_or_default();
         Some(Spread { over: spread.over.value()?.0.clone(), shares })

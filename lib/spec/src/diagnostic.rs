@@ -149,6 +149,8 @@ impl Report {
             diagnostics.truncate(DIAGNOSTICS_MAX);
             diagnostics.sort_by_key(|diagnostic| diagnostic.span);
         }
+
+        // Keep secrets out of both the source excerpts and the messages.
         propagate_masks(&mut diagnostics);
         for Diagnostic { message, why, help, .. } in &mut diagnostics {
             for text in why.iter_mut().chain(help).chain([message]) {
@@ -176,6 +178,7 @@ impl Report {
             .map(|(n, word)| pluralize(n, word))
             .collect();
         let counts = if counts.is_empty() { "no errors".to_owned() } else { counts.join(", ") };
+
         let more =
             if self.unlisted == 0 { String::new() } else { format!(", and at least {} more", self.unlisted) };
         format!("{counts}{more} in {}", escape(self.source.name()))

@@ -141,31 +141,9 @@ fn interpreter(program: &str) -> Option<(Language, &'static str)> {
     INTERPRETERS.iter().find(|(known, ..)| *known == name).map(|(_, options, _)| (Language::Other, *options))
 }
 
-/// Returns the positions of the arguments that are code, as in `sh -ec CODE`. The interpreter need not come
-/// first, because wrappers such as `env` and `timeout` can start it.
+/// Returns the positions of the arguments that are code, in order.
 fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
-    let mut scripts = Vec::new();
-    // The interpreter whose options are being read, and whether one of them announced code.
-    let mut current = None;
-    let mut expects_code = false;
-    for (position, word) in words.iter().enumerate() {
-        let Some((language, letters)) = current else {
-            current = interpreter(word);
-            continue;
-        };
-
-        let before = words[position - 1].as_str();
-        let is_option_value = before.starts_with(['-', '+']) && before.ends_with(['o', 'O', 'W', 'X']);
-        if let Some(options) = word.strip_prefix(['-', '+']) {
-            expects_code |= !options.starts_with('-') && options.contains(|letter| letters.contains(letter));
-        } else if expects_code && !is_option_value {
-            scripts.push((position, language));
-            (current, expects_code) = (None, false);
-        } else if !is_option_value {
-            // This is a script file, so the remaining options are its own.
-            current = interpreter(word);
-        }
-    }
+    let mut scripts = interpreter_scripts(words);
 
     // In `rsync -e ssh`, the remaining arguments are not those of `ssh`.
     let programs = (0..words.len())
@@ -181,6 +159,37 @@ fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
     scripts
 }
 
+/// Returns the positions of the arguments that are code, as in `sh -ec CODE`. The interpreter need not come
+/// first, because wrappers such as `env` and `timeout` can start it.
+fn interpreter_scripts(words: &[String]) -> Vec<(usize, Language)> {
+    let mut scripts = Vec::new();
+    // The interpreter whose options are being read, and whether one of them announced code.
+    let mut current = None;
+    let mut expects_code = false;
+    for (position, word) in words.iter().enumerate() {
+        let Some((language, letters)) = current else {
+            current = interpreter(word);
+            continue;
+        };
+
+        // These options take a value, as in `bash -o pipefail` and `python -W error`.
+        let before = words[position - 1].as_str();
+        let is_option_value = before.starts_with(['-', '+']) && before.ends_with(['o', 'O', 'W', 'X']);
+        if let Some(options) = word.strip_prefix(['-', '+']) {
+            expects_code |= !options.starts_with('-') && options.contains(|letter| letters.contains(letter));
+        } else if expects_code && !is_option_value {
+            scripts.push((position, language));
+            current = None;
+            expects_code = false;
+        } else if !is_option_value {
+            // This is a script file, so the remaining options are its own.
+            current = interpreter(word);
+        }
+    }
+
+    scripts
+}
+
 /// Returns the indexes of the `arguments` that are code, for programs that take operands before their code.
 /// Returns `None` for any other program.
 fn code_arguments(program: &str, arguments: &[String]) -> Option<(Vec<usize>, Language)> {
@@ -192,14 +201,19 @@ fn code_arguments(program: &str, arguments: &[String]) -> Option<(Vec<usize>, La
             (option_values(own, "flmpP", 'c', &["--command", "--session-command"]), Language::Shell)
         }
         "flock" => {
-            let next = skip_options(arguments, 0, "wE", &["--timeout", "--wait", "--conflict-exit-code"]) + 1;
-            let has_code = arguments.get(next).is_some_and(|word| word == "-c" || word == "--command");
-            ((next + 1..arguments.len()).take(usize::from(has_code)).collect(), Language::Shell)
+            // The form is `flock [OPTIONS] FILE -c CODE`.
+            let file = skip_options(arguments, 0, "wE", &["--timeout", "--wait", "--conflict-exit-code"]);
+            let has_option = arguments.get(file + 1).is_some_and(|word| word == "-c" || word == "--command");
+            let code = file + 2;
+            let indexes = if has_option && code < arguments.len() { vec![code] } else { Vec::new() };
+            (indexes, Language::Shell)
         }
         "ssh" => {
             // Options can also follow the host. The remaining arguments are joined into one script.
             let skip = |start: usize| skip_options(arguments, start, "BbcDEeFIiJLlmOoPpQRSWw", &[]);
-            ((skip(skip(0) + 1)..arguments.len()).collect(), Language::RemoteShell)
+            let host = skip(0);
+            let script_start = skip(host + 1);
+            ((script_start..arguments.len()).collect(), Language::RemoteShell)
         }
         "psql" => (option_values(arguments, "aAbeEHnqtwxXz01", 'c', &["--command"]), Language::Sql),
         "mysql" | "mariadb" => (option_values(arguments, "BEfHnNrstvX", 'e', &["--execute"]), Language::Sql),
@@ -217,7 +231,8 @@ fn option_values(arguments: &[String], flags: &str, short: char, long: &[&str]) 
                 word.strip_prefix('-')?.trim_start_matches(|c: char| flags.contains(c)).strip_prefix(short)?
             }
         };
-        Some(index + usize::from(attached.is_empty()))
+        // A value that is not attached to its option is the next argument.
+        Some(if attached.is_empty() { index + 1 } else { index })
     });
     values.filter(|index| *index < arguments.len()).collect()
 }

@@ -211,13 +211,20 @@ impl<'s> Reader<'s> {
             return self.reject(self.type_error(node, expected).maybe_help(help));
         };
 
-        let read = items.iter().enumerate().filter_map(|(index, item)| {
+        let mut valid = Vec::new();
+        for (index, item) in items.iter().enumerate() {
             self.inside(&format!("[{index}]"), |reader| {
-                let value = T::read(item, reader)?;
-                Some(Spanned { value, span: item.span, key: item.span, path: reader.spanned_path() })
-            })
-        });
-        Some(read.collect())
+                if let Some(value) = T::read(item, reader) {
+                    valid.push(Spanned {
+                        value,
+                        span: item.span,
+                        key: item.span,
+                        path: reader.spanned_path(),
+                    });
+                }
+            });
+        }
+        Some(valid)
     }
 
     /// Reads a string. Strings that look like a number, a boolean or null must be quoted.

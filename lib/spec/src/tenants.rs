@@ -66,19 +66,14 @@ pub(crate) struct Amounts(NamedResources);
 impl Shape for Amounts {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let help = "use { cpu: 4, memory: 8Gi }";
-        let amounts =
-            reader.entries(
-                node,
-                "a map of resources to quantities",
-                help,
-                |entry, reader| match parse_amount(
-                    &entry.key,
-                    &reader.scalar(&entry.value, "a quantity")?.text,
-                ) {
-                    Ok(amount) => Some(amount),
-                    Err(error) => reader.reject(reader.invalid_value(entry.value.span, error.to_string())),
-                },
-            )?;
+        let amounts = reader.entries(node, "a map of resources to quantities", help, |entry, reader| {
+            let quantity = reader.scalar(&entry.value, "a quantity")?;
+            match parse_amount(&entry.key, &quantity.text) {
+                Ok(amount) => Some(amount),
+                Err(error) => reader.reject(reader.invalid_value(entry.value.span, error.to_string())),
+            }
+        })?;
+
         Some(Amounts(amounts.into_iter().map(|(name, amount)| (name, amount.value)).collect()))
     }
 
@@ -95,7 +90,10 @@ pub fn parse_tenants(text: &[u8], name: &str) -> Result<Vec<TenantInTree>, Repor
     let source = source::decode(text, name).map_err(|error| Report::new(error.0, vec![error.1]))?;
     let documents = yaml::read(&source);
     let mut reader = Reader::new(&source);
-    documents.problems.iter().for_each(|problem| reader.report(problem.clone()));
+    for problem in &documents.problems {
+        reader.report(problem.clone());
+    }
+
     let file = match documents.roots.as_slice() {
         [root] => FileFields::read(root, &mut reader),
         _ => reader.reject(Diagnostic::new(
@@ -121,13 +119,16 @@ fn tenant(fields: &TenantFields) -> Option<TenantInTree> {
         u32::try_from(slot.value()?.0).ok()
     }
     let amounts = |slot: &Slot<Amounts>| slot.value().map(|amounts| amounts.0.clone()).unwrap_or_default();
+
     let mut tenant = TenantInTree::new(&fields.name.value()?.0);
     tenant.set_weight_milli(fields.weight.value()?.0);
     if let Some(parent) = fields.parent.value() {
         tenant.parent.clone_from(&parent.0);
     }
+
     tenant.spec.limit = amounts(&fields.limit);
     tenant.spec.notify = fields.notify.value().map(|list| list.0.clone()).unwrap_or_default();
+
     tenant.policy.guarantee = amounts(&fields.guarantee);
     tenant.policy.borrowing_limit = amounts(&fields.borrowing_limit);
     tenant.policy.lending_limit = amounts(&fields.lending_limit);

@@ -210,6 +210,22 @@ impl<'a> ConnectionString<'a> {
         self.get("AccountKey").or_else(|| self.get("SharedAccessSignature"))
     }
 
+    /// Returns what a connection of this kind needs. Fails if the string lacks either.
+    fn address_and_secret(&self, kind: &str) -> Result<(Address, String), Error> {
+        if self.get("UseDevelopmentStorage").is_some() {
+            let remedy = "enter the emulator's full connection string, with its `AccountKey` and endpoints";
+            return Err(Error::new("auth", format!("`UseDevelopmentStorage` is not supported; {remedy}")));
+        }
+
+        let lacks = |what: &str| {
+            Error::new("auth", format!("the connection string has no {what}; enter a complete one"))
+        };
+        let secret = self.secret().ok_or_else(|| lacks("`AccountKey` or `SharedAccessSignature`"))?;
+        let address =
+            self.address(kind).ok_or_else(|| lacks("`AccountName` or endpoint for this service"))?;
+        Ok((address, secret.to_owned()))
+    }
+
     /// Returns the address of the service that connections of this kind use.
     fn address(&self, kind: &str) -> Option<Address> {
         let (service, _) = SERVICES.into_iter().find(|(_, known)| *known == kind)?;
@@ -249,18 +265,7 @@ pub(crate) fn expand_secret(settings: &mut Settings, secret: &str) -> Result<Str
     let kind = settings.get("kind").map_or("az", String::as_str);
     let text = unquote(secret);
     let (address, secret) = if let Some(string) = ConnectionString::parse(text) {
-        if string.get("UseDevelopmentStorage").is_some() {
-            let remedy = "enter the emulator's full connection string, with its `AccountKey` and endpoints";
-            return Err(Error::new("auth", format!("`UseDevelopmentStorage` is not supported; {remedy}")));
-        }
-
-        let lacks = |what: &str| {
-            Error::new("auth", format!("the connection string has no {what}; enter a complete one"))
-        };
-        let secret = string.secret().ok_or_else(|| lacks("`AccountKey` or `SharedAccessSignature`"))?;
-        let address =
-            string.address(kind).ok_or_else(|| lacks("`AccountName` or endpoint for this service"))?;
-        (address, secret.to_owned())
+        string.address_and_secret(kind)?
     } else if let Some(parts) = split_sas_url(text) {
         parts
     } else {
@@ -296,26 +301,41 @@ fn unquote(text: &str) -> &str {
 /// If a location has one of Azure's own forms, returns a phrase that follows its name and gives the equivalent.
 pub fn location_error(location: &str) -> Option<String> {
     let location = unquote(location);
-    let message = if let Some(address) = Address::parse_hadoop(location) {
-        format!("is a Hadoop URI: {}", address.equivalent("the account key or a SAS"))
-    } else if !has_secret(location) {
+    if let Some(address) = Address::parse_hadoop(location) {
+        return Some(redact(&format!("is a Hadoop URI: {}", address.equivalent("the account key or a SAS"))));
+    }
+    if !has_secret(location) {
         return None;
-    } else if let Some(url) = SasUrl::parse(location) {
-        format!("is a SAS URL, which is a secret: {}", url.address.equivalent("the URL"))
-    } else if let Some(string) = ConnectionString::parse(location) {
-        let address = string.address("az").unwrap_or_default();
-        format!("is a connection string, which is a secret: {}", address.equivalent("the string"))
-    } else if Store::of(location) == Some(Store::Azure) {
-        parameter(location.split_once('?')?.1, "sv")?;
-        "ends with a SAS, which is a secret: remove it, and enter it in `berth connection set`".to_owned()
-    } else if Store::of(location) == Some(Store::Disk) {
-        parameter(location.split_once('?')?.1, "sv")?;
-        "looks like a SAS URL without its scheme: start it with `https://`".to_owned()
-    } else {
-        return None;
-    };
+    }
 
-    Some(redact(&message))
+    Some(redact(&describe_secret_location(location)?))
+}
+
+/// Says which of Azure's forms a location with a secret has, and what to use instead. The result is not redacted.
+fn describe_secret_location(location: &str) -> Option<String> {
+    if let Some(url) = SasUrl::parse(location) {
+        return Some(format!("is a SAS URL, which is a secret: {}", url.address.equivalent("the URL")));
+    }
+    if let Some(string) = ConnectionString::parse(location) {
+        let address = string.address("az").unwrap_or_default();
+        return Some(format!(
+            "is a connection string, which is a secret: {}",
+            address.equivalent("the string")
+        ));
+    }
+
+    // A query is a SAS only if it has a signed version.
+    let (_, query) = location.split_once('?')?;
+    parameter(query, "sv")?;
+
+    let message = match Store::of(location)? {
+        Store::Azure => {
+            "ends with a SAS, which is a secret: remove it, and enter it in `berth connection set`"
+        }
+        Store::Disk => "looks like a SAS URL without its scheme: start it with `https://`",
+        _ => return None,
+    };
+    Some(message.to_owned())
 }
 
 /// Returns whether a text contains an account key or a signature. A template that takes it from a variable does not.

@@ -470,19 +470,7 @@ fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
     let auth = provider.name;
 
     for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
-        let problem = if value.contains(char::is_control) {
-            format!("`{name}` must be a single line")
-        } else if matches!(name.as_str(), "account" | "endpoint") && azure::has_secret(value) {
-            format!("`{name}` must not contain credentials; omit it, and enter its value as the secret")
-        } else if provider.accepts(store, name) {
-            continue;
-        } else if SETTINGS.iter().any(|setting| setting.name == name) {
-            format!("`{name}` has no effect on {} with `auth={auth}`; remove it", store.description())
-        } else {
-            let names = SETTINGS.map(|setting| setting.name).join(", ");
-            format!("unknown connection setting `{name}`; use one of: {names}")
-        };
-        return Err(Error::new(name, problem));
+        check_setting(store, provider, name, value)?;
     }
 
     if let Some(name) = provider.required.iter().find(|name| get(settings, name).is_none()) {
@@ -499,6 +487,29 @@ fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
     }
 
     Ok(provider.auth)
+}
+
+/// Checks that a setting is safe to store and display, and that it applies to this store and provider.
+fn check_setting(store: Store, provider: &Provider, name: &str, value: &str) -> Result<(), Error> {
+    if value.contains(char::is_control) {
+        return Err(Error::new(name, format!("`{name}` must be a single line")));
+    }
+    if matches!(name, "account" | "endpoint") && azure::has_secret(value) {
+        let message =
+            format!("`{name}` must not contain credentials; omit it, and enter its value as the secret");
+        return Err(Error::new(name, message));
+    }
+    if provider.accepts(store, name) {
+        return Ok(());
+    }
+
+    let message = if SETTINGS.iter().any(|setting| setting.name == name) {
+        format!("`{name}` has no effect on {} with `auth={}`; remove it", store.description(), provider.name)
+    } else {
+        let names = SETTINGS.map(|setting| setting.name).join(", ");
+        format!("unknown connection setting `{name}`; use one of: {names}")
+    };
+    Err(Error::new(name, message))
 }
 
 /// Checks that the endpoint and the TLS settings agree.

@@ -33,12 +33,19 @@ impl Csv {
             [byte] if !matches!(byte, b'\n' | b'\r') => Ok(Some(*byte)),
             _ => Err(invalid("one ASCII character other than a line break")),
         };
+
         match name {
             "delimiter" => self.delimiter = character()?,
             "quote" => self.quote = character()?,
-            "escape" if value == "cqlsh" => (self.escape, self.is_cqlsh) = (Some(b'\\'), true),
+            "escape" if value == "cqlsh" => {
+                self.escape = Some(b'\\');
+                self.is_cqlsh = true;
+            }
             "escape" => self.escape = character()?,
-            "encoding" => self.encoding = encoding(value).map(|_| Some(value.to_owned()))?,
+            "encoding" => {
+                encoding(value)?;
+                self.encoding = Some(value.to_owned());
+            }
             "null" => self.null = Some(value.to_owned()),
             "columns" if value.is_empty() || self.columns.iter().any(|name| name == value) => {
                 return Err(invalid("a list of distinct names"));
@@ -57,6 +64,7 @@ impl Csv {
         if is_delimiter(quote) || self.escape.is_some_and(is_delimiter) {
             return Err(Error::new("csv", "`csv.quote` and `csv.escape` must differ from the delimiter"));
         }
+
         let mut null = self.null.iter().flat_map(|null| null.bytes());
         if null.any(|byte| is_delimiter(byte) || [quote, b'\n', b'\r'].contains(&byte)) {
             return Err(Error::new(

@@ -19,6 +19,7 @@ pub fn converts(from: &str, to: &str, options: &Options) -> bool {
     if options.extract.is_some() || Store::of(from).is_some_and(Store::is_index) {
         return is_named(to) && Store::of(to).is_some_and(Store::has_files);
     }
+
     let has_files =
         |location| Store::of(location).is_some_and(|store| store.has_files() || store == Store::Http);
     let is_converted =
@@ -27,7 +28,7 @@ pub fn converts(from: &str, to: &str, options: &Options) -> bool {
 }
 
 fn selects(location: &str, include: &[String], has_format: fn(&str) -> bool) -> bool {
-    has_format(location) || !include.is_empty() && include.iter().all(|pattern| has_format(pattern))
+    has_format(location) || (!include.is_empty() && include.iter().all(|pattern| has_format(pattern)))
 }
 
 fn is_text(location: &str) -> bool {
@@ -47,5 +48,8 @@ pub(crate) fn text_format(location: &str) -> Option<&'static str> {
 /// Returns a location in lowercase, without the query and fragment of a URL.
 fn path(location: &str) -> String {
     let is_url = location.starts_with("http://") || location.starts_with("https://");
-    location.split(|c| is_url && "?#".contains(c)).next().unwrap_or_default().to_ascii_lowercase()
+    match location.split_once(['?', '#']) {
+        Some((path, _)) if is_url => path.to_ascii_lowercase(),
+        _ => location.to_ascii_lowercase(),
+    }
 }

@@ -43,25 +43,9 @@ pub enum Work {
 impl Plan {
     pub(crate) fn new(from: &str, to: &str, options: &Options) -> Plan {
         let source = Store::of(from).unwrap_or(Store::Disk);
-        let work = match Store::of(to).unwrap_or(Store::Disk) {
-            Store::Pipe => Work::Command,
-            // The result of all changes is verified by comparing it with their table.
-            _ if rules::is_stream(source, options) && options.mode != Mode::Verify => Work::Stream,
-            _ if rules::is_schema(to) => Work::Schema,
-            _ if (options.shard.is_some() || options.splits.is_some())
-                && rules::can_split(from, to, options) =>
-            {
-                Work::Splits
-            }
-            destination if destination.is_table() || destination.is_index() => Work::Load,
-            _ if source.is_table() || parquet::converts(from, to, options) => Work::Export,
-            _ => options
-                .generations
-                .map(Work::Backup)
-                .or(options.archive.map(Work::Archive))
-                .unwrap_or(Work::Files),
-        };
-        let has_documents = source.is_index() || options.extract.is_some() && !work.has_rows();
+        let work = Work::choose(source, from, to, options);
+
+        let has_documents = source.is_index() || (options.extract.is_some() && !work.has_rows());
         let staging = if source == Store::Pipe {
             Some(Staging::Command)
         } else {
@@ -78,6 +62,38 @@ impl Plan {
 }
 
 impl Work {
+    /// Returns the first kind of work that applies. `source` is the store of `from`.
+    fn choose(source: Store, from: &str, to: &str, options: &Options) -> Work {
+        let destination = Store::of(to).unwrap_or(Store::Disk);
+        if destination == Store::Pipe {
+            return Work::Command;
+        }
+
+        // The result of all changes is verified by comparing it with their table.
+        if rules::is_stream(source, options) && options.mode != Mode::Verify {
+            return Work::Stream;
+        }
+        if rules::is_schema(to) {
+            return Work::Schema;
+        }
+
+        let wants_splits = options.shard.is_some() || options.splits.is_some();
+        if wants_splits && rules::can_split(from, to, options) {
+            return Work::Splits;
+        }
+        if destination.is_table() || destination.is_index() {
+            return Work::Load;
+        }
+        if source.is_table() || parquet::converts(from, to, options) {
+            return Work::Export;
+        }
+
+        if let Some(generations) = options.generations {
+            return Work::Backup(generations);
+        }
+        options.archive.map_or(Work::Files, Work::Archive)
+    }
+
     /// Returns `true` if the data is parsed into rows, rather than copied as bytes.
     pub fn has_rows(self) -> bool {
         matches!(self, Work::Export | Work::Load | Work::Splits | Work::Schema | Work::Stream)

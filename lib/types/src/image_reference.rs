@@ -83,10 +83,12 @@ fn parse_host(text: &str) -> Option<Host> {
     if let Some(address) = text.strip_prefix('[') {
         return address.strip_suffix(']')?.parse().ok().map(IpAddr::V6).map(Host::Address);
     }
+
     let last = text.rsplit('.').next()?;
     if last.starts_with("0x") || last.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse::<Ipv4Addr>().ok().map(IpAddr::V4).map(Host::Address);
     }
+
     let is_label = |label: &str| is_joined_by(label, |separator| separator.bytes().all(|byte| byte == b'-'));
     text.split('.').all(is_label).then(|| Host::Name(text.to_owned()))
 }
@@ -164,17 +166,20 @@ impl FromStr for Reference {
         if text.starts_with("sha256:") || TaskFile::is_sha256(text) {
             return Err(Error::Id);
         }
+
         let (name, version) = split_version(text)?;
         let is_registry = |first: &str| first.contains(['.', ':']) || first == "localhost";
-        let (registry, path) = match name.split_once('/').filter(|(first, _)| is_registry(first)) {
-            Some((registry, path)) => (registry.parse()?, path),
-            None => (Registry::docker_hub(), name),
+        let (registry, path) = match name.split_once('/') {
+            Some((first, path)) if is_registry(first) => (first.parse()?, path),
+            _ => (Registry::docker_hub(), name),
         };
+
         let is_separator =
             |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|byte| byte == b'-');
         if !path.split('/').all(|part| is_joined_by(part, is_separator)) {
             return Err(Error::Repository);
         }
+
         let namespace = if registry.is_docker_hub() && !path.contains('/') { LIBRARY } else { "" };
         let reference = Reference { registry, repository: format!("{namespace}{path}"), version };
         if reference.to_string().len() > REFERENCE_BYTES_MAX { Err(Error::TooLong) } else { Ok(reference) }
@@ -183,8 +188,17 @@ impl FromStr for Reference {
 
 /// Splits off the tag and the digest. As in the engine, a digest overrides a tag.
 fn split_version(text: &str) -> Result<(&str, String), Error> {
-    let (text, digest) = text.split_once('@').map_or((text, None), |(text, digest)| (text, Some(digest)));
-    let (name, tag) = text.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((text, "latest"));
+    let (text, digest) = match text.split_once('@') {
+        Some((text, digest)) => (text, Some(digest)),
+        None => (text, None),
+    };
+
+    // A colon that comes before a slash starts the registry's port, not a tag.
+    let (name, tag) = match text.rsplit_once(':') {
+        Some((name, tag)) if !tag.contains('/') => (name, tag),
+        _ => (text, "latest"),
+    };
+
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     if tag.len() > TAG_BYTES_MAX
         || !tag.starts_with(is_word)
@@ -192,6 +206,7 @@ fn split_version(text: &str) -> Result<(&str, String), Error> {
     {
         return Err(Error::Tag);
     }
+
     match digest {
         None => Ok((name, format!(":{tag}"))),
         Some(digest) if digest.strip_prefix("sha256:").is_some_and(TaskFile::is_sha256) => {

@@ -29,11 +29,16 @@ pub fn display(name: &str, amount: u64) -> String {
             _ => format!("{amount}m"),
         };
     }
+
+    const EXACT_LIMIT: u64 = 100_000;
+    // With three digits, rounding loses less than 1%.
+    const ROUNDED_MIN: u64 = 100;
     const UNITS: [(u64, &str); 4] = [(1 << 40, "Ti"), (1 << 30, "Gi"), (1 << 20, "Mi"), (1 << 10, "Ki")];
+
     // Prefer the largest unit that divides the amount exactly, unless the number gets too long.
     let exact = UNITS.iter().find(|(size, _)| amount > 0 && amount.is_multiple_of(*size));
-    let rounded = UNITS.iter().find(|(size, _)| amount / size >= 100);
-    match exact.filter(|(size, _)| amount / size < 100_000).or(rounded) {
+    let rounded = UNITS.iter().find(|(size, _)| amount / size >= ROUNDED_MIN);
+    match exact.filter(|(size, _)| amount / size < EXACT_LIMIT).or(rounded) {
         Some((size, unit)) => format!("{}{unit}", amount / size),
         None => amount.to_string(),
     }

@@ -22,28 +22,34 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// If the name is not a safe file name, or this release cannot decode the launch instructions.
 pub fn from_proto(assignment: agent::Assignment) -> Result<Assignment, Error> {
     // The name is used as a directory name, so reject path traversal.
-    let is_safe = !assignment.name.is_empty()
-        && assignment.name.len() <= ASSIGNMENT_NAME_MAX
-        && !assignment.name.starts_with('.')
-        && assignment.name.chars().all(|c| c.is_ascii_alphanumeric() || c == '.' || c == '_' || c == '-');
-    if !is_safe {
+    if !is_safe_file_name(&assignment.name) {
         return Err(Error::at("name", ErrorKind::Invalid("not a safe file name")));
     }
-    let intent =
-        match required(assignment.intent, "intent")? {
-            agent::assignment::Intent::Start(launch) => {
-                let launch = stored::read(&launch);
-                Intent::Start(Box::new(launch.map_err(|_| {
-                    Error::at("start", ErrorKind::Invalid("cannot be decoded by this release"))
-                })?))
-            }
-            agent::assignment::Intent::Stop(stop) => Intent::Stop {
-                grace: Millis(stop.grace_ms),
-                reason: reason::from_proto(required(stop.reason, "stop.reason")?)
-                    .map_err(|error| error.in_field("stop.reason"))?,
-            },
-        };
+
+    let intent = intent_from_proto(required(assignment.intent, "intent")?)?;
     Ok(Assignment { attempt: AttemptHandle(assignment.attempt), name: assignment.name, intent })
+}
+
+fn is_safe_file_name(name: &str) -> bool {
+    if name.is_empty() || name.len() > ASSIGNMENT_NAME_MAX || name.starts_with('.') {
+        return false;
+    }
+    name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
+}
+
+fn intent_from_proto(intent: agent::assignment::Intent) -> Result<Intent, Error> {
+    match intent {
+        agent::assignment::Intent::Start(encoded) => {
+            let launch = stored::read(&encoded)
+                .map_err(|_| Error::at("start", ErrorKind::Invalid("cannot be decoded by this release")))?;
+            Ok(Intent::Start(Box::new(launch)))
+        }
+        agent::assignment::Intent::Stop(stop) => {
+            let reason = required(stop.reason, "stop.reason")?;
+            let reason = reason::from_proto(reason).map_err(|error| error.in_field("stop.reason"))?;
+            Ok(Intent::Stop { grace: Millis(stop.grace_ms), reason })
+        }
+    }
 }
 
 /// Encodes an assignment for an agent that supports feature level `level`.

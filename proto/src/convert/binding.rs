@@ -17,11 +17,13 @@ use crate::{FieldMask, v1};
 /// If a name is invalid, the binding is too large, or it sets an attribute that only the agent can know.
 pub fn from_proto(binding: v1::NodeBinding) -> Result<NodeBinding, Error> {
     check_len(binding.encoded_len(), NodeBinding::BYTES_MAX, "binding")?;
+
     let pool = if binding.pool.is_empty() { DEFAULT_POOL.to_owned() } else { binding.pool };
     check_name(&pool, NameKind::Object, "binding.pool")?;
     for tenant in &binding.tenants {
         check_name(tenant, NameKind::Object, "binding.tenants")?;
     }
+
     for name in binding.attributes.keys() {
         check_text(name, ATTRIBUTE_KEY_MAX, "binding.attributes")?;
         if name.is_empty() || name == POOL_ATTRIBUTE || NodeBinding::is_agent_attribute(name) {
@@ -29,6 +31,7 @@ pub fn from_proto(binding: v1::NodeBinding) -> Result<NodeBinding, Error> {
             return Err(Error::at("binding.attributes", ErrorKind::Invalid(rule)));
         }
     }
+
     Ok(NodeBinding { pool, attributes: binding.attributes, tenants: binding.tenants.into_iter().collect() })
 }
 

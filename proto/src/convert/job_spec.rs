@@ -44,14 +44,7 @@ pub fn check_size(spec: &JobSpec) -> Result<(), Error> {
 /// # Errors
 /// Returns the first field that is missing or cannot be represented, with its path.
 pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
-    if spec.feature_level > level::MAX_SUPPORTED {
-        let needed = spec.feature_level;
-        let supported = level::MAX_SUPPORTED;
-        return Err(Error::new(ErrorKind::Custom(format!(
-            "the spec requires feature level {needed}, but this release supports only {supported}; see \
-             `berth operator upgrade status`"
-        ))));
-    }
+    check_feature_level(spec.feature_level)?;
 
     let kind = JobKind::from_optional(spec.kind, "kind")?;
     if kind.is_some_and(|kind| (kind == JobKind::Service) != spec.service.is_some()) {
@@ -105,6 +98,18 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         concurrency_limit: spec.concurrency_limit,
         depends_on_past: spec.depends_on_past,
     })
+}
+
+fn check_feature_level(needed: u32) -> Result<(), Error> {
+    if needed > level::MAX_SUPPORTED {
+        let supported = level::MAX_SUPPORTED;
+        return Err(Error::new(ErrorKind::Custom(format!(
+            "the spec requires feature level {needed}, but this release supports only {supported}; see \
+             `berth operator upgrade status`"
+        ))));
+    }
+
+    Ok(())
 }
 
 fn deadline_from_proto(deadline: v1::Deadline) -> Result<Deadline, Error> {
@@ -198,11 +203,15 @@ pub fn batch_to_proto(batch: &[JobTriggers]) -> Vec<v1::JobTriggers> {
     });
 
     let mut bytes = 0;
-    let fitting = jobs.take_while(|job| {
+    let mut fitting = Vec::new();
+    for job in jobs {
         bytes += job.encoded_len();
-        bytes <= BATCH_BYTES_MAX
-    });
-    fitting.collect()
+        if bytes > BATCH_BYTES_MAX {
+            break;
+        }
+        fitting.push(job);
+    }
+    fitting
 }
 
 fn parse_template(text: &str, field: &str) -> Result<Template, Error> {

@@ -44,7 +44,18 @@ impl Limits {
     /// Returns whether the segment is large or old enough that a new one should be started.
     pub(crate) fn is_full(&self, segment: &LogSegment, now_ms: u64) -> bool {
         segment.last.weight >= SEGMENT_WEIGHT_MAX.min(self.per_group.min(self.total) / SEGMENTS_MIN)
-            || now_ms.abs_diff(segment.name.id.created_ms()) >= DAY_MS.min(self.retention_ms / SEGMENTS_MIN)
+            || now_ms.abs_diff(segment.name.id.created_ms()) >= self.segment_span_ms()
+    }
+
+    /// Returns whether a segment is past the age limit, even if it was appended to for as long as possible.
+    pub(crate) fn is_over_age(&self, id: SegmentId, now_ms: u64) -> bool {
+        let closed_ms = id.created_ms() + self.segment_span_ms();
+        closed_ms.saturating_add(self.retention_ms) <= now_ms
+    }
+
+    /// Returns the longest time for which a segment is appended to.
+    fn segment_span_ms(&self) -> u64 {
+        DAY_MS.min(self.retention_ms / SEGMENTS_MIN)
     }
 
     /// Returns the segments that exceed the age or size limits. `segments` must be ordered oldest first.

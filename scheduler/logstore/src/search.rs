@@ -52,7 +52,7 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
         let entries = catalog.chunks_of(segment, from(segment));
         let listed_end =
             entries.iter().try_fold(from(segment), |end, entry| (entry.start == end).then_some(entry.end));
-        if listed_end != Some(segment.last.end) {
+        if listed_end != Some(segment.last.end) && !catalog.is_deleted(&segment.name) {
             tracing::warn!(segment = %segment.name, "incomplete list of log chunks");
             unreadable.push(&segment.name);
         }

@@ -125,6 +125,8 @@ impl Store {
     /// low, they are capped at their current size or 1% of the disk, whichever is larger, so that other
     /// programs filling the disk cannot cause all logs to be evicted.
     pub fn trim(&mut self, now_ms: u64, disk: Disk) {
+        self.retry_unreadable(now_ms);
+
         if !disk.is_low() {
             self.frozen = None;
         } else if self.frozen.is_none() {
@@ -134,14 +136,33 @@ impl Store {
 
         for id in self.limits.select_evictions(self.catalog.segments(), now_ms) {
             let Some(LogSegment { name, .. }) = self.catalog.segments.remove(&id) else { continue };
-            self.open.retain(|_, open| *open != id);
-            let newest = self.catalog.trimmed.entry(name.group.clone()).or_default();
-            *newest = id.max(*newest);
+            self.evict(&name);
+        }
+    }
 
-            for path in [name.list_path(&self.catalog.dir), name.path(&self.catalog.dir)] {
-                if let Err(error) = fs::remove_file(&path) {
-                    tracing::warn!(path = %path.display(), %error, "cannot delete expired logs");
+    /// Loads the segments that have become readable, and drops those that are deleted or past the age limit.
+    fn retry_unreadable(&mut self, now_ms: u64) {
+        for (id, name) in std::mem::take(&mut self.catalog.unreadable) {
+            match repair(&self.catalog.dir, &name) {
+                Ok(last) => self.record(name, last),
+                Err(_) if self.catalog.is_deleted(&name) => {}
+                Err(_) if self.limits.is_over_age(id, now_ms) => self.evict(&name),
+                Err(_) => {
+                    self.catalog.unreadable.insert(id, name);
                 }
+            }
+        }
+    }
+
+    /// Deletes the files of a segment that has left the catalog, and keeps it from being replicated again.
+    fn evict(&mut self, name: &SegmentName) {
+        self.open.retain(|_, open| *open != name.id);
+        let newest = self.catalog.trimmed.entry(name.group.clone()).or_default();
+        *newest = name.id.max(*newest);
+
+        for path in [name.list_path(&self.catalog.dir), name.path(&self.catalog.dir)] {
+            if let Err(error) = fs::remove_file(&path) {
+                tracing::warn!(path = %path.display(), %error, "cannot delete expired logs");
             }
         }
     }

@@ -91,6 +91,11 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    /// Returns how many instances the pool may add once it has reached its minimum size.
+    fn room_above_min(&self) -> u32 {
+        self.headroom - self.below_min
+    }
+
     /// Returns the request for the instances that the simulation has used, or for those that the minimum size calls for.
     fn request(&self, simulation: &Simulation) -> Option<Scale> {
         let (count, reason) = match simulation.demand_for(self.pool) {
@@ -121,7 +126,7 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
         let mut by_size = BTreeMap::new();
         let mut ranked = Vec::new();
         for candidate in remaining {
-            let count = candidate.headroom - candidate.below_min;
+            let count = candidate.room_above_min();
             let Some(waste) = simulation.try_growth(candidate.pool, count) else {
                 unused.push(candidate);
                 continue;
@@ -137,14 +142,14 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
         });
         let mut ranked = ranked.into_iter().map(|(candidate, _)| candidate);
         if let Some(best) = ranked.next() {
-            simulation.grow(best.pool, best.headroom - best.below_min);
+            simulation.grow(best.pool, best.room_above_min());
         }
         remaining = ranked.collect();
     }
 
     // A gang may need several pools, none of which is of use alone.
     for candidate in remaining.into_iter().chain(unused) {
-        simulation.grow(candidate.pool, candidate.headroom - candidate.below_min);
+        simulation.grow(candidate.pool, candidate.room_above_min());
     }
     candidates.iter().filter_map(|candidate| candidate.request(simulation)).collect()
 }

@@ -116,26 +116,7 @@ impl Node {
         deps: Deps<M, W>,
     ) -> Result<(Self, NodeHandle<M::Outcome>), StartError> {
         let Deps { initial, mut observer, listener, peering, forward, metrics } = deps;
-        create_directory(&config.directory)?;
-
-        // If the marker file exists but the log is empty, the member has lost its persisted votes. If there
-        // is no marker file, the first start was merely interrupted and can be repeated.
-        let marker = config.directory.join(INITIALIZED_MARKER);
-        let is_initialized =
-            marker.try_exists().map_err(|source| StartError::File { path: marker.clone(), source })?;
-        let mode = if is_initialized { &StartMode::Existing } else { &config.mode };
-        let mut opened = recovery::open(
-            open_backend(&config.directory.join(LOG), log_file::LogFile::new)?,
-            open_backend(&config.directory.join(SNAPSHOTS), FileBackend::new)?,
-            mode,
-            initial,
-            &config.settings,
-            config.seed,
-        )?;
-
-        recovery::check(&opened.identity, &config.mode)?;
-        create_marker(&marker)?;
-        guard_against_poison(&mut opened, &config.directory)?;
+        let opened = open_storage(&config, initial)?;
 
         let identity = opened.identity.clone();
         if !opened.start.awaiting_handshake.is_empty() {
@@ -154,6 +135,7 @@ impl Node {
         }
 
         let (input_queue, inputs) = sync_channel(INPUT_QUEUE_MAX);
+        // This exceeds the driver's limit on writes in flight, so that the node thread never blocks.
         let (write_queue, writes) = sync_channel(config.settings.writes_max * 2 + 16);
         let (apply_queue, work) = sync_channel(APPLY_QUEUE);
         let (status_tx, status) = watch::channel(driver.status().clone());
@@ -255,6 +237,32 @@ impl Node {
             None => Ok(()),
         }
     }
+}
+
+/// Opens and validates the member's files, or initializes them at its first start.
+fn open_storage<M: StateMachine>(config: &Config, initial: M) -> Result<Opened<M>, StartError> {
+    create_directory(&config.directory)?;
+
+    // If the marker file exists but the log is empty, the member has lost its persisted votes. If there
+    // is no marker file, the first start was merely interrupted and can be repeated.
+    let marker = config.directory.join(INITIALIZED_MARKER);
+    let is_initialized =
+        marker.try_exists().map_err(|source| StartError::File { path: marker.clone(), source })?;
+    let mode = if is_initialized { &StartMode::Existing } else { &config.mode };
+    let mut opened = recovery::open(
+        open_backend(&config.directory.join(LOG), log_file::LogFile::new)?,
+        open_backend(&config.directory.join(SNAPSHOTS), FileBackend::new)?,
+        mode,
+        initial,
+        &config.settings,
+        config.seed,
+    )?;
+
+    recovery::check(&opened.identity, &config.mode)?;
+    create_marker(&marker)?;
+    guard_against_poison(&mut opened, &config.directory)?;
+
+    Ok(opened)
 }
 
 /// Makes the applier track and skip entries, and reports the entry at which the previous process ended. The applier

@@ -75,7 +75,10 @@ impl Indexer {
             }
 
             due = Instant::now() + COMMIT_INTERVAL;
-            if std::mem::take(&mut self.added) < COMMIT_WEIGHT_MAX {
+
+            // After a full commit, more data is probably waiting.
+            let committed = std::mem::take(&mut self.added);
+            if committed < COMMIT_WEIGHT_MAX {
                 thread::sleep(POLL_INTERVAL);
             }
         }
@@ -88,13 +91,7 @@ impl Indexer {
             // Check this first, so that the catalog lacks the segments that were deleted before the request.
             let must_purge = purge_request_path(&self.segments_dir).try_exists()?;
             let catalog = Catalog::read(&self.segments_dir)?;
-            let deleted =
-                self.covered.extract_if(.., |segment, covered| catalog.length_of(*segment) < *covered);
-            let mut has_deleted = false;
-            for (segment, _) in deleted {
-                self.writer.delete_term(Term::from_field_u64(self.fields.segment, segment.0));
-                has_deleted = true;
-            }
+            let has_deleted = self.remove_deleted_segments(&catalog);
 
             let mut segments: Vec<&LogSegment> = catalog.segments().collect();
             segments.sort_by_key(|segment| segment.last.newest_ms);
@@ -112,11 +109,25 @@ impl Indexer {
         }
     }
 
+    /// Removes the lines of log segments that were deleted or truncated. Returns whether there were any.
+    fn remove_deleted_segments(&mut self, catalog: &Catalog) -> bool {
+        let deleted = self.covered.extract_if(.., |segment, covered| catalog.length_of(*segment) < *covered);
+        let mut has_deleted = false;
+        for (segment, _) in deleted {
+            self.writer.delete_term(Term::from_field_u64(self.fields.segment, segment.0));
+            has_deleted = true;
+        }
+
+        has_deleted
+    }
+
+    /// Indexes the chunks of a segment that are not covered yet, up to the limit for one commit.
     fn add(&mut self, catalog: &Catalog, segment: &LogSegment) -> Result<()> {
         let mut from = self.covered.get(&segment.name.id).copied().unwrap_or(0);
         if from == segment.last.end || self.added >= COMMIT_WEIGHT_MAX {
             return Ok(());
         }
+
         // The server may have just deleted the segment.
         let Ok(reader) = Reader::open(&self.segments_dir, &segment.name) else { return Ok(()) };
         for entry in catalog.chunks_of(segment, from) {
@@ -191,5 +202,10 @@ fn open_valid(dir: &Path) -> Option<(Index, Coverage)> {
     let index = Index::open_in_dir(dir).ok()?;
     let (format, covered): (String, Coverage) =
         serde_json::from_str(&index.load_metas().ok()?.payload?).ok()?;
-    (format == FORMAT && index.validate_checksum().ok()?.is_empty()).then_some((index, covered))
+    if format != FORMAT {
+        return None;
+    }
+
+    let damaged_files = index.validate_checksum().ok()?;
+    damaged_files.is_empty().then_some((index, covered))
 }

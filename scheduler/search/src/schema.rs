@@ -13,6 +13,8 @@ pub(crate) const ID: [&str; 5] = ["time", "pack", "start", "end", "number"];
 /// a value.
 pub(crate) const ERROR: &str = "error";
 const WORDS: &str = "words";
+/// The capacity that a document reserves in addition to its line's text.
+const OTHER_FIELDS_BYTES: usize = 256;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Fields {
@@ -31,6 +33,7 @@ impl Fields {
             let indexing = TextFieldIndexing::default().set_tokenizer(tokenizer).set_index_option(record);
             TextOptions::default().set_indexing_options(indexing.set_fieldnorms(false))
         };
+
         let mut schema = Schema::builder();
         Fields {
             words: schema.add_text_field(WORDS, text(WORDS, IndexRecordOption::WithFreqsAndPositions)),
@@ -48,7 +51,7 @@ impl Fields {
     }
 
     pub(crate) fn document(&self, id: LineId, line: &LogLine<'_>) -> TantivyDocument {
-        let mut document = TantivyDocument::with_capacity(line.text.len() + 256);
+        let mut document = TantivyDocument::with_capacity(line.text.len() + OTHER_FIELDS_BYTES);
         document.add_text(self.words, &line.text);
         document.add_u64(self.segment, id.segment.0);
         for (field, _) in FIELDS {
@@ -56,10 +59,12 @@ impl Fields {
                 document.add_text(self.of(field), value);
             }
         }
+
         let numbers = [id.time_ms, id.segment.0, id.start.into(), id.end.into(), id.number.into()];
         for (field, number) in self.id.into_iter().zip(numbers) {
             document.add_u64(field, number);
         }
+
         if let Some(group) = line.group {
             document.add_u64(self.error, u64::from(group) << 32 | u64::from(line.job_hash()));
         }
@@ -92,6 +97,8 @@ impl Tokenizer for WordTokenizer {
 impl TokenStream for WordStream<'_> {
     fn advance(&mut self) -> bool {
         let Some(word) = self.words.next() else { return false };
+
+        // A token that was reset is at `usize::MAX`, so the first word gets position 0.
         self.token.position = self.token.position.wrapping_add(1);
         self.token.text.clear();
         text::push_folded(&mut self.token.text, word);

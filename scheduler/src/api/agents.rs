@@ -333,7 +333,9 @@ impl Agents for Api {
             let mut masks = admitted.server.vault.as_deref().map(|vault| Masks::new(state, vault));
             let bounded = move |trace: RecoveredAttempt| {
                 let mut update = trace.update.map(report::bounded);
-                if let Some((masks, update)) = masks.as_mut().zip(update.as_mut()) {
+                if let Some(masks) = &mut masks
+                    && let Some(update) = &mut update
+                {
                     masks.mask_recovered(&trace.labels, update);
                 }
                 RecoveredAttempt { update, ..trace }

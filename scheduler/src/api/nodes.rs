@@ -22,6 +22,7 @@ impl Nodes for Api {
     ) -> Result<Response<v1::ListNodesReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
+
         let first = pagination::parse_name(&request.page_token)?;
         let (nodes, next_page_token) = pagination::paginate(
             view.state.index().nodes().range(first..),
@@ -35,6 +36,7 @@ impl Nodes for Api {
     async fn get(&self, request: Request<v1::GetNodeRequest>) -> Result<Response<v1::GetNodeReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
+
         let not_found = || error_status(ErrorCode::UnknownNode, format!("node `{}` not found", request.name));
         let handle = view.state.node_named(&request.name).ok_or_else(not_found)?;
         let node = Some(render::node(&view.state, handle));
@@ -48,15 +50,15 @@ impl Nodes for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let drain_request = parse_drain(request.stop_after, request.force)?;
-        let command = if !request.cordon {
-            Command::DrainNode { node: request.name, drain: Some(drain_request) }
-        } else if drain_request.stop_after.is_none() {
+        if request.cordon && drain_request.stop_after.is_some() {
+            let message = "a cordon stops no tasks; omit `stop_after` and `force`";
+            return Err(error_status(ErrorCode::Invalid, message));
+        }
+
+        let command = if request.cordon {
             Command::CordonNode { node: request.name }
         } else {
-            return Err(error_status(
-                ErrorCode::Invalid,
-                "a cordon stops no tasks; omit `stop_after` and `force`",
-            ));
+            Command::DrainNode { node: request.name, drain: Some(drain_request) }
         };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::DrainNodeReply { index }))

@@ -353,34 +353,7 @@ impl Operator for Api {
             index.queue().iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
         let header = view.state.tables().header;
 
-        let clock = log.time().skew.filter(ClockSkew::is_alarm).map(|doubt| doubt.to_string());
-        let disk = log.disk_space().alarm().map(str::to_owned);
-        let restored = view.state.is_frozen().then(|| AWAITING_RESUME.to_owned());
-        let auth_disabled = auth_disabled(server, &view.state);
-
-        // Checking the channels reads their file, so it runs on the blocking thread pool.
-        let state = view.state.clone();
-        let known = server.channels_in_specs.clone();
-        let file = server.channels.clone();
-        let channels =
-            tokio::task::spawn_blocking(move || notifier::alarms(&state, &known, file.as_deref())).await;
-        let channels =
-            channels.unwrap_or_default().into_iter().map(|text| (AlarmKind::ChannelUnusable, Some(text)));
-
-        let others = [
-            (AlarmKind::AwaitingResume, restored),
-            (AlarmKind::Fenced, log.fenced_alarm()),
-            (AlarmKind::ClockSkew, clock),
-            (AlarmKind::TimeAhead, log.time_ahead_alarm()),
-            (AlarmKind::DiskLow, disk),
-            (AlarmKind::BackupFailing, server.backup_alarm.borrow().clone()),
-            (AlarmKind::AuthDisabled, auth_disabled),
-        ];
-        let (alarm_kinds, alarms) = others
-            .into_iter()
-            .chain(channels)
-            .filter_map(|(kind, text)| Some((i32::from(kind), text?)))
-            .unzip();
+        let (alarm_kinds, alarms) = active_alarms(server, &view.state).await;
 
         Ok(Response::new(v1::StatusReply {
             cluster_id: identity.cluster.to_string(),
@@ -417,6 +390,35 @@ impl Operator for Api {
     }
 }
 
+/// Returns the kinds and the texts of this server's alarms, in the same order.
+async fn active_alarms(server: &Subsystems, state: &State) -> (Vec<i32>, Vec<String>) {
+    let log = &server.log;
+    let clock = log.time().skew.filter(ClockSkew::is_alarm).map(|doubt| doubt.to_string());
+    let disk = log.disk_space().alarm().map(str::to_owned);
+    let restored = state.is_frozen().then(|| AWAITING_RESUME.to_owned());
+    let auth_disabled = auth_disabled(server, state);
+
+    // Checking the channels reads their file, so it runs on the blocking thread pool.
+    let copy = state.clone();
+    let known = server.channels_in_specs.clone();
+    let file = server.channels.clone();
+    let channels =
+        tokio::task::spawn_blocking(move || notifier::alarms(&copy, &known, file.as_deref())).await;
+    let channels =
+        channels.unwrap_or_default().into_iter().map(|text| (AlarmKind::ChannelUnusable, Some(text)));
+
+    let others = [
+        (AlarmKind::AwaitingResume, restored),
+        (AlarmKind::Fenced, log.fenced_alarm()),
+        (AlarmKind::ClockSkew, clock),
+        (AlarmKind::TimeAhead, log.time_ahead_alarm()),
+        (AlarmKind::DiskLow, disk),
+        (AlarmKind::BackupFailing, server.backup_alarm.borrow().clone()),
+        (AlarmKind::AuthDisabled, auth_disabled),
+    ];
+    others.into_iter().chain(channels).filter_map(|(kind, text)| Some((i32::from(kind), text?))).unzip()
+}
+
 /// Parses a setting that a request must either set or clear. Returns `None` to clear it.
 fn duration_or_clear(
     value: Option<time::Duration>,
@@ -451,11 +453,11 @@ fn role(status: &driver::Status, id: MemberId) -> MemberRole {
 
 /// Checks that every server has TLS certificates. A server without them would keep accepting unauthenticated
 /// connections on its peer port.
-async fn check_all_have_certificates(log: &Log, own: bool) -> Result<(), Status> {
+async fn check_all_have_certificates(log: &Log, has_own_keys: bool) -> Result<(), Status> {
     let own_id = log.node().identity().member;
     let ids = log.members();
     for id in ids {
-        let has_keys = if id == own_id { own } else { log.has_keys(id).await == Some(true) };
+        let has_keys = if id == own_id { has_own_keys } else { log.has_keys(id).await == Some(true) };
         if !has_keys {
             let message = format!(
                 "server {id} has no TLS certificates or is not responding. Start it once with a \

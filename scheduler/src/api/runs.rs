@@ -32,6 +32,8 @@ use watch::Selection;
 
 /// Maximum number of tasks examined for one page. A page of a filtered list can therefore be short, or even empty.
 const TASKS_SCANNED_MAX: usize = 250_000;
+/// Maximum number of tasks that the error for an unknown task names.
+const NAMED_TASKS_MAX: usize = 20;
 /// Starts a page token that points into the pass over the failed tasks.
 const FAILURES_PREFIX: &str = "failed/";
 /// The step and index at which the first page of a run's tasks starts.
@@ -256,13 +258,35 @@ pub(super) fn find_steps(state: &State, run: RunHandle, name: &str) -> Result<Ve
         let names = || state.task_steps(record).map(|step| state.task_spec(step).name.as_str());
         let remedy = match names().find(|full| local_name(full) == name) {
             Some(full) => format!("did you mean `{full}`?"),
-            None => format!("available tasks: {}", Vec::from_iter(names().take(20)).join(", ")),
+            None => format!("available tasks: {}", Vec::from_iter(names().take(NAMED_TASKS_MAX)).join(", ")),
         };
         error_status(ErrorCode::UnknownTask, format!("task `{name}` not found in this run; {remedy}"))
     })?;
 
     let step = record.step(position);
     Ok(if task.is_exit() { state.members_of(state.step(step)).map(handle).collect() } else { vec![step] })
+}
+
+/// One of the two scans of [`task_page`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Failures,
+    Rest,
+}
+
+/// Where a scan of a run's tasks stands.
+#[derive(Clone, Copy)]
+struct TaskPosition {
+    pass: Pass,
+    step: StepHandle,
+    index: u32,
+}
+
+impl TaskPosition {
+    fn token(self) -> String {
+        let prefix = if self.pass == Pass::Failures { FAILURES_PREFIX } else { "" };
+        format!("{prefix}{}/{}", self.step, self.index)
+    }
 }
 
 /// Returns a page of the tasks of these steps, and the next page token. One pass finds the failed tasks if they
@@ -278,43 +302,41 @@ fn task_page(
         None => (request.page_token.is_empty().then_some(FIRST_TASK), parse_task_token(&request.page_token)?),
     };
 
-    let pass = |failures: bool, start| {
+    let scan = |pass: Pass, start| {
         let sizes = steps.iter().filter_map(move |handle| {
             let step = state.tables().steps().get(*handle)?;
             let is_skipped = request.skip_arrays && state.task_spec(step).count != Count::Single;
-            (!is_skipped).then_some((*handle, if failures { step.opened } else { step.size }))
+            let size = if pass == Pass::Failures { step.opened } else { step.size };
+            (!is_skipped).then_some((*handle, size))
         });
-        indexes_from(sizes, request.index, start).map(move |(step, index)| (failures, step, index))
+        indexes_from(sizes, request.index, start).map(move |(step, index)| TaskPosition { pass, step, index })
     };
-    let failures_pass = if is_split { failures_from.map(|start| pass(true, start)) } else { None };
-    let rest_pass = if request.failed_only { None } else { Some(pass(false, rest_from)) };
+    let failures_pass = if is_split { failures_from.map(|start| scan(Pass::Failures, start)) } else { None };
+    let rest_pass = if request.failed_only { None } else { Some(scan(Pass::Rest, rest_from)) };
     let mut positions = failures_pass.into_iter().chain(rest_pass).flatten();
 
-    let to_token = |(failures, step, index): (bool, StepHandle, u32)| {
-        format!("{}{step}/{index}", if failures { FAILURES_PREFIX } else { "" })
-    };
-    let tasks =
-        positions.by_ref().take(TASKS_SCANNED_MAX).filter_map(|position @ (failures, step, index)| {
-            let task = state.step(step).task(index);
-            if is_split && has_failed(state, task) != failures {
-                return None;
-            }
-            let view = render::task(state, step, task, request.with_outputs)?;
-            (request.states.is_empty() || request.states.contains(&view.state)).then_some((position, view))
-        });
+    let tasks = positions.by_ref().take(TASKS_SCANNED_MAX).filter_map(|position| {
+        let TaskPosition { pass, step, index } = position;
+        let task = state.step(step).task(index);
+        if is_split && has_failed(state, task) != (pass == Pass::Failures) {
+            return None;
+        }
+        let view = render::task(state, step, task, request.with_outputs)?;
+        (request.states.is_empty() || request.states.contains(&view.state)).then_some((position, view))
+    });
 
     let (tasks, token) = pagination::paginate(
         tasks,
         pagination::size(request.page_size),
-        |((_, step, _), view)| render::with_value(state, *step, view.clone()),
-        |(position, _)| to_token(*position),
+        |(position, view)| render::with_value(state, position.step, view.clone()),
+        |(position, _)| position.token(),
     );
     if !token.is_empty() {
         return Ok((tasks, token));
     }
 
     // The page is not full, but the scan may have reached its limit before the last task.
-    Ok((tasks, positions.next().map(to_token).unwrap_or_default()))
+    Ok((tasks, positions.next().map(TaskPosition::token).unwrap_or_default()))
 }
 
 /// Returns `true` if a task ran and failed. Skipped, cancelled and upstream-failed tasks do not count.

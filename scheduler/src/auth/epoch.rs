@@ -65,6 +65,7 @@ where
             {
                 keys.observe_epoch(header);
             }
+
             if keys.fenced_by().is_some() {
                 // This error code makes the client try another server.
                 let error = detail(
@@ -74,6 +75,7 @@ where
                 return Either::Right(Box::pin(ready(Ok(to_status(&error).into_http()))));
             }
         }
+
         let response = self.inner.call(request);
         let Some(own) = self.layer.own.clone() else { return Either::Left(response) };
         Either::Right(Box::pin(response.map_ok(|mut response| {

@@ -75,8 +75,10 @@ impl KeyringReplica {
         activate: fn(&Keyring) -> Keyring,
     ) -> Result<Keyring, Error> {
         self.pull(log).await?;
+
         let staged = stage(&self.keys.keyring())?;
         self.publish(log, &staged).await?;
+
         let active = activate(&staged);
         self.publish(log, &active).await?;
         Ok(active)
@@ -88,6 +90,7 @@ impl KeyringReplica {
         if *self.keys.keyring() != *keyring {
             return Err(Error::Concurrent(log.node().identity().member));
         }
+
         for response in self.exchange(log, keyring.encode().into()).await {
             let (member, installed) = response?;
             if installed != *keyring {
@@ -97,6 +100,7 @@ impl KeyringReplica {
         Ok(())
     }
 
+    /// Offers an encoded keyring to all other members, and returns theirs. An empty offer only reads them.
     async fn exchange(&self, log: &Log, offered: Bytes) -> Vec<Result<(MemberId, Keyring), Error>> {
         let own = log.node().identity().member;
         let offered = &offered;
@@ -111,6 +115,7 @@ impl KeyringReplica {
         offered: &Bytes,
     ) -> Result<(MemberId, Keyring), Error> {
         self.require_mutual_tls()?;
+
         // Retry, because retiring a CA closes the very connection that carries the request.
         let until_answered = async {
             loop {
@@ -120,6 +125,7 @@ impl KeyringReplica {
                 }
             }
         };
+
         let keyring =
             timeout(EXCHANGE_TIMEOUT, until_answered).await.map_err(|_| Error::Unreachable(member))?;
         Ok((member, Keyring::decode(&keyring)?))

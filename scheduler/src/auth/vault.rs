@@ -27,6 +27,9 @@ use crate::raft_log::audit;
 use matchers::{Matchers, TENANT_BYTES_MAX};
 use values::SecretMatcher;
 
+/// The byte that starts a terminal's escape sequence.
+const ESCAPE: u8 = 0x1b;
+
 /// Uses the keys that encrypt tenants' secrets. All servers in the cluster share them.
 pub struct Vault {
     keys: LiveKeys,
@@ -42,7 +45,8 @@ impl fmt::Debug for Vault {
 impl Vault {
     /// Creates a vault from the server's credentials. Returns `None` if they include no encryption key.
     pub fn new(keys: &Credentials) -> Option<Vault> {
-        keys.keyring().secrets_key().map(|_| Vault { keys: keys.live(), matchers: Matchers::default() })
+        keys.keyring().secrets_key()?;
+        Some(Vault { keys: keys.live(), matchers: Matchers::default() })
     }
 
     /// Encrypts a value. The nonce is derived from the inputs, including the idempotency key `request`, so
@@ -159,13 +163,15 @@ impl Vault {
         let mut values = BTreeMap::new();
         let mut bytes = 0;
         for name in names {
-            bytes += match values.entry(name) {
-                Entry::Occupied(known) => String::len(known.get()),
+            let plaintext: &mut String = match values.entry(name) {
+                Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
                     let value = required(new.key())?;
-                    new.insert(value).len()
+                    new.insert(value)
                 }
             };
+
+            bytes += plaintext.len();
             if bytes > SECRET_BYTES_MAX {
                 return Err(format!(
                     "the task's secrets exceed {SECRET_BYTES_MAX} bytes in total, counting every use; use \
@@ -282,6 +288,7 @@ impl Mask {
                 return true;
             }
 
+            // The secret has changed at least once, even if the audit log no longer has the event.
             let changes = audit::count_secret_changes(state, &state.tenant(owner).name, &name, since).max(1);
             changes <= secret.previous.len()
         })
@@ -313,7 +320,7 @@ impl Mask {
 
         // Also match with escape sequences removed. Programs such as `grep` insert color codes inside a
         // secret, but terminals and search results still show it in one piece.
-        if !self.is_empty() && bytes.contains(&0x1b) {
+        if !self.is_empty() && bytes.contains(&ESCAPE) {
             let offsets: Vec<usize> = text::visible(bytes).flatten().collect();
             let plain: Vec<u8> = offsets.iter().map(|at| bytes[*at]).collect();
             for at in self.matcher().find(&plain).into_iter().flatten() {

@@ -63,25 +63,35 @@ impl Calls {
     pub(super) fn start(&mut self, mut due: Vec<Call>, now: Instant) -> Vec<Call> {
         let instances: BTreeSet<&String> = due.iter().map(|call| &call.instance).collect();
         self.backoffs.retain(|instance, _| instances.contains(instance));
+
+        // A new call has no backoff, and `None` sorts first.
         due.sort_by_cached_key(|call| self.backoff_for(call).map(|backoff| backoff.until));
-        due.retain(|call| {
-            let similar = self
-                .in_flight
-                .values()
-                .filter(|other| other.kind == call.kind && other.provider == call.provider);
-            let starts = similar.count() < CONCURRENCY
-                && !self.in_flight.contains_key(&call.instance)
-                && self.backoff_for(call).is_none_or(|backoff| backoff.until <= now);
-            if starts {
-                self.in_flight.insert(call.instance.clone(), call.clone());
-            }
-            starts
-        });
+
+        // Each call that starts counts against the limit for the later ones.
+        due.retain(|call| self.try_start(call, now));
         due
+    }
+
+    /// Records a call as in flight. Returns false if it has to wait.
+    fn try_start(&mut self, call: &Call, now: Instant) -> bool {
+        let similar = self
+            .in_flight
+            .values()
+            .filter(|other| other.kind == call.kind && other.provider == call.provider);
+        if similar.count() >= CONCURRENCY || self.in_flight.contains_key(&call.instance) {
+            return false;
+        }
+        if self.backoff_for(call).is_some_and(|backoff| now < backoff.until) {
+            return false;
+        }
+
+        self.in_flight.insert(call.instance.clone(), call.clone());
+        true
     }
 
     pub(super) fn finish(&mut self, call: &Call, now: Instant) {
         self.in_flight.remove(&call.instance);
+
         let delay = self.backoff_for(call).map_or(BACKOFF_MIN, |backoff| BACKOFF_MAX.min(backoff.delay * 2));
         self.backoffs.insert(call.instance.clone(), Backoff { after: call.kind, delay, until: now + delay });
     }

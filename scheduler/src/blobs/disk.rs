@@ -98,9 +98,11 @@ impl Disk {
         let write = |writer: usize| -> io::Result<Vec<usize>> {
             let mut written = Vec::new();
             for (index, part) in parts.iter().enumerate() {
-                if writer_of[&part.blob.digest] == writer
-                    && self.write(tenant, part.blob, part.offset, &part.data)?
-                {
+                if writer_of[&part.blob.digest] != writer {
+                    continue;
+                }
+
+                if self.write(tenant, part.blob, part.offset, &part.data)? {
                     written.push(index);
                 }
             }

@@ -138,17 +138,7 @@ impl Disconnections {
         self.grace_extended_until = header.grace_extended_until;
         self.term = header.term;
 
-        for (node, disconnection) in &mut self.nodes {
-            let in_maintenance = match self.in_maintenance.get(node) {
-                Some(until) => now.monotonic < *until,
-                None => may_be_in_maintenance(state, *node, now.cluster_time(state)),
-            };
-            if in_maintenance {
-                // Restart the disconnection timer one millisecond from now, so that even attempts with a zero
-                // timeout are not abandoned during maintenance.
-                disconnection.since = disconnection.since.max(now.monotonic + Millis(1));
-            }
-        }
+        self.restart_timers_in_maintenance(state, now);
 
         for (node, disconnection) in &self.nodes {
             if now.monotonic < disconnection.since {
@@ -167,6 +157,20 @@ impl Disconnections {
 
         self.settled = true;
         None
+    }
+
+    fn restart_timers_in_maintenance(&mut self, state: &State, now: Now) {
+        for (node, disconnection) in &mut self.nodes {
+            let in_maintenance = match self.in_maintenance.get(node) {
+                Some(until) => now.monotonic < *until,
+                None => may_be_in_maintenance(state, *node, now.cluster_time(state)),
+            };
+            if in_maintenance {
+                // Restart the disconnection timer one millisecond from now, so that even attempts with a zero
+                // timeout are not abandoned during maintenance.
+                disconnection.since = disconnection.since.max(now.monotonic + Millis(1));
+            }
+        }
     }
 }
 

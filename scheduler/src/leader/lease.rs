@@ -52,6 +52,7 @@ impl Leases {
         // consider itself idle, if the previous leader never sent it the assignment.
         let until = Millis(now.0 + config.lease.0 + max_idle_delay(config, state).0);
         let lease = |epoch| Lease { epoch, until, contacted: false };
+
         Leases {
             config,
             checked_at: now,
@@ -70,17 +71,23 @@ impl Leases {
         if lease.epoch > epoch {
             return;
         }
+
+        // A first contact suggests that other agents are still reconnecting, so they get more time.
         if !lease.contacted {
-            self.reconnect_deadline =
-                Millis(now.0 + duration.0 / RECONNECT_GAP_DIVISOR).min(self.reconnect_deadline_max);
+            let next_arrival = Millis(now.0 + duration.0 / RECONNECT_GAP_DIVISOR);
+            self.reconnect_deadline = next_arrival.min(self.reconnect_deadline_max);
         }
-        *lease = Lease { epoch, until: lease.until.max(Millis(now.0 + duration.0)), contacted: true };
+
+        // A renewal never shortens a lease, which may have been extended while the node was idle.
+        let until = lease.until.max(Millis(now.0 + duration.0));
+        *lease = Lease { epoch, until, contacted: true };
     }
 
     /// Returns the extra delay allowed before the node's next heartbeat, and extends its lease accordingly.
     pub(super) fn grant_idle_delay(&mut self, state: &State, node: NodeHandle, now: Millis) -> Millis {
         let is_idle = state.index().attempts_on(node).next().is_none();
         let idle_delay = if is_idle { max_idle_delay(self.config, state) } else { Millis(0) };
+
         if let Some(lease) = self.granted.get_mut(&node) {
             lease.until = lease.until.max(Millis(now.0 + self.config.lease.0 + idle_delay.0));
         }
@@ -90,6 +97,7 @@ impl Leases {
     /// Checks for expired leases. All agent messages sent before `now` must have been processed.
     pub(super) fn check_expiry(&mut self, now: Millis) {
         self.checked_at = now;
+
         let expired = self.granted.iter().rev().filter(|(_, lease)| lease.until <= now);
         let expired = expired.filter(|(_, lease)| lease.contacted || self.reconnect_deadline <= now);
         self.suspects = expired.map(|(node, _)| *node).collect();
@@ -107,6 +115,7 @@ impl Leases {
         let is_ready =
             |node| state.tables().nodes().get(node).is_some_and(|record| record.state == NodeState::Ready);
         self.granted.retain(|node, _| is_ready(*node));
+
         for (node, record) in state.tables().nodes().iter() {
             let known = self.granted.get(&node).is_some_and(|lease| lease.epoch >= record.epoch);
             if record.state == NodeState::Ready && !known {
@@ -128,9 +137,13 @@ impl Leases {
     pub(super) fn expired(&mut self) -> Option<(NodeHandle, NodeEpoch)> {
         loop {
             let node = *self.suspects.last()?;
-            if let Some(lease) = self.granted.get(&node).filter(|lease| lease.until <= self.checked_at) {
+            if let Some(lease) = self.granted.get(&node)
+                && lease.until <= self.checked_at
+            {
                 return Some((node, lease.epoch));
             }
+
+            // The lease has been renewed or removed since the check.
             self.suspects.pop();
         }
     }

@@ -305,20 +305,8 @@ impl Session {
         if matches!(self.phase, Phase::Registering(_)) {
             return Action::reject(Code::Invalid, "duplicate hello");
         }
-        if hello.protocol < PROTOCOL {
-            return Action::reject(Code::Protocol, "this server requires protocol version 1");
-        }
-        if !hello.cluster_id.is_empty() && hello.cluster_id != cluster.0.to_be_bytes()[..] {
-            return Action::reject(
-                Code::WrongCluster,
-                "the agent's data directory belongs to a different cluster",
-            );
-        }
-        if hello.cluster_epoch > view.state.tables().header.cluster_epoch {
-            return Action::reject(
-                Code::WrongCluster,
-                "the agent has seen a later cluster epoch than this server",
-            );
+        if let Some(rejection) = reject_if_incompatible(&hello, view, cluster) {
+            return rejection;
         }
 
         let epoch = NodeEpoch(hello.epoch);
@@ -403,7 +391,7 @@ impl Session {
     pub(super) fn on_events(&self, view: &View, term: u64, events: &[RecordedEvent]) -> Action {
         let Phase::Serving { node, epoch, renewal, .. } = self.phase else { return Action::Nothing };
 
-        let mut parts = DesiredStateBuilder::new(desired(view, term, false));
+        let mut parts = DesiredStateBuilder::new(empty_update(view, term));
         let mut assigned = BTreeSet::new();
         for recorded in events {
             match recorded.event {
@@ -491,7 +479,8 @@ impl Session {
         });
         let volumes = here.map(|((tenant, name), volume)| volume.dir_name(view.state.tenant(*tenant), name));
 
-        let mut parts = DesiredStateBuilder::new(desired(view, term, true));
+        let mut parts =
+            DesiredStateBuilder::new(agent::DesiredState { full: true, ..empty_update(view, term) });
         let unknown = tables.unknown_volumes().get(&node).into_iter().flat_map(|dirs| dirs.iter().cloned());
         parts.retain_volumes(volumes.chain(unknown).collect());
 
@@ -499,6 +488,23 @@ impl Session {
         parts.extend(attempts.filter_map(|attempt| assignment_for(&view.state, attempt)));
         Action::SendDesiredState(parts.finish())
     }
+}
+
+/// Rejects an agent whose protocol version or cluster does not match this server's.
+fn reject_if_incompatible(hello: &agent::Hello, view: &View, cluster: ClusterId) -> Option<Action> {
+    if hello.protocol < PROTOCOL {
+        return Some(Action::reject(Code::Protocol, "this server requires protocol version 1"));
+    }
+    if !hello.cluster_id.is_empty() && hello.cluster_id != cluster.0.to_be_bytes()[..] {
+        let message = "the agent's data directory belongs to a different cluster";
+        return Some(Action::reject(Code::WrongCluster, message));
+    }
+    if hello.cluster_epoch > view.state.tables().header.cluster_epoch {
+        let message = "the agent has seen a later cluster epoch than this server";
+        return Some(Action::reject(Code::WrongCluster, message));
+    }
+
+    None
 }
 
 fn warn_of_overridden_attributes(view: &View, Registration { name, facts, .. }: &Registration) {
@@ -534,7 +540,7 @@ fn parse_registration(hello: agent::Hello) -> Result<Registration, String> {
     Ok(Registration { name: hello.node, journal: JournalId(u128::from_be_bytes(journal)), facts })
 }
 
-fn desired(view: &View, term: u64, full: bool) -> agent::DesiredState {
+fn empty_update(view: &View, term: u64) -> agent::DesiredState {
     let generation = agent::Generation { term, index: view.applied.index };
-    agent::DesiredState { generation: Some(generation), full, ..agent::DesiredState::default() }
+    agent::DesiredState { generation: Some(generation), ..agent::DesiredState::default() }
 }

@@ -79,9 +79,11 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, vaul
 /// a restore can rewind the log index.
 fn drop_stored(retention_groups: &mut BTreeMap<RetentionGroup, Vec<Fragment>>, catalog: &Catalog) {
     for LogSegment { name, last, .. } in catalog.segments().rev() {
-        let overlaps =
-            |pieces: &&mut Vec<Fragment>| pieces.first().is_some_and(|first| first.time_ms <= last.newest_ms);
-        let Some(pieces) = retention_groups.get_mut(&name.group).filter(overlaps) else { continue };
+        let Some(pieces) = retention_groups.get_mut(&name.group) else { continue };
+        let overlaps = pieces.first().is_some_and(|first| first.time_ms <= last.newest_ms);
+        if !overlaps {
+            continue;
+        }
 
         let index = catalog
             .chunk(name.id, last.start, last.end)
@@ -135,7 +137,10 @@ fn from_audit_event(AuditRecord { by, from, audit_event, tenant_id, .. }: &Audit
     let mut source = Source::default();
     match audit::object_of(audit_event) {
         Some(Object::Job) => source.job.clone_from(&audit_event.object),
-        Some(Object::Run { job }) => (source.job, source.run) = (job.to_owned(), audit_event.object.clone()),
+        Some(Object::Run { job }) => {
+            source.job = job.to_owned();
+            source.run.clone_from(&audit_event.object);
+        }
         Some(Object::Node) => source.node.clone_from(&audit_event.object),
         None => {}
     }

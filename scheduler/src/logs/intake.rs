@@ -29,6 +29,8 @@ use owner::Owner;
 const LOG_BATCHES_MAX: usize = 32;
 /// The burst size of a tenant's rate limit, expressed as a duration of output at the sustained rate.
 const BURST: Duration = Duration::from_secs(10);
+/// Limits each tenant to a quarter of a core, by charging it this multiple of the CPU time that it uses.
+const CPU_COST_FACTOR: u32 = 4;
 /// Maximum number of trailing bytes that are not stored yet because they could be the start of a secret. The
 /// node resends them later. No secret is this long.
 const DEFERRED_BYTES_MAX: usize = 256 << 10;
@@ -103,9 +105,12 @@ impl Intake {
         let stored = shares.into_iter().map(|(tenant, share)| async move {
             self.writer.add(RetentionGroup::Output(tenant), share.pieces).await.then_some(share.parts)
         });
-        for (position, taken) in join_all(stored).await.into_iter().flatten().flatten() {
-            self.ingested.inc_by(taken);
-            parts[position].accepted_bytes = Some(taken);
+        for written in join_all(stored).await {
+            // Parts that could not be written keep their default receipts.
+            for (position, taken) in written.unwrap_or_default() {
+                self.ingested.inc_by(taken);
+                parts[position].accepted_bytes = Some(taken);
+            }
         }
 
         Ok(LogBatchReceipt { parts })
@@ -165,11 +170,7 @@ impl Intake {
                 last.has_cause = last.is_last && has_failed && source.kind() == Kind::Stderr;
             }
 
-            let weight: Weight = pieces.iter().map(Fragment::weight).sum();
-            // Also count CPU time against the rate limit, because masking many secrets can make even a few
-            // bytes expensive.
-            let cost_of_bytes = Duration::from_micros(weight * 1_000_000 / self.rate.max(1));
-            let cost = cost_of_bytes.max(4 * instant.elapsed());
+            let cost = self.cost(&pieces, instant);
             *full_at = instant.max(*full_at) + cost;
 
             let share = shares.entry(tenant_key).or_default();
@@ -179,6 +180,15 @@ impl Intake {
 
         self.throttled.inc_by(throttled_tenants.len() as u64);
         Some((shares, receipts))
+    }
+
+    /// Returns how much of a tenant's rate limit is used by the pieces whose processing began at `started`.
+    fn cost(&self, pieces: &[Fragment], started: Instant) -> Duration {
+        let weight: Weight = pieces.iter().map(Fragment::weight).sum();
+        let cost_of_bytes = Duration::from_micros(weight * 1_000_000 / self.rate.max(1));
+
+        // CPU time counts too, because masking many secrets can make even a few bytes expensive.
+        cost_of_bytes.max(CPU_COST_FACTOR * started.elapsed())
     }
 }
 
@@ -195,6 +205,8 @@ fn split_into_pieces(
     while start < text.len() || (pieces.is_empty() && part.last) {
         let offset = start as u64;
         let rest = &text[start..];
+
+        // Text without a timestamp gets the latest one that `clamp_time` allows.
         let written_ms = part.written_ms.range(..=offset).next_back().map_or(u64::MAX, |(_, ms)| *ms);
         let later = part.written_ms.range(offset + 1..).find(|(_, ms)| **ms != written_ms);
         let length = piece_length(rest, later.and_then(|(at, _)| usize::try_from(at - offset).ok()));

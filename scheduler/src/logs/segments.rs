@@ -28,12 +28,15 @@ impl SegmentSource {
     }
 
     pub(crate) fn list(&self, request: &ListSegmentsRequest) -> ListSegmentsReply {
+        // Another process's cursor means nothing here, so the listing then starts from the beginning.
         let known: u64 =
             request.cursor.strip_prefix(&self.prefix).and_then(|change| change.parse().ok()).unwrap_or(0);
+
         let catalog = self.catalog();
         let mut grown: Vec<&LogSegment> =
             catalog.segments().filter(|segment| segment.change > known).collect();
         grown.sort_by_key(|segment| segment.change);
+
         let more = grown.len() > LISTED_MAX;
         grown.truncate(LISTED_MAX);
         ListSegmentsReply {
@@ -49,10 +52,14 @@ impl SegmentSource {
             Some(segment) => catalog.raw_chunks(segment, request.offset, READ_BYTES),
             None => Ok(Vec::new()),
         };
+
         let chunks = match tokio::task::spawn_blocking(read).await.map_err(std::io::Error::from)? {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            chunks => chunks
-                .inspect_err(|error| tracing::warn!(%error, "cannot read a log segment for replication"))?,
+            Err(error) => {
+                tracing::warn!(%error, "cannot read a log segment for replication");
+                return Err(error.into());
+            }
+            Ok(chunks) => chunks,
         };
         Ok(ReadSegmentReply { chunks: chunks.into_iter().map(Into::into).collect() })
     }

@@ -163,36 +163,7 @@ impl Message<'_> {
             field("run", run.to_string());
         }
 
-        match &self.notification.event {
-            NotificationEvent::Failed { failing, .. } => field("failing since", format_time(failing.since)),
-            NotificationEvent::Recovered { failing, .. } => {
-                field("failed since", format_time(failing.since));
-                field("failed runs", failing.runs.to_string());
-            }
-            NotificationEvent::Late { due, .. } => field("was due", format_time(*due)),
-            NotificationEvent::Resolved { .. }
-            | NotificationEvent::Stalled { .. }
-            | NotificationEvent::StallEnded
-            | NotificationEvent::CrashLoop { .. }
-            | NotificationEvent::CrashLoopEnded
-            | NotificationEvent::UpdateFailed { .. }
-            | NotificationEvent::Succeeded { .. } => {}
-            NotificationEvent::ApprovalRequested { message, .. } => {
-                message.lines().for_each(|line| field("message", line.to_owned()))
-            }
-            NotificationEvent::NeverStarted { due, skipped, .. } => {
-                field("was due", format_time(*due));
-                if let Some(reason) = skipped {
-                    field("skipped", describe_skip(*reason).to_owned());
-                }
-            }
-            NotificationEvent::Data(event) => {
-                field("from", format_time(event.from));
-                field("until", format_time(event.until));
-                event.outputs.iter().for_each(|output| field("output", output.clone()));
-            }
-            NotificationEvent::Test { .. } => field("cluster", self.cluster.to_string()),
-        }
+        self.event_fields(&mut field);
 
         if let Some(excerpt) = &self.excerpt {
             field("task", excerpt.to_string());
@@ -211,6 +182,44 @@ impl Message<'_> {
             text.push_str(&format!("{command}\n"));
         }
         text
+    }
+
+    /// Calls `field` with the name and value of each field that is specific to the kind of event.
+    fn event_fields(&self, mut field: impl FnMut(&str, String)) {
+        match &self.notification.event {
+            NotificationEvent::Failed { failing, .. } => field("failing since", format_time(failing.since)),
+            NotificationEvent::Recovered { failing, .. } => {
+                field("failed since", format_time(failing.since));
+                field("failed runs", failing.runs.to_string());
+            }
+            NotificationEvent::Late { due, .. } => field("was due", format_time(*due)),
+            NotificationEvent::Resolved { .. }
+            | NotificationEvent::Stalled { .. }
+            | NotificationEvent::StallEnded
+            | NotificationEvent::CrashLoop { .. }
+            | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::UpdateFailed { .. }
+            | NotificationEvent::Succeeded { .. } => {}
+            NotificationEvent::ApprovalRequested { message, .. } => {
+                for line in message.lines() {
+                    field("message", line.to_owned());
+                }
+            }
+            NotificationEvent::NeverStarted { due, skipped, .. } => {
+                field("was due", format_time(*due));
+                if let Some(reason) = skipped {
+                    field("skipped", describe_skip(*reason).to_owned());
+                }
+            }
+            NotificationEvent::Data(event) => {
+                field("from", format_time(event.from));
+                field("until", format_time(event.until));
+                for output in &event.outputs {
+                    field("output", output.clone());
+                }
+            }
+            NotificationEvent::Test { .. } => field("cluster", self.cluster.to_string()),
+        }
     }
 }
 

@@ -46,12 +46,16 @@ impl PagerDuty {
         check_keys(section, "a PagerDuty channel", &["kind", "routing_key", "severity", "url", "private"])?;
         let optional =
             |key, default| if section.contains_key(key) { required_str(section, key) } else { Ok(default) };
+
         let severity = optional("severity", "error")?;
         if !SEVERITIES.contains(&severity) {
             return Err(format!("`severity` must be one of {}", SEVERITIES.join(", ")));
         }
+
+        // The URL may be the API's base, or its full endpoint for alerts.
         let base = optional("url", DEFAULT_URL)?.trim_end_matches('/').trim_end_matches("/v2/enqueue");
         let private = private(section)?;
+
         Ok(PagerDuty {
             routing_key: required_str(section, "routing_key")?.to_owned(),
             severity: severity.to_owned(),
@@ -65,6 +69,7 @@ impl PagerDuty {
     pub(super) fn requests(&self, message: &Message<'_>) -> Vec<HttpRequest<'_>> {
         let key = |run: &RunId| format!("berth/{}/{run}", message.cluster);
         let subject_key = || format!("berth/{}/{}", message.cluster, message.subject());
+
         match &message.notification.event {
             NotificationEvent::CrashLoop { .. } | NotificationEvent::Stalled { .. } => {
                 vec![self.trigger(&subject_key(), message)]

@@ -3,7 +3,7 @@
 pub(super) mod template;
 
 use berth_types::model::{FailureStreak, NotificationEvent};
-use berth_types::reason::{EndReason, SkipReason};
+use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -49,28 +49,17 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         None => "berth.test".to_owned(),
     };
 
-    let skipped = |reason: &SkipReason| EndReason::Skipped(*reason).to_string();
-    let (reason, failing, due): (Option<String>, Option<&FailureStreak>, Option<Timestamp>) =
-        match &notification.event {
-            NotificationEvent::Failed { reason, failing, .. } => {
-                (Some(reason.to_string()), Some(failing), None)
-            }
-            NotificationEvent::Recovered { failing, .. } => (None, Some(failing), None),
-            NotificationEvent::Late { due, .. } => (None, None, Some(*due)),
-            NotificationEvent::NeverStarted { due, skipped: reason, .. } => {
-                (reason.as_ref().map(skipped), None, Some(*due))
-            }
-            NotificationEvent::CrashLoop { reason, .. } => (Some(reason.to_string()), None, None),
-            NotificationEvent::UpdateFailed { reason, .. } => (Some(reason.clone()), None, None),
-            NotificationEvent::Stalled { description, .. } => (Some(description.clone()), None, None),
-            NotificationEvent::Succeeded { .. }
-            | NotificationEvent::StallEnded
-            | NotificationEvent::CrashLoopEnded
-            | NotificationEvent::Resolved { .. }
-            | NotificationEvent::Data(_)
-            | NotificationEvent::ApprovalRequested { .. }
-            | NotificationEvent::Test { .. } => (None, None, None),
-        };
+    let reason = reason_of(&notification.event);
+    let failing: Option<&FailureStreak> = match &notification.event {
+        NotificationEvent::Failed { failing, .. } | NotificationEvent::Recovered { failing, .. } => {
+            Some(failing)
+        }
+        _ => None,
+    };
+    let due = match &notification.event {
+        NotificationEvent::Late { due, .. } | NotificationEvent::NeverStarted { due, .. } => Some(*due),
+        _ => None,
+    };
 
     let excerpt = message.excerpt.as_ref().map(|excerpt| {
         json!({
@@ -84,28 +73,6 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         })
     });
     let (result, failure) = if notification.event.is_success() { (excerpt, None) } else { (None, excerpt) };
-
-    // Each of these objects is null unless the event is of its kind.
-    let approval = match &notification.event {
-        NotificationEvent::ApprovalRequested { task, index, message, .. } => {
-            Some(json!({ "task": task, "index": index, "message": message }))
-        }
-        _ => None,
-    };
-    let service = match &notification.event {
-        NotificationEvent::CrashLoop { index, .. } => Some(json!({ "event": "crash_loop", "index": index })),
-        NotificationEvent::CrashLoopEnded => Some(json!({ "event": "crash_loop_ended" })),
-        NotificationEvent::UpdateFailed { version, reverted, .. } => {
-            Some(json!({ "event": "update_failed", "version": version, "reverted": reverted }))
-        }
-        _ => None,
-    };
-    let windows = match &notification.event {
-        NotificationEvent::Data(windows) => Some(
-            json!({ "from": windows.from.rfc3339(), "until": windows.until.rfc3339(), "outputs": windows.outputs }),
-        ),
-        _ => None,
-    };
 
     let event = json!({
         "specversion": "1.0",
@@ -128,14 +95,56 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "first_failed_run": failing.map(|failing| failing.first.to_string()),
             "failure": failure,
             "result": result,
-            "windows": windows,
-            "approval": approval,
-            "service": service,
+            "windows": windows_of(&notification.event),
+            "approval": approval_of(&notification.event),
+            "service": service_of(&notification.event),
             "link": message.link(),
             "commands": message.commands(),
         },
     });
     event.to_string().into_bytes()
+}
+
+fn reason_of(event: &NotificationEvent) -> Option<String> {
+    match event {
+        NotificationEvent::Failed { reason, .. } => Some(reason.to_string()),
+        NotificationEvent::NeverStarted { skipped, .. } => {
+            skipped.map(|reason| EndReason::Skipped(reason).to_string())
+        }
+        NotificationEvent::CrashLoop { reason, .. } => Some(reason.to_string()),
+        NotificationEvent::UpdateFailed { reason, .. } => Some(reason.clone()),
+        NotificationEvent::Stalled { description, .. } => Some(description.clone()),
+        NotificationEvent::Recovered { .. }
+        | NotificationEvent::Late { .. }
+        | NotificationEvent::Succeeded { .. }
+        | NotificationEvent::StallEnded
+        | NotificationEvent::CrashLoopEnded
+        | NotificationEvent::Resolved { .. }
+        | NotificationEvent::Data(_)
+        | NotificationEvent::ApprovalRequested { .. }
+        | NotificationEvent::Test { .. } => None,
+    }
+}
+
+fn approval_of(event: &NotificationEvent) -> Option<Value> {
+    let NotificationEvent::ApprovalRequested { task, index, message, .. } = event else { return None };
+    Some(json!({ "task": task, "index": index, "message": message }))
+}
+
+fn service_of(event: &NotificationEvent) -> Option<Value> {
+    match event {
+        NotificationEvent::CrashLoop { index, .. } => Some(json!({ "event": "crash_loop", "index": index })),
+        NotificationEvent::CrashLoopEnded => Some(json!({ "event": "crash_loop_ended" })),
+        NotificationEvent::UpdateFailed { version, reverted, .. } => {
+            Some(json!({ "event": "update_failed", "version": version, "reverted": reverted }))
+        }
+        _ => None,
+    }
+}
+
+fn windows_of(event: &NotificationEvent) -> Option<Value> {
+    let NotificationEvent::Data(data) = event else { return None };
+    Some(json!({ "from": data.from.rfc3339(), "until": data.until.rfc3339(), "outputs": data.outputs }))
 }
 
 /// Builds the Standard Webhooks headers for a request sent at `now`, with one signature per secret.

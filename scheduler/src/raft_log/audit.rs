@@ -57,18 +57,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             as_work_event(audit_event(tenant, "pause job", job, quoted_note(note)))
         }
         Command::ControlService { tenant, service, action } => {
-            let (action, detail) = match *action {
-                ServiceAction::Scale { replicas } => ("scale service", Some(format!("replicas: {replicas}"))),
-                ServiceAction::Restart { index } => {
-                    ("restart service", index.map(|index| format!("instance {index}")))
-                }
-                ServiceAction::Promote { version } => {
-                    ("promote service", version.map(|version| format!("version {version}")))
-                }
-                ServiceAction::Rollback { version } => {
-                    ("roll back service", version.map(|version| format!("to version {version}")))
-                }
-            };
+            let (action, detail) = describe_service_action(action);
             as_work_event(audit_event(tenant, action, service, detail))
         }
         Command::KillRun { run } => run_event(state, "cancel run", *run, Some("force".to_owned())),
@@ -246,6 +235,22 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
     })
 }
 
+/// Returns the name of an action on a service, and a line with its argument if it has one.
+fn describe_service_action(action: &ServiceAction) -> (&'static str, Option<String>) {
+    match *action {
+        ServiceAction::Scale { replicas } => ("scale service", Some(format!("replicas: {replicas}"))),
+        ServiceAction::Restart { index } => {
+            ("restart service", index.map(|index| format!("instance {index}")))
+        }
+        ServiceAction::Promote { version } => {
+            ("promote service", version.map(|version| format!("version {version}")))
+        }
+        ServiceAction::Rollback { version } => {
+            ("roll back service", version.map(|version| format!("to version {version}")))
+        }
+    }
+}
+
 fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<AuditEvent> {
     Some(match change {
         IdentityChange::Join(join) => {
@@ -254,9 +259,7 @@ fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<
             audit_event("", "join node", node, replaces.into_iter().chain(binding))
         }
         // Rotating the CA renews every node, which must not evict the record of operators' actions.
-        IdentityChange::Renew => {
-            AuditEvent { kind: AuditEventKind::Run, ..audit_event("", "renew certificate of node", node, []) }
-        }
+        IdentityChange::Renew => as_run_event(audit_event("", "renew certificate of node", node, [])),
         IdentityChange::Confirm { .. } => return None,
         IdentityChange::Bind { binding: Some(binding), mask } => {
             audit_event("", "bind node", node, binding_lines(&state.merged_binding(node, binding, mask)))
@@ -264,9 +267,7 @@ fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<
         IdentityChange::Bind { binding: None, .. } => audit_event("", "unbind node", node, []),
         IdentityChange::Revoke => audit_event("", "revoke node", node, []),
         // A node can repeat this, which must not evict that record either.
-        IdentityChange::BeginLeave(_) => {
-            AuditEvent { kind: AuditEventKind::Run, ..audit_event("", "drain node", node, []) }
-        }
+        IdentityChange::BeginLeave(_) => as_run_event(audit_event("", "drain node", node, [])),
         IdentityChange::Leave => audit_event("", "remove node", node, []),
     })
 }
@@ -280,6 +281,11 @@ fn binding_lines(binding: &NodeBinding) -> impl Iterator<Item = String> {
 /// Moves an audit event to the `Work` retention class, which holds changes to jobs and secrets.
 pub(crate) fn as_work_event(audit_event: AuditEvent) -> AuditEvent {
     AuditEvent { kind: AuditEventKind::Work, ..audit_event }
+}
+
+/// Moves an audit event to the `Run` retention class, where frequent events cannot evict rare ones of other classes.
+fn as_run_event(audit_event: AuditEvent) -> AuditEvent {
+    AuditEvent { kind: AuditEventKind::Run, ..audit_event }
 }
 
 /// Creates an audit event for a tenant, or for the cluster if `tenant` is empty.
@@ -313,7 +319,7 @@ pub(crate) fn run_event(
     let tenant = job.map_or("", |job| state.tenant(job.tenant).name.as_str());
     let of_job = job.map(|job| format!("job {}", job.name));
     let lines = of_job.into_iter().chain(lines);
-    AuditEvent { kind: AuditEventKind::Run, ..audit_event(tenant, action, &run.to_string(), lines) }
+    as_run_event(audit_event(tenant, action, &run.to_string(), lines))
 }
 
 fn windows_event(
@@ -381,10 +387,7 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
     let started = start.is_some().then(|| start_line.to_owned());
 
     let Some(spec) = spec else {
-        return Some(AuditEvent {
-            kind: AuditEventKind::Run,
-            ..audit_event(tenant, "start run", job, forced)
-        });
+        return Some(as_run_event(audit_event(tenant, "start run", job, forced)));
     };
     let Some(known) = known else {
         let kind = if start.is_some() { AuditEventKind::Run } else { AuditEventKind::Work };
@@ -393,20 +396,19 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
 
     let before = state.spec_of(known);
     let changes = berth_spec::changes(&before, spec);
-    match (changes.is_empty(), start) {
-        (true, None) if state.has_inactive_triggers(known) => {
-            let change = Some("activates its triggers".to_owned());
-            Some(as_work_event(audit_event(tenant, "change job", job, change)))
-        }
-        (true, None) => None,
-        (true, Some(_)) => {
-            Some(AuditEvent { kind: AuditEventKind::Run, ..audit_event(tenant, "start run", job, forced) })
-        }
-        (false, _) => {
-            let lines: Vec<String> = changes.iter().map(berth_spec::Change::line).chain(started).collect();
-            Some(as_work_event(audit_event(tenant, "change job", job, lines)))
-        }
+    if !changes.is_empty() {
+        let lines: Vec<String> = changes.iter().map(berth_spec::Change::line).chain(started).collect();
+        return Some(as_work_event(audit_event(tenant, "change job", job, lines)));
     }
+    if start.is_some() {
+        return Some(as_run_event(audit_event(tenant, "start run", job, forced)));
+    }
+    if state.has_inactive_triggers(known) {
+        let change = Some("activates its triggers".to_owned());
+        return Some(as_work_event(audit_event(tenant, "change job", job, change)));
+    }
+
+    None
 }
 
 fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)], admin: Option<&str>) -> AuditEvent {

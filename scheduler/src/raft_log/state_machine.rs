@@ -94,6 +94,7 @@ impl StateMachine for ClusterStateMachine {
             .map_err(|error| TooOldError(format!("cannot decode entry {} ({error})", entry.index)))?;
         let command = envelope.command.variant_name();
         let _span = tracing::debug_span!("raft.apply", index = entry.index, command).entered();
+
         // A higher feature level may change the behavior of existing commands, so stop here if this release
         // does not support it.
         if let Command::RaiseLevel(level) = envelope.command {
@@ -102,10 +103,12 @@ impl StateMachine for ClusterStateMachine {
         if let Command::CheckHash { index, hash } = envelope.command {
             self.check_hash(index, hash);
         }
+
         // The Raft crate and the state crate are independent, so each has its own `EntryId`.
         let entry_id = id::EntryId { term: entry.term, index: entry.index };
         let confirms_skip = matches!(envelope.command, Command::ConfirmSkip { .. });
 
+        // Debug logging compares the states before and after, so only then are they copied.
         let traced = run_logging::is_enabled().then(|| (self.state.clone(), envelope.command.clone()));
         let applied = apply(&mut self.state, entry_id, envelope);
         if let Some((before, command)) = traced {

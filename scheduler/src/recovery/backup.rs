@@ -29,7 +29,7 @@ use crate::blobs::{self, BlobStore, Disk};
 use crate::raft_log::Log;
 use crate::raft_log::views::View;
 
-const MAGIC: &[u8] = b"berth backup 1\n";
+const MAGIC: &[u8] = b"berth backup 2\n";
 /// Sanity limit on the size of one piece of a backup file, far above any real size.
 const PIECE_BYTES_MAX: u32 = 64 << 20;
 

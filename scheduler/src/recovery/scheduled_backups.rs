@@ -32,6 +32,8 @@ const FILE_NAME: &str = "berth.backup";
 /// The retention for an incomplete backup, which must not expire the last complete ones. Transfers accept no more.
 const GENERATIONS_MAX: u32 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Backups are overdue once the newest is older than this many intervals.
+const OVERDUE_INTERVALS: u32 = 2;
 /// The delay after a failed backup, unless the configured interval is shorter.
 const RETRY_DELAY: Millis = Millis::from_secs(60);
 /// Ends a transfer that hangs, for example on a network file system.
@@ -152,7 +154,7 @@ impl ScheduledBackups {
             metric.set(newest.map_or(0, |at| (at.0 / 1000).cast_signed()));
 
             let age = self.age().map_or_else(|| started.elapsed(), Duration::from);
-            let is_overdue = age / 2 > Duration::from(self.config.interval);
+            let is_overdue = age / OVERDUE_INTERVALS > Duration::from(self.config.interval);
             let overdue = is_overdue.then(|| match newest {
                 Some(at) => format!("scheduled backups are overdue: the newest is from {}", at.rfc3339()),
                 None => "scheduled backups are overdue: none has been stored".to_owned(),
@@ -191,7 +193,8 @@ impl ScheduledBackups {
         }
 
         let as_of = log.clocks().cluster_time(&log.latest().state);
-        let view = log.read(false).await.map_err(|error| Error::Log(error.message))?;
+        let stale_ok = false;
+        let view = log.read(stale_ok).await.map_err(|error| Error::Log(error.message))?;
 
         let config = self.config.clone();
         let source = self.source.clone();
@@ -256,7 +259,10 @@ impl ScheduledBackups {
 
 /// Reports both causes, so that a lasting warning cannot hide that backups have stopped.
 fn alarm_text(problem: Option<String>, overdue: Option<String>) -> Option<String> {
-    problem.into_iter().chain(overdue).reduce(|problem, overdue| format!("{problem}; {overdue}"))
+    match (problem, overdue) {
+        (Some(problem), Some(overdue)) => Some(format!("{problem}; {overdue}")),
+        (problem, overdue) => problem.or(overdue),
+    }
 }
 
 /// Writes a verified backup and the spec of its transfer to `dir`. Returns a warning if the backup is incomplete.

@@ -36,8 +36,11 @@ impl Plan {
         if !data_dir.join(INITIALIZED_MARKER).exists() {
             return Err(Error::NoState(data_dir.to_owned()));
         }
+
         let dir = DataDir::open(data_dir)?;
         let entry = offline::inspect(data_dir, ClusterStateMachine::new(), index)?;
+
+        // An entry that is already skipped passes every check, so that the command can be repeated.
         if entry.is_in_snapshot && !entry.is_skipped {
             return Err(Error::InSnapshot(index));
         }
@@ -47,6 +50,7 @@ impl Plan {
         if entry.data.is_none() && !entry.is_skipped {
             return Err(Error::BeyondLog(index));
         }
+
         Ok(Plan { dir, index, command: entry.data.as_deref().map(describe) })
     }
 

@@ -64,6 +64,11 @@ const TASKS_MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// carries those of all tenants on one connection.
 const STREAMS_PER_CONNECTION_MAX: u32 = 8_192;
 
+/// How often the server pings a connection.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a ping may go unanswered before the connection is closed.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) fn routes(
     subsystems: Subsystems,
     health: &Health,
@@ -87,8 +92,8 @@ pub(super) fn routes(
     let shares = SharesLayer::new(log.views(), tasks.clone());
     let api = Arc::new(Api::new(subsystems));
     tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(Duration::from_secs(5)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         // With the default of 20, one tenant's cancelled requests could close the connection that a gateway uses for all.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))

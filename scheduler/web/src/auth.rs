@@ -169,6 +169,7 @@ impl Authenticator {
                 session: None,
             });
         }
+
         let session = request.secrets().find_map(|secrets| self.sessions().find(&secrets, SystemTime::now()));
         let session = session.ok_or_else(|| self.unauthenticated())?;
         Ok(Caller { client: self.client(&session.identity, request)?, session: Some(session) })
@@ -298,7 +299,11 @@ pub(crate) async fn sign_out(
     State(authenticator): State<Arc<Authenticator>>,
     request: RequestInfo,
 ) -> Response {
-    request.secrets().for_each(|secrets| authenticator.sessions().remove(&secrets));
+    for secrets in request.secrets() {
+        authenticator.sessions().remove(&secrets);
+    }
+
+    // A cookie with a lifetime of zero makes the browser delete its copy.
     with_cookie(&json!({}), &request.origin, "", Duration::ZERO)
 }
 

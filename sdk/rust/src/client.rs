@@ -231,10 +231,15 @@ impl Client {
                 }
                 Ok(Err(status)) => classify(&status),
                 Err(_) => {
-                    Verdict::no_response(format!("no response within {} ms", timeout.as_millis()), true)
+                    let maybe_applied = true;
+                    Verdict::no_response(
+                        format!("no response within {} ms", timeout.as_millis()),
+                        maybe_applied,
+                    )
                 }
             };
 
+            // Only the reads of a reconnecting client may wait beyond their deadline.
             let may_wait = self.reconnects && state.key.is_none() && !state.once;
             let awaits_resume =
                 matches!(&verdict, Verdict::Rejected(error) if matches!(**error, Error::AwaitingResume(_)));

@@ -59,9 +59,12 @@ impl Checkout {
             self.drive(context);
             response.as_mut().poll(context)
         });
+
         response.await.map_err(|error| {
             // An instance that closes every new connection would otherwise be retried in a busy loop.
-            if self.connection.idle_since.is_none() && error.message().is_some() {
+            let is_new_connection = self.connection.idle_since.is_none();
+            let is_unsent = error.message().is_some();
+            if is_new_connection && is_unsent {
                 self.backend.back_off(Duration::ZERO);
             }
             Box::new(error)
@@ -95,6 +98,7 @@ impl Checkout {
         if self.is_half_closed() {
             return;
         }
+
         if self.connection.sender.is_ready() {
             self.put_back();
         } else if !self.connection.sender.is_closed() {

@@ -62,6 +62,7 @@ pub fn remove_saved_table(dir: &Path) -> io::Result<()> {
 
 /// Saves the latest table at most once per interval, until the proxy is replaced.
 pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
+    let mut is_failing = false;
     while !proxy.replaced.is_cancelled() {
         // Subscribe before reading the routes, so that no change is missed.
         let changed = proxy.routes_changed.notified();
@@ -71,12 +72,16 @@ pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
             let saved = Saved { table: routes.table.clone(), ports };
             berth_durable::write_private_file(&path, &serde_json::to_vec(&saved)?)
         });
-        if let Err(error) = written.await {
-            tracing::warn!(%error, "cannot save the routing table");
+        let result = written.await;
+        if !is_failing && let Err(error) = &result {
+            tracing::warn!(%error, "cannot save the routing table; retrying");
         }
+        is_failing = result.is_err();
 
         sleep(HOUSEKEEPING_INTERVAL).await;
-        changed.await;
+        if !is_failing {
+            changed.await;
+        }
     }
 }
 

@@ -21,8 +21,10 @@ pub(super) const PART_BYTES_MAX: usize = 512 << 10;
 const TIMESTAMPS_MAX: usize = 10_000;
 /// How long to hold back a partial line. Search cannot match a phrase that is split across batches.
 pub(super) const PARTIAL_LINE_TIMEOUT: Millis = Millis(6_000);
+const READ_BUFFER_BYTES: usize = 32 << 10;
 /// Sentinel offset for a fully uploaded stream.
 const DONE: u64 = u64::MAX;
+/// The streams, in the order in which the arrays of an [`UploadCursor`] list them.
 const STREAMS: [(Stream, LogStream); 2] =
     [(Stream::Stdout, LogStream::Stdout), (Stream::Stderr, LogStream::Stderr)];
 
@@ -75,7 +77,7 @@ impl UploadCursor {
                 continue;
             }
 
-            match self.part(index, offset, now) {
+            match self.read_part(index, offset, now) {
                 Ok(part) if part.last || !part.data.is_empty() => parts.push(part),
                 Ok(_) => {}
                 Err(error) => {
@@ -115,7 +117,7 @@ impl UploadCursor {
     }
 
     /// Reads the stream `STREAMS[index]` from `offset`, up to the next gap or the size limit of a part.
-    fn part(&mut self, index: usize, offset: u64, now: BootTime) -> io::Result<LogPart> {
+    fn read_part(&mut self, index: usize, offset: u64, now: BootTime) -> io::Result<LogPart> {
         let (stream, wire) = STREAMS[index];
         let name = self.location.name.clone();
         let mut part =
@@ -123,7 +125,7 @@ impl UploadCursor {
 
         let mut reader = Reader::new(&self.location.dir, stream, offset).with_times();
         let mut data = Vec::new();
-        let mut buffer = [0; 32 << 10];
+        let mut buffer = [0; READ_BUFFER_BYTES];
         let mut gap_follows = false;
         while data.len() < PART_BYTES_MAX && part.written_ms.len() < TIMESTAMPS_MAX && !gap_follows {
             match reader.read(&mut buffer)? {

@@ -149,27 +149,8 @@ impl Node {
                 }
                 print_status(session, &client.node(&name).await?)
             }
-            Node::Undrain { name } => {
-                client.undrain(&name).await?;
-                let node = client.node(&name).await?;
-                if view::is_revoked(&node) {
-                    session.output.warn(&format!(
-                        "the node cannot connect, because its certificate is revoked; run `berth node admit {}`",
-                        berth_spec::escape(&name)
-                    ));
-                }
-                print_status(session, &node)
-            }
-            Node::Revoke { name } => {
-                client.revoke_node(&name).await?;
-                let escaped = berth_spec::escape(&name);
-                session.output.info(&format!(
-                    "once the host is off, run `berth node remove --dead {escaped}` to reschedule its tasks"
-                ));
-
-                let json = || json!({ "name": name, "revoked": true });
-                session.output.data(|| format!("{escaped}: revoked\n"), json)
-            }
+            Node::Undrain { name } => undrain(session, &client, &name).await,
+            Node::Revoke { name } => revoke(session, &client, &name).await,
             Node::Bind { name, flags, no_attributes, all_tenants } => {
                 let binding = flags.into_binding();
                 let paths = mask::paths([
@@ -185,22 +166,47 @@ impl Node {
                 let text = format!("{}: admitted\n", berth_spec::escape(&name));
                 session.output.data(|| text, || json!({ "name": name, "admitted": true }))
             }
-            Node::Remove { name, dead } => {
-                let volumes = if dead { volumes_on(&client, &name).await } else { Vec::new() };
-                if !volumes.is_empty() {
-                    let names = volumes.join(", ");
-                    session.output.warn(&format!(
-                        "these volumes are lost with the node, and service instances get empty ones: {names}"
-                    ));
-                }
-
-                client.remove_node(&name, dead).await?;
-                let text = format!("{}: removed\n", berth_spec::escape(&name));
-                let json = || json!({ "name": name, "removed": true, "lost_volumes": volumes });
-                session.output.data(|| text, json)
-            }
+            Node::Remove { name, dead } => remove(session, &client, &name, dead).await,
         }
     }
+}
+
+async fn undrain(session: &Session, client: &Client, name: &str) -> Result<Exit, Failure> {
+    client.undrain(name).await?;
+    let node = client.node(name).await?;
+    if view::is_revoked(&node) {
+        session.output.warn(&format!(
+            "the node cannot connect, because its certificate is revoked; run `berth node admit {}`",
+            berth_spec::escape(name)
+        ));
+    }
+    print_status(session, &node)
+}
+
+async fn revoke(session: &Session, client: &Client, name: &str) -> Result<Exit, Failure> {
+    client.revoke_node(name).await?;
+    let escaped = berth_spec::escape(name);
+    session.output.info(&format!(
+        "once the host is off, run `berth node remove --dead {escaped}` to reschedule its tasks"
+    ));
+
+    let json = || json!({ "name": name, "revoked": true });
+    session.output.data(|| format!("{escaped}: revoked\n"), json)
+}
+
+async fn remove(session: &Session, client: &Client, name: &str, dead: bool) -> Result<Exit, Failure> {
+    let volumes = if dead { volumes_on(client, name).await } else { Vec::new() };
+    if !volumes.is_empty() {
+        let names = volumes.join(", ");
+        session.output.warn(&format!(
+            "these volumes are lost with the node, and service instances get empty ones: {names}"
+        ));
+    }
+
+    client.remove_node(name, dead).await?;
+    let text = format!("{}: removed\n", berth_spec::escape(name));
+    let json = || json!({ "name": name, "removed": true, "lost_volumes": volumes });
+    session.output.data(|| text, json)
 }
 
 async fn bind(
@@ -319,7 +325,8 @@ async fn follow_drain(session: &Session, client: &Client, name: &str) -> Result<
                 return print_status(session, &node);
             }
             Ok(node) => {
-                if last_reported.replace(node.attempts) != Some(node.attempts) {
+                if last_reported != Some(node.attempts) {
+                    last_reported = Some(node.attempts);
                     session.output.info(&status_line(&node));
                 }
 

@@ -161,32 +161,10 @@ impl Operator {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         match self {
-            Operator::Members => {
-                let members = match client.members().await {
-                    // Without a leader, fall back to a stale read from any member.
-                    Err(Error::NoLeader { .. }) => client.with_stale_reads().members().await?,
-                    members => members?,
-                };
-                let json = || json!({ "members": json::render_all(&members) });
-                session.output.data(|| view::members(&members), json)
-            }
+            Operator::Members => list_members(session, client).await,
             Operator::JoinToken(command) => command.run(session, &client).await,
             Operator::Keys(command) => command.run(session, &client).await,
-            Operator::Add { address } => {
-                let added = client.add_member(&address).await?;
-                let id = added.id;
-
-                // The member has been added, so a failure to list the others is not an error.
-                let members = client.members().await.unwrap_or_default();
-                let command = start_command(&added, &address, &members);
-                let json = || json!({ "id": id, "cluster_id": added.cluster_id, "address": address, "start": command });
-
-                session.output.info(&format!(
-                    "added server {id} at {}; start it on that host with an empty data directory:",
-                    berth_spec::escape(&address),
-                ));
-                session.output.data(|| format!("{command}\n"), json)
-            }
+            Operator::Add { address } => add_member(session, &client, &address).await,
             Operator::Remove { id } => {
                 client.remove_member(id).await?;
                 session.output.info(KEYS_REMAIN);
@@ -204,38 +182,14 @@ impl Operator {
                 session.output.data(|| text, || json!({ "auth_required": true }))
             }
             Operator::Upgrade(command) => command.run(session, &client).await,
-            Operator::Maintenance { duration, .. } => {
-                client.set_maintenance(duration.map(DurationArg::get)).await?;
-                let text = match duration {
-                    Some(duration) => format!(
-                        "maintenance window started: tasks keep running without the servers for {duration}\n"
-                    ),
-                    None => "maintenance window ended\n".to_owned(),
-                };
-                let json = || json!({ "maintenance_ms": duration.map(|duration| duration.millis().0) });
-                session.output.data(|| text, json)
-            }
+            Operator::Maintenance { duration, .. } => set_maintenance(session, &client, duration).await,
             Operator::StopAfter { duration } => {
                 client.set_stop_after(duration.get()).await?;
                 let text = format!("newly placed tasks keep running for {duration} on a disconnected node\n");
                 session.output.data(|| text, || json!({ "stop_after_ms": duration.millis().0 }))
             }
             Operator::Retention { succeeded, failed, memory } => {
-                let keep = RetentionUpdate {
-                    succeeded: succeeded.map(DurationArg::get),
-                    failed: failed.map(DurationArg::get),
-                    bytes: memory,
-                };
-                client.set_retention(keep).await?;
-
-                let json = || {
-                    json!({
-                        "succeeded_ms": succeeded.map(|duration| duration.millis().0),
-                        "failed_ms": failed.map(|duration| duration.millis().0),
-                        "bytes": memory,
-                    })
-                };
-                session.output.data(|| "retention updated; see `berth operator status`\n".to_owned(), json)
+                set_retention(session, &client, succeeded, failed, memory).await
             }
             Operator::StateMemory { bytes } => {
                 client.set_state_memory(bytes).await?;
@@ -266,6 +220,72 @@ impl Operator {
             }
         }
     }
+}
+
+async fn list_members(session: &Session, client: Client) -> Result<Exit, Failure> {
+    let members = match client.members().await {
+        // Without a leader, fall back to a stale read from any member.
+        Err(Error::NoLeader { .. }) => client.with_stale_reads().members().await?,
+        members => members?,
+    };
+    let json = || json!({ "members": json::render_all(&members) });
+    session.output.data(|| view::members(&members), json)
+}
+
+async fn add_member(session: &Session, client: &Client, address: &str) -> Result<Exit, Failure> {
+    let added = client.add_member(address).await?;
+    let id = added.id;
+
+    // The member has been added, so a failure to list the others is not an error.
+    let members = client.members().await.unwrap_or_default();
+    let command = start_command(&added, address, &members);
+    let json = || json!({ "id": id, "cluster_id": added.cluster_id, "address": address, "start": command });
+
+    session.output.info(&format!(
+        "added server {id} at {}; start it on that host with an empty data directory:",
+        berth_spec::escape(address),
+    ));
+    session.output.data(|| format!("{command}\n"), json)
+}
+
+async fn set_maintenance(
+    session: &Session,
+    client: &Client,
+    duration: Option<DurationArg>,
+) -> Result<Exit, Failure> {
+    client.set_maintenance(duration.map(DurationArg::get)).await?;
+    let text = match duration {
+        Some(duration) => {
+            format!("maintenance window started: tasks keep running without the servers for {duration}\n")
+        }
+        None => "maintenance window ended\n".to_owned(),
+    };
+    let json = || json!({ "maintenance_ms": duration.map(|duration| duration.millis().0) });
+    session.output.data(|| text, json)
+}
+
+async fn set_retention(
+    session: &Session,
+    client: &Client,
+    succeeded: Option<DurationArg>,
+    failed: Option<DurationArg>,
+    memory: Option<u64>,
+) -> Result<Exit, Failure> {
+    let keep = RetentionUpdate {
+        succeeded: succeeded.map(DurationArg::get),
+        failed: failed.map(DurationArg::get),
+        bytes: memory,
+    };
+    client.set_retention(keep).await?;
+
+    let json = || {
+        json!({
+            "succeeded_ms": succeeded.map(|duration| duration.millis().0),
+            "failed_ms": failed.map(|duration| duration.millis().0),
+            "bytes": memory,
+        })
+    };
+    session.output.data(|| "retention updated; see `berth operator status`\n".to_owned(), json)
 }
 
 /// Parses a byte size such as `1.5Gi`.

@@ -156,60 +156,69 @@ impl Connection {
                     ));
                 }
 
-                let owner_name = if owner.local {
-                    let dir = local_dir()?;
-                    DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-                    write_private_file(&dir.join(&name), text.as_bytes())?;
-                    "this user".to_owned()
-                } else {
-                    let secret_name = format!("{CONNECTION_PREFIX}{name}");
-                    session.client()?.set_secret(&owner.tenant, &secret_name, &text).await?;
-                    format!("tenant {}", owner.tenant)
-                };
+                store(session, &name, &text, &owner).await?;
 
+                let owner_name =
+                    if owner.local { "this user".to_owned() } else { format!("tenant {}", owner.tenant) };
                 let message = format!("{}: set for {}\n", escape(&name), escape(&owner_name));
                 session.output.data(|| message, || json!({ "name": name, "set": true }))?;
                 let local = if owner.local { " --local" } else { "" };
                 let hint = format!("to test it, run: berth connection test {}{local}", escape(&name));
                 session.output.info(&hint);
             }
-            Connection::List { owner } => {
-                let connections = info::list(session, &owner).await?;
-                let table = || {
-                    let mut table =
-                        Table::new(["CONNECTION", "KIND", "ACCOUNT", "ENDPOINT", "CHANGED", "BY"]);
-                    for connection in &connections {
-                        table.row(connection.row());
-                    }
-                    table.render()
-                };
-                let json = || {
-                    let rendered: Vec<Value> = connections.iter().map(ConnectionInfo::to_json).collect();
-                    json!({ "connections": rendered })
-                };
-                session.output.data(table, json)?;
-            }
+            Connection::List { owner } => return list(session, &owner).await,
             Connection::Test { name, host_network, owner } => {
                 return Box::pin(test(session, &name, host_network, &owner)).await;
             }
-            Connection::Delete { name, force, owner } => {
-                if owner.local {
-                    fs::remove_file(local_dir()?.join(&name))?;
-                } else {
-                    let secret_name = format!("{CONNECTION_PREFIX}{name}");
-                    let deleted = session.client()?.delete_secret(&owner.tenant, &secret_name, force).await;
-                    deleted.map_err(|error| match error {
-                        Error::NotFound { .. } => not_found(&name, &owner.tenant),
-                        other => other.into(),
-                    })?;
-                }
-
-                let text = format!("{}: deleted\n", escape(&name));
-                session.output.data(|| text, || json!({ "name": name, "deleted": true }))?;
-            }
+            Connection::Delete { name, force, owner } => return delete(session, &name, force, &owner).await,
         }
         Ok(Exit::Ok)
     }
+}
+
+/// Saves a connection in a private file of the local user, or as a secret of its tenant.
+async fn store(session: &Session, name: &str, text: &str, owner: &Owner) -> Result<(), Failure> {
+    if owner.local {
+        let dir = local_dir()?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        write_private_file(&dir.join(name), text.as_bytes())?;
+    } else {
+        let secret_name = format!("{CONNECTION_PREFIX}{name}");
+        session.client()?.set_secret(&owner.tenant, &secret_name, text).await?;
+    }
+    Ok(())
+}
+
+async fn list(session: &Session, owner: &Owner) -> Result<Exit, Failure> {
+    let connections = info::list(session, owner).await?;
+    let table = || {
+        let mut table = Table::new(["CONNECTION", "KIND", "ACCOUNT", "ENDPOINT", "CHANGED", "BY"]);
+        for connection in &connections {
+            table.row(connection.row());
+        }
+        table.render()
+    };
+    let json = || {
+        let rendered: Vec<Value> = connections.iter().map(ConnectionInfo::to_json).collect();
+        json!({ "connections": rendered })
+    };
+    session.output.data(table, json)
+}
+
+async fn delete(session: &Session, name: &str, force: bool, owner: &Owner) -> Result<Exit, Failure> {
+    if owner.local {
+        fs::remove_file(local_dir()?.join(name))?;
+    } else {
+        let secret_name = format!("{CONNECTION_PREFIX}{name}");
+        let deleted = session.client()?.delete_secret(&owner.tenant, &secret_name, force).await;
+        deleted.map_err(|error| match error {
+            Error::NotFound { .. } => not_found(name, &owner.tenant),
+            other => other.into(),
+        })?;
+    }
+
+    let text = format!("{}: deleted\n", escape(name));
+    session.output.data(|| text, || json!({ "name": name, "deleted": true }))
 }
 
 fn parse_name(name: &str) -> Result<String, String> {

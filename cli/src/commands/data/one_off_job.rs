@@ -35,7 +35,12 @@ pub(crate) async fn run_once(
 
     let finished = match run_progress::follow(client, &run, timeout, session.output.is_json()).await? {
         WaitOutcome::Ended(run) => run,
-        WaitOutcome::Interrupted | WaitOutcome::TimedOut => {
+        WaitOutcome::Interrupted => {
+            client.cancel(run.as_str()).await?;
+            let message = format!("interrupted; cancelled run {}", short_id(&run));
+            return Err(Failure::new(Exit::Interrupted, None, message));
+        }
+        WaitOutcome::TimedOut => {
             let message =
                 format!("timed out waiting for a node; run `berth run show {}` to see why", short_id(&run));
             client.cancel(run.as_str()).await?;

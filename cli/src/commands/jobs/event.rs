@@ -14,6 +14,9 @@ use crate::output::{labels, units};
 use crate::session::Session;
 use crate::session::contexts::default_tenant;
 
+/// The length at which the table truncates an event's payload.
+const DATA_SHOWN: usize = 100;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Event {
     /// Send an event to every job that lists its name in `events.names`
@@ -40,6 +43,7 @@ impl Event {
                 let reply = client
                     .emit_event(&tenant, &name, &id.unwrap_or_default(), &data.unwrap_or_default())
                     .await?;
+
                 let lines = |jobs: &[String], outcome: &str| -> String {
                     jobs.iter()
                         .map(|job| format!("{tenant}/{job} {outcome} event {}\n", escape(&reply.id)))
@@ -65,9 +69,10 @@ fn list(reply: &ListEventsReply, now_ms: u64) -> String {
             if event.name.is_empty() { "(file)".to_owned() } else { event.name.clone() },
             event.id.clone(),
             if event.run.is_empty() { "pending" } else { labels::short_id(&event.run) }.to_owned(),
-            truncate(&event.data, 100).to_owned(),
+            truncate(&event.data, DATA_SHOWN).to_owned(),
         ]);
     }
+
     match reply.waiting {
         0 => table.render(),
         waiting => format!("{}\n{waiting} waiting: {}\n", table.render(), escape(&reply.wait_reason)),

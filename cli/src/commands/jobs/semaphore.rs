@@ -77,7 +77,10 @@ fn table(semaphores: &[SemaphoreView]) -> String {
             .right([2, 3, 4]);
     for semaphore in semaphores {
         let mut holders: Vec<String> = semaphore.holders.iter().take(HOLDERS_SHOWN).map(holder).collect();
-        holders.extend((semaphore.holders.len() > HOLDERS_SHOWN).then(|| "...".to_owned()));
+        if semaphore.holders.len() > HOLDERS_SHOWN {
+            holders.push("...".to_owned());
+        }
+
         table.row([
             semaphore.name.clone(),
             semaphore.tenant.clone(),

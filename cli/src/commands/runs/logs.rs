@@ -100,36 +100,41 @@ impl Logs {
         }
 
         let run = named.into_run(&client).await?;
+        self.show_run(session, &client, &run).await
+    }
+
+    /// Prints or follows the logs of the selected tasks of a run.
+    async fn show_run(&mut self, session: &Session, client: &Client, run: &RunView) -> Result<Exit, Failure> {
         if !self.follow
-            && let Some(failure) = explain_skip(&run)
+            && let Some(failure) = explain_skip(run)
         {
             return Err(failure);
         }
 
         (self.task, self.index) =
-            task_name::resolve(&client, &run.id, self.task.as_deref(), self.index).await?;
+            task_name::resolve(client, &run.id, self.task.as_deref(), self.index).await?;
         if run.compacted {
             self.follow = false;
-            self.show_all(session, &client, &run).await?;
+            self.show_all(session, client, run).await?;
             return Ok(Exit::Ok);
         }
 
-        let step = self.step(&run)?;
+        let step = self.step(run)?;
         let is_single = step.is_some_and(|step| !step.array || self.index.is_some());
-        if is_single && let Some(failure) = self.refer_to_child(&run) {
+        if is_single && let Some(failure) = self.refer_to_child(run) {
             return Err(failure);
         }
 
         if self.follow {
-            return Box::pin(follow::follow(session, &client, &run, &self, step)).await;
+            return Box::pin(follow::follow(session, client, run, self, step)).await;
         }
         match step {
             Some(step) if is_single => {
                 let index = self.index.unwrap_or(0);
                 let printer = self.printer(session, &step.name, index);
-                printer.print(&client, self.query(&run.id, &step.name, index, self.attempt)).await?;
+                printer.print(client, self.query(&run.id, &step.name, index, self.attempt)).await?;
             }
-            _ => self.show_all(session, &client, &run).await?,
+            _ => self.show_all(session, client, run).await?,
         }
         Ok(Exit::Ok)
     }
@@ -190,22 +195,7 @@ impl Logs {
 
         let ran: Vec<&TaskView> = tasks.iter().filter(|task| !task.attempts.is_empty()).collect();
         if ran.is_empty() {
-            if let Some(failure) = self.refer_to_child(run) {
-                return Err(failure);
-            }
-
-            let message = if run.compacted {
-                "the run has been compacted, and no stored logs match: they have expired, or no such task wrote any"
-            } else if is_finished(run) {
-                "none of the run's tasks ran on a node"
-            } else {
-                "none of the run's tasks has started yet"
-            };
-            let mut failure = Failure::new(Exit::NotFound, Code::LogsUnavailable, message);
-            if !is_finished(run) {
-                failure = failure.help("use --follow to wait for them");
-            }
-            return Err(failure);
+            return Err(self.refer_to_child(run).unwrap_or_else(|| explain_no_attempts(run)));
         }
 
         let mut unreadable = 0;
@@ -263,6 +253,20 @@ impl Logs {
         let printer = Printer::new(session.output, escapes, task, index);
         if self.timestamps { printer.with_timestamps() } else { printer }
     }
+}
+
+/// Returns an error that says why none of the selected tasks has an attempt.
+fn explain_no_attempts(run: &RunView) -> Failure {
+    let message = if run.compacted {
+        "the run has been compacted, and no stored logs match: they have expired, or no such task wrote any"
+    } else if is_finished(run) {
+        "none of the run's tasks ran on a node"
+    } else {
+        "none of the run's tasks has started yet"
+    };
+
+    let failure = Failure::new(Exit::NotFound, Code::LogsUnavailable, message);
+    if is_finished(run) { failure } else { failure.help("use --follow to wait for them") }
 }
 
 /// Returns an error that says why a run was skipped, if it was.

@@ -40,15 +40,7 @@ impl Why {
         let client = session.client()?;
         let (named, task_arg) = match Box::pin(self.find(&client)).await {
             Err(failure) if failure.exit() == Exit::NotFound => {
-                let (tenant, job) = split_qualified(&self.target, &self.tenant);
-                let waits = Box::pin(describe_wait_for_first_run(&client, tenant, job)).await;
-                let Some(waits) = waits else {
-                    let erasure = Box::pin(self.find_erasure(&client)).await.ok_or(failure)?;
-                    return session.output.data(|| view::erasure::show(&erasure), || json::render(&erasure));
-                };
-
-                let text = || format!("job {tenant}/{job} has no runs\n{waits}");
-                return session.output.data(text, || to_json(&WhyReply::default(), &waits));
+                return self.explain_without_run(session, &client, failure).await;
             }
             found => found?,
         };
@@ -59,61 +51,25 @@ impl Why {
             named => named.into_run(&client).await?,
         };
 
-        let (task, index) = task_name::resolve(&client, &run.id, task_arg, None).await?;
-        let task = task.as_deref();
-        let mut why = client.why(&run.id, task).await?;
+        explain_run(session, &client, &run, task_arg).await
+    }
 
-        let mut selected = None;
-        if let (Some(task), Some(index)) = (task, index) {
-            selected = Box::pin(find_task(&client, &run, task, index)).await?;
-        }
-        if let Some(selected) = &selected {
-            narrow_to_task(&mut why, selected);
-        }
-
-        let steps = run.steps.iter().filter(|step| task.is_none_or(|task| step.name == task));
-        let warnings = view::run::warnings(steps.clone());
-        let decided: String = steps.clone().filter_map(describe_skipped_or_tolerated).collect();
-
-        let may_be_disconnected = selected.as_ref().is_none_or(|task| task.disconnection.is_some());
-        let mut disconnected = String::new();
-        for step in steps {
-            if may_be_disconnected && step.disconnection.is_some() {
-                let description = labels::disconnection(step.disconnection.as_ref(), units::now_ms());
-                disconnected += &format!("{}: {description}\n", step.name);
-            }
-        }
-
-        let is_waiting = !why.steps.is_empty() || !disconnected.is_empty();
-        let state = if let Some(reason) = &run.reason {
-            format!(" has finished: {}", escape(&labels::reason(Some(reason))))
-        } else if is_waiting {
-            String::new()
-        } else if let Some(task) = task_arg {
-            format!(": {task} is not waiting")
-        } else {
-            ": no tasks are waiting".to_owned()
+    /// Explains a job that waits for its first run, or a deleted tenant. Returns `failure` if the target is neither.
+    async fn explain_without_run(
+        &self,
+        session: &Session,
+        client: &Client,
+        failure: Failure,
+    ) -> Result<Exit, Failure> {
+        let (tenant, job) = split_qualified(&self.target, &self.tenant);
+        let waits = Box::pin(describe_wait_for_first_run(client, tenant, job)).await;
+        let Some(waits) = waits else {
+            let erasure = Box::pin(self.find_erasure(client)).await.ok_or(failure)?;
+            return session.output.data(|| view::erasure::show(&erasure), || json::render(&erasure));
         };
 
-        let mut health = String::new();
-        let mut job_waits = String::new();
-        if let Ok(job) = Box::pin(client.job(&run.tenant, &run.job, 0)).await {
-            health = describe_health(&job);
-            if run.reason.is_some() {
-                job_waits = Box::pin(describe_job_waits(&client, &job)).await;
-            }
-        }
-
-        let text = || {
-            format!(
-                "{health}run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}{warnings}",
-                labels::short_id(&run.id),
-                run.tenant,
-                run.job,
-                view::why::why(&why)
-            )
-        };
-        session.output.data(text, || to_json(&why, &format!("{health}{job_waits}")))
+        let text = || format!("job {tenant}/{job} has no runs\n{waits}");
+        session.output.data(text, || to_json(&WhyReply::default(), &waits))
     }
 
     /// Returns the erasure of the tenant that the target names, unless it is complete and the name was released.
@@ -138,6 +94,70 @@ impl Why {
             (found, _) => Ok((found?, None)),
         }
     }
+}
+
+/// Explains what a run, or its task `task_arg`, is waiting for.
+async fn explain_run(
+    session: &Session,
+    client: &Client,
+    run: &RunView,
+    task_arg: Option<&str>,
+) -> Result<Exit, Failure> {
+    let (task, index) = task_name::resolve(client, &run.id, task_arg, None).await?;
+    let task = task.as_deref();
+    let mut why = client.why(&run.id, task).await?;
+
+    let mut selected = None;
+    if let (Some(task), Some(index)) = (task, index) {
+        selected = Box::pin(find_task(client, run, task, index)).await?;
+    }
+    if let Some(selected) = &selected {
+        narrow_to_task(&mut why, selected);
+    }
+
+    let steps = run.steps.iter().filter(|step| task.is_none_or(|task| step.name == task));
+    let warnings = view::run::warnings(steps.clone());
+    let decided: String = steps.clone().filter_map(describe_skipped_or_tolerated).collect();
+
+    let may_be_disconnected = selected.as_ref().is_none_or(|task| task.disconnection.is_some());
+    let mut disconnected = String::new();
+    for step in steps {
+        if may_be_disconnected && step.disconnection.is_some() {
+            let description = labels::disconnection(step.disconnection.as_ref(), units::now_ms());
+            disconnected += &format!("{}: {description}\n", step.name);
+        }
+    }
+
+    let is_waiting = !why.steps.is_empty() || !disconnected.is_empty();
+    let state = if let Some(reason) = &run.reason {
+        format!(" has finished: {}", escape(&labels::reason(Some(reason))))
+    } else if is_waiting {
+        String::new()
+    } else if let Some(task) = task_arg {
+        format!(": {task} is not waiting")
+    } else {
+        ": no tasks are waiting".to_owned()
+    };
+
+    let mut health = String::new();
+    let mut job_waits = String::new();
+    if let Ok(job) = Box::pin(client.job(&run.tenant, &run.job, 0)).await {
+        health = describe_health(&job);
+        if run.reason.is_some() {
+            job_waits = Box::pin(describe_job_waits(client, &job)).await;
+        }
+    }
+
+    let text = || {
+        format!(
+            "{health}run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}{warnings}",
+            labels::short_id(&run.id),
+            run.tenant,
+            run.job,
+            view::why::why(&why)
+        )
+    };
+    session.output.data(text, || to_json(&why, &format!("{health}{job_waits}")))
 }
 
 /// Returns a line that says why a step was skipped, or which failure it has tolerated.
@@ -228,15 +248,7 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
     if let Some(after) = spec.as_ref().and_then(|spec| spec.after.as_ref()) {
         text += &format!("the next run depends on upstream jobs: {}\n", escape(&job_view.schedule_text));
         for name in &after.jobs {
-            let Ok(upstream) = client.job(tenant, name, 1).await else { continue };
-            let Some(run) = upstream.runs.first() else {
-                text += &format!("  {tenant}/{name} has no runs\n");
-                continue;
-            };
-
-            let date = units::timestamp(time::timestamp_ms(run.logical_date));
-            let status = labels::run_status(run);
-            text += &format!("  latest run of {tenant}/{name}, for {date}: {status}\n");
+            text += &describe_upstream(client, tenant, name).await;
         }
     }
     for failure in &job_view.upstream_failures {
@@ -254,6 +266,16 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
         );
     }
     text
+}
+
+/// Returns a line about the latest run of an upstream job, or nothing if the job cannot be read.
+async fn describe_upstream(client: &Client, tenant: &str, name: &str) -> String {
+    let Ok(upstream) = client.job(tenant, name, 1).await else { return String::new() };
+    let Some(run) = upstream.runs.first() else { return format!("  {tenant}/{name} has no runs\n") };
+
+    let date = units::timestamp(time::timestamp_ms(run.logical_date));
+    let status = labels::run_status(run);
+    format!("  latest run of {tenant}/{name}, for {date}: {status}\n")
 }
 
 /// Looks up one task of a step. Returns `None` if the step's tasks have not been created yet, or if their

@@ -16,8 +16,9 @@ pub(super) fn read(client: &Client, table: &Table) -> Result<Checkpoints> {
     if Table::find(client, NAME).is_none() {
         return Ok(Checkpoints::new());
     }
+
     let select = format!("SELECT checkpoints FROM {NAME} WHERE {ROW}");
-    let stored = client.first_value(&select, (&table.name, id(client, table)?))?;
+    let stored = client.first_value(&select, (&table.name, table_id(client, table)?))?;
     let entries = stored.and_then(CqlValue::into_pair_vec).unwrap_or_default();
     Ok(entries.into_iter().filter_map(|(name, value)| name.into_string().zip(value.into_string())).collect())
 }
@@ -30,14 +31,17 @@ pub(super) fn store(client: &Client, table: &Table, update: &CheckpointUpdate) -
              checkpoints frozen<map<text, text>>, PRIMARY KEY (table_name, table_id))"
         ))?;
     }
-    let [previous, next] =
-        [&update.previous, &update.next].map(|all| Some(all).filter(|all| !all.is_empty()));
+
+    // No checkpoints are stored as NULL, which is also what the condition finds if the row does not exist.
+    let previous = if update.previous.is_empty() { None } else { Some(&update.previous) };
+    let next = if update.next.is_empty() { None } else { Some(&update.next) };
+
     let statement = format!("UPDATE {NAME} SET checkpoints = ? WHERE {ROW} IF checkpoints = ?");
-    let applied = client.first_value(&statement, (next, &table.name, id(client, table)?, previous))?;
+    let applied = client.first_value(&statement, (next, &table.name, table_id(client, table)?, previous))?;
     if applied == Some(CqlValue::Boolean(true)) { Ok(()) } else { Err(conflict()) }
 }
 
-fn id(client: &Client, table: &Table) -> Result<CqlValue> {
+fn table_id(client: &Client, table: &Table) -> Result<CqlValue> {
     let select = "SELECT id FROM system_schema.tables WHERE keyspace_name = ? AND table_name = ?";
     let id = client.first_value(select, (&client.keyspace, &table.name))?;
     id.ok_or_else(|| Error::new(ErrorKind::NotFound, "it is a view, or was dropped; load a table"))

@@ -34,6 +34,7 @@ const BACKOFF: [u64; 4] = [1, 2, 4, 8];
 const PAGE_BYTES: usize = 2 << 20;
 const FIRST_PAGE_ROWS: usize = 16;
 const MAX_PAGE_ROWS: usize = 5_000;
+const PAGE_GROWTH_FACTOR: usize = 4;
 
 /// The values of a row. `None` is NULL.
 pub(super) type Values = Vec<Option<CqlValue>>;
@@ -101,7 +102,11 @@ impl Client {
         let missing =
             || Error::new(ErrorKind::NotFound, format!("keyspace `{keyspace}` does not exist; create it"));
         client.with_keyspace(|_| ()).ok_or_else(missing)?;
-        client.block_on(client.session.use_keyspace(keyspace, true)).map_err(|error| failure(None, error))?;
+
+        let is_case_sensitive = true;
+        client
+            .block_on(client.session.use_keyspace(keyspace, is_case_sensitive))
+            .map_err(|error| failure(None, error))?;
         Ok(client)
     }
 
@@ -198,7 +203,7 @@ impl Client {
 
             // Pages grow gradually, because the rows so far may have been unusually small.
             let fitting = page.rows_num() * PAGE_BYTES / page.rows_bytes_size().max(1);
-            page_rows = fitting.clamp(1, MAX_PAGE_ROWS.min(page_rows * 4));
+            page_rows = fitting.clamp(1, MAX_PAGE_ROWS.min(page_rows * PAGE_GROWTH_FACTOR));
 
             match next.into_paging_control_flow() {
                 ControlFlow::Continue(next) => position = next,

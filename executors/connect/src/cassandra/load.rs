@@ -60,6 +60,20 @@ enum Role {
     Regular,
 }
 
+impl Role {
+    fn of(table: &Table, column: &str) -> Role {
+        if table.partition_key.iter().any(|name| name == column) {
+            Role::PartitionKey
+        } else if table.clustering_key.iter().any(|name| name == column) {
+            Role::ClusteringKey
+        } else if table.statics.contains(column) {
+            Role::Static
+        } else {
+            Role::Regular
+        }
+    }
+}
+
 impl Field {
     fn is_key(&self) -> bool {
         matches!(self.role, Role::PartitionKey | Role::ClusteringKey)
@@ -100,12 +114,7 @@ impl Merge {
                 Some(existing) => existing.clone(),
                 None => types::for_column(column, &user_types)?,
             };
-            let role = match name {
-                _ if table.partition_key.contains(name) => Role::PartitionKey,
-                _ if table.clustering_key.contains(name) => Role::ClusteringKey,
-                _ if table.statics.contains(name) => Role::Static,
-                _ => Role::Regular,
-            };
+            let role = Role::of(&table, name);
             fields.push(Field { name: name.clone(), cql_type, role });
         }
 
@@ -152,17 +161,47 @@ impl Merge {
     fn key_defect(&self, values: &Values) -> Option<&'static str> {
         let length = |value: Option<&CqlValue>| match value? {
             CqlValue::Text(text) | CqlValue::Ascii(text) => Some(text.len()),
+            // Only text and blobs are measured. Any other value merely counts as not empty.
             other => Some(other.as_blob().map_or(1, Vec::len)),
         };
         let key_length = |role| self.select(values, role).map(length).sum::<Option<usize>>();
         let clustering = if self.is_static_row(values) { Some(0) } else { key_length(Role::ClusteringKey) };
-        match key_length(Role::PartitionKey).zip(clustering) {
-            None => Some("contains NULL"),
-            Some((0, _)) if self.table.partition_key.len() == 1 => Some("is empty"),
-            Some((partition, clustering)) => {
-                (partition.max(clustering) > MAX_KEY_BYTES).then_some("is longer than 64 KiB")
+        let (Some(partition), Some(clustering)) = (key_length(Role::PartitionKey), clustering) else {
+            return Some("contains NULL");
+        };
+
+        if partition == 0 && self.table.partition_key.len() == 1 {
+            return Some("is empty");
+        }
+        if partition.max(clustering) > MAX_KEY_BYTES {
+            return Some("is longer than 64 KiB");
+        }
+        None
+    }
+
+    /// Adds a row's key to `keys`. Returns the cause if the key is invalid or conflicts with an earlier row.
+    fn claim_key(&self, values: &Values, keys: &mut Keys<'_>) -> Result<Option<&'static str>> {
+        let identity = |role| {
+            let parts: Vec<_> = self.select(values, role).map(|value| value.map(value::identity)).collect();
+            format!("{parts:?}")
+        };
+        let partition = identity(Role::PartitionKey);
+        let statics = identity(Role::Static);
+
+        if let Some(cause) = self.key_defect(values) {
+            return Ok(Some(cause));
+        }
+
+        if !self.table.statics.is_empty() {
+            let earlier_statics = keys.add(&partition, &statics)?;
+            if earlier_statics.is_some_and(|earlier| earlier != statics) {
+                return Ok(Some("has other static values than an earlier row of its partition"));
             }
         }
+
+        let primary_key = partition + &identity(Role::ClusteringKey);
+        let is_duplicate = keys.add(&primary_key, "")?.is_some();
+        Ok(is_duplicate.then_some("is a duplicate"))
     }
 
     /// Returns why a row cannot be written, if it cannot. Otherwise, its key is added to `keys`.
@@ -172,25 +211,7 @@ impl Merge {
             Err(reason) => return Ok(Some(reason)),
         };
 
-        let identity = |role| {
-            format!(
-                "{:?}",
-                self.select(&values, role).map(|value| value.map(value::identity)).collect::<Vec<_>>()
-            )
-        };
-        let partition = identity(Role::PartitionKey);
-        let statics = identity(Role::Static);
-
-        let has_statics = !self.table.statics.is_empty();
-        let cause = if let Some(cause) = self.key_defect(&values) {
-            cause
-        } else if has_statics && keys.add(&partition, &statics)?.is_some_and(|known| known != statics) {
-            "has other static values than an earlier row of its partition"
-        } else if keys.add(&(partition + &identity(Role::ClusteringKey)), "")?.is_some() {
-            "is a duplicate"
-        } else {
-            return Ok(None);
-        };
+        let Some(cause) = self.claim_key(&values, keys)? else { return Ok(None) };
 
         let key = self.fields.iter().zip(row).filter(|(field, _)| field.is_key());
         let key: Vec<String> = key
@@ -255,8 +276,12 @@ impl Merge {
         let lookup = format!("SELECT {names} FROM {table} WHERE {}", self.key_condition());
         let statements = Statements {
             insert: self.prepare_insert(|_| true)?,
-            insert_static: has_statics.then(|| self.prepare_insert(Field::is_per_partition)).transpose()?,
-            lookup: (!was_empty).then(|| self.client.prepare(&lookup)).transpose()?,
+            insert_static: if has_statics {
+                Some(self.prepare_insert(Field::is_per_partition)?)
+            } else {
+                None
+            },
+            lookup: if was_empty { None } else { Some(self.client.prepare(&lookup)?) },
         };
 
         self.spool.for_each(|record| {
@@ -337,6 +362,7 @@ impl Load for Merge {
 
     fn delete(&mut self, keys: &[Row]) -> Result<()> {
         for key in keys {
+            // Spread the key over a whole row, with NULL in the other fields, so that it is encoded like one.
             let mut parts = key.iter();
             let part = |field: &Field| if field.is_key() { parts.next()?.clone() } else { None };
             let row: Row = self.fields.iter().map(part).collect();

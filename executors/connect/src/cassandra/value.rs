@@ -25,17 +25,21 @@ const NANOS: Unit = Unit::with_digits(9);
 const EPOCH_DAY: i64 = 1 << 31;
 /// Maximum number of zeros that are written out in place of an exponent.
 const MAX_ZEROS: u16 = 1000;
-/// The units of a duration, each with the field that it counts (months, days or nanoseconds) and its size.
+/// The indexes of a duration's three fields.
+const MONTHS: usize = 0;
+const DAYS: usize = 1;
+const NANOSECONDS: usize = 2;
+/// The units of a duration, each with the field that it counts and its size.
 const DURATION_UNITS: [(&str, usize, u64); 9] = [
-    ("y", 0, 12),
-    ("mo", 0, 1),
-    ("d", 1, 1),
-    ("h", 2, 3_600_000_000_000),
-    ("m", 2, 60_000_000_000),
-    ("s", 2, 1_000_000_000),
-    ("ms", 2, 1_000_000),
-    ("us", 2, 1_000),
-    ("ns", 2, 1),
+    ("y", MONTHS, 12),
+    ("mo", MONTHS, 1),
+    ("d", DAYS, 1),
+    ("h", NANOSECONDS, 3_600_000_000_000),
+    ("m", NANOSECONDS, 60_000_000_000),
+    ("s", NANOSECONDS, 1_000_000_000),
+    ("ms", NANOSECONDS, 1_000_000),
+    ("us", NANOSECONDS, 1_000),
+    ("ns", NANOSECONDS, 1),
 ];
 
 pub(super) fn to_text(value: &CqlValue) -> Option<String> {
@@ -222,7 +226,8 @@ fn from_json(json: &Value, cql_type: &CqlType) -> Option<CqlValue> {
         }
         (Value::Object(members), ColumnType::UserDefinedType { definition, .. }) => {
             let types = &definition.field_types;
-            if !members.keys().all(|member| types.iter().any(|(name, _)| name == member)) {
+            let is_field = |member: &String| types.iter().any(|(name, _)| name == member);
+            if !members.keys().all(is_field) {
                 return None;
             }
 
@@ -268,9 +273,11 @@ pub(super) fn identity(value: &CqlValue) -> String {
 fn parse_float<F: FromStr + LowerExp + Copy + Into<f64>>(text: &str) -> Option<F> {
     let float: F = text.parse().ok()?;
     let Some(written) = Decimal::parse(text).map(Decimal::normalize) else {
+        // Only NaN and the infinities have no decimal form.
         return (!float.into().is_finite()).then_some(float);
     };
 
+    // Accept both the shortest form of the float, and the one with as many digits as the text has.
     let precision = (written.unscaled.magnitude().to_string().len() - 1).min(MAX_ZEROS.into());
     let is_written =
         |printed: String| Decimal::parse(&printed).is_some_and(|printed| printed.normalize() == written);

@@ -196,7 +196,7 @@ impl Cluster {
         let mut last_progress = Instant::now();
         while !open.is_empty() && flow.is_continue() {
             // Offsets have gaps, so a partition may end without a record at its last offset.
-            let finished = match self.consumer.poll(POLL_INTERVAL) {
+            let finished_partition = match self.consumer.poll(POLL_INTERVAL) {
                 Some(Ok(record)) => {
                     let Some(range) = open.get_mut(&record.partition()) else { continue };
                     if record.offset() < range.end {
@@ -204,16 +204,13 @@ impl Cluster {
                     }
 
                     // The record at which `visit` breaks is not consumed.
-                    let next_offset = record.offset() + i64::from(flow.is_continue());
+                    let next_offset = if flow.is_continue() { record.offset() + 1 } else { record.offset() };
                     range.start = range.end.min(next_offset);
                     range.is_empty().then_some(record.partition())
                 }
                 Some(Err(KafkaError::PartitionEOF(partition))) => {
-                    let positions = self.consumer.position().map_err(failure)?;
-                    let position =
-                        positions.find_partition(topic.name, partition).map(|entry| entry.offset());
-                    if let (Some(range), Some(Offset::Offset(position))) =
-                        (open.get_mut(&partition), position)
+                    if let Some(Offset::Offset(position)) = self.position(topic, partition)?
+                        && let Some(range) = open.get_mut(&partition)
                     {
                         range.start = position.clamp(range.start, range.end);
                     }
@@ -226,7 +223,7 @@ impl Cluster {
                 _ => continue,
             };
 
-            if let Some(partition) = finished
+            if let Some(partition) = finished_partition
                 && open.remove(&partition).is_some()
             {
                 self.consumer
@@ -238,6 +235,12 @@ impl Cluster {
 
         self.consumer.unassign().map_err(failure)?;
         Ok(flow)
+    }
+
+    /// Returns the offset that the consumer would read next in a partition.
+    fn position(&self, topic: &Topic<'_>, partition: i32) -> Result<Option<Offset>> {
+        let positions = self.consumer.position().map_err(failure)?;
+        Ok(positions.find_partition(topic.name, partition).map(|entry| entry.offset()))
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::{self, ControlFlow};
 use std::time::SystemTime;
 
-use berth_connector::{Batch, Error, ErrorKind, Range, Row};
+use berth_connector::{Batch, Column, Error, ErrorKind, Range, Row};
 use rdkafka::Message as _;
 use rdkafka::message::BorrowedMessage;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,8 @@ impl History {
         let index = KeyIndex::new()?;
         let mut flow = ControlFlow::Break(());
         while flow.is_break() {
-            let mut collector = Collector::new(true, from.fields.clone())?;
+            let is_merge = true;
+            let mut collector = Collector::new(is_merge, from.fields.clone())?;
             flow = collector.read(cluster, topic, &mut unread, Some(&index))?;
             collector.save_keys(&index)?;
         }
@@ -240,12 +241,12 @@ struct Collector {
 }
 
 impl Collector {
-    fn new(latest: bool, fields: KnownFields) -> Result<Collector> {
+    fn new(is_merge: bool, fields: KnownFields) -> Result<Collector> {
         Ok(Collector {
             spool: Spool::new()?,
             spooled: 0,
             fields: Fields::new(fields),
-            latest: latest.then(HashMap::new),
+            latest: is_merge.then(HashMap::new),
             rejected: Vec::new(),
             warnings: BTreeSet::new(),
             records: 0,
@@ -383,18 +384,22 @@ impl Collector {
                     return Ok(());
                 }
 
-                let line_break = entry.iter().position(|byte| *byte == b'\n').unwrap_or(0);
-                let (metadata, value) = entry.split_at(line_break);
-                let mut row: Row = serde_json::from_slice(metadata).map_err(Error::invalid)?;
-                let mut value = record::parse(value).map_err(Error::invalid)?;
-                row.extend(
-                    members.iter().map(|column| record::to_text(value.get_mut(&column.name)?.take(), column)),
-                );
-                emit(row)
+                emit(decode_entry(entry, &members)?)
             })
         });
         Ok((batch, replay))
     }
+}
+
+/// Turns an entry of the spool into a row: the record's metadata, followed by these members of its value.
+fn decode_entry(entry: &[u8], members: &[Column]) -> Result<Row> {
+    let line_break = entry.iter().position(|byte| *byte == b'\n').unwrap_or(0);
+    let (metadata, value) = entry.split_at(line_break);
+
+    let mut row: Row = serde_json::from_slice(metadata).map_err(Error::invalid)?;
+    let mut value = record::parse(value).map_err(Error::invalid)?;
+    row.extend(members.iter().map(|column| record::to_text(value.get_mut(&column.name)?.take(), column)));
+    Ok(row)
 }
 
 #[cfg(test)]

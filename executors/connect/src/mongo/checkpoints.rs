@@ -41,7 +41,9 @@ impl CheckpointStore<'_> {
         let records = self.records();
         let update =
             records.find_one_and_update(doc! { ID: self.destination }, doc! { "$set": { OWNER: staging } });
-        self.complete(update.upsert(is_append).run().map_err(failure)?.as_ref())
+        let previous = update.upsert(is_append).run().map_err(failure)?;
+
+        self.complete(previous.as_ref())
     }
 
     /// Fails unless the checkpoints are the `previous` ones. Returns a filter that matches while that holds.
@@ -51,6 +53,7 @@ impl CheckpointStore<'_> {
         if update.is_some_and(|update| update.previous != current) {
             return Err(conflict());
         }
+
         let stored = record.and_then(|mut record| record.remove(CHECKPOINTS)).unwrap_or(Bson::Null);
         Ok(doc! { ID: self.destination, CHECKPOINTS: stored })
     }
@@ -72,9 +75,13 @@ impl CheckpointStore<'_> {
         staging: &str,
         next: Option<&Checkpoints>,
     ) -> Result<()> {
-        let mut fields =
-            next.map(|next| self.fields(self.destination, next)).transpose()?.unwrap_or_default();
+        let mut fields = match next {
+            Some(next) => self.fields(self.destination, next)?,
+            None => Document::new(),
+        };
         fields.insert(PENDING, staging);
+
+        // The update matches nothing if a later load has taken over.
         filter.insert(OWNER, staging);
         let result = self.records().update_one(filter, doc! { "$set": fields }).run().map_err(failure)?;
         if result.matched_count == 1 { Ok(()) } else { Err(conflict()) }
@@ -83,18 +90,22 @@ impl CheckpointStore<'_> {
     /// Adds the documents of a committed append. They already have their IDs, so this can be repeated.
     fn complete(&self, record: Option<&Document>) -> Result<()> {
         let Some(staging) = record.and_then(|record| record.get_str(PENDING).ok()) else { return Ok(()) };
+
         let merge = doc! { "$merge": { "into": self.destination, "whenMatched": "keepExisting" } };
         self.database.collection::<Document>(staging).aggregate([merge]).run().map_err(failure)?;
+
         let filter = doc! { ID: self.destination, PENDING: staging };
         self.records().update_one(filter, doc! { "$unset": { PENDING: 1 } }).run().map_err(failure)?;
         self.database.collection::<Document>(staging).drop().run().map_err(failure)
     }
 
+    /// Returns the checkpoints in a record, or none if they belong to an earlier collection of the same name.
     fn checkpoints(&self, record: Option<&Document>) -> Result<Checkpoints> {
         let uuid = collection_uuid(self.database, self.destination)?;
         let Some(record) = record.filter(|record| uuid.is_some() && record.get(UUID) == uuid.as_ref()) else {
             return Ok(Checkpoints::new());
         };
+
         serde_json::from_str(record.get_str(CHECKPOINTS).map_err(malformed)?).map_err(|error| {
             Error::new(
                 ErrorKind::Rejected,

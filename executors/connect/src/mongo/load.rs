@@ -69,16 +69,7 @@ impl Staging {
             ensure_writable(database, entry, mode)?;
         }
 
-        let prefix = format!("{PREFIX}{destination}.");
-        let staging = format!("{prefix}{}", ObjectId::new());
-        // The list comes first, so that it has no collection of a load that takes over later.
-        let names = database.list_collection_names().run().map_err(failure)?;
-        CheckpointStore { database, destination }.take_over(&staging, mode == Mode::Append)?;
-        for name in names {
-            if name.strip_prefix(&prefix).is_some_and(|id| ObjectId::parse_str(id).is_ok()) {
-                database.collection::<Document>(&name).drop().run().map_err(failure)?;
-            }
-        }
+        let staging = take_over(database, destination, mode)?;
 
         let databases = databases.clone();
         let destination = destination.to_owned();
@@ -170,7 +161,10 @@ impl Staging {
         let find =
             |ids: Vec<Bson>| destination.distinct(ID, doc! { ID: { "$in": ids } }).run().map_err(failure);
         let ids = documents.iter().filter_map(|document| Bson::try_from(document.get(ID).ok()??).ok());
-        for stored in find(ids.flat_map(|id| value::lookalikes(&id)).collect())? {
+        let stored_in_other_types = find(ids.flat_map(|id| value::lookalikes(&id)).collect())?;
+
+        for stored in stored_in_other_types {
+            // A destination that already has the ID in several types tells them apart on purpose.
             if find(value::lookalikes(&stored))?.is_empty() {
                 let cause = format!(
                     "a row has the `_id` {stored} in another type, and would duplicate that document"
@@ -339,6 +333,23 @@ impl Drop for Staging {
     }
 }
 
+/// Takes a destination over from earlier loads, and drops their staging collections. Returns the name for a new one.
+fn take_over(database: &Database, destination: &str, mode: Mode) -> Result<String> {
+    let prefix = format!("{PREFIX}{destination}.");
+    let staging = format!("{prefix}{}", ObjectId::new());
+
+    // The list comes first, so that it has no collection of a load that takes over later.
+    let names = database.list_collection_names().run().map_err(failure)?;
+    CheckpointStore { database, destination }.take_over(&staging, mode == Mode::Append)?;
+
+    for name in names {
+        if name.strip_prefix(&prefix).is_some_and(|id| ObjectId::parse_str(id).is_ok()) {
+            database.collection::<Document>(&name).drop().run().map_err(failure)?;
+        }
+    }
+    Ok(staging)
+}
+
 /// Rejects a destination that would not keep the documents, or would lose its definition.
 fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<()> {
     let is_capped =
@@ -348,7 +359,9 @@ fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<
     }
 
     let server = database.run_command(doc! { "hello": 1 }).run().map_err(failure)?;
-    if mode == Mode::Replace && server.get_str("msg").ok() == Some("isdbgrid") {
+    // This is how mongos, the router of a sharded cluster, identifies itself.
+    let is_sharded = server.get_str("msg").ok() == Some("isdbgrid");
+    if mode == Mode::Replace && is_sharded {
         return Err(Error::invalid(
             "replacing it in a sharded cluster would drop its shard key; use `rows.mode: merge`",
         ));

@@ -19,7 +19,8 @@ pub(super) const ISO_DATES: Range<i64> = -62_135_596_800_000..253_402_300_800_00
 /// JSON column, where NULL stands for a missing field.
 pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<String>> {
     use RawBsonRef as Raw;
-    Some(Some(match (column.kind, value) {
+
+    let formatted = match (column.kind, value) {
         (Type::Json, _) => to_json(value.try_into().ok()?, column),
         (_, Raw::Null) => return Some(None),
         (Type::Bool, Raw::Boolean(value)) => text::format_bool(value),
@@ -41,7 +42,8 @@ pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<S
             text::format_uuid(binary.bytes.try_into().ok()?)
         }
         _ => return None,
-    }))
+    };
+    Some(Some(formatted))
 }
 
 pub(super) fn to_json(value: Bson, column: &Column) -> String {
@@ -79,26 +81,30 @@ pub(super) fn from_text(value: &str, column: &Column) -> Result<Bson, String> {
 /// Returns the IDs of other types that look like this one in a text file.
 pub(super) fn lookalikes(id: &Bson) -> Vec<Bson> {
     let text = match id {
-        Bson::String(text) => {
-            let is_id = |value: &Bson| match value {
-                Bson::Document(parts) => parts.keys().all(|key| !key.starts_with('$')),
-                other => !matches!(other, Bson::String(_) | Bson::RegularExpression(_) | Bson::Undefined),
-            };
-            let parsed = [
-                text.parse().ok().map(Bson::ObjectId),
-                text::parse_uuid(text).map(|bytes| binary(BinarySubtype::Uuid, bytes.to_vec())),
-                text::parse_bytes(text).map(|bytes| binary(BinarySubtype::Generic, bytes)),
-                DateTime::parse_rfc3339_str(text).ok().map(Bson::DateTime).or_else(|| floor_date(text)),
-                json::parse(text).ok().filter(is_id),
-            ];
-            return parsed.into_iter().flatten().collect();
-        }
+        Bson::String(text) => return ids_written_as(text),
         Bson::ObjectId(id) => Some(id.to_hex()),
         Bson::Int32(_) | Bson::Int64(_) | Bson::Double(_) | Bson::Decimal128(_) => Some(id.to_string()),
         Bson::Binary(id) => id.to_uuid().ok().map(|id| id.to_string()),
         _ => None,
     };
     text.into_iter().map(Bson::String).collect()
+}
+
+/// Returns the IDs other than strings that a text can stand for.
+fn ids_written_as(text: &str) -> Vec<Bson> {
+    let is_id = |value: &Bson| match value {
+        Bson::Document(parts) => parts.keys().all(|key| !key.starts_with('$')),
+        other => !matches!(other, Bson::String(_) | Bson::RegularExpression(_) | Bson::Undefined),
+    };
+
+    let parsed = [
+        text.parse().ok().map(Bson::ObjectId),
+        text::parse_uuid(text).map(|bytes| binary(BinarySubtype::Uuid, bytes.to_vec())),
+        text::parse_bytes(text).map(|bytes| binary(BinarySubtype::Generic, bytes)),
+        DateTime::parse_rfc3339_str(text).ok().map(Bson::DateTime).or_else(|| floor_date(text)),
+        json::parse(text).ok().filter(is_id),
+    ];
+    parsed.into_iter().flatten().collect()
 }
 
 /// Returns `true` if `new`, or a value in it, has the type that its counterpart in `stored` gets in a text file.

@@ -15,20 +15,24 @@ pub(super) fn parse(path: &Path) -> impl Iterator<Item = (String, Option<String>
 pub(super) fn types<'p>(paths: impl Iterator<Item = &'p Path>) -> HashMap<String, Type> {
     let mut types = HashMap::new();
     for (name, value) in paths.flat_map(parse) {
-        let found = match value {
-            None => continue,
-            Some(text) if text.parse().is_ok_and(|number: i64| number.to_string() == text) => Type::Int64,
-            Some(text)
-                if text.parse().is_ok_and(|date: Date| date.year() > 0 && date.to_string() == text) =>
-            {
-                Type::Date
-            }
-            Some(_) => Type::Text,
-        };
+        let Some(text) = value else { continue };
+        let found = type_of(&text);
+
         let known = types.entry(name).or_insert(found);
         if *known != found {
             *known = Type::Text;
         }
     }
     types
+}
+
+/// Returns the narrowest type that writes a value exactly as it is spelled.
+fn type_of(text: &str) -> Type {
+    if text.parse().is_ok_and(|number: i64| number.to_string() == text) {
+        return Type::Int64;
+    }
+    if text.parse().is_ok_and(|date: Date| date.year() > 0 && date.to_string() == text) {
+        return Type::Date;
+    }
+    Type::Text
 }

@@ -82,14 +82,19 @@ impl Field {
     /// Parses a row of [`Catalog::columns`](super::dialect::Catalog::columns).
     pub(super) fn from_catalog<D: Dialect>(row: &Row) -> Result<Field> {
         let value = |index: usize| row.get(index).and_then(Option::as_deref);
-        let name = value(0).ok_or_else(|| Error::invalid("a column has no name; give it one with `AS`"))?;
-        let native = join([value(1), value(2)].into_iter().flatten().map(str::to_owned), " COLLATE ");
+        let [name, type_name, collation, required, generated, key_position]: [Option<&str>; 6] =
+            std::array::from_fn(value);
+
+        let name = name.ok_or_else(|| Error::invalid("a column has no name; give it one with `AS`"))?;
+        let native = join([type_name, collation].into_iter().flatten().map(str::to_owned), " COLLATE ");
+
+        // The catalog counts positions from 1.
         let position = |text: &str| text.parse::<u16>().ok()?.checked_sub(1);
         Ok(Field {
-            is_required: value(3) == Some("1"),
-            generated: value(4)
+            is_required: required == Some("1"),
+            generated: generated
                 .map(|how| if how == "identity" { Generated::Identity } else { Generated::Computed }),
-            key: value(5)
+            key: key_position
                 .map(|text| position(text).ok_or_else(|| unexpected("an invalid key")))
                 .transpose()?,
             ..Field::new::<D>(name.to_owned(), &native)

@@ -198,17 +198,24 @@ impl<D: Dialect> Staged<D> {
     fn publish_rows(&self, count: u64) -> Result<()> {
         let session = &self.database.session;
         let name = &self.name;
+        match self.mode {
+            Mode::Merge => return self.merge_rows(count),
+            Mode::Replace => session.execute(&format!("DELETE FROM {name}"))?,
+            Mode::Append => {}
+        }
+
+        let columns = catalog::list(&self.target.fields);
+        let sql = format!("INSERT INTO {name} ({columns}) SELECT {columns} FROM {}", self.rows.name);
+        server::ensure_complete(session.modify(&sql, &[&[]])?, count)
+    }
+
+    /// Applies the staged deletions, and then updates or inserts the `count` staged rows.
+    fn merge_rows(&self, count: u64) -> Result<()> {
+        let session = &self.database.session;
+        let name = &self.name;
         let staging = &self.rows.name;
         let fields = &self.target.fields;
         let columns = catalog::list(fields);
-
-        if self.mode == Mode::Replace {
-            session.execute(&format!("DELETE FROM {name}"))?;
-        }
-        if self.mode != Mode::Merge {
-            let sql = format!("INSERT INTO {name} ({columns}) SELECT {columns} FROM {staging}");
-            return server::ensure_complete(session.modify(&sql, &[&[]])?, count);
-        }
 
         let same_key = |table: &str, other: &str| {
             join(self.target.key().map(|field| format!("{table}.{0} = {other}.{0}", field.quoted())), " AND ")
@@ -225,6 +232,7 @@ impl<D: Dialect> Staged<D> {
             if others.is_empty() { String::new() } else { format!(" WHEN MATCHED THEN UPDATE SET {set}") };
         let values = join(fields.iter().map(|field| format!("s.{}", field.quoted())), ", ");
         let insert = format!("WHEN NOT MATCHED THEN INSERT ({columns}) VALUES ({values})");
+
         let affected = session
             .modify(&format!("MERGE INTO {name} d USING {staging} s ON ({on}){update} {insert}"), &[&[]])?;
         // Without an update, existing rows do not count.

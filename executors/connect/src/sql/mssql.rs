@@ -35,10 +35,13 @@ impl Dialect for SqlServer {
         default_schema: "SELECT SCHEMA_NAME()",
         // A new table may get the ID of a dropped one, so its creation time is part of its identity.
         table: "SELECT name, CONCAT(object_id, ' ', CONVERT(nvarchar(23), create_date, 121)), IIF(type = 'U', 1, 0) \
-            FROM sys.objects WHERE schema_id = SCHEMA_ID(@P1) AND name = @P2 AND type IN ('U', 'V')",
+            FROM sys.objects \
+            WHERE schema_id = SCHEMA_ID(@P1) AND name = @P2 AND type IN ('U', 'V')",
+        // Selects the name, type, collation, whether NULL is refused, how values are generated, and the position in the key.
         // Alias types, whose IDs start at 256, are resolved to their system type. CLR types are not, because they all
         // have the system type 240.
-        columns: "SELECT c.name, CONCAT(t.name, CASE \
+        columns: "SELECT c.name, \
+                CONCAT(t.name, CASE \
                 WHEN t.name IN ('varchar', 'nvarchar', 'varbinary') AND c.max_length = -1 THEN '(max)' \
                 WHEN t.name IN ('char', 'varchar', 'binary', 'varbinary') THEN CONCAT('(', c.max_length, ')') \
                 WHEN t.name IN ('nchar', 'nvarchar') THEN CONCAT('(', c.max_length / 2, ')') \
@@ -48,28 +51,44 @@ impl Dialect for SqlServer {
             CASE WHEN c.is_identity = 1 THEN 'identity' \
                 WHEN c.is_computed = 1 OR c.generated_always_type > 0 OR t.name = 'timestamp' THEN 'computed' END, \
             k.key_ordinal \
-            FROM sys.objects o JOIN sys.columns c ON c.object_id = o.object_id \
+            FROM sys.objects o \
+            JOIN sys.columns c ON c.object_id = o.object_id \
             LEFT JOIN sys.types t \
                 ON t.user_type_id = IIF(c.user_type_id > 255 AND c.system_type_id <> 240, c.system_type_id, c.user_type_id) \
             LEFT JOIN sys.indexes i ON i.object_id = c.object_id AND i.is_primary_key = 1 \
             LEFT JOIN sys.index_columns k \
                 ON k.object_id = i.object_id AND k.index_id = i.index_id AND k.column_id = c.column_id AND k.key_ordinal > 0 \
-            WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2 AND c.is_hidden = 0 ORDER BY c.column_id",
-        cascades: "SELECT COALESCE(OBJECT_NAME(f.parent_object_id), f.name) FROM sys.objects o \
+            WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2 AND c.is_hidden = 0 \
+            ORDER BY c.column_id",
+        cascades: "SELECT COALESCE(OBJECT_NAME(f.parent_object_id), f.name) \
+            FROM sys.objects o \
             JOIN sys.foreign_keys f ON f.referenced_object_id = o.object_id \
             WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2 AND f.delete_referential_action > 0 AND f.is_disabled = 0",
-        omissions: "SELECT x.subject FROM sys.objects o JOIN (\
-            SELECT object_id, CONCAT('the hidden column ', name) AS subject FROM sys.columns WHERE is_hidden = 1 \
-            UNION ALL SELECT object_id, 'the history of the temporal table' FROM sys.tables WHERE temporal_type = 2 \
-            UNION ALL SELECT object_id, CONCAT('the unmasked values of ', name) FROM sys.masked_columns \
+        omissions: "SELECT x.subject \
+            FROM sys.objects o \
+            JOIN (\
+            SELECT object_id, CONCAT('the hidden column ', name) AS subject \
+                FROM sys.columns WHERE is_hidden = 1 \
+            UNION ALL SELECT object_id, 'the history of the temporal table' \
+                FROM sys.tables WHERE temporal_type = 2 \
+            UNION ALL SELECT object_id, CONCAT('the unmasked values of ', name) \
+                FROM sys.masked_columns \
                 WHERE HAS_PERMS_BY_NAME(QUOTENAME(DB_NAME()), 'DATABASE', 'UNMASK') = 0 \
-            UNION ALL SELECT p.target_object_id, 'any rows that a security policy hides' FROM sys.security_predicates p \
-                JOIN sys.security_policies s ON s.object_id = p.object_id WHERE p.predicate_type = 0 AND s.is_enabled = 1\
-            ) x ON x.object_id = o.object_id WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2",
-        definitions: "SELECT x.subject FROM sys.objects o JOIN (\
-            SELECT object_id, CONCAT('the index ', name) AS subject FROM sys.indexes WHERE index_id > 0 AND is_primary_key = 0 \
-            UNION ALL SELECT parent_object_id, CONCAT('the constraint ', name) FROM sys.objects WHERE type IN ('C', 'F')\
-            ) x ON x.object_id = o.object_id WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2",
+            UNION ALL SELECT p.target_object_id, 'any rows that a security policy hides' \
+                FROM sys.security_predicates p \
+                JOIN sys.security_policies s ON s.object_id = p.object_id \
+                WHERE p.predicate_type = 0 AND s.is_enabled = 1\
+            ) x ON x.object_id = o.object_id \
+            WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2",
+        definitions: "SELECT x.subject \
+            FROM sys.objects o \
+            JOIN (\
+            SELECT object_id, CONCAT('the index ', name) AS subject \
+                FROM sys.indexes WHERE index_id > 0 AND is_primary_key = 0 \
+            UNION ALL SELECT parent_object_id, CONCAT('the constraint ', name) \
+                FROM sys.objects WHERE type IN ('C', 'F')\
+            ) x ON x.object_id = o.object_id \
+            WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2",
     };
 
     fn kind(native: &TypeName) -> Option<Type> {
@@ -81,6 +100,7 @@ impl Dialect for SqlServer {
             "int" => Type::Int32,
             "bigint" => Type::Int64,
             "real" => Type::Float32,
+            // The argument is the number of bits in the mantissa: up to 24 for single precision, and 53 by default.
             "float" if native.argument(0, 53_u8)? <= 24 => Type::Float32,
             "float" => Type::Float64,
             "decimal" | "numeric" => {
@@ -146,6 +166,7 @@ impl Dialect for SqlServer {
         }
     }
 
+    /// In `CONVERT`, style 23 is `yyyy-mm-dd`, and style 121 is `yyyy-mm-dd hh:mi:ss` with a fraction.
     fn select(field: &Field) -> String {
         let name = field.quoted();
         match field.native.base.as_str() {

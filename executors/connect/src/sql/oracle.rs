@@ -29,10 +29,13 @@ impl Dialect for Oracle {
     const BINDS_ARRAYS: bool = true;
     const CATALOG: Catalog = Catalog {
         default_schema: "SELECT SYS_CONTEXT('USERENV', 'CURRENT_SCHEMA') FROM dual",
-        table: "SELECT object_name, object_id, DECODE(object_type, 'TABLE', 1, 0) FROM all_objects \
+        table: "SELECT object_name, object_id, DECODE(object_type, 'TABLE', 1, 0) \
+            FROM all_objects \
             WHERE owner = :1 AND object_name = :2 AND object_type IN ('TABLE', 'VIEW')",
+        // Selects the name, type, collation, whether NULL is refused, how values are generated, and the position in the key.
         // The names of timestamp and interval types include their precision.
-        columns: "SELECT c.column_name, c.data_type || CASE \
+        columns: "SELECT c.column_name, \
+                c.data_type || CASE \
                 WHEN c.data_type = 'NUMBER' AND c.data_scale IS NOT NULL \
                     THEN '(' || NVL(c.data_precision, 38) || ',' || c.data_scale || ')' \
                 WHEN c.data_type = 'FLOAT' THEN '(' || c.data_precision || ')' \
@@ -48,20 +51,30 @@ impl Dialect for Oracle {
                 AND p.constraint_type = 'P' AND p.status = 'ENABLED' AND p.validated = 'VALIDATED' \
             LEFT JOIN all_cons_columns k \
                 ON k.owner = p.owner AND k.constraint_name = p.constraint_name AND k.column_name = c.column_name \
-            WHERE c.owner = :1 AND c.table_name = :2 AND c.hidden_column = 'NO' ORDER BY c.column_id",
-        cascades: "SELECT f.table_name FROM all_constraints p \
+            WHERE c.owner = :1 AND c.table_name = :2 AND c.hidden_column = 'NO' \
+            ORDER BY c.column_id",
+        cascades: "SELECT f.table_name \
+            FROM all_constraints p \
             JOIN all_constraints f ON f.r_owner = p.owner AND f.r_constraint_name = p.constraint_name \
             WHERE p.owner = :1 AND p.table_name = :2 AND f.delete_rule <> 'NO ACTION' AND f.status = 'ENABLED'",
         omissions: "SELECT subject FROM (\
-            SELECT owner, table_name, 'the invisible column ' || column_name AS subject FROM all_tab_cols \
+            SELECT owner, table_name, 'the invisible column ' || column_name AS subject \
+                FROM all_tab_cols \
                 WHERE hidden_column = 'YES' AND user_generated = 'YES' AND virtual_column = 'NO' \
-            UNION SELECT object_owner, object_name, 'any rows that a security policy hides' FROM all_policies \
+            UNION SELECT object_owner, object_name, 'any rows that a security policy hides' \
+                FROM all_policies \
                 WHERE sel = 'YES' AND \"ENABLE\" = 'YES'\
             ) WHERE owner = :1 AND table_name = :2",
         definitions: "SELECT subject FROM (\
-            SELECT table_owner, table_name, 'the index ' || index_name AS subject FROM all_indexes WHERE index_type <> 'LOB' \
-            MINUS SELECT owner, table_name, 'the index ' || index_name FROM all_constraints WHERE constraint_type = 'P' \
-            UNION SELECT owner, table_name, 'the constraint ' || constraint_name FROM all_constraints WHERE constraint_type = 'R'\
+            SELECT table_owner, table_name, 'the index ' || index_name AS subject \
+                FROM all_indexes \
+                WHERE index_type <> 'LOB' \
+            MINUS SELECT owner, table_name, 'the index ' || index_name \
+                FROM all_constraints \
+                WHERE constraint_type = 'P' \
+            UNION SELECT owner, table_name, 'the constraint ' || constraint_name \
+                FROM all_constraints \
+                WHERE constraint_type = 'R'\
             ) WHERE table_owner = :1 AND table_name = :2",
     };
 

@@ -101,9 +101,17 @@ impl<'a, D: Dialect> Source<'a, D> {
             fields.push(field);
         }
 
+        let (filter, parameters) = self.where_clause(selection)?;
+        let values = join(fields.iter().map(|field| D::select(field)), ", ");
+        let sql = format!("{}SELECT {values} FROM {}{filter}", D::BEFORE_READ, self.from);
+        self.database.session.query(&sql, &parameters, &mut |row| emit(decode(&fields, row)?))
+    }
+
+    /// Returns the `WHERE` clause for a watermark and a split, which may be empty, and its parameters.
+    fn where_clause(&self, selection: &Selection) -> Result<(String, Vec<Value>)> {
         let mut conditions = Vec::new();
         let mut parameters = Vec::new();
-        let mut compare = |field: &Field, operator: &str, bound: &str| {
+        let mut compare = |field: &Field, operator: &str, bound: &str| -> Result<String> {
             let bound = value::normalize(field, bound).ok_or_else(|| {
                 Error::invalid(format!(
                     "`{bound}` is not a value of column `{}`; reload the table",
@@ -132,14 +140,12 @@ impl<'a, D: Dialect> Source<'a, D> {
             }
         }
 
-        let values = join(fields.iter().map(|field| D::select(field)), ", ");
         let filter = if conditions.is_empty() {
             String::new()
         } else {
             format!(" WHERE {}", conditions.join(" AND "))
         };
-        let sql = format!("{}SELECT {values} FROM {}{filter}", D::BEFORE_READ, self.from);
-        self.database.session.query(&sql, &parameters, &mut |row| emit(decode(&fields, row)?))
+        Ok((filter, parameters))
     }
 
     fn field(&self, name: &str) -> Result<&Field> {

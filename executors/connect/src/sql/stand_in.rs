@@ -28,18 +28,24 @@ impl Dialect for Postgres {
     const COUNT: &'static str = "COUNT(*)::text";
     const CATALOG: Catalog = Catalog {
         default_schema: "SELECT current_schema::text",
-        table: "SELECT relname::text, oid::text, (relkind = 'r')::int::text FROM pg_class \
+        table: "SELECT relname::text, oid::text, (relkind = 'r')::int::text \
+            FROM pg_class \
             WHERE oid = to_regclass(format('%I.%I', $1::text, $2::text))",
         columns: "SELECT attname::text, format_type(atttypid, atttypmod), NULL, attnotnull::int::text, \
             CASE WHEN attgenerated <> '' THEN 'computed' WHEN attidentity <> '' THEN 'identity' END, \
             (SELECT array_position(conkey, attnum) FROM pg_constraint WHERE conrelid = attrelid AND contype = 'p')::text \
-            FROM pg_attribute WHERE attrelid = to_regclass(format('%I.%I', $1::text, $2::text)) \
-            AND attnum > 0 AND NOT attisdropped ORDER BY attnum",
-        cascades: "SELECT conrelid::regclass::text FROM pg_constraint \
+            FROM pg_attribute \
+            WHERE attrelid = to_regclass(format('%I.%I', $1::text, $2::text)) \
+            AND attnum > 0 AND NOT attisdropped \
+            ORDER BY attnum",
+        cascades: "SELECT conrelid::regclass::text \
+            FROM pg_constraint \
             WHERE confrelid = to_regclass(format('%I.%I', $1::text, $2::text)) AND confdeltype IN ('c', 'n', 'd')",
-        omissions: "SELECT 'any rows that a security policy hides' FROM pg_class \
+        omissions: "SELECT 'any rows that a security policy hides' \
+            FROM pg_class \
             WHERE oid = to_regclass(format('%I.%I', $1::text, $2::text)) AND relrowsecurity",
-        definitions: "SELECT 'the index ' || indexrelid::regclass FROM pg_index \
+        definitions: "SELECT 'the index ' || indexrelid::regclass \
+            FROM pg_index \
             WHERE indrelid = to_regclass(format('%I.%I', $1::text, $2::text)) AND NOT indisprimary",
     };
 
@@ -160,7 +166,9 @@ impl Session for Postgres {
 fn failure(error: postgres::Error) -> Error {
     let Some(error) = error.as_db_error() else { return Error::new(ErrorKind::Unavailable, error) };
     let kind = match error.code().code() {
+        // The table already exists.
         "42P07" => ErrorKind::Conflict,
+        // The SQLSTATE classes for invalid data and for violated constraints.
         code if code.starts_with("22") || code.starts_with("23") => ErrorKind::Rejected,
         _ => ErrorKind::Invalid,
     };

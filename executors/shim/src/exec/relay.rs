@@ -118,8 +118,12 @@ impl<'a> Relay<'a> {
             for source in ready.into_iter().rev() {
                 match source {
                     Source::Child => self.code = Some(self.exit_code()),
-                    Source::Client if self.read_client() => {}
-                    Source::Client => return Ok(Frame::Exited(SIGNAL_EXIT_BASE + Signal::SIGKILL as i32)),
+                    Source::Client => {
+                        let is_connected = self.read_client();
+                        if !is_connected {
+                            return Ok(Frame::Exited(SIGNAL_EXIT_BASE + Signal::SIGKILL as i32));
+                        }
+                    }
                     Source::Input => self.write_input(),
                     Source::Output(index) => self.forward_output(index)?,
                 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use ureq::config::Config;
 use ureq::http::header::{ACCEPT, AUTHORIZATION, LOCATION};
 use ureq::http::{Method, Request, Uri};
-use ureq::tls::{PemItem, parse_pem};
+use ureq::tls::{Certificate, PemItem, parse_pem};
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use ureq::{Agent, Body, Proxy};
@@ -89,19 +89,7 @@ pub(super) struct HttpClient {
 impl HttpClient {
     /// Creates a client that trusts the host's certificate authorities, and those that Docker has for `registry`.
     pub(super) fn new(registry: &str, rules: AddressRules) -> io::Result<HttpClient> {
-        let mut authorities = Vec::new();
-        for entry in fs::read_dir(Path::new(CERTIFICATES_DIR).join(registry)).into_iter().flatten() {
-            let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "crt") {
-                for item in parse_pem(&fs::read(path)?) {
-                    if let PemItem::Certificate(certificate) = item.map_err(io::Error::other)? {
-                        authorities.push(certificate);
-                    }
-                }
-            }
-        }
-
-        let tls = download::tls_config(authorities);
+        let tls = download::tls_config(docker_authorities(registry)?);
         let config = |proxy| {
             Agent::config_builder()
                 .tls_config(tls.clone())
@@ -170,6 +158,26 @@ impl HttpClient {
         self.rules.check(url.host_str().unwrap_or_default(), &addresses)?;
         Ok(agent)
     }
+}
+
+/// Reads the certificate authorities that Docker has for a registry. Most registries have none.
+fn docker_authorities(registry: &str) -> io::Result<Vec<Certificate<'static>>> {
+    let Ok(entries) = fs::read_dir(Path::new(CERTIFICATES_DIR).join(registry)) else { return Ok(Vec::new()) };
+
+    let mut authorities = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        if path.extension().is_none_or(|extension| extension != "crt") {
+            continue;
+        }
+
+        for item in parse_pem(&fs::read(path)?) {
+            if let PemItem::Certificate(certificate) = item.map_err(io::Error::other)? {
+                authorities.push(certificate);
+            }
+        }
+    }
+    Ok(authorities)
 }
 
 pub(super) fn is_loopback(url: &Url) -> bool {

@@ -96,7 +96,8 @@ impl Client {
         }
 
         let mut document = self.manifest(&version)?;
-        if version.contains(':') {
+        let is_digest = version.contains(':');
+        if is_digest {
             document = verified(document, &version)?;
         }
         let digest = digest_of(&document);
@@ -113,21 +114,24 @@ impl Client {
         let scheme = if *plain_http { "http" } else { "https" };
         let url = Url::parse(&format!("{scheme}://{host}/v2/{name}/{path}")).map_err(Failure::other)?;
 
-        let (response, responder) =
-            match self.http.request(method, &url, accept, self.authorization.as_deref()) {
-                // Like Docker, do without TLS where the traffic does not leave the host.
-                Err(tls_failure) if !plain_http && is_loopback(&url) && self.authorization.is_none() => {
-                    self.repository.plain_http = true;
-                    let response = self.request(method, path, accept)?;
-                    // This is how a server with TLS answers plain HTTP.
-                    return if response.status() == StatusCode::BAD_REQUEST {
-                        Err(tls_failure)
-                    } else {
-                        Ok(response)
-                    };
+        let result = self.http.request(method, &url, accept, self.authorization.as_deref());
+
+        // Like Docker, do without TLS where the traffic does not leave the host.
+        let may_drop_tls = !plain_http && is_loopback(&url) && self.authorization.is_none();
+        let (response, responder) = match result {
+            Ok(answer) => answer,
+            Err(tls_failure) if may_drop_tls => {
+                self.repository.plain_http = true;
+                let response = self.request(method, path, accept)?;
+
+                // This is how a server with TLS answers plain HTTP.
+                if response.status() == StatusCode::BAD_REQUEST {
+                    return Err(tls_failure);
                 }
-                result => result?,
-            };
+                return Ok(response);
+            }
+            Err(failure) => return Err(failure),
+        };
 
         // The target of a redirect must not choose who gets the credentials.
         if response.status() != StatusCode::UNAUTHORIZED || responder.origin() != url.origin() {
@@ -184,13 +188,7 @@ impl Client {
             self.http.request(&Method::GET, &realm, ANY_TYPE, self.basic_authorization().as_deref())?.0
         };
 
-        // The parser's error could quote a token.
-        let reply =
-            serde_json::from_slice::<TokenReply>(&read_document(body_of(response, "token service")?)?);
-        let token = reply.ok().and_then(|reply| {
-            reply.access_token.into_iter().chain(reply.token).find(|token| !token.is_empty())
-        });
-        token.ok_or_else(|| Failure::other("the registry's token service sent no token"))
+        read_token(response)
     }
 }
 
@@ -203,6 +201,18 @@ impl Documents for Client {
     fn config(&mut self, digest: &str) -> Result<Vec<u8>, Failure> {
         read_document(self.open_blob(digest)?)
     }
+}
+
+/// Reads the reply of a token service, which may use either of two fields.
+fn read_token(response: Response) -> Result<String, Failure> {
+    let no_token = || Failure::other("the registry's token service sent no token");
+    let body = read_document(body_of(response, "token service")?)?;
+
+    // The parser's error could quote a token.
+    let Ok(reply) = serde_json::from_slice::<TokenReply>(&body) else { return Err(no_token()) };
+
+    let mut tokens = reply.access_token.into_iter().chain(reply.token);
+    tokens.find(|token| !token.is_empty()).ok_or_else(no_token)
 }
 
 fn body_of(response: Response, server: &str) -> Result<impl Read + use<>, Failure> {

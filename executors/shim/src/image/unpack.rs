@@ -356,7 +356,15 @@ fn set_time(path: &Path, time: &TimeSpec) -> io::Result<()> {
 }
 
 fn read_user_database(path: &str) -> io::Result<String> {
-    let Ok(metadata) = fs::metadata(path) else { return Ok(String::new()) };
+    let metadata = match fs::metadata(path) {
+        Ok(metadata) => metadata,
+        // An image that is built from scratch may have no user database.
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            return Ok(String::new());
+        }
+        Err(error) => return Err(io::Error::new(error.kind(), format!("cannot read its {path}: {error}"))),
+    };
+
     if !metadata.is_file() || metadata.size() > USER_DATABASE_BYTES_MAX {
         return Err(io::Error::other(format!("its {path} is not a regular file of at most 4 MiB")));
     }

@@ -135,7 +135,7 @@ impl Reader {
         let mut range = 0..index.metadata()?.len() / INDEX_ENTRY_BYTES as u64;
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);
-            match entry_at(&index, middle) {
+            match entry_at(&index, middle)? {
                 Some((offset, ms)) if offset <= self.offset => {
                     written_ms = Some(ms);
                     range.start = middle + 1;

@@ -38,6 +38,8 @@ pub struct Writer {
     /// When to retry after a failed write. Uses the boot clock, because the wall clock can go backward.
     retry_at_boot: u64,
     mask: Option<TokenMask>,
+    /// True until the end of a previous writer's log is known. Meanwhile, `offset` counts from that end.
+    must_find_end: bool,
 }
 
 /// The time of a write, on both the wall clock and the boot clock.
@@ -76,6 +78,7 @@ impl Writer {
             lost: 0,
             retry_at_boot: 0,
             mask: None,
+            must_find_end: false,
         }
     }
 
@@ -100,6 +103,12 @@ impl Writer {
             indexed_boot_ms: 0,
         });
         Ok(writer)
+    }
+
+    /// Creates a writer for a log on which [`Writer::resume`] has failed. It starts a new segment once it can read
+    /// the existing ones, and drops its output until then, so that it never overwrites them.
+    pub fn resume_later(dir: &Path, stream: Stream, sizes: LogSizes) -> Writer {
+        Writer { must_find_end: true, ..Writer::new(dir, stream, sizes) }
     }
 
     /// Returns the stream offset of the next byte.
@@ -246,6 +255,14 @@ impl Writer {
     /// Opens the next segment. The index is created first, so that any reader that finds the segment can find
     /// its base offset.
     fn open(&mut self, now: Now) -> io::Result<OpenSegment> {
+        if self.must_find_end {
+            if let Some(last) = segments(&self.dir, self.stream)?.pop() {
+                self.next = last.number + 1;
+                self.offset += last.end();
+            }
+            self.must_find_end = false;
+        }
+
         self.rotate();
 
         let number = self.next;

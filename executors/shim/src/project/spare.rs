@@ -77,7 +77,10 @@ impl SpareCopy {
     /// Moves the entry of `parent` whose path in the project is `path`.
     fn add(&mut self, parent: &File, path: PathBuf) -> io::Result<()> {
         let target = self.dir.join(&path);
-        target.parent().map_or(Ok(()), fs::create_dir_all)?;
+        if let Some(target_dir) = target.parent() {
+            fs::create_dir_all(target_dir)?;
+        }
+
         renameat(parent, path.file_name().unwrap_or_default(), CWD, target)?;
         self.entries.insert(path);
         Ok(())
@@ -99,8 +102,10 @@ impl Comparison {
         slot: &str,
         task_start: ChangeTime,
     ) -> Option<SpareCopy> {
-        let work_dir =
-            self.work_dir.as_ref().filter(|dir| !self.needs_copies && task_start.reveals_changes_in(dir))?;
+        let work_dir = self.work_dir.as_ref()?;
+        if self.needs_copies || !task_start.reveals_changes_in(work_dir) {
+            return None;
+        }
 
         // The source is `TENANT.DIGEST/files`. The copy names the same owner, so that an erasure finds it.
         let owner = self.project.source.parent()?.file_stem()?;
@@ -109,7 +114,9 @@ impl Comparison {
         fs::create_dir(&dir).ok()?;
 
         let mut spare = SpareCopy { source: self.project.source.clone(), dir, entries: BTreeSet::new() };
-        self.take_from(work_dir, Path::new(""), false, task_start, &mut spare).ok()?;
+        // The working directory itself must stay, so it never counts as unchanged.
+        let is_unchanged = false;
+        self.take_from(work_dir, Path::new(""), is_unchanged, task_start, &mut spare).ok()?;
         Some(spare)
     }
 
@@ -130,18 +137,24 @@ impl Comparison {
             let Some(copy) = entry_metadata(dir, name) else { continue };
             let is_old = task_start.follows_last_change_of(&copy) && !self.outputs.contains(&copy.ino());
 
-            let is_whole = match original.is_dir().then(|| descend(dir, &path)).flatten() {
+            let subdir = if original.is_dir() { descend(dir, &path) } else { None };
+            let is_whole = match subdir {
                 Some(subdir) => self.take_from(&subdir, &path, is_old, task_start, spare)?,
                 None => is_old && original.is_file() && is_untouched(&path, &copy, original),
             };
-            unchanged.extend(is_whole.then_some(path));
+            if is_whole {
+                unchanged.push(path);
+            }
         }
 
         let has_task_files = self.project.skipped.iter().any(|own| own.starts_with(dir_path));
         if is_unchanged && !has_task_files && unchanged.len() == originals.len() && !originals.is_empty() {
             return Ok(true);
         }
-        unchanged.into_iter().try_for_each(|path| spare.add(dir, path))?;
+
+        for path in unchanged {
+            spare.add(dir, path)?;
+        }
         Ok(false)
     }
 }

@@ -1,7 +1,7 @@
 //! The encoding of a record: a header line and a JSON body.
 //!
 //! ```text
-//! berth-record 1 notify 35 8d7f2c1a
+//! berth-record 2 notify 35 8d7f2c1a
 //! {"ready":true,"alive_boot_ms":1200}
 //! ```
 //! The header line holds the format version, the record kind, and the length and CRC-32C of the body. A file
@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use crate::record::fsync::sync_parent;
 
 const MAGIC: &str = "berth-record";
-const VERSION: &str = "1";
+const VERSION: &str = "2";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

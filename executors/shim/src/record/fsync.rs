@@ -32,23 +32,59 @@ pub fn persists_new_entries(file: &File) -> bool {
 
 /// Opens the task's output file in an attempt directory, or returns `None` if there is none. The task
 /// controls that path, so this neither follows a symlink nor blocks on a FIFO.
-pub fn open_output(dir: &Path) -> Option<File> {
+///
+/// # Errors
+/// Returns an error if the file cannot be opened, unless it is missing or not a regular file.
+pub fn open_output(dir: &Path) -> io::Result<Option<File>> {
+    let path = dir.join(OUTPUT_FILE);
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let file = OpenOptions::new().read(true).custom_flags(flags).open(dir.join(OUTPUT_FILE)).ok()?;
-    file.metadata().is_ok_and(|found| found.is_file()).then_some(file)
+    let file = match OpenOptions::new().read(true).custom_flags(flags).open(&path) {
+        Ok(file) => file,
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => return Ok(None),
+        // Symlinks, sockets and devices each fail with a different error.
+        Err(_) if path.symlink_metadata().is_ok_and(|found| !found.is_file()) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+
+    Ok(file.metadata()?.is_file().then_some(file))
 }
 
 /// Makes the task's output file durable. Call this before writing the exit record, or a power failure could
 /// leave a successful result with truncated output.
-pub fn sync_output(dir: &Path) {
+///
+/// # Errors
+/// Returns an error if the file cannot be opened or synced.
+pub fn sync_output(dir: &Path) -> io::Result<()> {
+    let Some(file) = open_output(dir)? else { return Ok(()) };
+
     // Skip an oversized output file, because syncing it could take arbitrarily long.
-    let is_small = |file: &File| file.metadata().is_ok_and(|found| found.len() <= OUTPUT_MAX);
-    // Ignore errors: if the disk is failing, writing the exit record will fail too.
-    let _ = open_output(dir).filter(is_small).map(|file| sync_new(&file, &dir.join(OUTPUT_FILE)));
+    if file.metadata()?.len() > OUTPUT_MAX {
+        return Ok(());
+    }
+    sync_new(&file, &dir.join(OUTPUT_FILE))
 }
 
 /// Fsyncs the directory that contains `path`.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_output_is_not_taken_for_missing() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join(OUTPUT_FILE);
+        assert!(open_output(home.path()).unwrap().is_none());
+
+        std::fs::create_dir(path.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", &path).unwrap();
+        assert!(open_output(home.path()).unwrap().is_none());
+
+        let too_long = home.path().join("x".repeat(5000));
+        assert!(open_output(&too_long).is_err());
+    }
 }

@@ -24,6 +24,13 @@ use crate::sys::{self, MountAttributes, Namespaces};
 /// The number of a volume's entries that are searched for one that belongs to a task's user.
 const SEARCHED_ENTRIES_MAX: usize = 256;
 
+/// Whether a bind mount also has the mounts below its source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Submounts {
+    Included,
+    Excluded,
+}
+
 /// A bind mount that is not yet attached to the mount tree. See open_tree(2).
 #[derive(Debug)]
 pub(crate) struct DetachedMount(OwnedFd);
@@ -63,7 +70,7 @@ impl DetachedMount {
         }
 
         let attributes = if spec.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
-        DetachedMount::new(&spec.source, attributes, Some(&UserNamespace::new(&map)?), false)
+        DetachedMount::new(&spec.source, attributes, Some(&UserNamespace::new(&map)?), Submounts::Excluded)
     }
 
     /// Creates a recursive bind mount of a directory, with an ID mapping.
@@ -71,7 +78,7 @@ impl DetachedMount {
     /// # Errors
     /// Returns an error if one of the file systems does not support ID-mapped mounts.
     pub(crate) fn mapped(dir: &Path, mapping: &UserNamespace) -> io::Result<DetachedMount> {
-        DetachedMount::new(dir, MountAttributes::NONE, Some(mapping), true)
+        DetachedMount::new(dir, MountAttributes::NONE, Some(mapping), Submounts::Included)
     }
 
     /// Creates a recursive bind mount of a file or directory, without an ID mapping.
@@ -79,12 +86,12 @@ impl DetachedMount {
     /// # Errors
     /// Returns an error if the path does not exist.
     pub(crate) fn unmapped(path: &Path, attributes: MountAttributes) -> io::Result<DetachedMount> {
-        DetachedMount::new(path, attributes, None, true)
+        DetachedMount::new(path, attributes, None, Submounts::Included)
     }
 
     /// Creates a read-only bind mount of a directory.
     pub(crate) fn read_only(dir: &Path, mapping: Option<&UserNamespace>) -> io::Result<DetachedMount> {
-        DetachedMount::new(dir, MountAttributes::READ_ONLY, mapping, false)
+        DetachedMount::new(dir, MountAttributes::READ_ONLY, mapping, Submounts::Excluded)
     }
 
     /// Copies a tree of mounts with their attributes. Unlike the other constructors, it keeps devices usable.
@@ -96,8 +103,9 @@ impl DetachedMount {
         dir: &Path,
         attributes: MountAttributes,
         mapping: Option<&UserNamespace>,
-        recursive: bool,
+        submounts: Submounts,
     ) -> io::Result<DetachedMount> {
+        let recursive = submounts == Submounts::Included;
         let mount = sys::open_tree(&CString::new(dir.as_os_str().as_bytes())?, recursive)?;
         let attributes = attributes | MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
         sys::change_detached(mount.as_fd(), attributes, mapping.map(|mapping| mapping.0.as_fd()), recursive)?;
@@ -179,11 +187,7 @@ impl UserNamespace {
             }
         })?;
 
-        let namespace = (|| {
-            fs::write(format!("/proc/{child}/uid_map"), map.users.to_string())?;
-            fs::write(format!("/proc/{child}/gid_map"), map.groups.to_string())?;
-            File::open(format!("/proc/{child}/ns/user"))
-        })();
+        let namespace = map_and_open(Pid::from_raw(child), map);
 
         let _ = kill(Pid::from_raw(child), Signal::SIGKILL);
         let _ = waitpid(Pid::from_raw(child), None);
@@ -194,8 +198,12 @@ impl UserNamespace {
     pub(crate) fn run_as_root(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let child = sys::clone_process(Namespaces::None, None, || {
             let result = self.enter_as_root(&[]).map_err(io::Error::from).and_then(|()| work());
-            result.map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO), |()| 0)
+            match result {
+                Ok(()) => 0,
+                Err(error) => error.raw_os_error().unwrap_or(libc::EIO),
+            }
         })?;
+
         match waitpid(Pid::from_raw(child), None)? {
             WaitStatus::Exited(_, 0) => Ok(()),
             WaitStatus::Exited(_, number) => Err(io::Error::from_raw_os_error(number)),
@@ -220,6 +228,13 @@ impl UserNamespace {
         setns(&self.0, CloneFlags::CLONE_NEWUSER)?;
         switch_to(Owner::ROOT)
     }
+}
+
+/// Writes the ID maps of a child's new user namespace, and opens that namespace.
+fn map_and_open(child: Pid, map: &OwnerMap) -> io::Result<File> {
+    fs::write(format!("/proc/{child}/uid_map"), map.users.to_string())?;
+    fs::write(format!("/proc/{child}/gid_map"), map.groups.to_string())?;
+    File::open(format!("/proc/{child}/ns/user"))
 }
 
 /// Sets all user and group IDs of this process.

@@ -146,19 +146,7 @@ impl Rootfs {
         let mut plan = Plan::new(&sandbox.root)?;
         plan.private_file_systems(&dir.join(TMP_DIR))?;
 
-        let system_paths = if sandbox.minimal_root {
-            plan.mask_root_only_proc_files()?;
-            MINIMAL_SYSTEM_PATHS.as_slice()
-        } else {
-            HOST_SYSTEM_PATHS.as_slice()
-        };
-        for path in system_paths {
-            plan.bind_read_only(Path::new(path))?;
-        }
-        for path in &sandbox.read_only_paths {
-            plan.bind_read_only(path)?;
-        }
-
+        bind_host_paths(&mut plan, sandbox)?;
         plan.bind_resolver_files(sandbox)?;
         plan.add_passwd_entry(sandbox.user.unwrap_or_else(|| geteuid().as_raw()), dir, spec)?;
 
@@ -185,26 +173,7 @@ impl Rootfs {
         plan.link("/var/run", "../run")?;
 
         plan.bind_writable_paths(sandbox)?;
-
-        // The agent's own files must stay private, even if they are below a path that tasks can see.
-        if let Some(data_dir) = sandbox.root.parent()
-            && plan.is_visible(data_dir)
-        {
-            plan.hide(data_dir, spec.run_dir.iter())?;
-        }
-        if let Some(run_dir) = &spec.run_dir {
-            plan.dir(run_dir)?;
-            plan.bind(run_dir, run_dir, Phase::Writable)?;
-        }
-
-        // `/tmp` is already mounted, because host paths can be inside it.
-        for own in task_dirs(spec, dir).iter().filter(|own| own.target != TMP) {
-            let target = Path::new(own.target);
-            let phase = if own.is_read_only { Phase::ReadOnly } else { Phase::Writable };
-            plan.dir(target)?;
-            plan.bind(&own.source, target, phase)?;
-        }
-
+        bind_own_dirs(&mut plan, sandbox, dir, spec)?;
         for volume in &sandbox.volumes {
             plan.volume(volume, sandbox.user).map_err(|error| volume.mount_error(&error))?;
         }
@@ -267,6 +236,46 @@ impl Rootfs {
 
         apply_all(&self.devices)
     }
+}
+
+/// Mounts the host's system directories, and the other paths that the task may read.
+fn bind_host_paths(plan: &mut Plan, sandbox: &SandboxSpec) -> io::Result<()> {
+    let system_paths = if sandbox.minimal_root {
+        plan.mask_root_only_proc_files()?;
+        MINIMAL_SYSTEM_PATHS.as_slice()
+    } else {
+        HOST_SYSTEM_PATHS.as_slice()
+    };
+    for path in system_paths {
+        plan.bind_read_only(Path::new(path))?;
+    }
+    for path in &sandbox.read_only_paths {
+        plan.bind_read_only(path)?;
+    }
+    Ok(())
+}
+
+/// Mounts the directories of the run and of the attempt in `dir`, and hides the rest of the agent's data.
+fn bind_own_dirs(plan: &mut Plan, sandbox: &SandboxSpec, dir: &Path, spec: &LaunchSpec) -> io::Result<()> {
+    // The agent's own files must stay private, even if they are below a path that tasks can see.
+    if let Some(data_dir) = sandbox.root.parent()
+        && plan.is_visible(data_dir)
+    {
+        plan.hide(data_dir, spec.run_dir.iter())?;
+    }
+    if let Some(run_dir) = &spec.run_dir {
+        plan.dir(run_dir)?;
+        plan.bind(run_dir, run_dir, Phase::Writable)?;
+    }
+
+    // `/tmp` is already mounted, because host paths can be inside it.
+    for own in task_dirs(spec, dir).iter().filter(|own| own.target != TMP) {
+        let target = Path::new(own.target);
+        let phase = if own.is_read_only { Phase::ReadOnly } else { Phase::Writable };
+        plan.dir(target)?;
+        plan.bind(&own.source, target, phase)?;
+    }
+    Ok(())
 }
 
 /// Keeps the mounts of this process's namespace from propagating to the host.

@@ -52,8 +52,15 @@ fn in_user_namespace(init: &Init, work: impl FnOnce() -> io::Result<()>) -> io::
     let child = sys::clone_process(Namespaces::None, None, || {
         let entered =
             setns(&init.process, CloneFlags::CLONE_NEWUSER).and_then(|()| unshare(CloneFlags::CLONE_NEWNS));
-        i32::from(entered.is_err() || work().is_err())
+        if entered.is_err() {
+            return libc::EXIT_FAILURE;
+        }
+        match work() {
+            Ok(()) => libc::EXIT_SUCCESS,
+            Err(_) => libc::EXIT_FAILURE,
+        }
     })?;
+
     match waitpid(Pid::from_raw(child), None)? {
         WaitStatus::Exited(_, 0) => Ok(()),
         _ => Err(io::Error::other("cannot mount in the user namespace")),
@@ -128,6 +135,9 @@ fn create_mount_point(path: &Path, is_dir: bool) -> io::Result<File> {
         fs::create_dir_all(path)?;
         return File::open(path);
     }
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
     File::create_new(path)
 }

@@ -105,9 +105,8 @@ impl Shim<'_> {
         let prepared = prepare_files(&spec, self.spare.take()).and_then(|()| substitute_secrets(&mut spec));
         let build = prepared.and_then(|()| {
             let Some(venv) = &spec.venv else { return Ok(None) };
-            Lease::acquire(&venv.entry)
-                .and_then(|acquired| lease.insert(acquired).pending_build())
-                .map_err(launch::Error::VenvCache)
+            let acquired = Lease::acquire(&venv.entry).map_err(launch::Error::VenvCache)?;
+            lease.insert(acquired).pending_build().map_err(launch::Error::VenvCache)
         });
 
         // The previous task's sandbox is reused only if it suits this task and nothing has to be built first.
@@ -397,7 +396,10 @@ impl Resources {
 /// Makes the task's output and then its exit record durable.
 fn publish_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Result<()> {
     let path = Path::new(EXIT_FILE);
-    fsync::sync_output(Path::new("."));
+    if let Err(error) = fsync::sync_output(Path::new(".")) {
+        log_line(&format!("cannot sync the task's output: {error}"));
+    }
+
     fsync::sync_new(&exit.publish(record, path)?, path)
 }
 
@@ -484,6 +486,7 @@ fn leave_agent_cgroups(spec: &LaunchSpec) {
         // all forks on the host.
         let tasks = cgroup.join("tasks");
         let file = if tasks.exists() { tasks } else { cgroup.join("cgroup.procs") };
+        // The ID 0 stands for the writer.
         let _ = fs::write(file, "0");
     }
 }

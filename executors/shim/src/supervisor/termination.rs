@@ -28,6 +28,7 @@ impl TaskProcesses {
             let _ = kill(self.child, if self.has_init { Signal::SIGTERM } else { signal });
             return;
         }
+
         // The main process leads a process group. Signal that group as a whole, so that a concurrent fork is
         // not missed, and then the processes that have left it.
         let mut others = self.list();
@@ -118,9 +119,11 @@ impl Termination {
             (Some(old), Some(new)) => Some(old.min(new)),
             (old, new) => old.or(new),
         };
-        if !std::mem::replace(&mut self.stopping, true) && !self.reaped {
+
+        if !self.stopping && !self.reaped {
             self.processes.signal_stop();
         }
+        self.stopping = true;
     }
 
     /// Handles a request from the control socket.
@@ -149,7 +152,12 @@ impl Termination {
 
     /// Kills all descendants of this process, and returns true if there were any.
     pub(crate) fn kill_descendants(&self) -> bool {
-        descendants().inspect(|pid| _ = kill(*pid, Signal::SIGKILL)).count() > 0
+        let mut found_any = false;
+        for pid in descendants() {
+            let _ = kill(pid, Signal::SIGKILL);
+            found_any = true;
+        }
+        found_any
     }
 }
 

@@ -198,6 +198,7 @@ impl Attempt {
         let summary = self.unless_stopped(Box::pin(self.summarize_if_unrestricted(&id))).await??;
         let user = self.user(&users::requested(&self.launch, &defaults), summary.as_deref())?;
 
+        // Fill the task's directories on the host.
         let secrets = self.fetch_secrets().await?;
         let dirs = writable.clone();
         let files = self.launch.params.files.clone();
@@ -233,17 +234,7 @@ impl Attempt {
 
         let mounts = host.mounts.get_or_insert_default();
         mounts.extend(volume_mounts.mounts.iter().cloned());
-        if user.is_restricted && self.launch.params.security.user.is_none() {
-            mounts.push(volumes::bind(&writable.passwd_file(), PASSWD.as_ref(), true));
-        }
-        let read_only = self.host_paths(mounts, &defaults.work_dir).await;
-        mounts.extend(read_only);
-        if has_project {
-            mounts.push(volumes::bind(&writable.work(), UPLOAD_DIR.as_ref(), false));
-        }
-        if let Some(secrets) = secrets {
-            mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));
-        }
+        self.add_bind_mounts(mounts, user, &writable, &defaults.work_dir, has_project, secrets).await;
 
         if network != "host" {
             container::ports::publish(ports, &mut body);
@@ -264,6 +255,31 @@ impl Attempt {
         }
         engine.create(&self.container, body).await?;
         self.start_created(endpoint).await
+    }
+
+    /// Adds the mounts of the user database, the policy's host paths, the project and the secrets.
+    async fn add_bind_mounts(
+        &self,
+        mounts: &mut Vec<Mount>,
+        user: User,
+        writable: &Writable,
+        work_dir: &str,
+        has_project: bool,
+        secrets: Option<SecretDir>,
+    ) {
+        if user.is_restricted && self.launch.params.security.user.is_none() {
+            mounts.push(volumes::bind(&writable.passwd_file(), PASSWD.as_ref(), true));
+        }
+
+        let read_only = self.host_paths(mounts, work_dir).await;
+        mounts.extend(read_only);
+
+        if has_project {
+            mounts.push(volumes::bind(&writable.work(), UPLOAD_DIR.as_ref(), false));
+        }
+        if let Some(secrets) = secrets {
+            mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));
+        }
     }
 
     /// Returns the directory with the task's secrets, if it has any.
@@ -452,11 +468,10 @@ impl Attempt {
         }
     }
 
-    /// Starts the created container. The engine may start it even if the request fails, so this either
-    /// confirms the start or removes the container.
-    async fn start_container(&self) -> Result<(Timestamp, Option<RunningContainer>), Error> {
+    /// Asks the engine to start the container. If the request fails, returns the cause and what to blame.
+    async fn request_start(&self) -> Option<(String, FailureSource)> {
         let engine = &self.shared.engine;
-        let rejection = match engine.start(&self.container).await {
+        match engine.start(&self.container).await {
             Ok(()) => None,
             Err(engine::Error::Refused { status: 400..500, message, .. }) => {
                 Some((message, FailureSource::Task))
@@ -468,7 +483,14 @@ impl Attempt {
                 Some((error.to_string(), FailureSource::MissingProgram))
             }
             Err(_) => Some(("the Docker engine stopped responding".to_owned(), FailureSource::AgentRestart)),
-        };
+        }
+    }
+
+    /// Starts the created container. The engine may start it even if the request fails, so this either
+    /// confirms the start or removes the container.
+    async fn start_container(&self) -> Result<(Timestamp, Option<RunningContainer>), Error> {
+        let engine = &self.shared.engine;
+        let rejection = self.request_start().await;
         let not_started = |message: String| {
             let (cause, fault) = rejection.clone().unwrap_or((message, FailureSource::Task));
             Error::NotStarted { cause, failure_source: fault }

@@ -32,8 +32,11 @@ impl Command {
     ) -> Result<Option<PathBuf>, Error> {
         let dir = &self.work_dir;
         let found = image.resolve(dir).await?;
+        if mounts.iter().any(|mount| found.enters(mount) || mount.starts_with(&found.path)) {
+            return Ok(None);
+        }
+
         match found.entry {
-            _ if mounts.iter().any(|mount| found.enters(mount) || mount.starts_with(&found.path)) => Ok(None),
             Entry::Dir => Ok(None),
             Entry::Absent => Ok(Some(found.path)),
             Entry::File { .. } | Entry::Link(_) | Entry::Other => Err(Error::NoDir(dir.clone())),
@@ -51,14 +54,19 @@ impl Command {
         let mut error = Error::NotFound(program.clone());
         let dirs: Vec<&str> =
             search_path.split(':').filter(|dir| !dir.is_empty()).take(SEARCHED_DIRS_MAX + 1).collect();
+
         for (position, dir) in dirs.into_iter().enumerate() {
             let path = self.work_dir.join(dir).join(program);
             if position == SEARCHED_DIRS_MAX {
                 return Ok(());
             }
+
             let found = image.resolve(&path).await?;
+            if mounts.iter().any(|mount| found.enters(mount)) {
+                return Ok(());
+            }
+
             match found.entry {
-                _ if mounts.iter().any(|mount| found.enters(mount)) => return Ok(()),
                 Entry::File { is_executable: true } => return Ok(()),
                 Entry::Absent => {}
                 _ => error = Error::NotExecutable(program.clone()),

@@ -99,7 +99,9 @@ impl ImageConfig {
 
     /// Returns the record of the last pull of `name`, if the image is tracked.
     pub(in crate::docker) fn pulled(&self, name: &str) -> Option<PulledImage> {
-        serde_json::from_slice(&fs::read(self.dir.as_ref()?.join(encoded(name))).ok()?).ok()
+        let path = self.dir.as_ref()?.join(encoded(name));
+        let record = fs::read(path).ok()?;
+        serde_json::from_slice(&record).ok()
     }
 
     /// Updates the time at which an image was last used, if the image is tracked.
@@ -133,6 +135,7 @@ impl ImageConfig {
             let last_used = fs::metadata(&path).ok()?.modified().ok()?;
             pulled.is_removable.then_some(Image { bytes: pulled.bytes, name, last_used })
         };
+
         let records = self.records().unwrap_or_else(|error| {
             // The directory does not exist before the first pull.
             if error.kind() != io::ErrorKind::NotFound {
@@ -156,9 +159,12 @@ fn select_evictions(mut images: Vec<Image>, now: SystemTime, config: &ImageConfi
     let mut names = Vec::new();
     for image in images {
         let idle = now.duration_since(image.last_used).unwrap_or_default();
-        if idle < MIN_IDLE || (idle < config.retention && bytes <= config.bytes_max) {
+        let may_stay = idle < config.retention && bytes <= config.bytes_max;
+        if idle < MIN_IDLE || may_stay {
+            // The remaining images were used even more recently.
             break;
         }
+
         bytes = bytes.saturating_sub(image.bytes);
         names.push(image.name);
     }

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use berth_shim::Owner;
-use berth_shim::record::{ContainerSpec, FileMount, LaunchSpec};
+use berth_shim::record::{ContainerSpec, FileMount, LaunchSpec, SandboxSpec};
 
 use super::Error;
 use crate::container::users::{self, ImageUser};
@@ -101,11 +101,7 @@ impl<'a> ContainerPlan<'a> {
             DEFAULT_CAPABILITIES.into_iter().filter_map(super::launch_spec::capability_number).collect();
 
         let tmpfs: Vec<PathBuf> = options.tmpfs.iter().map(PathBuf::from).collect();
-        let mut occupied = [tmpfs.as_slice(), &sandbox.writable_paths, &["/tmp".into()]].concat();
-        occupied.extend(sandbox.volumes.iter().map(|volume| volume.target.clone()));
-        let image_dir = Path::new(&image.config.work_dir);
-        sandbox.read_only_paths =
-            host_paths::select(&sandbox.read_only_paths, &launch.dir, image_dir, &occupied);
+        sandbox.read_only_paths = mountable_host_paths(sandbox, launch, image, &tmpfs);
 
         spec.command =
             [init::entrypoint(launch, &command, [Path::new(""); 2]), command.words.clone()].concat();
@@ -132,4 +128,18 @@ impl<'a> ContainerPlan<'a> {
         }));
         Ok(())
     }
+}
+
+/// Returns the read-only host paths that fit in with the container's other mounts and its working directory.
+fn mountable_host_paths(
+    sandbox: &SandboxSpec,
+    launch: &Launch,
+    image: &UnpackedImage,
+    tmpfs: &[PathBuf],
+) -> Vec<PathBuf> {
+    let mut occupied = [tmpfs, &sandbox.writable_paths, &["/tmp".into()]].concat();
+    occupied.extend(sandbox.volumes.iter().map(|volume| volume.target.clone()));
+
+    let image_dir = Path::new(&image.config.work_dir);
+    host_paths::select(&sandbox.read_only_paths, &launch.dir, image_dir, &occupied)
 }

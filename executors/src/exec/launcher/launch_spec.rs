@@ -18,12 +18,21 @@ use crate::{staging, volumes};
 
 /// Returns `berth-transfer` and the connectors next to it: `berth-connect` and `berth-connect-NAME`.
 fn with_connectors(program: &Path) -> Vec<PathBuf> {
-    let siblings = program.parent().and_then(|dir| dir.read_dir().ok()).into_iter().flatten().flatten();
-    let connectors = siblings.map(|entry| entry.path()).filter(|path| {
+    let Some(Ok(siblings)) = program.parent().map(Path::read_dir) else { return vec![program.to_owned()] };
+
+    let connectors = siblings.flatten().map(|entry| entry.path()).filter(|path| {
         let suffix = path.file_name().and_then(|name| name.to_str()?.strip_prefix("berth-connect"));
         suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-')) && path.is_file()
     });
     connectors.chain([program.to_owned()]).collect()
+}
+
+/// The network that a task gets on this node.
+enum TaskNetwork {
+    Disabled,
+    Host,
+    /// A network namespace of its own, at this path.
+    Private(PathBuf),
 }
 
 impl Launcher {
@@ -147,17 +156,14 @@ impl Launcher {
         upload: Option<&Path>,
     ) -> Result<Option<SandboxSpec>, Error> {
         let config = &self.host.config;
-        let (network, no_network) = self.network(launch, slot)?;
+        let selected = self.network(launch, slot)?;
+        let no_network = matches!(selected, TaskNetwork::Disabled);
+        let network = match selected {
+            TaskNetwork::Private(path) => Some(path),
+            TaskNetwork::Disabled | TaskNetwork::Host => None,
+        };
 
-        let mut volumes = Vec::new();
-        for volume in &launch.params.volumes {
-            let source = volumes::open(&config.volumes, volume, launch, container.map(ContainerPlan::owner))?;
-            volumes.push(VolumeSpec {
-                source,
-                target: PathBuf::from(&volume.path),
-                read_only: volume.read_only,
-            });
-        }
+        let volumes = self.open_volumes(launch, container)?;
         config.policy.create_tenant_dirs(launch);
         if !self.host.isolation.sandbox {
             return Ok(None);
@@ -201,6 +207,24 @@ impl Launcher {
         }))
     }
 
+    fn open_volumes(
+        &self,
+        launch: &Launch,
+        container: Option<&ContainerPlan<'_>>,
+    ) -> Result<Vec<VolumeSpec>, Error> {
+        let config = &self.host.config;
+        let mut volumes = Vec::new();
+        for volume in &launch.params.volumes {
+            let source = volumes::open(&config.volumes, volume, launch, container.map(ContainerPlan::owner))?;
+            volumes.push(VolumeSpec {
+                source,
+                target: PathBuf::from(&volume.path),
+                read_only: volume.read_only,
+            });
+        }
+        Ok(volumes)
+    }
+
     /// Restricts the sandbox of a transfer whose source is under a read grant. Does nothing for other tasks.
     fn apply_read_grant(&self, launch: &Launch, sandbox: Option<&mut SandboxSpec>) -> Result<(), Error> {
         let config = &self.host.config;
@@ -220,28 +244,27 @@ impl Launcher {
         Ok(read_grants::apply(sandbox, &paths, with_connectors(program), run_dir)?)
     }
 
-    /// Selects the task's network. Returns the path of its private network namespace, if any, and whether
-    /// networking is disabled. `(None, false)` means the host network.
-    fn network(&self, launch: &Launch, slot: &str) -> Result<(Option<PathBuf>, bool), Error> {
+    /// Selects the task's network, and acquires a namespace if it gets its own.
+    fn network(&self, launch: &Launch, slot: &str) -> Result<TaskNetwork, Error> {
         let isolation = &self.host.isolation;
         let tenant = &launch.params.labels.tenant;
         let private = || match &isolation.networks {
             Some(networks) => {
                 let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
-                networks.acquire(slot, tenant, virtual_ip).map(Some).map_err(Error::Network)
+                networks.acquire(slot, tenant, virtual_ip).map(TaskNetwork::Private).map_err(Error::Network)
             }
-            None => Ok(None),
+            None => Ok(TaskNetwork::Host),
         };
 
         match launch.params.runtime.network {
-            Some(Network::None) if isolation.sandbox => Ok((None, true)),
+            Some(Network::None) if isolation.sandbox => Ok(TaskNetwork::Disabled),
             Some(Network::None) => Err(Error::no_sandbox("`network: none` requires")),
             Some(Network::Outbound) if isolation.networks.is_none() => Err(Error::Refused(
                 "`network: outbound` requires a task network, which this node's agent cannot create"
                     .to_owned(),
             )),
-            None | Some(Network::Outbound) => Ok((private()?, false)),
-            Some(Network::Host) if self.host.config.policy.host_network.tenants.includes(tenant) => Ok((None, false)),
+            None | Some(Network::Outbound) => private(),
+            Some(Network::Host) if self.host.config.policy.host_network.tenants.includes(tenant) => Ok(TaskNetwork::Host),
             Some(Network::Host) => Err(Error::Refused(
                 "`network: host` is not allowed on this node; its policy must grant `host_network` to the tenant"
                     .to_owned(),

@@ -164,29 +164,33 @@ impl WatchedAttempt {
             ?escalation,
             "task is still running after its grace period; killing it directly"
         );
-        self.escalation = match (escalation, &self.phase) {
-            (_, Phase::Queued { .. }) => None,
-            (Escalation::KillCgroup, _) => {
+        match escalation {
+            Escalation::KillCgroup => {
                 // This only sends the signal. The next poll checks the effect.
                 if let Some(groups) = groups
                     && let Err(error) = groups.kill(Duration::ZERO)
                 {
                     tracing::warn!(attempt = self.name, %error, "cannot kill the processes of a task");
                 }
-                Some((later, Escalation::KillShim))
+                self.escalation = Some((later, Escalation::KillShim));
             }
-            (Escalation::KillShim, Phase::Supervised { shim, .. }) => {
-                if let Err(error) = shim.signal(SIGKILL) {
-                    tracing::debug!(name = self.name, %error, "cannot kill the shim");
-                }
-                None
+            Escalation::KillShim => {
+                let is_done = self.kill_shim();
+                self.escalation = if is_done { None } else { Some((later, Escalation::KillShim)) };
             }
-            (Escalation::KillShim, Phase::Polled) => {
-                match recovery::open_shim(&self.dir).map(|shim| shim.signal(SIGKILL)) {
-                    Some(Ok(())) => None,
-                    Some(Err(_)) | None => Some((later, Escalation::KillShim)),
-                }
+        }
+    }
+
+    /// Kills the shim. Returns false if it could not be reached through its directory, so that this must be repeated.
+    fn kill_shim(&self) -> bool {
+        if let Phase::Supervised { shim, .. } = &self.phase {
+            if let Err(error) = shim.signal(SIGKILL) {
+                tracing::debug!(name = self.name, %error, "cannot kill the shim");
             }
-        };
+            return true;
+        }
+
+        let Some(shim) = recovery::open_shim(&self.dir) else { return false };
+        shim.signal(SIGKILL).is_ok()
     }
 }

@@ -38,6 +38,7 @@ pub(super) fn fetch(auth: Auth, connection: &Connection) -> Result<Token, Error>
     if auth == Auth::Node {
         return read_node_token(connection);
     }
+
     let request = TokenRequest { auth, connection, client: TokenClient::new(auth, connection)? };
     let secret = match auth {
         Auth::ClientSecret | Auth::WorkloadIdentity | Auth::ManagedIdentity => request.azure()?,
@@ -50,6 +51,7 @@ pub(super) fn fetch(auth: Auth, connection: &Connection) -> Result<Token, Error>
             return Err(request.client.error(Kind::Invalid, "this provider issues none"));
         }
     };
+
     let expiry = request.client.expiry().unwrap_or_else(|| Timestamp::now() + LOCAL_LIFETIME);
     Ok(Token { secret, expires_at_ms: expiry.as_millisecond() })
 }
@@ -60,6 +62,7 @@ fn read_node_token(connection: &Connection) -> Result<Token, Error> {
     let denied = |cause: &str| {
         Error::new(Kind::AccessDenied, format!("cannot use the node identity `{identity}`: {cause}"))
     };
+
     let deadline = Instant::now() + NODE_TOKEN_TIMEOUT;
     loop {
         match connection.token_path().and_then(|path| fs::read(path).ok()) {
@@ -96,8 +99,11 @@ impl TokenRequest<'_> {
             .with_http_connector(self.client.clone())
             .with_retry(no_retries());
         for (key, value) in self.azure_settings()? {
-            builder = value.into_iter().fold(builder, |builder, value| builder.with_config(key, value));
+            if let Some(value) = value {
+                builder = builder.with_config(key, value);
+            }
         }
+
         let store = builder.build().map_err(|error| self.client.explain(&error))?;
         match &*self.run(store.credentials().as_ref())? {
             AzureCredential::BearerToken(bearer) => Ok(TokenSecret::Bearer { bearer: bearer.clone() }),
@@ -136,8 +142,11 @@ impl TokenRequest<'_> {
             .with_http_connector(self.client.clone())
             .with_retry(no_retries());
         for (key, value) in self.aws_settings()? {
-            builder = value.into_iter().fold(builder, |builder, value| builder.with_config(key, value));
+            if let Some(value) = value {
+                builder = builder.with_config(key, value);
+            }
         }
+
         let store = builder.build().map_err(|error| self.client.explain(&error))?;
         let credential = self.run(store.credentials().as_ref())?;
         Ok(TokenSecret::Aws {
@@ -165,6 +174,7 @@ impl TokenRequest<'_> {
             let path = self.required("authority", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")?;
             return Ok(vec![(AwsKey::ContainerCredentialsRelativeUri, Some(path))]);
         };
+
         // Without a token file, the library would ignore the URL and use the instance's role.
         let token_file = self.optional("token_file", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE");
         let token_file = token_file.unwrap_or_else(|| "/dev/null".to_owned());
@@ -181,6 +191,7 @@ impl TokenRequest<'_> {
             .with_service_account_key(&self.connection.secret)
             .with_http_connector(self.client.clone())
             .build();
+
         // The library's message can quote the key.
         let malformed = "the secret is not a service account key; enter the whole JSON key file";
         let store = store.map_err(|_| self.client.error(Kind::Invalid, malformed))?;
@@ -193,6 +204,7 @@ impl TokenRequest<'_> {
         let server = self.authority(None)?.unwrap_or_else(|| GOOGLE_METADATA_SERVER.to_owned());
         let url = format!("{server}/computeMetadata/v1/instance/service-accounts/default/token");
         let request = Request::get(url).header("metadata-flavor", "Google").body(&[][..]);
+
         let body = self.client.send(request.map_err(|error| self.client.error(Kind::Invalid, error))?)?;
         let bearer = field(&body, "access_token").ok_or_else(|| self.client.invalid_response())?;
         Ok(TokenSecret::Bearer { bearer })
@@ -229,12 +241,12 @@ impl TokenRequest<'_> {
             Some(variable) => self.optional("authority", variable),
             None => self.connection.get("authority").map(str::to_owned),
         };
-        match url {
-            Some(url) if Url::parse(&url).is_err() || url.parse::<http::Uri>().is_err() => {
-                Err(self.client.error(Kind::Invalid, format!("`{url}` is not a URL")))
-            }
-            url => Ok(url.map(|url| url.trim_end_matches('/').to_owned())),
+        let Some(url) = url else { return Ok(None) };
+
+        if Url::parse(&url).is_err() || url.parse::<http::Uri>().is_err() {
+            return Err(self.client.error(Kind::Invalid, format!("`{url}` is not a URL")));
         }
+        Ok(Some(url.trim_end_matches('/').to_owned()))
     }
 }
 

@@ -110,6 +110,11 @@ fn read_accounts(dir: &Path) -> Result<BTreeMap<Cloud, Account>, Error> {
     }
 
     by_cloud.retain(|cloud, _| env::var_os(own_credentials_variable(*cloud)).is_none());
+    unambiguous_accounts(by_cloud)
+}
+
+/// Keeps the clouds that have exactly one connection, and tells the user about the others.
+fn unambiguous_accounts(by_cloud: BTreeMap<Cloud, Vec<Account>>) -> Result<BTreeMap<Cloud, Account>, Error> {
     let mut accounts = BTreeMap::new();
     for (cloud, mut found) in by_cloud {
         found.sort_by(|one, other| one.name.cmp(&other.name));
@@ -240,7 +245,7 @@ pub fn serve(dir: &Path) -> Result<(), Error> {
     // Hashes are compared in constant time.
     let expected = blake3::hash(env::var(PATH_VARIABLE).map_err(Error::invalid)?.as_bytes());
     let mut issued = VecDeque::new();
-    let mut answer = |url: Url| {
+    let answer = |url: Url| {
         let segments: Vec<&str> = url.path().split('/').filter(|segment| !segment.is_empty()).collect();
         match segments.split_first() {
             Some((secret, route)) if blake3::hash(secret.as_bytes()) == expected => {
@@ -250,6 +255,12 @@ pub fn serve(dir: &Path) -> Result<(), Error> {
         }
     };
 
+    answer_requests(&listener, main, answer);
+    Ok(())
+}
+
+/// Accepts connections and replies to one request on each, for as long as the task runs.
+fn answer_requests(listener: &TcpListener, main: Pid, mut answer: impl FnMut(Url) -> (StatusCode, Value)) {
     let mut pending: VecDeque<Request> = VecDeque::new();
     while is_task_running(main) {
         let sockets = pending.iter().map(|request| request.stream.as_fd()).chain([listener.as_fd()]);
@@ -276,7 +287,6 @@ pub fn serve(dir: &Path) -> Result<(), Error> {
             pending.pop_front();
         }
     }
-    Ok(())
 }
 
 /// Returns whether the main process or another one of its session exists. A grace period lasts until the task's last
@@ -364,13 +374,27 @@ fn respond(
     let Some(account) = accounts.get(&cloud) else {
         return error(StatusCode::NOT_FOUND, "the task has no connection to this cloud");
     };
-    let Token { secret, expires_at_ms } = match providers::fetch(account.auth, &account.connection) {
+    let token = match providers::fetch(account.auth, &account.connection) {
         Ok(token) => token,
         Err(failure) => return error(StatusCode::SERVICE_UNAVAILABLE, &failure.message),
     };
 
+    let body = token_body(token, &resource);
+    for secret in ["SecretAccessKey", "Token", "access_token"].map(|key| &body[key]) {
+        if secret.is_string() && !issued.contains(secret) {
+            issued.push_front(secret.clone());
+        }
+    }
+    issued.truncate(ISSUED_MAX);
+    (StatusCode::OK, body)
+}
+
+/// Returns a token in the form that its cloud's SDKs expect.
+fn token_body(token: Token, resource: &str) -> Value {
+    let Token { secret, expires_at_ms } = token;
     let expiry = Timestamp::from_second(expires_at_ms / 1000).unwrap_or_default();
-    let body = match secret {
+
+    match secret {
         TokenSecret::Aws { access_key_id, secret_access_key, session_token } => json!({
             "AccessKeyId": access_key_id,
             "SecretAccessKey": secret_access_key,
@@ -384,13 +408,5 @@ fn respond(
             "expires_on": expiry.as_second().to_string(),
             "expires_in": expiry.duration_since(Timestamp::now()).as_secs(),
         }),
-    };
-
-    for secret in ["SecretAccessKey", "Token", "access_token"].map(|key| &body[key]) {
-        if secret.is_string() && !issued.contains(secret) {
-            issued.push_front(secret.clone());
-        }
     }
-    issued.truncate(ISSUED_MAX);
-    (StatusCode::OK, body)
 }

@@ -44,18 +44,15 @@ pub(super) struct Failures {
 impl Failures {
     /// Records the failure of the entry at `path`. The parts of a file fail alike, and count once.
     pub(super) fn add(&mut self, path: &str, error: &Error) {
-        self.kind =
-            Some(if self.kind.is_none_or(|kind| kind == error.kind) { error.kind } else { Kind::Rejected });
+        let is_same_kind = self.kind.is_none_or(|kind| kind == error.kind);
+        self.kind = Some(if is_same_kind { error.kind } else { Kind::Rejected });
         self.origin.get_or_insert(error.origin);
+
         if self.reasons.has_overflowed() || !self.paths.insert(path.to_owned()) {
             return;
         }
 
-        let names_entry = [' ', '/', '`'].iter().any(|before| {
-            let mut starts =
-                error.message.match_indices(path).map(|(start, _)| error.message.split_at(start));
-            starts.any(|(text, rest)| text.ends_with(*before) && rest[path.len()..].starts_with([':', '`']))
-        });
+        let names_entry = mentions_path(&error.message, path);
         let reason = if names_entry { error.message.clone() } else { format!("{path}: {error}") };
         self.reasons.add(reason);
     }
@@ -82,8 +79,12 @@ impl Failures {
             Operation::Copy => ("copy", " (all others were copied)"),
             Operation::Delete => ("delete", " (all others were deleted)"),
         };
-        let kind =
-            self.kind.filter(|kind| !has_successes || *kind == Kind::Conflict).unwrap_or(Kind::Rejected);
+        let kind = match self.kind {
+            Some(Kind::Conflict) => Kind::Conflict,
+            Some(common) if !has_successes => common,
+            _ => Kind::Rejected,
+        };
+
         let count = self.reasons.count();
         let named = self.reasons.examples();
         let others = if has_successes { others } else { "" };
@@ -93,4 +94,13 @@ impl Failures {
         };
         Error::new(kind, message).with_origin(self.origin.unwrap_or(Origin::Other))
     }
+}
+
+/// Returns `true` if a message contains `path` between delimiters, and not just as part of a longer name.
+fn mentions_path(message: &str, path: &str) -> bool {
+    message.match_indices(path).any(|(start, _)| {
+        let before = &message[..start];
+        let after = &message[start + path.len()..];
+        before.ends_with([' ', '/', '`']) && after.starts_with([':', '`'])
+    })
 }

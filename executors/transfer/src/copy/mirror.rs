@@ -27,6 +27,7 @@ pub(super) struct Removed {
 }
 
 impl Transfer<'_> {
+    /// Counts an entry that exists only at the destination, and marks it for deletion if the filter selects it.
     pub(super) fn record_surplus(
         &self,
         pass: &Pass<'_>,
@@ -37,6 +38,7 @@ impl Transfer<'_> {
         if self.options.mirror.is_none() || !(entry.is_dir() || self.is_in_shard(entry)) {
             return Ok(());
         }
+
         let surplus = &mut found.surplus;
         let files = u64::from(!entry.is_dir());
         surplus.total += files;
@@ -59,13 +61,13 @@ impl Transfer<'_> {
         if *files > 0 && !found.has_files && !self.options.allow_empty {
             return Some(empty_source_error("mirror", self.spec));
         }
-        (files * 100 > total * percent).then(|| {
-            let count = format!("{files} of the {total} files at the destination");
-            Error::new(
-                Kind::Conflict,
-                format!("{count} are not in the source, which is more than {percent}%"),
-            )
-        })
+        if files * 100 <= total * percent {
+            return None;
+        }
+
+        let count = format!("{files} of the {total} files at the destination");
+        let message = format!("{count} are not in the source, which is more than {percent}%");
+        Some(Error::new(Kind::Conflict, message))
     }
 
     /// Deletes all surplus entries, and returns the number of files among them.
@@ -82,6 +84,7 @@ impl Transfer<'_> {
         if failures.has_unreadable || self.deletion_error(found).is_some() {
             return Ok(Removed::default());
         }
+
         let is_below =
             |path: &[u8], dir: &[u8]| path.strip_prefix(dir).is_some_and(|rest| rest.starts_with(b"/"));
         self.remove_surplus(found, |entry| {

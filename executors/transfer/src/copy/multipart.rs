@@ -210,7 +210,9 @@ impl<'a> MultipartFile<'a> {
 
         'readings: for round in 1..=MAX_CORRUPTION_ATTEMPTS {
             let mut verifier = sum.verifier();
-            let mut source_agrees = round > 1;
+            // The first round checks the data that is already at the destination. Later rounds read the source again.
+            let reads_source = round > 1;
+            let mut source_agrees = reads_source;
             if self.parts.needs_md5() {
                 self.md5.start();
             }
@@ -220,13 +222,12 @@ impl<'a> MultipartFile<'a> {
                 let (offset, length) = self.range(number);
                 resize(buffer, length);
 
-                // The first round checks the data that is already at the destination. Later rounds read the
-                // source again.
-                if round > 1 {
+                if reads_source {
                     rate_limiter.acquire(length as u64)?;
                     let read = |at, into: &mut [u8]| from.read(&self.job.source, offset + at, into);
                     let Some(()) = sum.read_again(round, buffer, read)? else { return Ok(None) };
                 } else if !self.parts.read(number, buffer) {
+                    // The destination cannot return this part, so go on to the source.
                     continue 'readings;
                 }
 

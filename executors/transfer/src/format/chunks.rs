@@ -17,7 +17,7 @@ const SNIFF_BYTES: usize = 4096;
 pub(crate) struct Chunks<'a> {
     path: &'a str,
     records: Records<'a>,
-    /// `None` until the header has been read.
+    /// `None` until the header has been read, and empty if the file has none.
     header: Option<Vec<u8>>,
 }
 
@@ -41,20 +41,26 @@ impl<'a> Chunks<'a> {
         }
 
         let (start, from) = compression::peek(from, SNIFF_BYTES).map_err(|error| read_error(path, error))?;
+        // UTF-16 has a NUL byte in every ASCII character.
+        if start.contains(&0) {
+            return Ok(None);
+        }
+
         let dialect = Dialect::new(&options.csv, format);
         let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let has_other_delimiter =
             !first_line.contains(&dialect.delimiter) && delimiter_hint(first_line).is_some();
         let records = match format {
-            _ if start.contains(&0) => return Ok(None),
             Format::Csv | Format::Tsv if !has_other_delimiter => {
                 Records::Csv(Parser::new(from, dialect, options.max_record_bytes))
             }
             Format::Ndjson => Records::Lines(Splitter::lines(from, options.max_record_bytes)),
             Format::Csv | Format::Tsv | Format::Json => return Ok(None),
         };
+
         let has_header = !format.is_json() && options.csv.header != Some(false);
-        Ok(Some(Chunks { path, records, header: (!has_header).then(Vec::new) }))
+        let header = if has_header { None } else { Some(Vec::new()) };
+        Ok(Some(Chunks { path, records, header }))
     }
 
     /// Returns the next chunk, which ends with the record that reaches `size` bytes, or `None` at the end.
@@ -64,6 +70,7 @@ impl<'a> Chunks<'a> {
             self.append_record(&mut header)?;
             self.header = Some(header);
         }
+
         let mut chunk = self.header.clone().unwrap_or_default();
         if !self.append_record(&mut chunk)? {
             return Ok(None);
@@ -76,12 +83,15 @@ impl<'a> Chunks<'a> {
     fn append_record(&mut self, into: &mut Vec<u8>) -> Result<bool, Error> {
         let (advanced, raw, line): (io::Result<bool>, _, _) = match &mut self.records {
             Records::Csv(parser) => {
-                let advanced = parser.advance();
-                let defect = parser.quoting_defect().map(|defect| Err(invalid_data(defect.to_string())));
-                (defect.unwrap_or(advanced), parser.raw(), parser.line())
+                let mut advanced = parser.advance();
+                if let Some(defect) = parser.quoting_defect() {
+                    advanced = Err(invalid_data(defect.to_string()));
+                }
+                (advanced, parser.raw(), parser.line())
             }
             Records::Lines(splitter) => (splitter.advance(), splitter.raw(), splitter.line()),
         };
+
         into.extend_from_slice(raw);
         advanced.map_err(|error| read_error(format_args!("{}, line {line}", self.path), error))
     }

@@ -14,6 +14,8 @@ use crate::table::rows::{Row, invalid_data};
 
 /// Maximum number of fields in a record, several times what any supported database allows.
 pub(super) const MAX_FIELDS: usize = 1 << 14;
+/// Initial size of the buffer for a record's values. It grows by half whenever it is full.
+const INITIAL_TEXT_BYTES: usize = 1024;
 
 /// The characters that structure a CSV file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,7 +178,7 @@ impl<R: BufRead> Parser<R> {
             dialect,
             max_record_bytes,
             raw: Vec::new(),
-            text: vec![0; 1024],
+            text: vec![0; INITIAL_TEXT_BYTES],
             fields: Vec::new(),
             defect: None,
             line: 1,

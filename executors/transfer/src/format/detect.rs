@@ -138,10 +138,16 @@ fn numbered_record(first: &[Cell], names_years: bool) -> FirstRecord {
     let mut numbered = (0_i64..).zip(&first[usize::from(has_index)..]);
     let names_positions = numbered.all(|(position, cell)| cell.integer == Some(position));
 
-    if (names_years && are_close) || (names_positions && (is_series || has_index)) {
+    if names_years && are_close {
         return FirstRecord::Names;
     }
-    if names_years || names_positions || has_index || (is_series && first[0].class == Class::Text) {
+    if names_positions && (is_series || has_index) {
+        return FirstRecord::Names;
+    }
+
+    // Any one of these signs also occurs in a record of values.
+    let is_labeled_series = is_series && first[0].class == Class::Text;
+    if names_years || names_positions || has_index || is_labeled_series {
         return FirstRecord::Doubtful;
     }
     FirstRecord::Values { fields: first.len() }

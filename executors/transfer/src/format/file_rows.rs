@@ -60,12 +60,7 @@ impl<'a> FileRows<'a> {
         expected: &[Column],
         ignores_case: bool,
     ) -> Result<FileRows<'a>, Error> {
-        // Directories such as `day=2026-01-31/` add columns, unless the spec adds one with that name.
-        let transforms = &spec.options.transforms;
-        let in_paths = entries.iter().flat_map(|entry| hive::partitions(&entry.path)).map(|(name, _)| name);
-        let is_added = |name: &String| transforms.add.iter().any(|(added, _)| added == name);
-        let partition_keys: BTreeSet<String> =
-            in_paths.filter(|name| spec.options.extract.is_none() && !is_added(name)).collect();
+        let partition_keys = partition_keys(spec, &entries);
         let writable = expected.iter().filter(|column| {
             !column.is_computed() && !partition_keys.contains(&column.name) && !is_index(spec)
         });
@@ -260,15 +255,21 @@ impl<'a> FileRows<'a> {
         }
 
         let Some(mut file) = self.open_file(entry)? else { return Ok(()) };
-        if !file.is_json() && self.csv_names.is_empty() {
+        if file.is_json() {
+            return self.find_json_fields(entry, &mut file);
+        }
+
+        if self.csv_names.is_empty() {
             self.csv_names = file.names().to_vec();
             file.names().iter().for_each(|name| self.layout.add(name));
         }
+        Ok(())
+    }
 
+    /// Adds the fields of all objects in a JSON file to the layout, and records those that are always `null`.
+    fn find_json_fields(&mut self, entry: &Entry, file: &mut RecordReader<'a>) -> Result<(), Error> {
         let mut unused = UnusedFields::default();
-        while file.is_json()
-            && let Some(record) = file.next()?
-        {
+        while let Some(record) = file.next()? {
             if shutdown::is_requested() {
                 return Err(Error::stopped());
             }
@@ -301,7 +302,12 @@ impl<'a> FileRows<'a> {
             hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value?)));
         *partition = values.filter(|(index, _)| *has_json || index >= first_partition).collect();
 
-        let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(true) };
+        let Some(file) = &self.current else { return Ok(true) };
+        if file.is_json() {
+            return Ok(true);
+        }
+
+        // All CSV files must have the same columns, but their order may differ.
         let names = file.names();
         if names.len() != self.csv_names.len() || !names.iter().all(|name| self.csv_names.contains(name)) {
             let own = names.join(", ");
@@ -478,7 +484,9 @@ impl Layout {
 
     fn csv_row(&mut self, values: Row, indexes: &[usize]) -> Row {
         let mut row = vec![None; self.slots.len()];
-        indexes.iter().zip(values).for_each(|(index, value)| row[*index] = value);
+        for (index, value) in indexes.iter().zip(values) {
+            row[*index] = value;
+        }
 
         for (index, slot) in self.slots.iter().enumerate() {
             let is_annotated = || slot.annotation.is_some_and(|annotation| row[annotation].is_some());
@@ -488,7 +496,8 @@ impl Layout {
                 *self.altered.entry((index, EMPTY_AS_NULL)).or_default() += 1;
             }
 
-            if let Some((null, value)) = self.cqlsh_null.as_ref().zip(row[index].as_mut())
+            if let Some(null) = &self.cqlsh_null
+                && let Some(value) = &mut row[index]
                 && let Some(converted) = cqlsh::convert(value, slot.column.kind, null)
             {
                 *value = converted;
@@ -571,6 +580,7 @@ impl Layout {
             }
         }
 
+        // `retain` visits the values in order, so each meets its own slot.
         let mut slots = self.slots.iter();
         row.retain(|_| slots.next().is_some_and(|slot| slot.output.is_some()));
         row
@@ -582,6 +592,17 @@ impl Layout {
             options.report.altered_many(*count, subject, reason);
         }
     }
+}
+
+/// Returns the columns that directories such as `day=2026-01-31/` add, except for those that the spec adds itself.
+fn partition_keys(spec: &TransferSpec, entries: &[Entry]) -> BTreeSet<String> {
+    if spec.options.extract.is_some() {
+        return BTreeSet::new();
+    }
+
+    let in_paths = entries.iter().flat_map(|entry| hive::partitions(&entry.path)).map(|(name, _)| name);
+    let is_added = |name: &String| spec.options.transforms.add.iter().any(|(added, _)| added == name);
+    in_paths.filter(|name| !is_added(name)).collect()
 }
 
 fn is_index(spec: &TransferSpec) -> bool {

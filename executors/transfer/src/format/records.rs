@@ -110,6 +110,39 @@ enum Content<'a> {
     Page(Option<Record>),
 }
 
+impl<'a> Content<'a> {
+    /// Chooses the parser for `text`, which begins with `start`. A guess about the header is stored in `options`.
+    fn detect(
+        path: &str,
+        start: &[u8],
+        text: Box<dyn BufRead + 'a>,
+        options: &mut ReadOptions,
+    ) -> Result<Content<'a>, Error> {
+        let has_settings = options.csv != Csv::default();
+        let format = match Format::of(path) {
+            Some(format) => format,
+            None if has_settings => Format::Csv,
+            None => sniff(start),
+        };
+
+        match format {
+            Format::Csv | Format::Tsv => {
+                let dialect = detect::dialect(start, &options.csv, format);
+                if options.csv.header.is_none() {
+                    options.assume(path, detect::first_record(start, &dialect));
+                }
+                Ok(Content::Csv(Parser::new(text, dialect, options.max_record_bytes)))
+            }
+            Format::Ndjson | Format::Json if has_settings => {
+                Err(Error::invalid(format!("cannot read {path}: it is JSON; remove the `csv` settings")))
+            }
+            Format::Ndjson | Format::Json => {
+                Ok(Content::Json(Splitter::new(text, format, options.max_record_bytes)))
+            }
+        }
+    }
+}
+
 impl<'a> RecordReader<'a> {
     /// Like [`RecordReader::open`], for a file of a store. With `extract`, the file is a web page.
     pub(crate) fn open_entry(
@@ -165,26 +198,8 @@ impl<'a> RecordReader<'a> {
             return Ok(None);
         }
 
-        let has_settings = options.csv != Csv::default();
-        let format = Format::of(path).unwrap_or(if has_settings { Format::Csv } else { sniff(&start) });
         let mut options = options.clone();
-        let content = match format {
-            Format::Csv | Format::Tsv => {
-                let dialect = detect::dialect(&start, &options.csv, format);
-                if options.csv.header.is_none() {
-                    options.assume(path, detect::first_record(&start, &dialect));
-                }
-                Content::Csv(Parser::new(text, dialect, options.max_record_bytes))
-            }
-            Format::Ndjson | Format::Json if has_settings => {
-                return Err(Error::invalid(format!(
-                    "cannot read {path}: it is JSON; remove the `csv` settings"
-                )));
-            }
-            Format::Ndjson | Format::Json => {
-                Content::Json(Splitter::new(text, format, options.max_record_bytes))
-            }
-        };
+        let content = Content::detect(path, &start, text, &mut options)?;
 
         let names = options.csv.columns.clone();
         let mut reader = RecordReader { path: path.to_owned(), options, content, names, blank_lines: 0 };
@@ -308,7 +323,10 @@ impl<'a> RecordReader<'a> {
 
         let name = |value: Option<String>| value.or_else(|| csv.null.clone()).unwrap_or_default();
         let header: Vec<String> = row.into_iter().map(name).collect();
-        if let ([only], Some(hint)) = (&header[..], hint(parser.raw()))
+
+        // A single unquoted name that contains a delimiter is most likely several names.
+        if let [only] = &header[..]
+            && let Some(hint) = hint(parser.raw())
             && parser.raw().starts_with(only.as_bytes())
         {
             return Err(self.error(hint));

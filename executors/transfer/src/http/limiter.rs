@@ -141,9 +141,13 @@ impl AdaptiveLimiter {
 
 /// Varies a pause by up to 25% either way, so that several transfers do not retry in lockstep.
 fn jitter(pause: Duration, now: Instant) -> Duration {
+    /// Spreads consecutive process IDs apart (Knuth's multiplicative hash).
+    const HASH_MULTIPLIER: u32 = 2_654_435_761;
+
     // The clock's low digits are random enough for this.
-    let random = std::process::id().wrapping_mul(2_654_435_761) ^ now.elapsed().subsec_nanos();
-    pause * (75 + random % 50) / 100
+    let random = std::process::id().wrapping_mul(HASH_MULTIPLIER) ^ now.elapsed().subsec_nanos();
+    let percent = 75 + random % 50;
+    pause * percent / 100
 }
 
 impl Drop for Permit<'_> {

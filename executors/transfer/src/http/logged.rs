@@ -20,14 +20,33 @@ pub(super) fn run(agent: &Agent, request: Request<impl AsSendBody>) -> Result<Re
     let result = agent.run(request);
 
     let duration = started.elapsed();
-    if let Ok(response) = &result {
-        let status = response.status().as_u16();
-        let request_id = request_id(response.headers());
-        debug!(%method, url = %masked(&uri), status, ?duration, request_id, "received a response");
-    } else {
-        debug!(%method, url = %masked(&uri), ?duration, "received no response");
+    match &result {
+        Ok(response) => {
+            let status = response.status().as_u16();
+            let request_id = request_id(response.headers());
+            debug!(%method, url = %masked(&uri), status, ?duration, request_id, "received a response");
+        }
+        Err(error) => {
+            debug!(%method, url = %masked(&uri), ?duration, cause = %kind_of(error), "received no response");
+        }
     }
     result
+}
+
+/// Names the kind of an error. Its message is not logged, because it may quote a URL with credentials.
+fn kind_of(error: &ureq::Error) -> String {
+    let kind = match error {
+        ureq::Error::Io(error) => return error.kind().to_string(),
+        ureq::Error::Timeout(_) => "timed out",
+        ureq::Error::HostNotFound => "host not found",
+        ureq::Error::ConnectionFailed => "connection failed",
+        ureq::Error::ConnectProxyFailed(_) | ureq::Error::InvalidProxyUrl => "proxy error",
+        ureq::Error::Tls(_) | ureq::Error::Rustls(_) => "TLS error",
+        ureq::Error::Protocol(_) | ureq::Error::LargeResponseHeader(..) => "protocol error",
+        ureq::Error::BadUri(_) | ureq::Error::Http(_) => "invalid request",
+        _ => "other error",
+    };
+    kind.to_owned()
 }
 
 /// Returns a URL without its user information, and with asterisks for most of its query.

@@ -34,12 +34,16 @@ impl<'a> Pager<'a> {
     ) -> Result<Response, Error> {
         loop {
             let response = self.fetch_truncated(&body(self.size), &build)?;
+
+            // The page size grows only if the larger page would still take less than half of the limit.
             if response.body.len() < MAX_PAGE_BYTES / (2 * STEP) {
                 self.size = (self.size * STEP).min(MAX_PAGE_DOCUMENTS);
             }
             if response.body.len() < MAX_PAGE_BYTES {
                 return Ok(response);
             }
+
+            // The response was cut off at the limit, so the same page is requested with fewer documents.
             if self.size == 1 {
                 let cause =
                     format!("a document exceeds {} MiB; exclude it with `query`", MAX_PAGE_BYTES >> 20);

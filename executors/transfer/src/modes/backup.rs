@@ -260,7 +260,8 @@ impl<'a> Backup<'a> {
         {
             self.spec.report.warn(format_args!(
                 "generation {} is from the same path on another host, so this backup never deletes it; run \
-                 the backup on one node, or give each node a location of its own",
+                 the backup on one node, or give each node a location of its own; if only the host's name \
+                 changes, use a relative `from` or set BERTH_NODE to a fixed name",
                 newest.name
             ));
         }

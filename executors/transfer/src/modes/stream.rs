@@ -67,7 +67,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
             if (has_bad_rows || has_bad_records) && !is_last {
                 rejected::keep_for_batch(number)?;
             }
-            total = add(&total, summary, &batch);
+            total = add_batch(&total, summary, &batch);
         }
 
         if is_last {
@@ -179,7 +179,8 @@ fn skip_records(spec: &TransferSpec, reasons: &[String], earlier: u64) -> Result
     Ok(reasons.len() as u64)
 }
 
-fn add(total: &Summary, summary: Summary, batch: &Batch) -> Summary {
+/// Returns the `total` so far, increased by the `summary` of one more batch.
+fn add_batch(total: &Summary, summary: Summary, batch: &Batch) -> Summary {
     Summary {
         files: total.files,
         bytes: total.bytes + summary.bytes,

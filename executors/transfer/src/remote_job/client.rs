@@ -33,10 +33,12 @@ impl Client {
                 .ok_or_else(|| Error::invalid("invalid header; use the form `Name: value`"))?;
             headers.append(name, value);
         }
+
         let json = [("content-type", "application/json"), ("accept", "application/json")];
         for (name, value) in json.iter().chain(defaults) {
             headers.entry(*name).or_insert(HeaderValue::from_static(value));
         }
+
         let ca = settings.get(&settings.options.ca)?;
         Ok(Client { http: OneShot::new(ca.as_deref())?, headers, follows_other_servers: false })
     }
@@ -92,8 +94,14 @@ pub(super) fn resolve_on_same_server(url: &str, link: &str) -> Option<String> {
         let uri: Uri = url.parse().ok()?;
         Some(format!("{}://{}", uri.scheme()?, uri.authority()?))
     };
+
     let own = origin(url)?;
-    if link.starts_with('/') { Some(own + link) } else { (origin(link)? == own).then(|| link.to_owned()) }
+    if link.starts_with('/') {
+        return Some(own + link);
+    }
+
+    let is_same_server = origin(link)? == own;
+    is_same_server.then(|| link.to_owned())
 }
 
 fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {

@@ -62,7 +62,7 @@ impl Patterns {
         let dirs = exclude.iter().map(|glob| format!("/{}", glob.glob().trim_end_matches("/**")));
         Ok(Patterns {
             reaches: include.iter().map(|glob| Reach::of(glob.glob())).collect(),
-            include: (!include.is_empty()).then(|| glob_set(include)).transpose()?,
+            include: if include.is_empty() { None } else { Some(glob_set(include)?) },
             exclude_dirs: glob_set(globs(&dirs.collect::<Vec<_>>())?)?,
             exclude: glob_set(exclude)?,
         })
@@ -70,15 +70,25 @@ impl Patterns {
 
     /// Returns `true` if an exclude pattern matches the path or a directory above it.
     fn excludes(&self, path: &str) -> bool {
+        if self.exclude.is_empty() {
+            return false;
+        }
+
         let mut dirs = path.match_indices('/').map(|(slash, _)| &path[..slash]);
-        !self.exclude.is_empty()
-            && (dirs.any(|dir| self.exclude_dirs.is_match(dir))
-                || (!path.ends_with('/') && self.exclude.is_match(path)))
+        if dirs.any(|dir| self.exclude_dirs.is_match(dir)) {
+            return true;
+        }
+
+        !path.ends_with('/') && self.exclude.is_match(path)
     }
 
+    /// Returns `true` if a directory is excluded, or no include pattern can match below it.
     fn skips(&self, dir: &str) -> bool {
-        self.excludes(dir)
-            || (self.include.is_some() && !self.reaches.iter().any(|reach| reach.includes(dir)))
+        if self.excludes(dir) {
+            return true;
+        }
+
+        self.include.is_some() && !self.reaches.iter().any(|reach| reach.includes(dir))
     }
 }
 
@@ -114,9 +124,12 @@ impl Filter {
         if spec.options.allow_empty {
             return store::empty_if_missing(entries);
         }
+
         let mut entries = entries.peekable();
-        let error = entries.peek().is_none().then(|| Err(empty_source_error("copy", spec)));
-        Box::new(error.into_iter().chain(entries))
+        if entries.peek().is_none() {
+            return Box::new(std::iter::once(Err(empty_source_error("copy", spec))));
+        }
+        Box::new(entries)
     }
 
     /// Like [`Filter::list`], but applies the spec's rule for an empty source.
@@ -143,24 +156,29 @@ impl Filter {
     }
 
     fn files(&self, entries: Entries<'_>, report: &Report) -> Entries<'static> {
-        let file = |entry: Result<Entry, Error>| {
-            let entry = entry?;
-            if !self.matches(&entry)? {
-                return Ok(None);
+        let selected = entries.filter_map(|entry| match entry {
+            Ok(entry) => self.select_file(entry, report).transpose(),
+            Err(error) => Some(Err(error)),
+        });
+        sort::sorted(selected).unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
+    }
+
+    /// Returns the entry if it is a selected regular file. Reports a selected symlink or special file as skipped.
+    fn select_file(&self, entry: Entry, report: &Report) -> Result<Option<Entry>, Error> {
+        if !self.matches(&entry)? {
+            return Ok(None);
+        }
+
+        match &entry.kind {
+            EntryKind::File => return Ok(Some(entry)),
+            EntryKind::Directory => {}
+            EntryKind::Symlink { .. } => report.skipped(&entry.path, "it is a symlink"),
+            EntryKind::Special { description } => {
+                report.skipped(&entry.path, format_args!("it is a {description}"));
             }
-            match &entry.kind {
-                EntryKind::File => return Ok(Some(entry)),
-                EntryKind::Directory => {}
-                EntryKind::Symlink { .. } => report.skipped(&entry.path, "it is a symlink"),
-                EntryKind::Special { description } => {
-                    report.skipped(&entry.path, format_args!("it is a {description}"));
-                }
-                EntryKind::Unreadable { reason } => return Err(Error::new(Kind::Rejected, reason)),
-            }
-            Ok(None)
-        };
-        sort::sorted(entries.filter_map(|entry| file(entry).transpose()))
-            .unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
+            EntryKind::Unreadable { reason } => return Err(Error::new(Kind::Rejected, reason)),
+        }
+        Ok(None)
     }
 
     /// Returns `true` if an entry is selected by path, size and age.
@@ -197,6 +215,7 @@ impl Filter {
         if newer_than.is_none() && older_than.is_none() {
             return Ok(true);
         }
+
         let modified = entry.modified.ok_or_else(|| {
             let cause = "the source reports no modification time; remove `newer_than` and `older_than`";
             Error::new(Kind::Rejected, format!("cannot select {} by age: {cause}", entry.path))

@@ -101,8 +101,10 @@ impl Properties {
 
     /// Returns `true` if both have the same tier, in the terms of either store.
     fn has_same_tier(&self, other: &Properties) -> bool {
-        let names = [self, other].map(|properties| properties.tier.as_deref().unwrap_or(TIERS[0].s3));
-        names[0] == names[1] || TIERS.iter().any(|tier| names.iter().all(|name| tier.has_name(name)))
+        let default_tier = TIERS[0].s3;
+        let ours = self.tier.as_deref().unwrap_or(default_tier);
+        let theirs = other.tier.as_deref().unwrap_or(default_tier);
+        ours == theirs || TIERS.iter().any(|tier| tier.has_name(ours) && tier.has_name(theirs))
     }
 
     /// Names the properties that are lost if only the content of the file at `path` is kept. The MD5, and a
@@ -130,20 +132,35 @@ impl Properties {
             ("content-language", self.content_language.as_ref(), &copy.content_language),
             ("cache-control", self.cache_control.as_ref(), &copy.cache_control),
         ];
-        let headers = headers.into_iter().filter(|(_, own, other)| own.is_some() && *own != other.as_ref());
-        let metadata = self.user_metadata().filter(|(name, value)| {
-            !copy.metadata.iter().any(|(other, kept)| kept == *value && is_same_metadata_name(name, other))
-        });
-        let tags = self.tags.iter().filter(|(key, value)| copy.tags.get(*key) != Some(value));
-        let has_lost_tier = self.tier.is_some() && !self.has_same_tier(copy);
-        let has_lost_type = self.blob_type != BlobType::Block && self.blob_type != copy.blob_type;
-        headers
-            .map(|(name, ..)| Property::Header(name))
-            .chain(metadata.map(|(name, _)| Property::MetadataEntry(name.clone())))
-            .chain(tags.map(|(key, _)| Property::Tag(key.clone())))
-            .chain(has_lost_tier.then_some(Property::Tier))
-            .chain(has_lost_type.then_some(Property::BlobType))
-            .collect()
+
+        let mut missing = Vec::new();
+        for (name, own, other) in headers {
+            if own.is_some() && own != other.as_ref() {
+                missing.push(Property::Header(name));
+            }
+        }
+
+        for (name, value) in self.user_metadata() {
+            let is_kept =
+                copy.metadata.iter().any(|(other, kept)| kept == value && is_same_metadata_name(name, other));
+            if !is_kept {
+                missing.push(Property::MetadataEntry(name.clone()));
+            }
+        }
+
+        for (key, value) in &self.tags {
+            if copy.tags.get(key) != Some(value) {
+                missing.push(Property::Tag(key.clone()));
+            }
+        }
+
+        if self.tier.is_some() && !self.has_same_tier(copy) {
+            missing.push(Property::Tier);
+        }
+        if self.blob_type != BlobType::Block && self.blob_type != copy.blob_type {
+            missing.push(Property::BlobType);
+        }
+        missing
     }
 }
 
@@ -171,12 +188,17 @@ fn parse_time(text: &str) -> Option<Timestamp> {
         return None;
     }
 
+    // Parsing it as an ISO 8601 duration keeps the nanoseconds, which a floating-point number would round.
     let since_epoch = format!("{sign}PT{seconds}S").parse().ok()?;
     Timestamp::from_duration(since_epoch).ok()
 }
 
+/// Parses the octal `st_mode` of a regular file, and returns its permission bits.
 fn parse_mode(text: &str) -> Option<u32> {
-    u32::from_str_radix(text, 8).ok().filter(|mode| mode & !0o7777 == REGULAR_FILE).map(|mode| mode & 0o777)
+    let mode = u32::from_str_radix(text, 8).ok()?;
+    let file_type = mode & !0o7777;
+    let permissions = mode & 0o777;
+    (file_type == REGULAR_FILE).then_some(permissions)
 }
 
 /// Returns `true` if a content type says no more than the file name does.

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::{Destination, Table};
 use crate::error::Error;
 
+/// Number of hexadecimal digits in an entry's ID.
+const ID_DIGITS: usize = 24;
+
 /// A kind of entry. Each is stored as JSON, under its prefix and an ID.
 pub(crate) trait Entry: Serialize + DeserializeOwned {
     const PREFIX: &str;
@@ -98,10 +101,12 @@ impl Checkpoint {
     ) -> Result<Checkpoint, Error> {
         let previous = destination.checkpoints(receipt.map(name::<Receipt>).as_deref())?;
         let mut checkpoint = Checkpoint(CheckpointUpdate { next: previous.clone(), previous });
+
         let current = incarnation(destination)?;
         if checkpoint.all::<Watermark>()?.iter().any(|(_, entry)| entry.incarnation != current) {
             checkpoint.clear::<Watermark>();
         }
+
         // The incarnation also changes when a table is rewritten or restored with all its rows.
         if checkpoint.all::<Position>()?.iter().any(|(_, entry)| entry.incarnation != current)
             && !destination.has_rows()?
@@ -154,6 +159,7 @@ impl Checkpoint {
         if kept == *previous || destination.read_back().table().and_then(Table::as_sql).is_some() {
             return Ok(());
         }
+
         let previous = std::mem::replace(previous, kept.clone());
         destination.commit(Some(CheckpointUpdate { previous, next: kept }))
     }
@@ -166,12 +172,17 @@ impl Checkpoint {
 /// Returns the incarnation of an existing SQL table. Other stores drop the checkpoints with the rows.
 pub(crate) fn incarnation(destination: &mut dyn Destination) -> Result<Option<String>, Error> {
     let Some(table) = destination.read_back().table().and_then(Table::as_sql) else { return Ok(None) };
-    table.columns()?.map(|_| table.incarnation()).transpose()
+    let exists = table.columns()?.is_some();
+    if !exists {
+        return Ok(None);
+    }
+
+    table.incarnation().map(Some)
 }
 
 /// Returns the ID of the entry that `key` identifies.
 pub(crate) fn id(key: &impl Serialize) -> String {
-    blake3::hash(serde_json::json!(key).to_string().as_bytes()).to_hex()[..24].to_owned()
+    blake3::hash(serde_json::json!(key).to_string().as_bytes()).to_hex()[..ID_DIGITS].to_owned()
 }
 
 fn name<E: Entry>(id: &str) -> String {

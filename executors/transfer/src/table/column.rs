@@ -144,7 +144,9 @@ impl Column {
             Some(Field::Declared) => self.kind.is_text() && !value.trim_start().starts_with(['{', '[']),
             None => false,
         };
-        self.kind == Kind::Json || (self.kind.is_text() || self.kind == Kind::Bytes) && !is_string
+
+        let can_hold_json = self.kind.is_text() || self.kind == Kind::Bytes;
+        self.kind == Kind::Json || (can_hold_json && !is_string)
     }
 
     pub(crate) fn is_computed(&self) -> bool {
@@ -184,7 +186,9 @@ pub(crate) fn table_definition(
     let mut parts: Vec<String> =
         columns.iter().map(|column| format!("{} {}", quoted(&column.name), typed(column))).collect();
     let key = primary_key(columns).into_iter().map(quoted).collect::<Vec<_>>().join(", ");
-    parts.extend((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
+    if !key.is_empty() {
+        parts.push(format!("PRIMARY KEY ({key})"));
+    }
     parts.join(", ")
 }
 
@@ -239,6 +243,7 @@ impl Kind {
             Kind::Json => serde_json::from_str::<&RawValue>(value).is_ok(),
             _ => false,
         };
+
         let text = match (self, value) {
             // In valid JSON, a line break can only be white space between tokens.
             _ if is_raw => value.replace(['\n', '\r'], " "),
@@ -246,7 +251,8 @@ impl Kind {
             (Kind::Bool, "f" | "0") => "false".to_owned(),
             (Kind::DateTime(_), _) => Value::from(value.replacen(' ', "T", 1)).to_string(),
             (Kind::TimestampTz(_), _) => {
-                let hour = value.len().checked_sub(3).and_then(|at| value.get(at..));
+                // PostgreSQL writes an offset of whole hours as `+02`, but RFC 3339 requires the minutes.
+                let hour = value.len().checked_sub("+02".len()).and_then(|at| value.get(at..));
                 let is_short = hour.is_some_and(|hour| hour.starts_with(['+', '-']));
                 let minutes = if is_short { ":00" } else { "" };
                 Value::from(value.replacen(' ', "T", 1) + minutes).to_string()

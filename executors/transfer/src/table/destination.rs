@@ -155,27 +155,34 @@ impl Import {
     /// # Errors
     /// Returns an error if a column is missing, or if a merge lacks the table's primary key.
     pub(crate) fn destination_columns(&self, all: &[Column], location: &str) -> Result<Vec<Column>, Error> {
-        let key = column::primary_key(all);
-        let unmergeable =
-            |why: &str| Error::new(Kind::Rejected, format!("cannot merge into {location}: {why}"));
         if self.rows == RowsMode::Merge {
-            if key.is_empty() {
-                return Err(unmergeable(
-                    "it has no primary key; add one, set `id` for a new table, or use `rows.mode: replace`",
-                ));
-            }
-            if let Some(name) =
-                key.iter().find(|name| self.columns.iter().all(|column| column.name != **name))
-            {
-                return Err(unmergeable(&format!("the rows lack its primary key column `{name}`")));
-            }
+            self.ensure_mergeable(&column::primary_key(all), location)?;
         }
+
         let find = |Column { name, .. }: &Column| {
             let missing =
                 || Error::new(Kind::Conflict, format!("column `{name}` was removed from {location}"));
             all.iter().find(|column| column.name == *name).cloned().ok_or_else(missing)
         };
         self.columns.iter().map(find).collect()
+    }
+
+    /// Fails unless the destination has a primary key, and the rows have all of its columns.
+    fn ensure_mergeable(&self, key: &[&str], location: &str) -> Result<(), Error> {
+        let unmergeable =
+            |why: &str| Error::new(Kind::Rejected, format!("cannot merge into {location}: {why}"));
+        if key.is_empty() {
+            return Err(unmergeable(
+                "it has no primary key; add one, set `id` for a new table, or use `rows.mode: replace`",
+            ));
+        }
+
+        for name in key {
+            if self.columns.iter().all(|column| column.name != *name) {
+                return Err(unmergeable(&format!("the rows lack its primary key column `{name}`")));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the spec is `exact`, and a row has been rejected or anything has been reported. A store calls this

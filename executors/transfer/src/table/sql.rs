@@ -88,6 +88,7 @@ impl<T: SqlTable> Destination for T {
         if self.columns()?.is_some() {
             prefixes.extend([Watermark::PREFIX, Position::PREFIX, Fields::PREFIX]);
         }
+
         let mut checkpoints = Checkpoints::new();
         for prefix in prefixes {
             checkpoints.extend(self.records(&table, prefix)?);
@@ -126,12 +127,14 @@ impl<T: SqlTable> Destination for T {
     fn commit(&mut self, checkpoints: Option<CheckpointUpdate>) -> Result<(), Error> {
         let CheckpointUpdate { previous, next } = checkpoints.unwrap_or_default();
         let table = self.table_name().to_owned();
+
         for name in previous.keys().filter(|name| !next.contains_key(*name)) {
             self.delete_records(&table, name)?;
         }
         for (name, value) in next.iter().filter(|(name, value)| previous.get(*name) != Some(value)) {
             self.put_record(&table, name, value)?;
         }
+
         self.commit_transaction()
     }
 
@@ -155,6 +158,7 @@ pub(crate) fn constraints(table: &mut dyn SqlTable) -> Result<Vec<Omission>, Err
     let indexes = definition.indexes.iter().filter(|index| index.is_unique);
     let indexes = indexes.map(|index| format!("unique index `{}`", index.name));
     let keys = definition.foreign_keys.iter().map(|key| format!("foreign key `{}`", key.name));
+
     let reason = "a new table gets only the primary key; create it first, or copy the whole schema";
     let omission =
         |subject| Omission { subject, reason: reason.to_owned(), is_definition: true, column: None };

@@ -72,6 +72,7 @@ impl Keys {
             known.insert((*name).to_owned(), Key { kind: *kind, default: None });
         }
         add(&mut known, "", defaults);
+
         let mut by_variable = BTreeMap::new();
         for name in known.keys() {
             let other = by_variable.insert(variable(name), name.clone());
@@ -90,7 +91,7 @@ impl Keys {
 
     /// Returns whether any key is nested under `path`.
     pub(super) fn is_section(&self, path: &str) -> bool {
-        self.known.keys().any(|key| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')))
+        self.known.keys().any(|key| is_nested_under(key, path))
     }
 
     pub(super) fn by_variable(&self, name: &str) -> Option<(&str, Kind)> {
@@ -105,11 +106,14 @@ impl Keys {
     /// Suggests a key for an unknown path: a similarly named sibling, or else a key with the same name in
     /// another section.
     pub(super) fn closest(&self, path: &str) -> Option<String> {
-        let (section, name) = path.rsplit_once('.').map_or(("", path), |(section, name)| (section, name));
+        let (section, name) = path.rsplit_once('.').unwrap_or(("", path));
         let below = if section.is_empty() { String::new() } else { format!("{section}.") };
         let siblings = self.known.keys().filter_map(|key| key.strip_prefix(&below)?.split('.').next());
-        let near = suggest::closest(name, siblings).map(|near| format!("{below}{near}"));
-        near.or_else(|| self.known.keys().find(|key| key.rsplit('.').next() == Some(name)).cloned())
+        if let Some(sibling) = suggest::closest(name, siblings) {
+            return Some(format!("{below}{sibling}"));
+        }
+
+        self.known.keys().find(|key| key.rsplit('.').next() == Some(name)).cloned()
     }
 
     /// Iterates over the keys and their defaults in sorted order.
@@ -133,10 +137,10 @@ fn add(known: &mut BTreeMap<String, Key>, path: &str, table: Table) {
     for (name, value) in table {
         let path = if path.is_empty() { name } else { format!("{path}.{name}") };
         let declared = known.get(&path).map(|key| key.kind);
-        let sectioned =
-            known.keys().any(|key| key.strip_prefix(&path).is_some_and(|rest| rest.starts_with('.')));
+        let has_nested_keys = known.keys().any(|key| is_nested_under(key, &path));
+
         match value {
-            Value::Table(inner) if declared.is_none() && (sectioned || !inner.is_empty()) => {
+            Value::Table(inner) if declared.is_none() && (has_nested_keys || !inner.is_empty()) => {
                 add(known, &path, inner)
             }
             value => {
@@ -145,6 +149,10 @@ fn add(known: &mut BTreeMap<String, Key>, path: &str, table: Table) {
             }
         }
     }
+}
+
+fn is_nested_under(key: &str, section: &str) -> bool {
+    key.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
 }
 
 /// Returns the name of the environment variable for a key.

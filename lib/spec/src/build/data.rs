@@ -22,14 +22,30 @@ use crate::syntax::source::Span;
 /// Returns the job's inputs, outputs and time window. Returns `None` if the job has no windows or their size
 /// cannot be inferred.
 pub(crate) fn declared(job: &JobFields) -> Option<Data> {
-    let tasks = || job.tasks.value().into_iter().flat_map(|list| &list.tasks).map(|task| &task.value);
-    let mut inputs: Vec<Input> = Vec::new();
-    let mut outputs: Vec<Output> = Vec::new();
+    let outputs = all_outputs(job);
+    let inputs = all_inputs(job, &outputs);
 
+    let window = job.window.value();
+    let size = window
+        .map(|window| window.size)
+        .or_else(|| outputs.iter().filter_map(|output| output.uri.size()).max())
+        .or_else(|| inputs.iter().filter_map(|input| input.uri.size()).max())?;
+
+    let schedule_zone = || Some(job.schedule.value()?.0.timezone.value()?.0.clone());
+    let timezone = window.and_then(|window| window.timezone.clone()).or_else(schedule_zone);
+    let timezone = timezone.filter(|zone| size.has_zone() && zone != "UTC").unwrap_or_default();
+    let rebuilds = job.on_stale.value().is_some_and(|word| word.0 == "rebuild");
+    Some(Data { size, timezone, inputs, outputs, rebuilds })
+}
+
+/// Returns the distinct outputs of a job and its tasks.
+fn all_outputs(job: &JobFields) -> Vec<Output> {
     // Explicit outputs take precedence over those inferred from transfers, because they may carry more
     // settings.
-    let explicit = values(&job.outputs).chain(tasks().flat_map(|task| values(&task.outputs)));
-    let inferred = tasks().filter_map(|task| windowed(&task.transfer.value()?.0.to));
+    let explicit = values(&job.outputs).chain(tasks_of(job).flat_map(|task| values(&task.outputs)));
+    let inferred = tasks_of(job).filter_map(|task| windowed(&task.transfer.value()?.0.to));
+
+    let mut outputs: Vec<Output> = Vec::new();
     for output in explicit.map(|output| output.0.clone()).chain(inferred.map(Output::new)) {
         if outputs.len() > DATA_ITEMS_MAX {
             // `JobSpec::data_error` rejects the job, so stop before comparing every pair of a long list.
@@ -40,10 +56,19 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
         }
     }
 
+    outputs
+}
+
+/// Returns the distinct inputs of a job and its tasks, each with its longest lookback.
+fn all_inputs(job: &JobFields, outputs: &[Output]) -> Vec<Input> {
+    // Each input is paired with whether another task runs before the one that reads it.
     let job_level = values(&job.inputs).map(|input| (input.0.clone(), false));
     let has_upstream =
         |task: &TaskFields| task.after.valid().is_some() || scope_of(task.full_name()).is_some();
-    let task_level = tasks().flat_map(|task| task_inputs(task).map(move |input| (input, has_upstream(task))));
+    let task_level =
+        tasks_of(job).flat_map(|task| task_inputs(task).map(move |input| (input, has_upstream(task))));
+
+    let mut inputs: Vec<Input> = Vec::new();
     for (input, has_upstream) in job_level.chain(task_level) {
         if inputs.len() > DATA_ITEMS_MAX {
             break;
@@ -59,17 +84,11 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
         }
     }
 
-    let window = job.window.value();
-    let size = window
-        .map(|window| window.size)
-        .or_else(|| outputs.iter().filter_map(|output| output.uri.size()).max())
-        .or_else(|| inputs.iter().filter_map(|input| input.uri.size()).max())?;
+    inputs
+}
 
-    let schedule_zone = || Some(job.schedule.value()?.0.timezone.value()?.0.clone());
-    let timezone = window.and_then(|window| window.timezone.clone()).or_else(schedule_zone);
-    let timezone = timezone.filter(|zone| size.has_zone() && zone != "UTC").unwrap_or_default();
-    let rebuilds = job.on_stale.value().is_some_and(|word| word.0 == "rebuild");
-    Some(Data { size, timezone, inputs, outputs, rebuilds })
+fn tasks_of(job: &JobFields) -> impl Iterator<Item = &TaskFields> {
+    job.tasks.value().into_iter().flat_map(|list| &list.tasks).map(|task| &task.value)
 }
 
 /// Adds a precondition that waits for each input to the first tasks that need it, unless the spec already has
@@ -154,10 +173,16 @@ pub(crate) fn check(fields: &JobFields, job: &JobSpec, reader: &mut Reader<'_>) 
         position(&fields.on_stale),
     ];
     let declaration = job_level.into_iter().chain(task_level).flatten().next();
-    let no_size = (declaration.is_some() && job.data.is_none()).then(|| {
-        "cannot infer the window size; add `${window:%Y/%m/%d}` to a URI, or set `window: day`".to_owned()
-    });
-    let data_error = (no_size.or_else(|| job.data_error()), declaration.or(position(&fields.tasks)));
+
+    let data_error = if declaration.is_some() && job.data.is_none() {
+        Some(
+            "cannot infer the window size; add `${window:%Y/%m/%d}` to a URI, or set `window: day`"
+                .to_owned(),
+        )
+    } else {
+        job.data_error()
+    };
+    let data_position = declaration.or(position(&fields.tasks));
 
     let has_stray_encoding = fields
         .events
@@ -166,7 +191,7 @@ pub(crate) fn check(fields: &JobFields, job: &JobSpec, reader: &mut Reader<'_>) 
     let events_error =
         job.events_error().or(has_stray_encoding.then(|| "`encoding` requires `queue`".to_owned()));
 
-    for (error, position) in [data_error, (events_error, position(&fields.events))] {
+    for (error, position) in [(data_error, data_position), (events_error, position(&fields.events))] {
         if let (Some(error), Some((span, path))) = (error, position) {
             reader.report(Diagnostic::new(Code::IllegalValue, span, crate::escape(&error)).at_path(path));
         }

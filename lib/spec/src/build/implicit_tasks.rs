@@ -21,6 +21,13 @@ pub(crate) struct Conditional {
     pub(crate) after: Option<Wait>,
 }
 
+/// Where a task of the source is once the wait tasks have been inserted.
+struct NewIndex {
+    own: u16,
+    /// The task that its dependents wait for: its postcondition task, or else itself.
+    awaited: u16,
+}
+
 /// Returns the tasks in order, with a wait task inserted for each set of conditions. Dependents of a task
 /// also depend on its postconditions.
 pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
@@ -38,17 +45,15 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
     }));
 
     let mut all: Vec<TaskSpec> = Vec::with_capacity(tasks.len());
-    // Two indexes for each task in the source: its new index, and the index that its dependents must wait for
-    // (that of its postcondition task, if it has one).
-    let mut indexes: Vec<(u16, u16)> = Vec::with_capacity(tasks.len());
+    let mut indexes: Vec<NewIndex> = Vec::with_capacity(tasks.len());
     let next_index = |all: &[TaskSpec]| u16::try_from(all.len()).unwrap_or(u16::MAX);
 
     for (Conditional { mut task, before, after }, first_member) in tasks.into_iter().zip(first_members) {
         for earlier in &mut task.after {
-            *earlier = indexes[usize::from(*earlier)].1;
+            *earlier = indexes[usize::from(*earlier)].awaited;
         }
         if let Count::LengthOf { task: earlier, .. } = &mut task.count {
-            *earlier = indexes[usize::from(*earlier)].0;
+            *earlier = indexes[usize::from(*earlier)].own;
         }
 
         if let Some(wait) = before {
@@ -70,7 +75,8 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         let check = after.map(|wait| postcondition_task(&task, own, &names, wait));
 
         all.push(task);
-        indexes.push((own, if check.is_some() { next_index(&all) } else { own }));
+        let awaited = if check.is_some() { next_index(&all) } else { own };
+        indexes.push(NewIndex { own, awaited });
         all.extend(check);
     }
 

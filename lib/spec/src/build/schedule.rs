@@ -33,11 +33,12 @@ impl ScheduleFields {
         let is_quartz = self.dialect.value().is_some_and(|dialect| dialect.0 == "quartz");
         let patterns = fields.patterns(is_quartz);
         let except = self.except.value().map(|except| except.patterns(is_quartz)).unwrap_or_default();
-        let plain =
+
+        let without_spans =
             |patterns: &[Spanned<Pattern>]| patterns.iter().map(|pattern| pattern.value.clone()).collect();
         let when = Recurrence {
-            patterns: plain(&patterns),
-            except: plain(&except),
+            patterns: without_spans(&patterns),
+            except: without_spans(&except),
             timezone: self.timezone.value().map(|zone| zone.0.clone()).unwrap_or_default(),
             dst: self.dst.value().map(|rule| rule.0).unwrap_or_default(),
             not_before: self.not_before.value().map(|at| at.0),
@@ -59,12 +60,11 @@ impl PatternFields<'_> {
     /// Returns all patterns in field order.
     fn patterns(&self, is_quartz: bool) -> Vec<Spanned<Pattern>> {
         let cron = if is_quartz { Pattern::Quartz } else { Pattern::Cron };
-        let text = |constructor: fn(String) -> Pattern| move |text: &Expression| constructor(text.0.clone());
         [
             to_patterns(self.every, |period| Pattern::Every(period.0)),
             to_patterns(self.at, |time| Pattern::At(time.0)),
-            to_patterns(self.cron, text(cron)),
-            to_patterns(self.iso, text(Pattern::Iso)),
+            to_patterns(self.cron, |text| cron(text.0.clone())),
+            to_patterns(self.iso, |text| Pattern::Iso(text.0.clone())),
         ]
         .concat()
     }

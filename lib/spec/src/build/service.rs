@@ -65,7 +65,12 @@ impl Services {
             let Spanned { value: ServiceEntry { task, process }, span, key, path } = entry;
             let name = task.name.value().map(|name| name.0.clone());
             list.complete &= name.is_some();
-            services.tasks.extend(name.zip(service_task(&process, reader)));
+
+            let options = service_task(&process, reader);
+            if let (Some(name), Some(options)) = (name, options) {
+                services.tasks.insert(name, options);
+            }
+
             list.tasks.insert(0, Spanned { value: task, span, key, path });
             list.roles.push(TaskRole::Main);
         }
@@ -176,6 +181,7 @@ fn health_check(
     ports: &[ServicePort],
     reader: &mut Reader<'_>,
 ) -> Option<HealthCheck> {
+    // `tcp: true` selects the check without naming a port.
     let tcp_port = fields.tcp.value().map(|name| &name.0).filter(|name| *name != "true");
     let port = || port_name(tcp_port.or(fields.port.value().map(|name| &name.0)), ports);
     let notify = fields.notify.valid().filter(|notify| notify.value.0);

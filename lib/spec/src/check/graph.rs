@@ -107,7 +107,9 @@ fn add_group_edges(list: &TaskList, after: &mut [Vec<Edge>]) -> Vec<Option<usize
                 continue;
             }
             Some(Boundary::Exit) => {
-                after[position].extend(open.pop().into_iter().flat_map(|(_, members)| members))
+                if let Some((_, members)) = open.pop() {
+                    after[position].extend(members);
+                }
             }
             None => {}
         }

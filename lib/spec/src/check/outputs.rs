@@ -39,7 +39,7 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
         return;
     }
 
-    let before = Ancestors::new(graph);
+    let ancestors = Ancestors::new(graph);
     for (task, output_refs) in output_refs.iter().enumerate() {
         for reference in output_refs {
             let name = quote(reference.task);
@@ -53,12 +53,12 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
             let (reason, help) = match source {
                 None if !list.complete => continue,
                 None => (format!("unknown task {name}"), graph.suggest(fields, reference.task)),
-                Some(other) if before.is_upstream(other, task) => continue,
+                Some(other) if ancestors.is_upstream(other, task) => continue,
                 Some(other) if other == task => (
                     "a task cannot use its own output".to_owned(),
                     Some("use the output of an upstream task".to_owned()),
                 ),
-                Some(other) if before.is_upstream(task, other) => {
+                Some(other) if ancestors.is_upstream(task, other) => {
                     (format!("{name} runs after {}", describe_task(fields)), None)
                 }
                 Some(_) => (
@@ -77,17 +77,19 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
     }
 }
 
+const WORD_BITS: usize = u64::BITS as usize;
+
 /// Transitive closure of the dependency graph, as one bitset of ancestors per task.
 struct Ancestors(Vec<Vec<u64>>);
 
 impl Ancestors {
     fn new(graph: &Graph) -> Ancestors {
-        let words = graph.order().len().div_ceil(64);
+        let words = graph.order().len().div_ceil(WORD_BITS);
         let mut before = vec![vec![0u64; words]; graph.order().len()];
         for &task in graph.order() {
             let mut own = vec![0u64; words];
             for from in graph.after(task) {
-                own[from / 64] |= 1 << (from % 64);
+                own[from / WORD_BITS] |= 1 << (from % WORD_BITS);
                 for (word, more) in own.iter_mut().zip(&before[from]) {
                     *word |= more;
                 }
@@ -98,7 +100,7 @@ impl Ancestors {
     }
 
     fn is_upstream(&self, earlier: usize, later: usize) -> bool {
-        self.0[later][earlier / 64] & (1 << (earlier % 64)) != 0
+        self.0[later][earlier / WORD_BITS] & (1 << (earlier % WORD_BITS)) != 0
     }
 }
 

@@ -1,6 +1,7 @@
 //! Renders a diagnostic for the terminal: message, location, underlined source excerpt, notes and help.
 
 use std::fmt::Write;
+use std::ops::Range;
 
 use berth_transfer_spec::azure;
 use unicode_segmentation::UnicodeSegmentation;
@@ -57,18 +58,18 @@ impl Diagnostic {
             push_line(&mut text, &format!("{:width$} {bar}", ""));
         }
 
-        let mut shown = 0;
+        let mut last_shown: Option<u32> = None;
         for mark in &marks {
             let line = mark.span.line;
             let excerpt = self.excerpt(source, mark.span);
-            if line != shown {
-                if shown != 0 && line > shown + 1 {
+            if last_shown != Some(line) {
+                if last_shown.is_some_and(|last| line > last + 1) {
                     push_line(&mut text, &paint(BLUE, "..."));
                 }
                 let number = paint(BLUE, &format!("{line:>width$}"));
                 push_line(&mut text, &format!("{number} {bar} {}", excerpt.text));
             }
-            shown = line;
+            last_shown = Some(line);
 
             let sign = if mark.primary { "^" } else { "-" };
             let style = if mark.primary { severity_style } else { BLUE };
@@ -117,27 +118,11 @@ impl Diagnostic {
         let window = &rest[..rest.len() - skip_characters(rest, 2 * EXCERPT_CHARACTERS_MAX).len()];
         let window = &azure::redact(window);
 
-        let mut next = skipped;
-        let clusters: Vec<_> = window
-            .graphemes(true)
-            .map(|cluster| {
-                let from = next;
-                next += cluster.chars().count();
-                (from..next, cluster)
-            })
-            .collect();
+        let clusters = grapheme_clusters(window, skipped);
 
         // If the line is too long to show whole, start shortly before the span.
-        let mut first = 0;
-        if truncate(window, EXCERPT_MAX).len() < line.len() {
-            let mut context = 0;
-            let before = &clusters[..clusters.partition_point(|(characters, _)| characters.end <= start)];
-            let too_far = before.iter().rposition(|(_, cluster)| {
-                context += cluster_columns(cluster);
-                context > EXCERPT_BEFORE
-            });
-            first = too_far.map_or(0, |at| at + 1);
-        }
+        let is_too_long = truncate(window, EXCERPT_MAX).len() < line.len();
+        let first = if is_too_long { context_start(&clusters, start) } else { 0 };
 
         let mut excerpt = Excerpt { text: String::new(), before: 0, length: 0 };
         let mut columns = 0;
@@ -181,6 +166,32 @@ struct Excerpt {
     text: String,
     before: usize,
     length: usize,
+}
+
+/// Splits `text`, which starts at character `offset` of its line, into clusters with their ranges of characters.
+fn grapheme_clusters(text: &str, offset: usize) -> Vec<(Range<usize>, &str)> {
+    let mut clusters = Vec::new();
+    let mut start = offset;
+    for cluster in text.graphemes(true) {
+        let end = start + cluster.chars().count();
+        clusters.push((start..end, cluster));
+        start = end;
+    }
+    clusters
+}
+
+/// Returns the index of the first cluster that is at most [`EXCERPT_BEFORE`] columns before character `span_start`.
+fn context_start(clusters: &[(Range<usize>, &str)], span_start: usize) -> usize {
+    let before_span = clusters.partition_point(|(characters, _)| characters.end <= span_start);
+
+    let mut columns = 0;
+    for (index, (_, cluster)) in clusters[..before_span].iter().enumerate().rev() {
+        columns += cluster_columns(cluster);
+        if columns > EXCERPT_BEFORE {
+            return index + 1;
+        }
+    }
+    0
 }
 
 /// Returns true if the character at index `at` of `line` is inside the span.

@@ -13,7 +13,7 @@ use crate::shape::value::Literal;
 use crate::shape::{Shape, integer, millis};
 
 /// Returns the fields of a layout that are marked with `scope`, with the descriptions that they have in a service.
-fn borrow(layout: &Layout, scope: Scope) -> Vec<Field> {
+fn inherited_fields(layout: &Layout, scope: Scope) -> Vec<Field> {
     let adapt = |field: Field| match field.name {
         "name" => Field {
             doc: &["Service name, which is also its host name: letters, digits and hyphens."],
@@ -36,7 +36,7 @@ fn borrow(layout: &Layout, scope: Scope) -> Vec<Field> {
 /// Returns the layout of a document with `kind: Service`.
 pub(crate) fn document_layout() -> Layout {
     static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
-        let mut task = borrow(&TaskFields::LAYOUT, Scope::Service);
+        let mut task = inherited_fields(&TaskFields::LAYOUT, Scope::Service);
         for field in &mut task {
             field.doc = match field.name {
                 "volumes" => &[
@@ -50,7 +50,7 @@ pub(crate) fn document_layout() -> Layout {
                 _ => field.doc,
             };
         }
-        let job = borrow(&JobFields::LAYOUT, Scope::Service);
+        let job = inherited_fields(&JobFields::LAYOUT, Scope::Service);
         [&job[..], ProcessFields::LAYOUT.fields, ServiceFields::LAYOUT.fields, &task[..]].concat()
     });
     Layout { fields: FIELDS.as_slice(), ..ServiceFields::LAYOUT }
@@ -59,8 +59,8 @@ pub(crate) fn document_layout() -> Layout {
 /// Returns the layout of an entry of `services`.
 pub(crate) fn entry_layout() -> Layout {
     static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
-        let step = borrow(&TaskFields::LAYOUT, Scope::RunService);
-        let task = borrow(&TaskFields::LAYOUT, Scope::Service);
+        let step = inherited_fields(&TaskFields::LAYOUT, Scope::RunService);
+        let task = inherited_fields(&TaskFields::LAYOUT, Scope::Service);
         [&step[..], ProcessFields::LAYOUT.fields, &task[..]].concat()
     });
     Layout { fields: FIELDS.as_slice(), ..ProcessFields::LAYOUT }
@@ -71,14 +71,20 @@ pub(crate) fn misuse_hint(key: &str, layout: &Layout) -> Option<String> {
     let is_document = layout.title == ServiceFields::LAYOUT.title;
     let is_entry = layout.title == ProcessFields::LAYOUT.title;
     let is_in = |other: Layout| other.field(key).is_some();
+
+    if layout.title == TaskFields::LAYOUT.title && matches!(key, "ports" | "health") {
+        return Some("to keep this task running for other tasks, move it to `services`".to_owned());
+    }
+    if layout.title == JobFields::LAYOUT.title && matches!(key, "replicas" | "ports" | "health") {
+        return Some("for a long-running application, set `kind: Service`".to_owned());
+    }
+
+    // The remaining hints are for keys in a service.
+    if !is_document && !is_entry {
+        return None;
+    }
+
     Some(match key {
-        "ports" | "health" if layout.title == TaskFields::LAYOUT.title => {
-            "to keep this task running for other tasks, move it to `services`".to_owned()
-        }
-        "replicas" | "ports" | "health" if layout.title == JobFields::LAYOUT.title => {
-            "for a long-running application, set `kind: Service`".to_owned()
-        }
-        _ if !is_document && !is_entry => return None,
         "retry" => "a service is restarted whenever it exits; `restart` sets the delay".to_owned(),
         "tasks" if is_document => "a service has one task; move its fields to the top level".to_owned(),
         "when" if is_entry => return None,

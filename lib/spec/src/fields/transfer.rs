@@ -101,6 +101,7 @@ pub(crate) fn misplaced_option_hint(key: &str, layout: &Layout) -> Option<String
     if TransferFields::LAYOUT.field(key).is_some() || GROUPS.iter().any(|group| group.name == key) {
         return Some(format!("use `transfer: {{ {key}: ... }}`"));
     }
+
     // Messages refer to options by paths such as `rows.mode`, which may have been copied as a key.
     let key = key.rsplit('.').next()?;
     let name = if definition::all().any(|option| option.name == key) {
@@ -108,8 +109,10 @@ pub(crate) fn misplaced_option_hint(key: &str, layout: &Layout) -> Option<String
     } else if layout.suggest(key).is_none() {
         layouts().find_map(|other| other.suggest(key))?
     } else {
+        // A similar field of this map is the more likely intent.
         return None;
     };
+
     let options = definition::all().filter(|option| option.name == name);
     let places: Vec<String> = options.map(|option| usage(option, "...")).collect();
     (!places.is_empty()).then(|| format!("use {}", places.join(" or ")))

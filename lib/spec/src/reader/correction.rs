@@ -39,14 +39,7 @@ impl<'n> Correction<'n> {
         layout: &Layout,
     ) -> Option<Correction<'n>> {
         let is_job = layout.title == JobFields::LAYOUT.title;
-        let lacks_program = if is_job {
-            map.get("tasks").is_none()
-                && unknown.iter().all(|entry| layout.synonym(&entry.key) != Some("tasks"))
-        } else {
-            layout.field("exec").is_some()
-                && layout.names(Presence::Executor).all(|name| map.get(name).is_none())
-        };
-        if !lacks_program {
+        if !lacks_program(map, unknown, layout) {
             return None;
         }
 
@@ -64,6 +57,7 @@ impl<'n> Correction<'n> {
         let selects_executor =
             |path: &&str| is_executor(path) && (!path.contains('.') || [COMMAND, IMAGE].contains(path));
         let executors = moved.iter().map(|(path, _)| *path).filter(selects_executor).map(outermost);
+        // `false` sorts first, so any other executor takes precedence over `exec`.
         let executor = executors.min_by_key(|name| *name == "exec")?;
         for (path, _) in &mut moved {
             if *path == COMMAND && executor == "container" {
@@ -107,6 +101,17 @@ impl<'n> Correction<'n> {
         };
         diagnostic.help(format!("replace {pronoun} with `{yaml}`"))
     }
+}
+
+/// Returns whether `map` is a job without tasks, or a task without an executor.
+fn lacks_program(map: &CheckedMap<'_>, unknown: &[&Entry], layout: &Layout) -> bool {
+    if layout.title == JobFields::LAYOUT.title {
+        return map.get("tasks").is_none()
+            && unknown.iter().all(|entry| layout.synonym(&entry.key) != Some("tasks"));
+    }
+
+    let is_task = layout.field("exec").is_some();
+    is_task && layout.names(Presence::Executor).all(|name| map.get(name).is_none())
 }
 
 /// Shows the map that was meant by a bare value, as in `exec: ls -l` or `retry: 3`.
@@ -153,6 +158,7 @@ fn plain_words(line: &str) -> Option<Vec<String>> {
 
 /// Returns the quoted items that run `line` in a shell, with `arguments` as its positional parameters.
 fn shell_command(line: &str, arguments: &[String]) -> Vec<String> {
+    // Escape the shell's own `${...}` as `$${...}`, so that Berth does not substitute it.
     let mut script = String::new();
     for (at, next) in line.char_indices() {
         let is_for_shell = line[at..].starts_with("${") && leading_variable(&line[at..]).is_none();
@@ -313,8 +319,11 @@ fn flow(key: &str, node: &Node) -> String {
         Value::Scalar(scalar) => {
             let (name, text) = scalar.text.split_once('=').unwrap_or((key, scalar.text.as_str()));
             let is_secret = looks_like_secret(key, &scalar.text) || looks_like_secret(name, text);
+            if is_secret && !scalar.text.contains("${") {
+                return double_quote(SECRET);
+            }
+
             match scalar.kind() {
-                _ if is_secret && !scalar.text.contains("${") => double_quote(SECRET),
                 ScalarKind::String => double_quote(&scalar.text),
                 ScalarKind::Null => "null".to_owned(),
                 ScalarKind::Bool | ScalarKind::Number => scalar.text.clone(),
@@ -361,7 +370,9 @@ fn pair(key: &str, value: &str) -> String {
 
 /// Estimates the length of a value's YAML, in bytes.
 fn size(node: &Node) -> u64 {
-    node.bytes + 4 * node.nodes
+    const PUNCTUATION_BYTES_PER_VALUE: u64 = 4;
+
+    node.bytes + PUNCTUATION_BYTES_PER_VALUE * node.nodes
 }
 
 #[cfg(test)]

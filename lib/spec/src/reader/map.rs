@@ -114,17 +114,16 @@ impl Reader<'_> {
         entries: Vec<&Entry>,
         read: impl Fn(&Entry, &mut Reader<'_>) -> Option<T>,
     ) -> Vec<(String, Spanned<T>)> {
-        let read = entries.into_iter().filter_map(|entry| {
+        let mut valid = Vec::new();
+        for entry in entries {
             self.inside(&entry.key, |reader| {
-                let value = read(entry, reader)?;
+                let Some(value) = read(entry, reader) else { return };
                 let path = reader.spanned_path();
-                Some((
-                    entry.key.clone(),
-                    Spanned { value, span: entry.value.span, key: entry.key_span, path },
-                ))
-            })
-        });
-        read.collect()
+                let spanned = Spanned { value, span: entry.value.span, key: entry.key_span, path };
+                valid.push((entry.key.clone(), spanned));
+            });
+        }
+        valid
     }
 
     /// Returns the first entry for each key, and reports duplicates.

@@ -20,6 +20,7 @@ impl<T: Shape> Shape for OneOrMore<T> {
             let value = T::read(node, reader)?;
             Some(Spanned { value, span: node.span, key: node.span, path: reader.spanned_path() })
         };
+
         let tree::Value::List(items) = &node.value else {
             return Some(OneOrMore(vec![read(node, reader)?]));
         };
@@ -28,9 +29,11 @@ impl<T: Shape> Shape for OneOrMore<T> {
                 reader.invalid_value(node.span, "the list is empty").help("remove the field, or add a value"),
             );
         }
-        let items = items.iter().enumerate();
-        let values: Vec<Option<Spanned<T>>> =
-            items.map(|(index, item)| reader.in_item(index, |reader| read(item, reader))).collect();
+
+        let mut values = Vec::with_capacity(items.len());
+        for (index, item) in items.iter().enumerate() {
+            values.push(reader.in_item(index, |reader| read(item, reader)));
+        }
         values.into_iter().collect::<Option<Vec<_>>>().map(OneOrMore)
     }
 

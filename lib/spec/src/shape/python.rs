@@ -33,6 +33,7 @@ impl Shape for PythonShape {
         if fields.incomplete || entries.iter().any(|slot| matches!(slot, Slot::Invalid)) {
             return None;
         }
+
         let entry = match entries.map(text) {
             [Some(path), None, None] => PythonEntry::Script(path),
             [None, Some(name), None] => PythonEntry::Module(name),
@@ -42,6 +43,7 @@ impl Shape for PythonShape {
                 return reader.reject(reader.invalid_value(node.span, message));
             }
         };
+
         let python = Python {
             entry,
             requirements: texts(&fields.requirements),

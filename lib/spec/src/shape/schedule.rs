@@ -33,6 +33,7 @@ pub(crate) struct DateTime(pub(crate) Timestamp);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expression(pub(crate) String);
 
+const NANOS_PER_MILLI: i32 = 1_000_000;
 const INTERVAL_MIN: Millis = Millis(INTERVAL.min);
 const INTERVAL_MAX: Millis = Millis(INTERVAL.max);
 
@@ -42,6 +43,7 @@ impl Shape for Interval {
         if (INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
             return Some(Interval(interval));
         }
+
         let field = quote(reader.field());
         let message = format!("{field} is {interval}, but must be between {INTERVAL_MIN} and {INTERVAL_MAX}");
         reader
@@ -58,7 +60,7 @@ impl Shape for DateTime {
         let text = reader.scalar(node, "a timestamp")?.text.trim();
         let (code, problem, help) = match text.parse::<jiff::Timestamp>() {
             Ok(timestamp) => match u64::try_from(timestamp.as_millisecond()) {
-                Ok(millis) if timestamp.subsec_nanosecond() % 1_000_000 == 0 => {
+                Ok(millis) if timestamp.subsec_nanosecond() % NANOS_PER_MILLI == 0 => {
                     return Some(DateTime(Timestamp(millis)));
                 }
                 Ok(_) => (Code::Schedule, ", but timestamps are limited to millisecond precision", None),
@@ -73,6 +75,7 @@ impl Shape for DateTime {
                 Err(_) => (Code::Schedule, ", which is not an RFC 3339 timestamp", None),
             },
         };
+
         let message = format!("{} is {}{problem}", quote(reader.field()), quote(text));
         let help = help.unwrap_or_else(|| "for example \"2026-12-01T02:00:00Z\"".to_owned());
         reader.reject(Diagnostic::new(code, node.span, message).help(help))
@@ -144,6 +147,7 @@ impl Shape for BusinessDaysShape {
             let calendar = Some(Name::read(node, reader)?.0);
             return Some(BusinessDaysShape(BusinessDays { calendar, ..BusinessDays::default() }));
         }
+
         let fields = BusinessDaysFields::read(node, reader)?;
         Some(BusinessDaysShape(BusinessDays {
             calendar: fields.calendar.value().map(|name| name.0.clone()),
@@ -169,10 +173,11 @@ pub(crate) struct DayPosition(i32);
 
 impl Shape for DayPosition {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let position = node.scalar().and_then(|scalar| scalar.text.parse().ok()).map(DayPosition);
-        position.or_else(|| {
-            reader.reject(reader.type_error(node, "an integer").help("1 is the first day, and -1 the last"))
-        })
+        match node.scalar().and_then(|scalar| scalar.text.parse().ok()) {
+            Some(position) => Some(DayPosition(position)),
+            None => reader
+                .reject(reader.type_error(node, "an integer").help("1 is the first day, and -1 the last")),
+        }
     }
 
     fn schema() -> Value {
@@ -190,6 +195,7 @@ impl Shape for CatchUpShape {
             let MissedWord(missed) = MissedWord::read(node, reader)?;
             return Some(CatchUpShape(CatchUp { missed, ..CatchUp::default() }));
         }
+
         let fields = CatchUpFields::read(node, reader)?;
         Some(CatchUpShape(CatchUp {
             missed: fields.policy.value()?.0,
@@ -243,6 +249,7 @@ impl Shape for ConcurrencyShape {
             let error = reader.invalid_value(node.span, "`allow_all` is not an overlap policy");
             return reader.reject(error.help("to let runs overlap freely, set `concurrency: unlimited`"));
         }
+
         let fields = ConcurrencyFields::read(node, reader)?;
         let overlap = fields.overlap.value().map(|word| word.0);
         Some(ConcurrencyShape { limit: fields.limit.value().copied(), overlap })
@@ -262,6 +269,7 @@ impl Shape for DeadlineShape {
         if !matches!(node.value, tree::Value::Map(_)) {
             return Some(DeadlineShape(Deadline { after: Timeout::read(node, reader)?.0, cancel: false }));
         }
+
         let fields = DeadlineFields::read(node, reader)?;
         let after = fields.after.value()?.0;
         let cancel = fields.cancel.value()?.0;
@@ -307,6 +315,7 @@ impl Shape for AfterShape {
                 allow_gaps: false,
             }
         };
+
         if shape.jobs.is_empty() {
             return reader
                 .reject(reader.invalid_value(node.span, "`after` is empty").help("remove it, or add a job"));

@@ -45,6 +45,7 @@ impl Shape for SecretName {
         if is_valid_name(name) {
             return Some(SecretName(name.to_owned()));
         }
+
         // Do not show the text, which may be the credentials themselves.
         let message = "invalid secret name; expected a name such as `db/password`".to_owned();
         reader.reject(reader.invalid_value(node.span, message).mask(node.span))
@@ -79,6 +80,7 @@ pub(crate) fn check(entry: &Entry, value: &Template, reader: &mut Reader<'_>) {
     let Some(text) = entry.value.scalar().map(|scalar| scalar.text.as_str()) else { return };
     let literal = value.variables().next().is_none();
     let Some(why) = secret_reason(&entry.key, text, literal) else { return };
+
     let message = format!("{} looks like a secret", quote(&entry.key));
     reader.report(
         Diagnostic::new(Code::LiteralSecret, entry.key_span, message)
@@ -116,8 +118,9 @@ fn url_password(text: &str) -> Option<&str> {
 fn is_secret_name(name: &str) -> bool {
     let upper = name.to_uppercase();
     let parts: Vec<&str> = upper.split('_').filter(|part| !part.is_empty()).collect();
-    let harmless = parts.last().is_some_and(|last| HARMLESS_SUFFIXES.contains(last) || *last == "PUBLIC")
-        || parts.contains(&"PUBLIC");
+
+    let harmless =
+        parts.last().is_some_and(|last| HARMLESS_SUFFIXES.contains(last)) || parts.contains(&"PUBLIC");
     let working_directory = matches!(upper.as_str(), "PWD" | "OLDPWD");
     !harmless && !working_directory && parts.iter().any(|part| SECRET_WORDS.contains(part))
 }
@@ -130,19 +133,28 @@ fn could_be_secret(text: &str) -> bool {
 }
 
 fn is_known_secret(text: &str) -> bool {
-    text.split(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | ',')).chain([text]).any(
-        |word| {
-            SECRET_PREFIXES.iter().filter_map(|prefix| Some((prefix, word.strip_prefix(prefix)?))).any(
-                |(prefix, rest)| match *prefix {
-                    "AKIA" | "ASIA" => {
-                        rest.len() == 16 && rest.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit())
-                    }
-                    "-----BEGIN " => rest.contains("PRIVATE KEY-----"),
-                    _ => rest.len() >= 16,
-                },
-            )
-        },
-    )
+    let mut words = text.split(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | ','));
+
+    // The header of a private key contains spaces, so the whole text is tested too.
+    words.any(has_credential_format) || has_credential_format(text)
+}
+
+fn has_credential_format(text: &str) -> bool {
+    // These lengths exclude the prefix.
+    const AWS_KEY_BYTES: usize = 16;
+    const TOKEN_BYTES_MIN: usize = 16;
+
+    let Some(prefix) = SECRET_PREFIXES.into_iter().find(|prefix| text.starts_with(*prefix)) else {
+        return false;
+    };
+    let rest = &text[prefix.len()..];
+    match prefix {
+        "AKIA" | "ASIA" => {
+            rest.len() == AWS_KEY_BYTES && rest.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit())
+        }
+        "-----BEGIN " => rest.contains("PRIVATE KEY-----"),
+        _ => rest.len() >= TOKEN_BYTES_MIN,
+    }
 }
 
 #[cfg(test)]

@@ -73,29 +73,7 @@ pub(crate) struct PortMap(pub(crate) Vec<ServicePort>);
 
 impl Shape for PortMap {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let ports =
-            reader.entries(node, "a map of names to ports", "use { http: 8080 }", |entry, reader| {
-                super::text::check_key(entry, reader);
-                let name = entry.key.clone();
-                if entry.value.scalar().is_some() {
-                    let port = <integer!(PORT)>::read(&entry.value, reader)?.narrow()?;
-                    return Some(ServicePort {
-                        name,
-                        port,
-                        protocol: Protocol::default(),
-                        publish: None,
-                        proxy_protocol: false,
-                    });
-                }
-                let fields = PortFields::read(&entry.value, reader)?;
-                Some(ServicePort {
-                    name,
-                    port: fields.port.value()?.narrow()?,
-                    protocol: fields.protocol.value()?.0,
-                    publish: fields.publish.value().and_then(|port| port.narrow()),
-                    proxy_protocol: fields.proxy_protocol.value().is_some_and(|flag| flag.0),
-                })
-            })?;
+        let ports = reader.entries(node, "a map of names to ports", "use { http: 8080 }", read_port)?;
         Some(PortMap(ports.into_iter().map(|(_, port)| port.value).collect()))
     }
 
@@ -103,6 +81,31 @@ impl Shape for PortMap {
         let port = json!({ "oneOf": [<integer!(PORT)>::schema(), PortFields::schema()] });
         json!({ "type": "object", "additionalProperties": port, "maxProperties": PORTS_MAX })
     }
+}
+
+/// Reads an entry of `ports`, whose value is a number or a map.
+fn read_port(entry: &tree::Entry, reader: &mut Reader<'_>) -> Option<ServicePort> {
+    super::text::check_key(entry, reader);
+    let name = entry.key.clone();
+    if entry.value.scalar().is_some() {
+        let port = <integer!(PORT)>::read(&entry.value, reader)?.narrow()?;
+        return Some(ServicePort {
+            name,
+            port,
+            protocol: Protocol::default(),
+            publish: None,
+            proxy_protocol: false,
+        });
+    }
+
+    let fields = PortFields::read(&entry.value, reader)?;
+    Some(ServicePort {
+        name,
+        port: fields.port.value()?.narrow()?,
+        protocol: fields.protocol.value()?.0,
+        publish: fields.publish.value().and_then(|port| port.narrow()),
+        proxy_protocol: fields.proxy_protocol.value().is_some_and(|flag| flag.0),
+    })
 }
 
 /// Published ports, by the names of the service's ports.

@@ -19,23 +19,19 @@ pub(crate) struct TenancyShape(pub(crate) Tenancy);
 
 impl Shape for TenancyShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let children = match node.value {
-            tree::Value::Scalar(_) => Flag::read(node, reader)?.0.then(ForEachTenant::default),
-            tree::Value::List(_) | tree::Value::Map(_) => {
-                let fields = ForEachTenantFields::read(node, reader)?;
-                Some(ForEachTenant {
-                    params: fields.params.value().map(|params| params.0.clone()).unwrap_or_default(),
-                    except: fields
-                        .except
-                        .value()
-                        .into_iter()
-                        .flatten()
-                        .map(|name| name.value.0.clone())
-                        .collect(),
-                })
-            }
+        if matches!(node.value, tree::Value::Scalar(_)) {
+            let Flag(is_template) = Flag::read(node, reader)?;
+            let tenancy = if is_template { Tenancy::Template(Arc::default()) } else { Tenancy::Own };
+            return Some(TenancyShape(tenancy));
+        }
+
+        let fields = ForEachTenantFields::read(node, reader)?;
+        let excluded = fields.except.value().into_iter().flatten();
+        let children = ForEachTenant {
+            params: fields.params.value().map(|params| params.0.clone()).unwrap_or_default(),
+            except: excluded.map(|name| name.value.0.clone()).collect(),
         };
-        Some(TenancyShape(children.map_or(Tenancy::Own, |children| Tenancy::Template(Arc::new(children)))))
+        Some(TenancyShape(Tenancy::Template(Arc::new(children))))
     }
 
     fn schema() -> Value {
@@ -54,11 +50,8 @@ impl Shape for TenantParams {
             check_key(tenant, reader);
             let values =
                 reader.entries(&tenant.value, "a map of parameters to values", help, |param, reader| {
-                    without_variables(
-                        &ParamDefault::read(&param.value, reader)?.template,
-                        &param.value,
-                        reader,
-                    )
+                    let value = ParamDefault::read(&param.value, reader)?;
+                    without_variables(&value.template, &param.value, reader)
                 })?;
             Some(values.into_iter().map(|(name, at)| (name, at.value)).collect::<Values>())
         })?;

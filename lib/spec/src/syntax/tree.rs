@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::diagnostic::wording::quote;
 use crate::syntax::source::Span;
 
 /// A value with its source span.
@@ -115,13 +116,13 @@ impl Node {
             Value::Scalar(scalar) => match scalar.kind() {
                 ScalarKind::Null => "null".to_owned(),
                 ScalarKind::Bool => {
-                    format!("the boolean {}", crate::diagnostic::wording::quote(&scalar.text))
+                    format!("the boolean {}", quote(&scalar.text))
                 }
                 ScalarKind::Number => {
-                    format!("the number {}", crate::diagnostic::wording::quote(&scalar.text))
+                    format!("the number {}", quote(&scalar.text))
                 }
                 ScalarKind::String => {
-                    format!("the string {}", crate::diagnostic::wording::quote(&scalar.text))
+                    format!("the string {}", quote(&scalar.text))
                 }
             },
         }
@@ -142,28 +143,39 @@ impl Scalar {
     }
 }
 
+/// Recognizes the integers and floats of the core schema (YAML 1.2, section 10.3.2).
 fn is_number(text: &str) -> bool {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     if matches!(unsigned, ".inf" | ".Inf" | ".INF") || matches!(text, ".nan" | ".NaN" | ".NAN") {
         return true;
     }
+
     for (prefix, radix) in [("0x", 16), ("0o", 8)] {
         if let Some(digits) = text.strip_prefix(prefix) {
             return !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
         }
     }
+
+    is_decimal(unsigned)
+}
+
+/// Recognizes a decimal number without a sign, such as `12`, `.5` or `1.5e-3`.
+fn is_decimal(unsigned: &str) -> bool {
     let (mantissa, exponent) = match unsigned.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, Some(exponent.strip_prefix(['-', '+']).unwrap_or(exponent))),
         None => (unsigned, None),
     };
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    digits(whole)
-        && digits(fraction)
-        && !(whole.is_empty() && fraction.is_empty())
-        && exponent.is_none_or(|exponent| !exponent.is_empty() && digits(exponent))
+    if whole.is_empty() && fraction.is_empty() {
+        return false;
+    }
+
+    let is_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
+    let is_exponent_valid = exponent.is_none_or(|exponent| !exponent.is_empty() && is_digits(exponent));
+    is_digits(whole) && is_digits(fraction) && is_exponent_valid
 }
 
+/// Adds up pairs of [`Node::nodes`] and [`Node::bytes`].
 fn sum(parts: impl Iterator<Item = (u64, u64)>) -> (u64, u64) {
     parts.fold((0, 0), |(nodes, bytes), part| (nodes.saturating_add(part.0), bytes.saturating_add(part.1)))
 }

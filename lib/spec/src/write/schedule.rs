@@ -12,7 +12,11 @@ const KINDS: [&str; 4] = ["every", "at", "cron", "iso"];
 /// Returns a schedule's fields as (spec key, YAML value) pairs, as written by [`super::to_yaml`]. Fields at
 /// their default are omitted.
 pub fn schedule_fields(schedule: &Schedule) -> Vec<(&'static str, String)> {
-    fields(schedule, false).fields().filter_map(|(key, value)| Some((key, value?.to_string()))).collect()
+    let needs_catch_up = false;
+    fields(schedule, needs_catch_up)
+        .fields()
+        .filter_map(|(key, value)| Some((key, value?.to_string())))
+        .collect()
 }
 
 /// Returns a schedule's fields. With `needs_catch_up`, they include `catch_up` even if it has its usual default.
@@ -22,6 +26,7 @@ pub(super) fn fields(schedule: &Schedule, needs_catch_up: bool) -> Map {
     let Recurrence { patterns: included, except, timezone, dst, not_before, not_after, business_days } = when;
     let is_quartz = included.iter().chain(except).any(|pattern| matches!(pattern, Pattern::Quartz(_)));
     let has_catch_up = needs_catch_up || *catch_up != CatchUp::default();
+
     patterns(included)
         .optional("dialect", is_quartz.then(|| plain("quartz")))
         .non_empty("except", patterns(except))
@@ -48,11 +53,14 @@ pub(super) fn concurrency(limit: Option<u32>, schedule: Option<&Schedule>) -> Op
 
 /// Returns one field per pattern kind, with a single value or a list.
 fn patterns(patterns: &[Pattern]) -> Map {
-    KINDS.into_iter().fold(Map::new(), |fields, kind| {
+    let mut fields = Map::new();
+    for kind in KINDS {
         let mut values: Vec<Node> =
             patterns.iter().filter(|pattern| pattern.keyword() == kind).map(value).collect();
-        fields.optional(kind, if values.len() > 1 { Some(Node::List(values)) } else { values.pop() })
-    })
+        let one_or_list = if values.len() > 1 { Some(Node::List(values)) } else { values.pop() };
+        fields = fields.optional(kind, one_or_list);
+    }
+    fields
 }
 
 fn value(pattern: &Pattern) -> Node {

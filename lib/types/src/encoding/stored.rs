@@ -204,9 +204,11 @@ impl Writer {
         thread_local! {
             static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
         }
+
         self.bytes = BUFFER.take();
         value.write(&mut self);
         let result = examine(&self);
+
         self.bytes.clear();
         self.bytes.shrink_to(RETAINED_BYTES_MAX);
         BUFFER.set(self.bytes);
@@ -388,10 +390,13 @@ impl<'a> Reader<'a> {
         for shift in (0..u64::BITS).step_by(7) {
             let (first, rest) = self.bytes.split_first().ok_or(Error::Truncated)?;
             self.bytes = rest;
+
             let bits = u64::from(first & 0x7f);
-            if bits << shift >> shift != bits {
+            let loses_high_bits = (bits << shift) >> shift != bits;
+            if loses_high_bits {
                 return Err(Error::OutOfRange);
             }
+
             number |= bits << shift;
             if first & 0x80 == 0 {
                 return Ok(number);
@@ -414,6 +419,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub(crate) fn field<T: Stored>(&mut self, present: u64, number: u64) -> Result<T, Error> {
         match present & (1 << (number - 1)) {
+            // Every default encodes to zeros, so decoding enough zeros yields the default.
             0 => T::read(&mut Reader::new(&[0; 32])),
             _ => T::read(self),
         }

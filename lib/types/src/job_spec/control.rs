@@ -135,20 +135,23 @@ impl ChildJob {
         if let Some(name) = given().find(|name| job.params.iter().all(|param| param.name != **name)) {
             return Some(format!("it has no parameter `{name}`"));
         }
+
         let mut required = job.params.iter().filter(|param| param.default.is_none());
         if let Some(param) = required.find(|param| given().all(|name| *name != param.name)) {
             return Some(format!("its parameter `{}` is required, but `params` does not set it", param.name));
         }
+
         for (name, value) in &self.params {
             let literal = value.to_literal();
             if let Some(expected) = literal.and_then(|value| job.param(name)?.mismatch(&value)) {
                 return Some(format!("its parameter `{name}` must be {expected}"));
             }
         }
-        let source = self
-            .outputs_from
-            .as_ref()
-            .filter(|source| job.task(source).is_none_or(|(_, task)| task.is_exit()))?;
+
+        let source = self.outputs_from.as_ref()?;
+        if job.task(source).is_some_and(|(_, task)| !task.is_exit()) {
+            return None;
+        }
         Some(format!("it has no task `{source}` for `outputs_from`"))
     }
 }

@@ -226,13 +226,7 @@ impl JobSpec {
             ));
         }
 
-        let bytes = |uri: &Uri, back: u32| {
-            let locations = uri.size().map_or(1, |part| data.size.parts(part) * (u64::from(back) + 1));
-            locations * (uri.format(&self.tenant, &self.name).len() as u64 + 3)
-        };
-        let read: u64 = data.inputs.iter().map(|input| bytes(&input.uri, input.lookback)).sum();
-        let written: u64 = data.outputs.iter().map(|output| bytes(&output.uri, 0)).sum();
-        if read.max(written) > ALL_URIS_BYTES_MAX {
+        if self.uri_list_bytes(data) > ALL_URIS_BYTES_MAX {
             return Some(format!(
                 "the input or output URIs of one run exceed {ALL_URIS_BYTES_MAX} bytes in total; add an \
             upstream job with smaller time windows"
@@ -240,6 +234,17 @@ impl JobSpec {
         }
 
         self.unknown_writer_error(data).or_else(|| self.partial_transfer_error(data))
+    }
+
+    /// Estimates the size of one run's list of input URIs or of output URIs, whichever is larger.
+    fn uri_list_bytes(&self, data: &Data) -> u64 {
+        let bytes = |uri: &Uri, back: u32| {
+            let locations = uri.size().map_or(1, |part| data.size.parts(part) * (u64::from(back) + 1));
+            locations * (uri.format(&self.tenant, &self.name).len() as u64 + 3)
+        };
+        let read: u64 = data.inputs.iter().map(|input| bytes(&input.uri, input.lookback)).sum();
+        let written: u64 = data.outputs.iter().map(|output| bytes(&output.uri, 0)).sum();
+        read.max(written)
     }
 
     /// Returns an error message if a transfer's location covers only a part of the job's time window.
@@ -347,6 +352,26 @@ impl Queue {
     }
 }
 
+/// Returns an error message if `events.files` is not a location that can be watched.
+fn watched_files_error(files: &Template) -> Option<String> {
+    let text = files.to_string();
+    if let Some(error) = azure::location_error(&text) {
+        return Some(format!("the location {error}"));
+    }
+
+    let is_supported =
+        ["/", "file://", "az://", "s3://", "sftp://", "hdfs://"].iter().any(|start| text.starts_with(start));
+    let is_fixed = files.variables().next().is_none();
+    let is_directory_or_glob = text.ends_with('/') || text.contains('*');
+    if !is_supported || !is_fixed || !is_directory_or_glob {
+        return Some(format!(
+            "`{text}` is not a fixed directory: use /PATH/, az://CONNECTION/CONTAINER/PATH/, or \
+                 a glob such as /PATH/**/*.csv"
+        ));
+    }
+    Transfer::location_error(files).map(|diagnostic| format!("`{text}` {diagnostic}"))
+}
+
 impl Events {
     /// Returns the suffix of the poller's name and the condition that it waits for.
     fn polled(&self) -> Option<(&'static str, Condition)> {
@@ -408,23 +433,7 @@ impl JobSpec {
         }
 
         let Some(files) = &events.files else { return events.queue.as_ref()?.validation_error() };
-        let text = files.to_string();
-        if let Some(error) = azure::location_error(&text) {
-            return Some(format!("the location {error}"));
-        }
-
-        let is_supported = ["/", "file://", "az://", "s3://", "sftp://", "hdfs://"]
-            .iter()
-            .any(|start| text.starts_with(start));
-        let is_fixed = files.variables().next().is_none();
-        let is_directory_or_glob = text.ends_with('/') || text.contains('*');
-        if !is_supported || !is_fixed || !is_directory_or_glob {
-            return Some(format!(
-                "`{text}` is not a fixed directory: use /PATH/, az://CONNECTION/CONTAINER/PATH/, or \
-                 a glob such as /PATH/**/*.csv"
-            ));
-        }
-        Transfer::location_error(files).map(|diagnostic| format!("`{text}` {diagnostic}"))
+        watched_files_error(files)
     }
 
     /// Returns the companion job that polls for this job's events. It inherits the network mode, constraints

@@ -204,12 +204,14 @@ impl Trigger {
             Trigger::NoneSkipped => rejected + skipped == 0,
             Trigger::AllSkipped => succeeded + failed + not_run + rejected == 0,
         };
+
         // Whether the rule might have been met without a failure.
         let is_failure_to_blame = match self {
             Trigger::AllFailed => not_run > 0 && succeeded + skipped == 0,
             Trigger::NoneSkipped | Trigger::AllSkipped => false,
             _ => counts.has_failure(),
         };
+
         if is_met {
             TriggerDecision::Start
         } else if is_failure_to_blame {
@@ -254,6 +256,7 @@ impl UpstreamJobs {
                 after.jobs.push(entry.as_ref().to_owned());
                 continue;
             };
+
             let tasks = after.tasks.entry(job.to_owned()).or_default();
             if tasks.is_empty() {
                 after.jobs.push(job.to_owned());

@@ -64,37 +64,55 @@ impl FromStr for Selector {
         if text.len() > SELECTOR_BYTES_MAX {
             return Err(ParseSelectorError);
         }
+
+        // Split at the commas outside parentheses.
         let mut in_set = false;
         let terms = text.split(|c| {
             in_set = c == '(' || (in_set && c != ')');
             c == ',' && !in_set
         });
-        terms
-            .map(str::trim)
-            .map(Requirement::parse)
-            .collect::<Option<_>>()
-            .map(Selector)
-            .ok_or(ParseSelectorError)
+
+        let requirements: Option<Vec<_>> = terms.map(str::trim).map(Requirement::parse).collect();
+        requirements.map(Selector).ok_or(ParseSelectorError)
     }
 }
 
 impl Requirement {
     fn parse(text: &str) -> Option<Requirement> {
-        let (key, values, is_negated) = if let Some((head, set)) = text.split_once('(') {
-            let (key, operator @ ("in" | "notin")) = head.trim_end().rsplit_once(' ')? else { return None };
-            (key, set.strip_suffix(')')?.split(',').collect(), operator == "notin")
-        } else if let Some((key, value)) = text.split_once("!=") {
-            (key, vec![value], true)
-        } else if let Some((key, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
-            (key, vec![value], false)
-        } else {
-            (text.strip_prefix('!').unwrap_or(text), Vec::new(), text.starts_with('!'))
-        };
+        if let Some((head, set)) = text.split_once('(') {
+            let (key, operator) = head.trim_end().rsplit_once(' ')?;
+            let requirement = Requirement::new(key, set.strip_suffix(')')?.split(',').collect())?;
+            return match operator {
+                "in" => Some(requirement),
+                "notin" => Some(requirement.negated()),
+                _ => None,
+            };
+        }
+
+        if let Some((key, value)) = text.split_once("!=") {
+            return Requirement::new(key, vec![value]).map(Requirement::negated);
+        }
+        if let Some((key, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
+            return Requirement::new(key, vec![value]);
+        }
+
+        match text.strip_prefix('!') {
+            Some(key) => Requirement::new(key, Vec::new()).map(Requirement::negated),
+            None => Requirement::new(text, Vec::new()),
+        }
+    }
+
+    fn negated(self) -> Requirement {
+        Requirement { is_negated: true, ..self }
+    }
+
+    /// Returns `None` if the key or a value is not a valid label.
+    fn new(key: &str, values: Vec<&str>) -> Option<Requirement> {
         let label = |text: &str| is_label(text.trim()).then(|| text.trim().to_owned());
         Some(Requirement {
             key: label(key)?,
             values: values.into_iter().map(label).collect::<Option<_>>()?,
-            is_negated,
+            is_negated: false,
         })
     }
 }

@@ -51,19 +51,27 @@ impl Param {
         if !self.kind.accepts(value) {
             return Some(self.kind.description().to_owned());
         }
-        let (is_allowed, expected) = match self.kind {
-            _ if self.options.is_empty() => return None,
-            ParamKind::List => {
-                let items = json::items(value)?;
-                let mut unknown: BTreeSet<&str> = items.iter().map(|item| &**item).collect();
-                for option in &self.options {
-                    unknown.remove(option.as_str());
-                }
-                (unknown.is_empty(), "items from")
+        if self.options.is_empty() {
+            return None;
+        }
+
+        if self.kind == ParamKind::List {
+            let items = json::items(value)?;
+            let mut unknown: BTreeSet<&str> = items.iter().map(|item| &**item).collect();
+            for option in &self.options {
+                unknown.remove(option.as_str());
             }
-            _ => (self.options.iter().any(|option| option == value), "one of"),
-        };
-        (!is_allowed).then(|| format!("{expected} {}", self.options.join(", ")))
+
+            if unknown.is_empty() {
+                return None;
+            }
+            return Some(format!("items from {}", self.options.join(", ")));
+        }
+
+        if self.options.iter().any(|option| option == value) {
+            return None;
+        }
+        Some(format!("one of {}", self.options.join(", ")))
     }
 
     /// Returns the value in `values`, or else the default if it has no variables.
@@ -180,11 +188,12 @@ impl ParamKind {
 
 /// Returns an error message if `values` is not valid for a new run.
 pub fn params_error(params: &[Param], values: &Values) -> Option<String> {
-    values_error(params, values).or_else(|| {
-        let missing =
-            params.iter().find(|param| param.default.is_none() && !values.contains_key(&param.name))?;
-        Some(format!("parameter `{0}` is required: add `-p {0}=...`", missing.name))
-    })
+    if let Some(error) = values_error(params, values) {
+        return Some(error);
+    }
+
+    let missing = params.iter().find(|param| param.default.is_none() && !values.contains_key(&param.name))?;
+    Some(format!("parameter `{0}` is required: add `-p {0}=...`", missing.name))
 }
 
 /// Returns an error message if one of `values` has no parameter, or does not suit its parameter.
@@ -224,6 +233,7 @@ impl ParamKind {
 
 /// Accepts only RFC 3339. `jiff` alone also accepts other forms of ISO 8601, and annotations with free text.
 fn is_timestamp(text: &str) -> bool {
+    // With every digit replaced by zero, the layout can be compared as plain text.
     let shape = text.replace(|c: char| c.is_ascii_digit(), "0");
     let offset = shape.strip_prefix("0000-00-00T00:00:00").map(|rest| rest.trim_start_matches(['.', '0']));
     matches!(offset, Some("Z" | "+00:00" | "-00:00")) && text.parse::<jiff::Timestamp>().is_ok()

@@ -66,12 +66,15 @@ impl PythonEntry {
     fn validation_error(&self) -> Option<String> {
         match self {
             PythonEntry::Script(path) => path_error("script", path),
-            PythonEntry::Module(name) => (!is_module_name(name))
-                .then(|| "`module` must be a module name such as `etl.load`".to_owned()),
-            PythonEntry::Code(text) => {
-                (text.is_empty() || text.len() > TEXT_BYTES_MAX || text.contains('\0'))
-                    .then(|| format!("`code` must have 1 to {TEXT_BYTES_MAX} bytes, none of them NUL"))
+            PythonEntry::Module(name) if !is_module_name(name) => {
+                Some("`module` must be a module name such as `etl.load`".to_owned())
             }
+            PythonEntry::Code(text)
+                if text.is_empty() || text.len() > TEXT_BYTES_MAX || text.contains('\0') =>
+            {
+                Some(format!("`code` must have 1 to {TEXT_BYTES_MAX} bytes, none of them NUL"))
+            }
+            PythonEntry::Module(_) | PythonEntry::Code(_) => None,
         }
     }
 }
@@ -109,17 +112,20 @@ impl Python {
                 "`requirements` can have at most {REQUIREMENTS_MAX} entries; use `dependencies`"
             ));
         }
+
         // uv checks the syntax. This only keeps the options of a requirements file out.
         let is_specifier =
             |text: &String| is_line(text) && text.starts_with(|c: char| c.is_ascii_alphanumeric());
         if !self.requirements.iter().all(is_specifier) {
             return Some("each of `requirements` must be one dependency, such as `pandas>=2`".to_owned());
         }
+
         if self.preload.len() > PRELOAD_MAX || !self.preload.iter().all(|name| is_module_name(name)) {
             return Some(format!(
                 "`preload` must list at most {PRELOAD_MAX} module names as `import` takes them, such as `sklearn.svm`"
             ));
         }
+
         self.entry
             .validation_error()
             .or_else(|| path_error("dependencies", self.dependencies.as_ref()?))
@@ -162,7 +168,9 @@ fn is_line(text: &str) -> bool {
 }
 
 fn path_error(field: &str, path: &str) -> Option<String> {
-    (TaskFile::path_error(path, ExecutorKind::Exec).is_some() || path.contains("${")).then(|| {
-        format!("`{field}` must be a path relative to the spec's directory, without `.`, `..` or variables")
-    })
+    if TaskFile::path_error(path, ExecutorKind::Exec).is_none() && !path.contains("${") {
+        return None;
+    }
+
+    Some(format!("`{field}` must be a path relative to the spec's directory, without `.`, `..` or variables"))
 }

@@ -139,15 +139,7 @@ impl JobSpec {
         }
         check_params(params, is_triggered && !self.is_template())?;
 
-        ensure("tasks", !tasks.is_empty(), "must not be empty")?;
-        at_most("tasks", tasks.len(), TASKS_MAX)?;
-        for (position, task) in tasks.iter().enumerate() {
-            task::check(task, params)
-                .and_then(|()| check_self_deadlock(self, task))
-                .and_then(|()| check_written_outputs(self, task))
-                .map_err(|violation| Violation { task: Some(position), ..violation })?;
-        }
-        graph::check(tasks)?;
+        check_tasks(self, tasks)?;
         service::check(self)?;
         check_tenancy(self, tenancy)?;
 
@@ -173,6 +165,21 @@ pub fn check_channels(channels: &[Notify]) -> Result<(), Violation> {
         at_most(format_args!("notify[{index}].on"), on.len(), NotificationTrigger::ALL.len())?;
     }
     distinct("notify", channels.iter().map(|notify| &notify.channel))
+}
+
+/// Checks each task of a job, and then the dependencies between them.
+fn check_tasks(job: &JobSpec, tasks: &[TaskSpec]) -> Checked {
+    ensure("tasks", !tasks.is_empty(), "must not be empty")?;
+    at_most("tasks", tasks.len(), TASKS_MAX)?;
+
+    for (position, task) in tasks.iter().enumerate() {
+        task::check(task, &job.params)
+            .and_then(|()| check_self_deadlock(job, task))
+            .and_then(|()| check_written_outputs(job, task))
+            .map_err(|violation| Violation { task: Some(position), ..violation })?;
+    }
+
+    graph::check(tasks)
 }
 
 fn check_metadata(Metadata { description, owner, labels }: &Metadata) -> Checked {

@@ -42,9 +42,14 @@ impl StopOptions {
     /// Returns an error message if the executor does not support these options.
     pub fn validation_error_for(self, kind: ExecutorKind) -> Option<String> {
         let is_supported = matches!(kind, ExecutorKind::Exec | ExecutorKind::Container);
-        (!is_supported && self != StopOptions::default()).then(|| {
-            "only `exec` and `container` tasks support `stop_signal` and `stop_scope`; remove them".to_owned()
-        })
+        if is_supported || self == StopOptions::default() {
+            return None;
+        }
+
+        Some(
+            "only `exec` and `container` tasks support `stop_signal` and `stop_scope`; remove them"
+                .to_owned(),
+        )
     }
 }
 
@@ -290,9 +295,12 @@ impl TaskFile {
     /// Returns an error message if the files conflict with each other or with the executor.
     pub fn list_error(files: &[TaskFile], kind: ExecutorKind) -> Option<String> {
         let mut paths = BTreeSet::new();
-        if let Some(duplicate) = files.iter().find(|file| !paths.insert(file.path.as_str())) {
-            return Some(format!("`{}` is listed twice", duplicate.path));
+        for file in files {
+            if !paths.insert(file.path.as_str()) {
+                return Some(format!("`{}` is listed twice", file.path));
+            }
         }
+
         for TaskFile { path, content, .. } in files {
             if let Some(error) = TaskFile::path_error(path, kind) {
                 return Some(format!("the path `{path:.64}` {error}"));
@@ -383,22 +391,19 @@ impl VolumeMount {
             None
         }
     }
-}
 
-impl VolumeMount {
     /// Returns an error message if the mounts conflict with each other.
     pub fn list_error(volumes: &[VolumeMount]) -> Option<String> {
         if volumes.len() > VOLUMES_MAX {
             return Some(format!("a task can mount at most {VOLUMES_MAX} volumes"));
         }
+
         for (index, volume) in volumes.iter().enumerate() {
             for other in &volumes[..index] {
                 if other.name == volume.name {
                     return Some(format!("volume `{}` is listed twice", volume.name));
                 }
-                let one = format!("{}/", other.path);
-                let two = format!("{}/", volume.path);
-                if one.starts_with(&two) || two.starts_with(&one) {
+                if is_within(&other.path, &volume.path) || is_within(&volume.path, &other.path) {
                     return Some(format!("mount points {} and {} overlap", other.path, volume.path));
                 }
             }

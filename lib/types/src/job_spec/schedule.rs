@@ -131,14 +131,21 @@ pub struct RunLimit {
 impl JobSpec {
     /// Returns the limit in `concurrency`, or else its default. `None` means that there is no limit.
     pub fn run_limit(&self) -> Option<RunLimit> {
+        if let Some(runs) = self.concurrency_limit {
+            return Some(RunLimit { runs, is_default: false });
+        }
+
         let has_default = match &self.schedule {
             Some(schedule) => schedule.overlap != Overlap::AllowAll,
             None => self.data.is_some() && self.is_input_triggered(),
         };
+        if !has_default {
+            return None;
+        }
+
         // Time windows run in parallel, so that one whose external input is late does not block others.
         let runs = if self.data.is_some() { PARALLEL_DEFAULT } else { 1 };
-        let own = self.concurrency_limit.map(|runs| RunLimit { runs, is_default: false });
-        own.or(has_default.then_some(RunLimit { runs, is_default: true }))
+        Some(RunLimit { runs, is_default: true })
     }
 }
 

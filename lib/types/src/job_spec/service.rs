@@ -413,7 +413,11 @@ impl TaskSpec {
         if replicas > REPLICAS_MAX {
             return Some(format!("a service can have at most {REPLICAS_MAX} instances"));
         }
-        let mut shared = self.volumes.iter().filter(|volume| replicas > 1 && !volume.is_indexed());
+        if replicas <= 1 {
+            return None;
+        }
+
+        let mut shared = self.volumes.iter().filter(|volume| !volume.is_indexed());
         let volume = shared.find(|volume| volume.is_exclusive() || self.one_per_node)?;
         let conflict =
             if volume.is_exclusive() { "cannot all write to" } else { "on distinct nodes cannot share" };

@@ -166,9 +166,9 @@ impl Template {
             plain.push_str(&text[at..dollar]);
             if text[dollar..].starts_with("$${") {
                 plain.push_str("${");
-                at = dollar + 3;
+                at = dollar + "$${".len();
             } else if text[dollar..].starts_with("${") {
-                let start = dollar + 2;
+                let start = dollar + "${".len();
                 let length = text[start..].find('}').ok_or(Error::Unclosed { at: dollar })?;
                 let name = &text[start..start + length];
                 let variable = Variable::parse(name)

@@ -12,6 +12,7 @@ use crate::encoding::canonical::canonical;
 const HOLIDAYS_MAX: usize = 2_000;
 /// The maximum number of consecutive days without a business day. It bounds the search for a moved run.
 const CLOSED_DAYS_MAX: usize = 180;
+const MONDAY_TO_FRIDAY: u8 = 0b1_1111;
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 /// The days on which a business is open. The default is Monday to Friday without holidays.
@@ -39,7 +40,7 @@ pub enum Error {
 
 impl Default for BusinessCalendar {
     fn default() -> BusinessCalendar {
-        BusinessCalendar { weekdays: 0b1_1111, holidays: BTreeSet::new() }
+        BusinessCalendar { weekdays: MONDAY_TO_FRIDAY, holidays: BTreeSet::new() }
     }
 }
 
@@ -49,14 +50,16 @@ impl BusinessCalendar {
         if holidays.len() > HOLIDAYS_MAX {
             return Err(Error::TooManyHolidays);
         }
-        let mut bits = if weekdays.is_empty() { BusinessCalendar::default().weekdays } else { 0 };
+
+        let mut bits = if weekdays.is_empty() { MONDAY_TO_FRIDAY } else { 0 };
         for name in weekdays {
             let position = WEEKDAYS.iter().position(|day| day.eq_ignore_ascii_case(name));
             bits |= 1 << position.ok_or_else(|| Error::Weekday(name.clone()))?;
         }
+
         let dates = holidays.iter().map(|text| parse_date(text).ok_or_else(|| Error::Holiday(text.clone())));
         let dates: BTreeSet<Date> = dates.collect::<Result<_, _>>()?;
-        Ok(BusinessCalendar { weekdays: bits, holidays: dates.into_iter().map(number).collect() })
+        Ok(BusinessCalendar { weekdays: bits, holidays: dates.into_iter().map(to_yyyymmdd).collect() })
     }
 
     /// Replaces the settings that `mask` selects with those of `update`.
@@ -81,7 +84,7 @@ impl BusinessCalendar {
 
     pub fn is_business_day(&self, date: Date) -> bool {
         self.weekdays & (1 << date.weekday().to_monday_zero_offset()) != 0
-            && !self.holidays.contains(&number(date))
+            && !self.holidays.contains(&to_yyyymmdd(date))
     }
 
     /// Returns the names of the working days of the week, from Monday.
@@ -97,7 +100,7 @@ impl BusinessCalendar {
     }
 }
 
-fn number(date: Date) -> i32 {
+fn to_yyyymmdd(date: Date) -> i32 {
     i32::from(date.year()) * 10_000 + i32::from(date.month()) * 100 + i32::from(date.day())
 }
 
@@ -149,8 +152,11 @@ impl BusinessDays {
                 "`of_month` takes distinct numbers from 1 to 31, or from -1 to -31 to count from the end",
             );
         }
-        (!valid.is_empty() && self.roll != Roll::Skip)
-            .then_some("`of_month` selects only business days, so `roll` has nothing to move; remove one")
+        if !valid.is_empty() && self.roll != Roll::Skip {
+            return Some("`of_month` selects only business days, so `roll` has nothing to move; remove one");
+        }
+
+        None
     }
 }
 

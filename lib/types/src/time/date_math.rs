@@ -75,11 +75,14 @@ impl DateExpression {
 
     fn parse_suffix(text: &str, has_time: bool) -> Result<DateExpression, Error> {
         let (math, format) = text.split_once(':').map_or((text, None), |(math, format)| (math, Some(format)));
+
+        // Each operation ends with the letter of its unit.
         let terms = math.trim_end().split_inclusive(char::is_alphabetic).take(OPERATIONS_MAX + 1);
         let operations: Vec<_> = terms.map(Operation::parse).collect::<Option<_>>().ok_or(Error::Syntax)?;
         if operations.len() > OPERATIONS_MAX {
             return Err(Error::Syntax);
         }
+
         if !has_time && math.contains(Unit::Minute.letter()) {
             return Err(Error::MinutesOfDate);
         }
@@ -99,8 +102,11 @@ impl DateExpression {
     pub fn render(&self, logical_date: Timestamp, zone: &TimeZone) -> Option<String> {
         let start = logical_date.in_zone(zone)?;
         let time = self.operations.iter().try_fold(start, |time, operation| operation.apply(&time)).ok()?;
+        if time.year() < 0 {
+            return None;
+        }
+
         match &self.format {
-            _ if time.year() < 0 => None,
             Some(format) => jiff::fmt::strtime::format(format, &time).ok(),
             None if !self.has_time => Some(time.date().to_string()),
             None if time.millisecond() == 0 => Some(time.timestamp().to_string()),
@@ -130,6 +136,7 @@ impl Operation {
         let (operator, rest) = text.trim_start().split_at_checked(1)?;
         let (digits, unit) =
             Unit::ALL.into_iter().find_map(|unit| Some((rest.strip_suffix(unit.letter())?, unit)))?;
+
         match (operator, digits.trim_start()) {
             ("/", "") => Some(Operation::Truncate(unit)),
             ("+" | "-", digits) => {

@@ -14,90 +14,95 @@ use crate::convert::time::{duration_to_proto, optional_duration, parse_duration}
 use crate::convert::{Error, ErrorKind, ProtoEnum};
 use crate::v1;
 use crate::v1::python_program::Entry;
+use crate::v1::task_spec::Program;
 use crate::v1::transfer_program::Only;
 
-pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec, Error> {
-    let templates = |texts: Vec<String>, field| convert_each(texts, field, |text| parse_template(&text, ""));
-
+pub(super) fn from_proto(program: Program) -> Result<ProgramSpec, Error> {
     Ok(match program {
-        v1::task_spec::Program::Exec(exec) => {
-            ProgramSpec::Exec { command: templates(exec.command, "exec.command")? }
-        }
-        v1::task_spec::Program::Container(container) => ProgramSpec::Container {
+        Program::Exec(exec) => ProgramSpec::Exec { command: parse_templates(exec.command, "exec.command")? },
+        Program::Container(container) => ProgramSpec::Container {
             image: parse_template(&container.image, "container.image")?,
-            command: templates(container.command, "container.command")?,
+            command: parse_templates(container.command, "container.command")?,
         },
-        v1::task_spec::Program::Python(python) => ProgramSpec::Python {
-            python: Python {
-                entry: entry_from_proto(python.entry)?,
-                requirements: python.requirements,
-                preload: python.preload,
-                dependencies: python.dependencies,
-                index: python.index.map(|index| PackageIndex {
-                    url: index.url,
-                    username: index.username,
-                    password_secret: index.password_secret,
-                }),
-            },
-            args: templates(python.args, "python.args")?,
-        },
-        v1::task_spec::Program::Fake(fake) => ProgramSpec::Fake(FakeProgram {
+        Program::Python(python) => python_from_proto(python)?,
+        Program::Fake(fake) => ProgramSpec::Fake(FakeProgram {
             runs_for: optional_duration(fake.runs_for, "fake.runs_for")?.unwrap_or_default(),
             fail_first: fake.fail_first,
             exit_code: fake.exit_code,
             output: fake.output,
         }),
-        v1::task_spec::Program::Transfer(transfer) => ProgramSpec::Transfer(Transfer {
-            from: parse_template(&transfer.from, "transfer.from")?,
-            to: parse_template(&transfer.to, "transfer.to")?,
-            options: option_tree::from_proto(transfer.options, "transfer.options")?,
-            only: transfer.only.map(|only| match only {
-                Only::Plan(v1::TransferPlan {}) => Inspection::Plan,
-                Only::Verify(v1::TransferVerification { data_version }) => {
-                    Inspection::Verify { data_version }
-                }
-            }),
-        }),
-        v1::task_spec::Program::Wait(wait) => ProgramSpec::Wait(Wait {
-            conditions: convert_each(wait.conditions, "wait.conditions", condition_from_proto)?,
-            every: optional_duration(wait.every, "wait.every")?.unwrap_or(Wait::until(Vec::new()).every),
-            timeout: optional_duration(wait.timeout, "wait.timeout")?,
-            runs_anyway: wait.runs_anyway,
-            skips: wait.skips,
-        }),
-        v1::task_spec::Program::Sql(sql) => ProgramSpec::Sql(Sql {
+        Program::Transfer(transfer) => ProgramSpec::Transfer(transfer_from_proto(transfer)?),
+        Program::Wait(wait) => ProgramSpec::Wait(wait_from_proto(wait)?),
+        Program::Sql(sql) => ProgramSpec::Sql(Sql {
             connection: sql.connection,
-            statements: templates(sql.statements, "sql.statements")?,
+            statements: parse_templates(sql.statements, "sql.statements")?,
             transaction: !sql.autocommit,
         }),
-        v1::task_spec::Program::Approval(approval) => ProgramSpec::Control(Control::Approval(Approval {
+        Program::Approval(approval) => ProgramSpec::Control(Control::Approval(Approval {
             message: parse_template(&approval.message, "approval.message")?,
             role: Role::from_optional(approval.role, "approval.role")?.unwrap_or(Role::Submitter),
             on_timeout: ApprovalTimeout::from_optional(approval.on_timeout, "approval.on_timeout")?
                 .unwrap_or_default(),
         })),
-        v1::task_spec::Program::Job(job) => ProgramSpec::Control(Control::Job(ChildJob {
+        Program::Job(job) => ProgramSpec::Control(Control::Job(ChildJob {
             name: job.name,
             params: settings_from_proto(job.params, "job.params")?,
             outputs_from: job.outputs_from,
             detached: job.detached,
         })),
-        v1::task_spec::Program::GroupEntry(v1::GroupBoundary {}) => {
-            ProgramSpec::Control(Control::Group(Boundary::Entry))
-        }
-        v1::task_spec::Program::GroupExit(v1::GroupBoundary {}) => {
-            ProgramSpec::Control(Control::Group(Boundary::Exit))
-        }
-        v1::task_spec::Program::WaitForRun(awaited) => ProgramSpec::Control(Control::Await(AwaitedRun {
+        Program::GroupEntry(v1::GroupBoundary {}) => ProgramSpec::Control(Control::Group(Boundary::Entry)),
+        Program::GroupExit(v1::GroupBoundary {}) => ProgramSpec::Control(Control::Group(Boundary::Exit)),
+        Program::WaitForRun(awaited) => ProgramSpec::Control(Control::Await(AwaitedRun {
             job: awaited.job,
             date: awaited.date.map(|date| parse_template(&date, "wait_for_run.date")).transpose()?,
         })),
-        v1::task_spec::Program::Delay(delay) => {
-            ProgramSpec::Control(Control::Delay(parse_duration(delay, "delay")?))
-        }
-        v1::task_spec::Program::Remote(remote) => ProgramSpec::Remote(Remote {
+        Program::Delay(delay) => ProgramSpec::Control(Control::Delay(parse_duration(delay, "delay")?)),
+        Program::Remote(remote) => ProgramSpec::Remote(Remote {
             settings: option_tree::from_proto(remote.settings, "remote.settings")?,
         }),
+    })
+}
+
+fn parse_templates(texts: Vec<String>, field: &str) -> Result<Vec<Template>, Error> {
+    convert_each(texts, field, |text| parse_template(&text, ""))
+}
+
+fn python_from_proto(python: v1::PythonProgram) -> Result<ProgramSpec, Error> {
+    Ok(ProgramSpec::Python {
+        python: Python {
+            entry: entry_from_proto(python.entry)?,
+            requirements: python.requirements,
+            preload: python.preload,
+            dependencies: python.dependencies,
+            index: python.index.map(|index| PackageIndex {
+                url: index.url,
+                username: index.username,
+                password_secret: index.password_secret,
+            }),
+        },
+        args: parse_templates(python.args, "python.args")?,
+    })
+}
+
+fn transfer_from_proto(transfer: v1::TransferProgram) -> Result<Transfer, Error> {
+    Ok(Transfer {
+        from: parse_template(&transfer.from, "transfer.from")?,
+        to: parse_template(&transfer.to, "transfer.to")?,
+        options: option_tree::from_proto(transfer.options, "transfer.options")?,
+        only: transfer.only.map(|only| match only {
+            Only::Plan(v1::TransferPlan {}) => Inspection::Plan,
+            Only::Verify(v1::TransferVerification { data_version }) => Inspection::Verify { data_version },
+        }),
+    })
+}
+
+fn wait_from_proto(wait: v1::WaitProgram) -> Result<Wait, Error> {
+    Ok(Wait {
+        conditions: convert_each(wait.conditions, "wait.conditions", condition_from_proto)?,
+        every: optional_duration(wait.every, "wait.every")?.unwrap_or(Wait::until(Vec::new()).every),
+        timeout: optional_duration(wait.timeout, "wait.timeout")?,
+        runs_anyway: wait.runs_anyway,
+        skips: wait.skips,
     })
 }
 
@@ -158,55 +163,21 @@ fn port_to_proto(port: &Port) -> v1::Port {
     v1::Port { name, container: container.into(), node: node.map(u32::from), udp }
 }
 
-pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
-    let Container { entrypoint, work_dir, tmpfs, shared_memory, ports, pull_secret } = &task.container;
-    let to_strings = |command: &[Template]| command.iter().map(Template::to_string).collect();
-
+pub(super) fn to_proto(task: &TaskSpec) -> Program {
     match &task.program {
-        ProgramSpec::Exec { command } => {
-            v1::task_spec::Program::Exec(v1::ExecProgram { command: to_strings(command) })
-        }
+        ProgramSpec::Exec { command } => Program::Exec(v1::ExecProgram { command: to_strings(command) }),
         ProgramSpec::Container { image, command } => {
-            v1::task_spec::Program::Container(v1::ContainerProgram {
-                image: image.to_string(),
-                command: to_strings(command),
-                // An empty list means "unset" in protobuf, so one empty word stands for a cleared entrypoint.
-                entrypoint: match entrypoint.as_deref() {
-                    None => Vec::new(),
-                    Some([]) => vec![String::new()],
-                    Some(words) => words.to_vec(),
-                },
-                work_dir: work_dir.clone().unwrap_or_default(),
-                tmpfs: tmpfs.clone(),
-                shared_memory_bytes: *shared_memory,
-                ports: ports.iter().map(port_to_proto).collect(),
-                pull_secret: pull_secret.clone(),
-            })
+            Program::Container(container_to_proto(image, command, &task.container))
         }
-        ProgramSpec::Python { python, args } => v1::task_spec::Program::Python(v1::PythonProgram {
-            entry: Some(match python.entry.clone() {
-                PythonEntry::Script(path) => Entry::Script(path),
-                PythonEntry::Module(name) => Entry::Module(name),
-                PythonEntry::Code(text) => Entry::Code(text),
-            }),
-            args: to_strings(args),
-            requirements: python.requirements.clone(),
-            preload: python.preload.clone(),
-            dependencies: python.dependencies.clone(),
-            index: python.index.clone().map(|index| v1::PackageIndex {
-                url: index.url,
-                username: index.username,
-                password_secret: index.password_secret,
-            }),
-        }),
-        ProgramSpec::Fake(fake) => v1::task_spec::Program::Fake(v1::FakeProgram {
+        ProgramSpec::Python { python, args } => Program::Python(python_to_proto(python, args)),
+        ProgramSpec::Fake(fake) => Program::Fake(v1::FakeProgram {
             runs_for: Some(duration_to_proto(fake.runs_for)),
             fail_first: fake.fail_first,
             exit_code: fake.exit_code,
             output: fake.output.clone(),
         }),
         ProgramSpec::Transfer(Transfer { from, to, options, only }) => {
-            v1::task_spec::Program::Transfer(v1::TransferProgram {
+            Program::Transfer(v1::TransferProgram {
                 from: from.to_string(),
                 to: to.to_string(),
                 options: option_tree::to_proto(options),
@@ -218,49 +189,22 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
                 }),
             })
         }
-        ProgramSpec::Remote(remote) => v1::task_spec::Program::Remote(v1::RemoteProgram {
-            settings: option_tree::to_proto(&remote.settings),
-        }),
-        ProgramSpec::Sql(sql) => v1::task_spec::Program::Sql(v1::SqlProgram {
+        ProgramSpec::Remote(remote) => {
+            Program::Remote(v1::RemoteProgram { settings: option_tree::to_proto(&remote.settings) })
+        }
+        ProgramSpec::Sql(sql) => Program::Sql(v1::SqlProgram {
             connection: sql.connection.clone(),
             statements: to_strings(&sql.statements),
             autocommit: !sql.transaction,
         }),
-        ProgramSpec::Control(Control::Approval(approval)) => {
-            v1::task_spec::Program::Approval(v1::ApprovalProgram {
-                message: approval.message.to_string(),
-                role: approval.role.to_proto(),
-                on_timeout: approval.on_timeout.to_proto(),
-            })
-        }
-        ProgramSpec::Control(Control::Job(job)) => v1::task_spec::Program::Job(v1::JobProgram {
-            name: job.name.clone(),
-            params: settings_to_proto(&job.params),
-            outputs_from: job.outputs_from.clone(),
-            detached: job.detached,
-        }),
-        ProgramSpec::Control(Control::Group(Boundary::Entry)) => {
-            v1::task_spec::Program::GroupEntry(v1::GroupBoundary {})
-        }
-        ProgramSpec::Control(Control::Group(Boundary::Exit)) => {
-            v1::task_spec::Program::GroupExit(v1::GroupBoundary {})
-        }
-        ProgramSpec::Control(Control::Await(awaited)) => {
-            v1::task_spec::Program::WaitForRun(v1::AwaitProgram {
-                job: awaited.job.clone(),
-                date: awaited.date.as_ref().map(ToString::to_string),
-            })
-        }
-        ProgramSpec::Control(Control::Delay(delay)) => {
-            v1::task_spec::Program::Delay(duration_to_proto(*delay))
-        }
+        ProgramSpec::Control(control) => control_to_proto(control),
         ProgramSpec::Wait(wait) => {
             let condition = |condition: &Condition| v1::Condition {
                 kind: condition.kind.to_proto(),
                 subject: condition.subject.to_string(),
                 settings: option_tree::to_proto(&condition.settings),
             };
-            v1::task_spec::Program::Wait(v1::WaitProgram {
+            Program::Wait(v1::WaitProgram {
                 conditions: wait.conditions.iter().map(condition).collect(),
                 every: Some(duration_to_proto(wait.every)),
                 timeout: wait.timeout.map(duration_to_proto),
@@ -269,4 +213,69 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             })
         }
     }
+}
+
+fn container_to_proto(image: &Template, command: &[Template], container: &Container) -> v1::ContainerProgram {
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, ports, pull_secret } = container;
+    v1::ContainerProgram {
+        image: image.to_string(),
+        command: to_strings(command),
+        // An empty list means "unset" in protobuf, so one empty word stands for a cleared entrypoint.
+        entrypoint: match entrypoint.as_deref() {
+            None => Vec::new(),
+            Some([]) => vec![String::new()],
+            Some(words) => words.to_vec(),
+        },
+        work_dir: work_dir.clone().unwrap_or_default(),
+        tmpfs: tmpfs.clone(),
+        shared_memory_bytes: *shared_memory,
+        ports: ports.iter().map(port_to_proto).collect(),
+        pull_secret: pull_secret.clone(),
+    }
+}
+
+fn python_to_proto(python: &Python, args: &[Template]) -> v1::PythonProgram {
+    v1::PythonProgram {
+        entry: Some(match python.entry.clone() {
+            PythonEntry::Script(path) => Entry::Script(path),
+            PythonEntry::Module(name) => Entry::Module(name),
+            PythonEntry::Code(text) => Entry::Code(text),
+        }),
+        args: to_strings(args),
+        requirements: python.requirements.clone(),
+        preload: python.preload.clone(),
+        dependencies: python.dependencies.clone(),
+        index: python.index.clone().map(|index| v1::PackageIndex {
+            url: index.url,
+            username: index.username,
+            password_secret: index.password_secret,
+        }),
+    }
+}
+
+fn control_to_proto(control: &Control) -> Program {
+    match control {
+        Control::Approval(approval) => Program::Approval(v1::ApprovalProgram {
+            message: approval.message.to_string(),
+            role: approval.role.to_proto(),
+            on_timeout: approval.on_timeout.to_proto(),
+        }),
+        Control::Job(job) => Program::Job(v1::JobProgram {
+            name: job.name.clone(),
+            params: settings_to_proto(&job.params),
+            outputs_from: job.outputs_from.clone(),
+            detached: job.detached,
+        }),
+        Control::Group(Boundary::Entry) => Program::GroupEntry(v1::GroupBoundary {}),
+        Control::Group(Boundary::Exit) => Program::GroupExit(v1::GroupBoundary {}),
+        Control::Await(awaited) => Program::WaitForRun(v1::AwaitProgram {
+            job: awaited.job.clone(),
+            date: awaited.date.as_ref().map(ToString::to_string),
+        }),
+        Control::Delay(delay) => Program::Delay(duration_to_proto(*delay)),
+    }
+}
+
+fn to_strings(templates: &[Template]) -> Vec<String> {
+    templates.iter().map(Template::to_string).collect()
 }

@@ -143,6 +143,7 @@ fn qualified_name(part: &str) -> Option<[(Field, &str); 2]> {
 
 /// Parses a single term, or several joined by `OR`.
 fn clause(alternatives: &[&str]) -> Result<Clause, Error> {
+    // Reject attempts at grouping, as in `(a b) OR c` and `-(a b)`, which would silently mean something else.
     let unpaired = |part: &str, inner, outer| {
         !part.contains('"') && part.matches(inner).count() > part.matches(outer).count()
     };
@@ -239,13 +240,26 @@ fn field_term(field: Field, name: &str, value: &str) -> Result<Term, Error> {
 /// Parses the value of `since:` or `until:`. Dates and times without an offset are in UTC.
 fn time(part: &str, now_ms: u64) -> Result<u64, Error> {
     let text = part.split_once(':').unwrap_or_default().1.trim_matches('"');
-    let ago = || {
-        let span = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-        Some(now_ms.saturating_sub(u64::try_from(span.as_millis()).ok()?))
+    relative_time(text, now_ms).or_else(|| absolute_time(text)).ok_or_else(|| Error::Time(text.to_owned()))
+}
+
+/// Parses a duration such as `2h`, and returns the time that long before `now_ms`.
+fn relative_time(text: &str, now_ms: u64) -> Option<u64> {
+    let span: Span = text.parse().ok()?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    let ago_ms = u64::try_from(duration.as_millis()).ok()?;
+    Some(now_ms.saturating_sub(ago_ms))
+}
+
+fn absolute_time(text: &str) -> Option<u64> {
+    let timestamp = match text.parse::<Timestamp>() {
+        Ok(timestamp) => timestamp,
+        Err(_) => {
+            let without_offset: civil::DateTime = text.parse().ok()?;
+            without_offset.to_zoned(TimeZone::UTC).ok()?.timestamp()
+        }
     };
-    let in_utc = || Some(text.parse::<civil::DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
-    let absolute = || u64::try_from(text.parse::<Timestamp>().ok().or_else(in_utc)?.as_millisecond()).ok();
-    ago().or_else(absolute).ok_or_else(|| Error::Time(text.to_owned()))
+    u64::try_from(timestamp.as_millisecond()).ok()
 }
 
 #[cfg(test)]

@@ -139,6 +139,32 @@ fn search_reports_a_damaged_list_and_a_segment_that_was_not_loaded() {
 }
 
 #[test]
+fn trim_keeps_an_unreadable_segment_until_it_expires_is_deleted_or_recovers() {
+    let (dir, _, segment) = three_lines();
+    let disk = Disk::of(dir.path());
+    let path = segment.name.path(dir.path());
+    let bytes = fs::read(&path).unwrap();
+    fs::remove_file(segment.name.list_path(dir.path())).unwrap();
+    fs::remove_file(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    let [mut expired, mut deleted, mut recovered] =
+        [(); 3].map(|()| Store::open(dir.path(), Limits::default()).unwrap());
+
+    expired.trim(10, disk);
+    assert!(scan(&expired, "two").has_unreadable);
+    expired.trim(2 * Limits::default().retention_ms, disk);
+    assert!(!scan(&expired, "two").has_unreadable);
+
+    fs::remove_dir(&path).unwrap();
+    deleted.trim(10, disk);
+    assert!(deleted.catalog.unreadable.is_empty());
+
+    fs::write(path, bytes).unwrap();
+    recovered.trim(10, disk);
+    assert_eq!(scan(&recovered, "two").lines, 1);
+}
+
+#[test]
 fn reopened_store_starts_new_segment_and_deletes_expired_files() {
     let (dir, _, segment) = three_lines();
     let mut reopened = Store::open(dir.path(), Limits::default()).unwrap();

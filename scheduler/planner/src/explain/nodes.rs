@@ -255,8 +255,6 @@ fn explain_pinned(
     step: &Step,
     reserved: &ReservedCapacity,
 ) -> String {
-    let class = state.class(state.step_class(step));
-    let ties = &state.affinities(step);
     let words = tie.describe();
     let (are, were) = if tie.volume.is_some() { ("is", "was") } else { ("are", "were") };
 
@@ -268,7 +266,22 @@ fn explain_pinned(
         return format!("its {words} {were} on a node that was removed{help}");
     };
 
-    let problem = match blocker(state, home, node, class, ties, step) {
+    let problem = describe_home(state, home, node, step, reserved);
+    format!("its {words} {are} on node {}, which {problem}", node.name)
+}
+
+/// Says why the node that holds a task's files does not run it, as in `is draining`.
+fn describe_home(
+    state: &State,
+    home: NodeHandle,
+    node: &Node,
+    step: &Step,
+    reserved: &ReservedCapacity,
+) -> String {
+    let class = state.class(state.step_class(step));
+    let ties = &state.affinities(step);
+
+    match blocker(state, home, node, class, ties, step) {
         None | Some((Blocker::Reserved, _)) => match reserved.tasks_that_fit(state, step, home) {
             0 => "is reserved for another task".to_owned(),
             capacity if capacity < state.placed_together(step).into() => {
@@ -313,9 +326,7 @@ fn explain_pinned(
         Some((Blocker::Full(resource), has)) => {
             format!("is full: {}", portion(state, class, resource, has, "free"))
         }
-    };
-
-    format!("its {words} {are} on node {}, which {problem}", node.name)
+    }
 }
 
 /// Returns the new name of a lost node whose agent has registered under a different one.
@@ -335,45 +346,65 @@ fn blocker(
     ties: &[Affinity<'_>],
     step: &Step,
 ) -> Option<(Blocker, u64)> {
+    if let Some(blocker) = ineligibility(state, handle, node, class, ties, step) {
+        return Some((blocker, 0));
+    }
+    shortage(state, handle, node, class)
+}
+
+/// Returns the reason a node cannot run the task, however much capacity it has.
+fn ineligibility(
+    state: &State,
+    handle: NodeHandle,
+    node: &Node,
+    class: &RequestClass,
+    ties: &[Affinity<'_>],
+    step: &Step,
+) -> Option<Blocker> {
     if !state.may_run_on(state.tenant_of_step(step), node) {
-        return Some((Blocker::OtherTenants, 0));
+        return Some(Blocker::OtherTenants);
     }
     if node.state != NodeState::Ready {
-        return Some((Blocker::Lost, 0));
+        return Some(Blocker::Lost);
     }
     if let Some(drain) = &node.drain
         && !state.may_restart_on(step, handle)
         && !state.may_finish_on(step, handle)
     {
-        return Some((if drain.cordon { Blocker::Cordoned } else { Blocker::Draining }, 0));
+        return Some(if drain.cordon { Blocker::Cordoned } else { Blocker::Draining });
     }
     if node.unhealthy.is_some() || !node.accepts_assignments() {
-        return Some((Blocker::Unhealthy, 0));
+        return Some(Blocker::Unhealthy);
     }
 
     match node.facts.executors.get(&class.executor) {
-        None => return Some((Blocker::NoExecutor, 0)),
-        Some(offer) if !offer.ready => return Some((Blocker::ExecutorDown, 0)),
+        None => return Some(Blocker::NoExecutor),
+        Some(offer) if !offer.ready => return Some(Blocker::ExecutorDown),
         Some(_) => {}
     }
     if let Some(unmet) = class.unmet_by(node) {
         let position = class.constraints.iter().position(|constraint| constraint == unmet);
-        return Some((Blocker::Unmet(position.unwrap_or(0)), 0));
+        return Some(Blocker::Unmet(position.unwrap_or(0)));
     }
 
     if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&handle)) {
-        return Some((Blocker::MissingProgram, 0));
+        return Some(Blocker::MissingProgram);
     }
     if state.violates_distinct(step, handle) {
-        return Some((Blocker::Distinct, 0));
+        return Some(Blocker::Distinct);
     }
     if !ties.iter().all(|tie| tie.is_accessible_from(handle, node)) {
-        return Some((Blocker::FilesElsewhere, 0));
+        return Some(Blocker::FilesElsewhere);
     }
     if state.disk_quota_rejection(step, node).is_some() {
-        return Some((Blocker::OverDiskQuota, 0));
+        return Some(Blocker::OverDiskQuota);
     }
 
+    None
+}
+
+/// Finds a resource of which a node has too little for the task, and returns how much of it the node has.
+fn shortage(state: &State, handle: NodeHandle, node: &Node, class: &RequestClass) -> Option<(Blocker, u64)> {
     let used = state.index().used_on(handle);
     let short = |(resource, requested)| {
         let all = node.capacity.get(resource);

@@ -292,22 +292,13 @@ impl<'a> Backfill<'a> {
             return None;
         }
 
-        let mut eligible = model.eligible(&pending);
-        if group.one_per_node {
-            for grant in grants.iter().filter(|grant| grant.step == step) {
-                eligible.set(grant.node, false);
-            }
-        }
+        let eligible = still_eligible(model, &pending, grants);
         if eligible.is_empty() || !self.is_within_bounds(model, group, &eligible) {
             return None;
         }
 
-        if recorded.is_none() {
-            let examined = self.examined.entry(group.tenant).or_default();
-            if *examined == GROUPS_EXAMINED {
-                return None;
-            }
-            *examined += 1;
+        if recorded.is_none() && !self.spend_on_examination(group.tenant) {
+            return None;
         }
         if !self.can_ever_start(model, &pending, &eligible) {
             return None;
@@ -333,9 +324,7 @@ impl<'a> Backfill<'a> {
         };
 
         // Recorded reservations are served first, so record this one only if no earlier, unrecorded step needs its nodes.
-        let is_first = self.holds.iter().all(|hold| {
-            hold.keeps_turn || hold.kind == HoldKind::Quota || !hold.eligible.intersects(&eligible)
-        });
+        let is_first = !self.has_unrecorded_hold_on(&eligible);
         let keeps_turn = recorded.is_some() || (is_first && forecast.accumulates);
 
         let nodes = forecast.nodes.iter().map(|node| model.hosts.handle(*node)).collect();
@@ -353,6 +342,23 @@ impl<'a> Backfill<'a> {
             eligible,
             forecast,
         })
+    }
+
+    /// Returns whether a step that does not keep its turn is waiting for one of these nodes.
+    fn has_unrecorded_hold_on(&self, nodes: &NodeSet) -> bool {
+        let mut unrecorded = self.holds.iter().filter(|hold| !hold.keeps_turn);
+        unrecorded.any(|hold| hold.kind == HoldKind::Nodes && hold.eligible.intersects(nodes))
+    }
+
+    /// Charges a tenant for examining one of its groups. Returns false if its budget for this pass is used up.
+    fn spend_on_examination(&mut self, tenant: TenantHandle) -> bool {
+        let examined = self.examined.entry(tenant).or_default();
+        if *examined == GROUPS_EXAMINED {
+            return false;
+        }
+
+        *examined += 1;
+        true
     }
 
     /// Charges for a search for nodes. Returns false if a recorded reservation has to stay where it is instead.
@@ -449,6 +455,17 @@ impl<'a> Backfill<'a> {
         let last_task = pending.group.gang_size as usize - 1;
         nodes.iter().flat_map(slots_on).nth(last_task).is_some()
     }
+}
+
+/// Returns the nodes that may run a step's next task, given the `grants` of this pass.
+fn still_eligible<'a>(model: &mut ClusterModel<'a>, pending: &PendingStep<'a>, grants: &[Grant]) -> NodeSet {
+    let mut eligible = model.eligible(pending);
+    if pending.group.one_per_node {
+        for grant in grants.iter().filter(|grant| grant.step == pending.handle) {
+            eligible.set(grant.node, false);
+        }
+    }
+    eligible
 }
 
 fn held_by_services(state: &State) -> BTreeMap<NodeHandle, Resources> {

@@ -202,15 +202,9 @@ impl<'a> FairQueue<'a> {
             }
             fair_queue.overdue.extend(overdue::steps_of(state, hosts, tenant, request.step));
 
-            // A parent's own jobs get a leaf, so that they compete with its children.
-            let has_children = quotas.children(tenant).next().is_some();
-            let own = has_children.then_some(Party::Own(tenant));
-            let ancestors = quotas.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor));
-            let path: Vec<Party> = own.into_iter().chain(ancestors).collect();
-
             // Add the missing branches from the root down.
             let mut parent = None;
-            for party in path.into_iter().rev() {
+            for party in path_to_root(quotas, tenant).into_iter().rev() {
                 let at = *known.entry(party).or_insert_with(|| {
                     let weight = weight_of(state, party);
                     fair_queue.branches.push(Branch {
@@ -384,6 +378,15 @@ impl<'a> FairQueue<'a> {
             None => &mut self.at_root,
         }
     }
+}
+
+/// Returns the parties from a tenant's leaf up to its top-level tenant.
+fn path_to_root(quotas: &QuotaTree, tenant: TenantHandle) -> Vec<Party> {
+    // A parent's own jobs get a leaf, so that they compete with its children.
+    let has_children = quotas.children(tenant).next().is_some();
+    let own = has_children.then_some(Party::Own(tenant));
+    let ancestors = quotas.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor));
+    own.into_iter().chain(ancestors).collect()
 }
 
 /// Returns the dominant share of a party's recent usage, as microseconds for which it would have occupied all of `total`.

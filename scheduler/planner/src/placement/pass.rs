@@ -140,10 +140,13 @@ impl<'a> Pass<'a> {
             return ServeResult::Stop;
         }
 
-        if model.excess(pending).is_some()
-            || !assign(model, pending, preferred)
-            || !self.avoid_reservations(model, pending, before)
-        {
+        if model.excess(pending).is_some() {
+            return ServeResult::Blocked;
+        }
+
+        let is_assigned =
+            assign(model, pending, preferred) && self.avoid_reservations(model, pending, before);
+        if !is_assigned {
             return ServeResult::Blocked;
         }
 
@@ -181,6 +184,16 @@ impl<'a> Pass<'a> {
             return true;
         }
 
+        self.reassign_around_reservations(model, pending, before)
+    }
+
+    /// Repeats the assignments after the first `before`, which are on reserved nodes. Returns false if they no longer fit.
+    fn reassign_around_reservations(
+        &mut self,
+        model: &mut ClusterModel<'a>,
+        pending: &mut PendingStep<'a>,
+        before: usize,
+    ) -> bool {
         let closed = self.backfill.closed_to(model.state, pending);
         let mut wanted = pending.assigned[before..].to_vec();
         model.unassign(pending, before);
@@ -240,11 +253,12 @@ fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut Pending
         let Some(((_, step), group)) = queue.heads.first_key_value() else { continue };
         let rival = PendingStep::new(model.state, *step, group);
         // A gang may be unable to start although one of its tasks fits, so the preemption pass decides for it.
-        let may_start = group.gang_size == 1
-            && !model.served_early.contains_key(step)
-            && model.is_covered(&rival)
-            && model.permits.allows(group)
-            && model.excess(&rival).is_none();
+        if group.gang_size != 1 || model.served_early.contains_key(step) {
+            continue;
+        }
+
+        let may_start =
+            model.is_covered(&rival) && model.permits.allows(group) && model.excess(&rival).is_none();
         if may_start && fits_somewhere(model, &rival) {
             rivals.push(rival);
         }

@@ -123,7 +123,10 @@ impl Planner {
     /// Returns the smallest number of placements that makes a pass worthwhile. It grows with the number of
     /// tenants that have pending tasks, because every pass has to sort those tenants.
     pub fn min_pass_size(&self) -> usize {
-        (4 * self.demand.queues().len()).clamp(32, TRANSITIONS_MAX)
+        const PLACEMENTS_PER_TENANT: usize = 4;
+        const PLACEMENTS_MIN: usize = 32;
+
+        (PLACEMENTS_PER_TENANT * self.demand.queues().len()).clamp(PLACEMENTS_MIN, TRANSITIONS_MAX)
     }
 
     /// Runs one placement pass. Returns at most `max` placements, or more if needed to complete a gang, but

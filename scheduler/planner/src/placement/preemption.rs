@@ -6,7 +6,7 @@ mod victims;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::Reserve;
-use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
+use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{Reservation, ReservationKind};
 use berth_types::time::{Millis, Timestamp};
 
@@ -30,6 +30,20 @@ pub(super) struct PreemptionState {
     skipped_until: Timestamp,
     /// The node at which the next search for victims starts.
     start: Slot,
+}
+
+impl PreemptionState {
+    /// Records where the next search starts. If this one ran out of budget, the next skips the `unsuccessful` steps.
+    fn update(&mut self, search: &VictimSearch<'_>, unsuccessful: BTreeSet<StepHandle>, now: Timestamp) {
+        self.start = search.start;
+
+        if search.is_exhausted() && now < self.skipped_until {
+            self.skipped.extend(unsuccessful);
+        } else {
+            self.skipped.clear();
+            self.skipped_until = now + SKIPPED_MAX;
+        }
+    }
 }
 
 /// Decides which reservations to keep or create, and which attempts to preempt.
@@ -68,7 +82,7 @@ impl PreemptionPass {
     fn check_preemptors(&mut self, model: &mut ClusterModel<'_>) {
         for (step, _) in model.state.tables().reservations().iter() {
             if model.state.queue_key(*step).is_none() {
-                self.set(*step, None);
+                self.set_reservation(*step, None);
             }
         }
 
@@ -81,7 +95,7 @@ impl PreemptionPass {
             {
                 model.served_early.insert(step, pending);
             } else {
-                self.set(step, None);
+                self.set_reservation(step, None);
             }
         }
     }
@@ -102,7 +116,7 @@ impl PreemptionPass {
             }
 
             if needs_pass || recorded != Some(&waiter.reservation) {
-                self.set(waiter.step, Some(waiter.reservation.clone()));
+                self.set_reservation(waiter.step, Some(waiter.reservation.clone()));
             }
             if recorded.is_some() && !waiter.is_stalled {
                 self.waits_for.insert(key.tenant, (key.rank, key.step));
@@ -113,7 +127,7 @@ impl PreemptionPass {
 
         for (step, reservation) in state.reservations() {
             if reservation.kind == ReservationKind::Waits && !kept.contains(&step) {
-                self.set(step, None);
+                self.set_reservation(step, None);
             }
         }
     }
@@ -173,15 +187,14 @@ impl PreemptionPass {
             ServeResult::Assigned
         });
 
-        carried.start = search.start;
-        if search.is_exhausted() && self.now < carried.skipped_until {
-            carried.skipped.extend(unsuccessful);
-        } else {
-            carried.skipped.clear();
-            carried.skipped_until = self.now + SKIPPED_MAX;
-        }
+        carried.update(&search, unsuccessful, self.now);
 
         let needed = search.finish(model);
+        self.record_preemptions(found, &needed);
+    }
+
+    /// Adds the reservations in `found` to the changes, with only those of their victims that are `needed`.
+    fn record_preemptions(&mut self, mut found: Vec<Reserve>, needed: &BTreeSet<AttemptHandle>) {
         for change in &mut found {
             change.victims.retain(|(attempt, _)| needed.contains(attempt));
         }
@@ -193,7 +206,7 @@ impl PreemptionPass {
         self.changes.extend(found);
     }
 
-    fn set(&mut self, step: StepHandle, reservation: Option<Reservation>) {
+    fn set_reservation(&mut self, step: StepHandle, reservation: Option<Reservation>) {
         self.changes.push(Reserve { step, reservation, victims: Vec::new() });
     }
 }
@@ -210,10 +223,11 @@ fn is_contended(model: &ClusterModel<'_>) -> bool {
 /// the tasks no longer fit there.
 fn reassign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, reservation: &Reservation) -> bool {
     let tasks = reservation.tasks(pending.group.gang_size);
-    let fits = tasks <= pending.remaining.min(model.permits.tasks_allowed(pending.group))
+    let is_allowed = tasks <= pending.remaining.min(model.permits.tasks_allowed(pending.group))
         && tasks as usize == reservation.nodes.len()
-        && model.quota(pending.group.tenant).excess(pending.group.claim(), tasks).is_none()
-        && reservation.nodes.iter().all(|node| assign_to(model, pending, *node));
+        && model.quota(pending.group.tenant).excess(pending.group.claim(), tasks).is_none();
+
+    let fits = is_allowed && reservation.nodes.iter().all(|node| assign_to(model, pending, *node));
     if !fits {
         model.unassign(pending, 0);
         return false;

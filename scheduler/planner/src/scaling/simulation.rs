@@ -110,8 +110,14 @@ impl Simulation {
 
     /// Returns how many of a pool's added instances received tasks, and the number of those tasks.
     pub(super) fn demand_for(&self, pool: &str) -> (u32, usize) {
-        self.needed_in(pool)
-            .fold((0, 0), |(instances, tasks), node| (instances + 1, tasks + self.needed[&node]))
+        let mut instances = 0;
+        let mut tasks = 0;
+        for node in self.needed_in(pool) {
+            instances += 1;
+            tasks += self.needed[&node];
+        }
+
+        (instances, tasks)
     }
 
     fn needed_in(&self, pool: &str) -> impl Iterator<Item = NodeHandle> {

@@ -57,7 +57,9 @@ impl<O> ProposalBatcher<O> {
         if matches!(input, Input::Transfer { .. }) {
             // Submit buffered proposals first, because the driver rejects proposals during a leadership
             // transfer.
-            self.take_all().into_iter().for_each(|proposal| driver.step(proposal));
+            for proposal in self.take_all() {
+                driver.step(proposal);
+            }
         }
         driver.step(input);
     }
@@ -94,11 +96,16 @@ impl<O> ProposalBatcher<O> {
             if in_flight > 0 {
                 return Vec::new();
             }
-            self.phase = Phase::Lingering { deadline: now + now.saturating_sub(since).min(LINGER_MAX) };
+
+            let batch_duration = now.saturating_sub(since);
+            self.phase = Phase::Lingering { deadline: now + batch_duration.min(LINGER_MAX) };
         }
-        if !self.has_trigger && self.deadline().is_some_and(|deadline| now < deadline) {
+
+        let is_lingering = self.deadline().is_some_and(|deadline| now < deadline);
+        if is_lingering && !self.has_trigger {
             return Vec::new();
         }
+
         let starts_batch = self.has_trigger && in_flight + self.buffered.len() >= self.threshold;
         let due = self.take_all();
         if starts_batch {

@@ -118,7 +118,7 @@ impl<O> Driver<O> {
                 let same = members.find(|member| member.address == *address)?;
                 (same.suffrage == Suffrage::Learner && same.standby == standby).then_some(same.id)
             }
-            ChangeRequest::Remove { id } => Some(*id).filter(|id| self.membership.was_removed(*id)),
+            ChangeRequest::Remove { id } => self.membership.was_removed(*id).then_some(*id),
             ChangeRequest::SetFenceAfter { .. } => None,
             ChangeRequest::SwitchOver { to } => {
                 self.membership.active().eq(to.iter().copied()).then_some(self.member)
@@ -205,31 +205,7 @@ impl<O> Driver<O> {
     /// the current membership.
     pub(super) fn apply_change(&mut self, entry: EntryId, change: &Change, accepted: bool) {
         if accepted {
-            let mut membership = Membership::clone(&self.membership);
-            assert!(membership.apply(change), "the applier and the driver disagree about {change:?}");
-
-            let conf_change = change.to_conf_change();
-            let conf_state = self
-                .with_raw(|raw| raw.apply_conf_change(&conf_change))
-                .expect("raft-rs accepts every valid membership change");
-
-            let expected = membership.conf_state();
-            let sorted = |mut ids: Vec<u64>| {
-                ids.sort_unstable();
-                ids
-            };
-            assert!(
-                sorted(conf_state.voters.clone()) == expected.voters
-                    && sorted(conf_state.learners.clone()) == expected.learners,
-                "raft-rs and the log disagree on the membership: {conf_state:?}, {expected:?}"
-            );
-            self.membership = Arc::new(membership);
-
-            // A member can win an election while its demotion is in the log, and raft-rs would let it keep leading.
-            if self.is_leader() && matches!(change, Change::Demote { id, .. } if *id == self.member) {
-                let term = self.term();
-                self.with_raw(|raw| raw.raft.become_follower(term, raft::INVALID_ID));
-            }
+            self.change_configuration(change);
         }
 
         let Some(pending) = self.members.pending.take_if(|pending| pending.entry == entry) else { return };
@@ -249,6 +225,35 @@ impl<O> Driver<O> {
             Err(ChangeError::InProgress)
         };
         self.out.responses.push(Response::Change { request, result });
+    }
+
+    /// Applies a valid change to both the driver's membership and raft-rs, and checks that they agree.
+    fn change_configuration(&mut self, change: &Change) {
+        let mut membership = Membership::clone(&self.membership);
+        assert!(membership.apply(change), "the applier and the driver disagree about {change:?}");
+
+        let conf_change = change.to_conf_change();
+        let conf_state = self
+            .with_raw(|raw| raw.apply_conf_change(&conf_change))
+            .expect("raft-rs accepts every valid membership change");
+
+        let expected = membership.conf_state();
+        let sorted = |mut ids: Vec<u64>| {
+            ids.sort_unstable();
+            ids
+        };
+        assert!(
+            sorted(conf_state.voters.clone()) == expected.voters
+                && sorted(conf_state.learners.clone()) == expected.learners,
+            "raft-rs and the log disagree on the membership: {conf_state:?}, {expected:?}"
+        );
+        self.membership = Arc::new(membership);
+
+        // A member can win an election while its demotion is in the log, and raft-rs would let it keep leading.
+        if self.is_leader() && matches!(change, Change::Demote { id, .. } if *id == self.member) {
+            let term = self.term();
+            self.with_raw(|raw| raw.raft.become_follower(term, raft::INVALID_ID));
+        }
     }
 
     /// Fails the pending change if a different entry was applied at its index.
@@ -377,14 +382,16 @@ impl<O> Driver<O> {
 
     fn is_caught_up(&self, id: MemberId) -> bool {
         let last = self.raw.raft.raft_log.last_index();
-        self.is_live(id)
-            && self.raw.raft.prs().get(id).is_some_and(|progress| {
-                // On an idle cluster, a follower stays in `Probe` after installing a snapshot, so that state
-                // also counts as caught up.
-                progress.state != ProgressState::Snapshot
-                    && progress.matched > 0
-                    && progress.matched + self.settings.promotion_lag_max >= last
-            })
+        if !self.is_live(id) {
+            return false;
+        }
+        let Some(progress) = self.raw.raft.prs().get(id) else { return false };
+
+        // On an idle cluster, a follower stays in `Probe` after installing a snapshot, so that state also
+        // counts as caught up.
+        progress.state != ProgressState::Snapshot
+            && progress.matched > 0
+            && progress.matched + self.settings.promotion_lag_max >= last
     }
 
     /// Returns the match index of the slowest live follower, or `None` if this member is not the leader. A

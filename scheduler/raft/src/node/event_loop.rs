@@ -79,8 +79,10 @@ impl<O: Send + 'static> EventLoop<O> {
         let started = Instant::now();
         let mut next_tick = started + self.tick;
         loop {
-            let wake =
-                self.batcher.deadline().map_or(next_tick, |deadline| next_tick.min(started + deadline));
+            let wake = match self.batcher.deadline() {
+                Some(deadline) => next_tick.min(started + deadline),
+                None => next_tick,
+            };
             match self.inputs.recv_timeout(wake.saturating_duration_since(Instant::now())) {
                 Ok(input) => {
                     self.handle_input(input);
@@ -238,8 +240,9 @@ impl<O: Send + 'static> EventLoop<O> {
 
         let removed = status.removed;
         // The log positions change in almost every turn, so do not wake subscribers for them.
-        let changed = before
-            != Status { applied: before.applied, commit: before.commit, last: before.last, ..status.clone() };
+        let at_old_positions =
+            Status { applied: before.applied, commit: before.commit, last: before.last, ..status.clone() };
+        let changed = before != at_old_positions;
         self.status.send_if_modified(|published| {
             *published = status;
             changed

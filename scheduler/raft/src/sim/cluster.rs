@@ -35,7 +35,9 @@ pub(crate) struct FaultRates {
 
 pub(crate) struct Cluster {
     pub(crate) hosts: BTreeMap<MemberId, Host>,
+    /// The messages in transit from one member to another, each with its time of arrival.
     links: BTreeMap<(MemberId, MemberId), VecDeque<(u64, Message)>>,
+    /// The member that is cut off from all others, and until when.
     partition: Option<(MemberId, u64)>,
     pub(crate) now: u64,
     /// If nonzero, simulates CPU starvation: each member processes and sends messages only during a brief
@@ -236,17 +238,7 @@ impl Cluster {
             return;
         }
 
-        // Deliver the messages that are due.
-        for (from, _) in self.links.keys().copied().filter(|(_, to)| *to == id).collect::<Vec<_>>() {
-            while let Some((due, _)) = self.links[&(from, id)].front() {
-                if *due > self.now {
-                    break;
-                }
-                let (_, message) = self.links.get_mut(&(from, id)).unwrap().pop_front().unwrap();
-                self.member(id).step(Input::Message(message));
-            }
-        }
-
+        self.deliver_due_messages(id);
         self.member(id).turn().unwrap();
         if let Some(fsync_ms) = self.hosts[&id].fsync_ms {
             self.write_slowly(id, fsync_ms);
@@ -266,6 +258,18 @@ impl Cluster {
         self.collect(id, rates);
     }
 
+    fn deliver_due_messages(&mut self, id: MemberId) {
+        for (from, _) in self.links.keys().copied().filter(|(_, to)| *to == id).collect::<Vec<_>>() {
+            while let Some((due, _)) = self.links[&(from, id)].front() {
+                if *due > self.now {
+                    break;
+                }
+                let (_, message) = self.links.get_mut(&(from, id)).unwrap().pop_front().unwrap();
+                self.member(id).step(Input::Message(message));
+            }
+        }
+    }
+
     pub(crate) fn set_fsync_ms(&mut self, id: MemberId, millis: u64) {
         self.hosts.get_mut(&id).unwrap().fsync_ms = Some(millis);
     }
@@ -274,7 +278,8 @@ impl Cluster {
         let machine = self.hosts.get_mut(&id).unwrap();
         let member = machine.member.as_mut().unwrap();
         if machine.write_ends_at.is_none() && member.has_pending_write() {
-            machine.write_ends_at = Some(self.now + if member.begin_write() { fsync_ms } else { 0 });
+            let duration_ms = if member.begin_write() { fsync_ms } else { 0 };
+            machine.write_ends_at = Some(self.now + duration_ms);
         }
         if machine.write_ends_at.take_if(|at| *at <= self.now).is_some() {
             member.write().unwrap();

@@ -48,7 +48,7 @@ const PEERS: &str = "peers";
 /// The key for the reason why this log must no longer be used. It is set after a peer detects a rollback.
 const INVALIDATED: &str = "given_up";
 /// The version of the on-disk log format. Increment this when older releases cannot read the new format.
-const FORMAT_VERSION: u8 = 7;
+const FORMAT_VERSION: u8 = 8;
 /// Size of the database's page cache. The log is read only once, at startup. After that, the cache needs to
 /// hold only the pages that appends modify.
 const CACHE_BYTES: usize = 32 << 20;

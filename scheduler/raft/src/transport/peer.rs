@@ -97,7 +97,7 @@ impl Link {
                 }
                 Err(failure) => {
                     backoff = (backoff * 2).min(BACKOFF_MAX);
-                    self.search().await;
+                    self.try_other_addresses().await;
                     failure
                 }
             };
@@ -118,7 +118,10 @@ impl Link {
             tracing::warn!(peer, %rejection, "rejecting a peer");
         }
 
-        if last_connected.elapsed() > UNREACHABLE_AFTER && !self.unreachable.swap(true, Ordering::Relaxed) {
+        // Warn once per outage. The next successful handshake clears the flag.
+        let is_unreachable = last_connected.elapsed() > UNREACHABLE_AFTER;
+        let is_new_outage = is_unreachable && !self.unreachable.swap(true, Ordering::Relaxed);
+        if is_new_outage {
             let advice = if matches!(failure, LinkError::Timeout) {
                 "retrying with longer timeouts; check the load on both hosts, and the network path to this address"
             } else {
@@ -132,7 +135,7 @@ impl Link {
     }
 
     /// Tries the peer's other possible addresses. If it responds at one, a new link replaces this one.
-    async fn search(&self) {
+    async fn try_other_addresses(&self) {
         let candidates = self.transport().with_addresses(|book| book.alternatives(self.peer, &self.address));
         for address in candidates {
             match self.handshake(&address, HANDSHAKE_TIMEOUT).await {
@@ -156,7 +159,7 @@ impl Link {
         let (client, reply) =
             tokio::time::timeout(timeout, exchange).await.map_err(|_| LinkError::Timeout)??;
 
-        let incarnation = self.check(reply.into_inner().identity).await?;
+        let incarnation = self.verify_identity(reply.into_inner().identity).await?;
         self.shared.local.on_handshake(self.peer, incarnation).await;
         self.shared.local.on_located(self.peer, address.to_owned()).await;
 
@@ -210,7 +213,7 @@ impl Link {
     }
 
     /// Verifies the peer's identity and returns its incarnation.
-    async fn check(&self, identity: Option<crate::peer::Identity>) -> Result<u64, LinkError> {
+    async fn verify_identity(&self, identity: Option<crate::peer::Identity>) -> Result<u64, LinkError> {
         let admission = self.shared.admission.clone();
 
         let peer = self.peer;

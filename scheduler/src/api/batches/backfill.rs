@@ -55,12 +55,14 @@ impl Selection {
                 lines.push(format!("not included: {} {reason}", pluralize(count, "date")));
             }
         }
+
         if let Some(command) = self.reruns.first() {
             lines.push(format!(
                 "not included: {} whose run failed with other parameters than the defaults; start with `{command}`",
                 pluralize(self.reruns.len() as u64, "date")
             ));
         }
+
         if let Some(edit) = self.edit {
             lines.push(format!(
                 "not included: times before {} that only the current schedule has, because an earlier one was in force",
@@ -78,21 +80,10 @@ pub(super) fn select(
     now: Timestamp,
 ) -> Result<Selection, Status> {
     let timetable = Timetable::of(state, job);
-    let span = |field: &str, text: &str| match RequestedDate::parse(text) {
-        Some(date) => Ok(timetable.requested_span(date, now, format_date)),
-        None => Err(invalid(field, RequestedDate::EXPECTED)),
-    };
-    let from = *span("from", &request.from)?.start();
-    let until = if request.until.is_empty() { now } else { *span("until", &request.until)?.end() };
-    if from > until {
-        return Err(invalid(
-            "until",
-            "the end of the range, which defaults to now, is earlier than its start",
-        ));
-    }
-
+    let (from, until) = requested_range(&timetable, request, now)?.into_inner();
     let range = from..=until.min(state.time());
     let candidates = dates_in_range(state, job, &timetable, range)?;
+
     let mode = request.mode();
     let evicted_until = state.job(job).evicted_until;
     if mode != BackfillMode::All && candidates.first().is_some_and(|first| Some(*first) <= evicted_until) {
@@ -129,6 +120,7 @@ pub(super) fn select(
             }
         }
     }
+
     if selection.dates.len() > LOGICAL_DATES_MAX {
         return Err(too_many_dates());
     }
@@ -136,6 +128,29 @@ pub(super) fn select(
         selection.dates.reverse();
     }
     Ok(selection)
+}
+
+/// Parses the request's `from` and `until`. The end defaults to `now`.
+fn requested_range(
+    timetable: &Timetable<'_>,
+    request: &BackfillRequest,
+    now: Timestamp,
+) -> Result<RangeInclusive<Timestamp>, Status> {
+    let span = |field: &str, text: &str| match RequestedDate::parse(text) {
+        Some(date) => Ok(timetable.requested_span(date, now, format_date)),
+        None => Err(invalid(field, RequestedDate::EXPECTED)),
+    };
+
+    let from = *span("from", &request.from)?.start();
+    let until = if request.until.is_empty() { now } else { *span("until", &request.until)?.end() };
+    if from > until {
+        return Err(invalid(
+            "until",
+            "the end of the range, which defaults to now, is earlier than its start",
+        ));
+    }
+
+    Ok(from..=until)
 }
 
 /// Returns a job's logical dates in an inclusive range. They are the times of its schedule. If it has none,

@@ -136,31 +136,35 @@ fn accept(state: &State, reports: Vec<(NodeHandle, Vec<Measurement>)>) -> Readin
 fn allocations(state: &State) -> Round {
     let index = state.index();
     let mut round = Round::default();
+    let mut add = |owner: Owner, is_idle: bool| {
+        let sample = round.owners.entry(owner).or_insert(allocation(state, owner));
+        // An idle owner is known to use nothing. The usage of the others is unknown until a reading is added.
+        if is_idle {
+            add_measured(sample, [Some(0), Some(0)]);
+        }
+    };
+
     let mut members: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut tenants = Vec::new();
     for (&handle, tenant) in state.tables().tenants().iter().filter(|(_, tenant)| !tenant.is_deleted()) {
         let count = members.entry(berth_shares::holder(&tenant.name)).or_default();
         *count += 1;
         if *count <= TENANTS_PER_GROUP_MAX {
-            tenants.push((Owner::Tenant(handle), index.quotas.account(handle).tree.running == 0));
+            add(Owner::Tenant(handle), index.quotas.account(handle).tree.running == 0);
         }
     }
 
-    let nodes =
-        index.nodes().values().map(|&node| (Owner::Node(node), index.attempts_on(node).next().is_none()));
+    for &node in index.nodes().values() {
+        add(Owner::Node(node), index.attempts_on(node).next().is_none());
+    }
 
-    let mut sampled = BTreeMap::new();
-    let services = state.tables().services().iter().filter_map(|(&job, _)| {
-        let count: &mut usize = sampled.entry(index.quotas.top(state.job(job).tenant)).or_default();
+    let mut services_by_tenant = BTreeMap::new();
+    for (&job, _) in state.tables().services().iter() {
+        let count: &mut usize =
+            services_by_tenant.entry(index.quotas.top(state.job(job).tenant)).or_default();
         *count += 1;
-        (*count <= SERVICES_PER_TENANT_MAX)
-            .then(|| (Owner::Service(job), state.instances_of(job).next().is_none()))
-    });
-
-    for (owner, is_idle) in tenants.into_iter().chain(nodes).chain(services) {
-        let sample = round.owners.entry(owner).or_insert(allocation(state, owner));
-        // An idle owner is known to use nothing. The usage of the others is unknown until a reading is added.
-        add_measured(sample, [is_idle.then_some(0); 2]);
+        if *count <= SERVICES_PER_TENANT_MAX {
+            add(Owner::Service(job), state.instances_of(job).next().is_none());
+        }
     }
 
     round

@@ -11,9 +11,27 @@ use berth_types::time::{Millis, Timestamp};
 #[derive(Debug, Clone, Copy)]
 struct Point {
     time: Timestamp,
+    /// CPU and then memory, each in the layout of [`pack`].
     values: [[f32; 4]; 2],
     /// The desired and the unavailable instances of a service.
     instances: Option<[u16; 2]>,
+}
+
+impl Point {
+    /// Raises each value to at least that of `other`.
+    fn raise_to(&mut self, other: &Point) {
+        for (kept, new) in self.values.as_flattened_mut().iter_mut().zip(other.values.as_flattened()) {
+            *kept = kept.max(*new);
+        }
+
+        if let Some(counts) = &mut self.instances
+            && let Some(other_counts) = other.instances
+        {
+            for (kept, new) in counts.iter_mut().zip(other_counts) {
+                *kept = new.max(*kept);
+            }
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -44,14 +62,10 @@ impl Series {
     }
 
     fn merge(&mut self, point: Point) {
-        match self.points.back_mut().filter(|last| last.time.0 / self.step.0 == point.time.0 / self.step.0) {
-            Some(last) => {
-                let pairs = last.values.as_flattened_mut().iter_mut().zip(point.values.as_flattened());
-                pairs.for_each(|(kept, new)| *kept = kept.max(*new));
-                let counts = last.instances.iter_mut().flatten().zip(point.instances.into_iter().flatten());
-                counts.for_each(|(kept, new)| *kept = new.max(*kept));
-            }
-            None => self.points.push_back(point),
+        let step = self.step.0;
+        match self.points.back_mut() {
+            Some(last) if last.time.0 / step == point.time.0 / step => last.raise_to(&point),
+            Some(_) | None => self.points.push_back(point),
         }
     }
 
@@ -64,7 +78,9 @@ impl Series {
     pub(super) fn downsample(&mut self, points_max: usize) {
         while self.points.len() > points_max {
             self.step = Millis(self.step.0.saturating_mul(2));
-            std::mem::take(&mut self.points).into_iter().for_each(|point| self.merge(point));
+            for point in std::mem::take(&mut self.points) {
+                self.merge(point);
+            }
         }
     }
 
@@ -73,8 +89,10 @@ impl Series {
             let [mut cpu, mut memory] = point.values.map(unpack);
             // Tasks ran, but only the idle part of the interval has a measurement.
             if memory.measured == Some(0) && memory.requested > 0 {
-                (cpu.measured, memory.measured) = (None, None);
+                cpu.measured = None;
+                memory.measured = None;
             }
+
             let instances = point.instances.map(|[desired, unavailable]| InstanceSample {
                 desired: desired.into(),
                 unavailable: unavailable.into(),

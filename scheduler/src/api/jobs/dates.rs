@@ -30,13 +30,7 @@ pub(super) fn resolve(
     let is_draft = state.job_named(tenant, &submit.job).is_none_or(|job| state.job(job).draft);
 
     // The submission may bring the job's schedule, or change it.
-    let mut state = state.clone();
-    if submit.spec.is_some() {
-        let register = Command::Submit(Submit { start: None, ..submit.clone() });
-        if let Reply::Rejected(rejection) = simulate(&mut state, register, now).reply {
-            return Err(rejection_status(rejection));
-        }
-    }
+    let state = with_submitted_spec(state, submit, now)?;
     let Some(job) = state.job_named(tenant, &submit.job) else {
         return Err(rejection_status(Rejection::UnknownJob {
             tenant: submit.tenant.clone(),
@@ -46,15 +40,9 @@ pub(super) fn resolve(
 
     let name = format!("{}/{}", submit.tenant, submit.job);
     let timetable = Timetable::of(&state, job);
-    let date = timetable.run_date(&mut ScheduleCache::default(), requested, now, format_date).map_err(|error| {
-        let remedy = match error {
-            Error::SeveralTimes { .. } => {
-                format!("; name one of them, or run all with `berth job backfill {name} --from {text} --until {text}`")
-            }
-            Error::Unevaluable => String::new(),
-        };
-        error_status(ErrorCode::Invalid, format!("cannot run {name} for {text}: {error}{remedy}"))
-    })?;
+    let date = timetable
+        .run_date(&mut ScheduleCache::default(), requested, now, format_date)
+        .map_err(|error| date_error_status(&error, &name, text))?;
 
     let (RunDate::Scheduled(time)
     | RunDate::Midnight(time)
@@ -65,24 +53,7 @@ pub(super) fn resolve(
 
     let shown = time.rfc3339();
     let mut notes = Vec::new();
-    match date {
-        RunDate::Moved { former, .. } => notes.push(format!(
-            "{name} has succeeded for {} before its triggers changed; this run repeats that day as {shown}",
-            former.rfc3339()
-        )),
-        RunDate::Midnight(_) => notes.push(format!(
-            "{name} has no scheduled time on that day, so the run is for midnight in the job's time zone, {shown}"
-        )),
-        RunDate::Unscheduled { same_day: Some(scheduled), .. } => notes.push(format!(
-            "{shown} is not a scheduled time of {name}, so this run does not count for that day's; to run that \
-             one, use --as-of {}",
-            scheduled.rfc3339()
-        )),
-        RunDate::Unscheduled { .. } if timetable.has_schedule() => {
-            notes.push(format!("{shown} is not a scheduled time of {name}"));
-        }
-        RunDate::Scheduled(_) | RunDate::Unscheduled { .. } => {}
-    }
+    notes.extend(note_for_date(&name, &shown, date, &timetable));
 
     if let Some(edit) = timetable.edit_after(time) {
         notes.push(format!(
@@ -110,6 +81,54 @@ pub(super) fn resolve(
         notes.push(format!("{shown} is still ahead: {effect}"));
     }
     Ok(notes)
+}
+
+/// Returns a copy of the state in which the submission's spec, if it has one, is registered.
+fn with_submitted_spec(state: &State, submit: &Submit, now: Timestamp) -> Result<State, Status> {
+    let mut state = state.clone();
+    if submit.spec.is_some() {
+        let register = Command::Submit(Submit { start: None, ..submit.clone() });
+        if let Reply::Rejected(rejection) = simulate(&mut state, register, now).reply {
+            return Err(rejection_status(rejection));
+        }
+    }
+
+    Ok(state)
+}
+
+/// Explains why `text` names no logical date of the job `name`.
+fn date_error_status(error: &Error, name: &str, text: &str) -> Status {
+    let remedy = match error {
+        Error::SeveralTimes { .. } => {
+            format!(
+                "; name one of them, or run all with `berth job backfill {name} --from {text} --until {text}`"
+            )
+        }
+        Error::Unevaluable => String::new(),
+    };
+    error_status(ErrorCode::Invalid, format!("cannot run {name} for {text}: {error}{remedy}"))
+}
+
+/// Explains how the logical date `shown` relates to the schedule of the job `name`, unless it is as expected.
+fn note_for_date(name: &str, shown: &str, date: RunDate, timetable: &Timetable<'_>) -> Option<String> {
+    match date {
+        RunDate::Moved { former, .. } => Some(format!(
+            "{name} has succeeded for {} before its triggers changed; this run repeats that day as {shown}",
+            former.rfc3339()
+        )),
+        RunDate::Midnight(_) => Some(format!(
+            "{name} has no scheduled time on that day, so the run is for midnight in the job's time zone, {shown}"
+        )),
+        RunDate::Unscheduled { same_day: Some(scheduled), .. } => Some(format!(
+            "{shown} is not a scheduled time of {name}, so this run does not count for that day's; to run that \
+             one, use --as-of {}",
+            scheduled.rfc3339()
+        )),
+        RunDate::Unscheduled { .. } if timetable.has_schedule() => {
+            Some(format!("{shown} is not a scheduled time of {name}"))
+        }
+        RunDate::Scheduled(_) | RunDate::Unscheduled { .. } => None,
+    }
 }
 
 /// Warns if the edit that was just made to a job's schedule leaves today without a run, or gives it two.

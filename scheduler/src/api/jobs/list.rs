@@ -26,15 +26,7 @@ pub(in crate::api) fn list(
 ) -> Result<(Vec<v1::JobView>, String), Status> {
     let mut filter_budget = SearchBudget::default();
     let jobs = jobs_from(state, scope, &request.page_token)?.filter(|handle| {
-        let job = state.job(*handle);
-        job.name.contains(&request.name_contains)
-            && (request.repository.is_empty()
-                || job.source.as_ref().is_some_and(|source| source.repository == request.repository))
-            && (request.with_services || state.service(*handle).is_none())
-            && (!request.failing_only || job.failing.is_some())
-            && (!request.unhealthy_only
-                || job_health(state, *handle, &mut filter_budget).is_some_and(Health::needs_attention))
-            && is_selected(state, selector, *handle)
+        matches_filters(state, *handle, request, &mut filter_budget) && is_selected(state, selector, *handle)
     });
 
     let mut view_budget = SearchBudget::default();
@@ -48,6 +40,33 @@ pub(in crate::api) fn list(
         ));
     }
     Ok(pagination::paginate(jobs, size, view, |job| page_token(state, *job)))
+}
+
+/// Returns whether a job passes all of a request's filters other than its selector.
+fn matches_filters(
+    state: &State,
+    handle: JobHandle,
+    request: &v1::ListJobsRequest,
+    budget: &mut SearchBudget,
+) -> bool {
+    let job = state.job(handle);
+    if !job.name.contains(&request.name_contains) {
+        return false;
+    }
+    if !request.repository.is_empty()
+        && job.source.as_ref().is_none_or(|source| source.repository != request.repository)
+    {
+        return false;
+    }
+    if !request.with_services && state.service(handle).is_some() {
+        return false;
+    }
+    if request.failing_only && job.failing.is_none() {
+        return false;
+    }
+
+    // This comes last, because it uses up the budget.
+    !request.unhealthy_only || job_health(state, handle, budget).is_some_and(Health::needs_attention)
 }
 
 /// Returns the jobs and services in a scope by tenant and name, starting at a page token.
@@ -73,8 +92,11 @@ pub(in crate::api) fn page_token(state: &State, job: JobHandle) -> String {
 
 /// Parses the `selector` field of a request, if it is set.
 pub(in crate::api) fn parse_selector(text: &str) -> Result<Option<Selector>, Status> {
-    let selector = (!text.is_empty()).then(|| text.parse()).transpose();
-    selector.map_err(|error: ParseSelectorError| {
+    if text.is_empty() {
+        return Ok(None);
+    }
+
+    text.parse::<Selector>().map(Some).map_err(|error: ParseSelectorError| {
         error_status(v1::ErrorCode::Invalid, format!("invalid selector: {error}"))
     })
 }
@@ -97,6 +119,7 @@ pub(in crate::api) fn jobs_of(
     jobs.take_while(move |((tenant, _), _)| *tenant == owner).map(|(_, handle)| *handle)
 }
 
+/// Returns the `limit` jobs that are due soonest. The heap drops the latest one whenever it has too many.
 fn firing_next(state: &State, jobs: impl Iterator<Item = JobHandle>, limit: usize) -> Vec<JobHandle> {
     let mut soonest = BinaryHeap::new();
     for handle in jobs {

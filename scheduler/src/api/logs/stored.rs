@@ -159,7 +159,9 @@ impl StoredLog {
         cursors.retain(|cursor| [LogStream::Both, cursor.locator.stream()].contains(&request.stream()));
         let truncated: Vec<&StreamCursor> =
             cursors.iter().filter(|cursor| !cursor.stream.has_ended()).collect();
-        let last: Vec<Result<v1::LogChunk, Status>> = if request.follow && may_grow && !truncated.is_empty() {
+
+        let expects_more = request.follow && may_grow && !truncated.is_empty();
+        let last: Vec<Result<v1::LogChunk, Status>> = if expects_more {
             vec![Err(error_status(ErrorCode::LogsUnavailable, message))]
         } else {
             // Do not report a gap for an empty stream.
@@ -205,7 +207,11 @@ impl StreamCursor {
     fn chunks(self) -> ReplyStream<v1::LogChunk> {
         let steps = stream::unfold(self, |mut cursor| async {
             let (chunks, cursor) = spawn_blocking(move || (cursor.step(), cursor)).await.ok()?;
-            (!chunks.is_empty()).then(|| (stream::iter(chunks).map(Ok), cursor))
+            if chunks.is_empty() {
+                return None;
+            }
+
+            Some((stream::iter(chunks).map(Ok), cursor))
         });
         steps.flatten().boxed()
     }

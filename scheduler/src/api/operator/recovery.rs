@@ -199,10 +199,7 @@ pub(super) fn resume_plan(
     let reported = state.tables().nodes().iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
 
     // These tokens work again even if they were revoked after the backup, so the operator must review them.
-    let is_valid = |token: &&Token| token.created <= restore.as_of && token.expires.is_none_or(|at| at > now);
-    let tokens = state.tables().tokens().iter().map(|(_, token)| token).filter(is_valid);
-    let mut tokens: Vec<String> = tokens.map(|token| state.token_name(token.tenant, &token.name)).collect();
-    tokens.sort();
+    let tokens = restored_tokens(state, restore.as_of, now);
 
     Some(v1::PlanResumeReply {
         waiting: true,
@@ -254,6 +251,16 @@ pub(super) fn resume_plan(
     })
 }
 
+/// Returns the sorted names of the unexpired tokens that were created by `as_of`.
+fn restored_tokens(state: &State, as_of: Timestamp, now: Timestamp) -> Vec<String> {
+    let is_valid = |token: &&Token| token.created <= as_of && token.expires.is_none_or(|at| at > now);
+    let tokens = state.tables().tokens().iter().map(|(_, token)| token).filter(is_valid);
+    let mut tokens: Vec<String> = tokens.map(|token| state.token_name(token.tenant, &token.name)).collect();
+    tokens.sort();
+    tokens
+}
+
+/// Renders the first [`ROWS_MAX`] items.
 fn rows<T, R>(all: impl IntoIterator<Item = T>, row: impl FnMut(T) -> R) -> Vec<R> {
     all.into_iter().take(ROWS_MAX).map(row).collect()
 }

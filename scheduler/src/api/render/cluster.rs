@@ -21,6 +21,7 @@ use crate::api::jobs::list::jobs_of;
 pub(in crate::api) fn pools(state: &State) -> BTreeMap<&str, v1::PoolView> {
     let applied = state.tables().pools().iter().map(|(name, _)| (name.as_str(), without_nodes(state, name)));
     let mut pools: BTreeMap<_, _> = applied.collect();
+
     for handle in state.index().nodes().values() {
         let facts = &state.node(*handle).facts;
         let pool = pools.entry(facts.pool()).or_insert_with(|| without_nodes(state, facts.pool()));
@@ -42,6 +43,7 @@ pub(in crate::api) fn instances(state: &State, pool: &str) -> Vec<v1::InstanceVi
         reason: instance.reason.clone(),
         error: instance.error.clone(),
     });
+
     let mut instances: Vec<_> = instances.collect();
     instances.sort_by_key(|instance| time::timestamp_ms(instance.requested_at));
     instances
@@ -70,12 +72,13 @@ fn add(sums: &mut NamedResources, amounts: NamedResources) {
 /// Renders a node with its allocations.
 pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
     let node = state.node(handle);
-    let before = state.index().replaced_under(&node.name);
+    let previous_hosts = state.index().replaced_under(&node.name);
     let (node_state, lost_ms) = match node.state {
         NodeState::Ready => (v1::NodeState::Ready, None),
         NodeState::Lost { at } | NodeState::Replaced { at } => (v1::NodeState::Lost, Some(at.0)),
         NodeState::Dead => (v1::NodeState::Lost, None),
     };
+
     v1::NodeView {
         name: node.name.clone(),
         state: node_state.into(),
@@ -98,7 +101,9 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
             since: Some(time::timestamp(unhealthy.since.0)),
         }),
         over_quota_tenants: node.facts.over_disk_quota.len() as u64,
-        previous_host_attempts: before.map(|before| state.index().attempts_on(before).count() as u64).sum(),
+        previous_host_attempts: previous_hosts
+            .map(|host| state.index().attempts_on(host).count() as u64)
+            .sum(),
         binding: state.binding(&node.name).map(convert::binding::to_proto),
         certificate: state.identity(&node.name).and_then(|identity| {
             identity.certificate.map(|certificate| v1::CertificateView {

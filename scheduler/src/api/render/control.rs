@@ -36,6 +36,7 @@ fn listed_tasks(
             .filter_map(|step| state.tables().steps().get(step))
             .filter(move |step| is_listed(state.task_spec(step)))
     };
+
     let live = steps()
         .flat_map(|step| state.index().open_tasks_of(step))
         .filter(|task| state.live_control_attempt(*task).is_some());
@@ -47,13 +48,17 @@ fn listed_tasks(
             })
             .map(|(task, _)| *task)
     };
-    live.chain(ended(false)).chain(ended(true)).take(LISTED_MAX)
+
+    let unsuccessful = ended(false);
+    let successful = ended(true);
+    live.chain(unsuccessful).chain(successful).take(LISTED_MAX)
 }
 
 pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalView> {
     let attempt = state.control_attempt(task)?;
     let ControlSubject::Approval { message, decision } = &attempt.subject else { return None };
     let (spec, index) = spec_and_index(state, task);
+
     let status = match &attempt.ended {
         None => v1::ApprovalStatus::Pending,
         Some((EndReason::Rejected(_), _)) => v1::ApprovalStatus::Rejected,
@@ -61,6 +66,7 @@ pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalVi
         Some((EndReason::TimedOut | EndReason::Skipped(_), _)) => v1::ApprovalStatus::TimedOut,
         Some(_) => v1::ApprovalStatus::Cancelled,
     };
+
     let (by, comment) = decision.clone().map(|decision| (decision.by, decision.comment)).unwrap_or_default();
     Some(v1::ApprovalView {
         task: spec.name.clone(),
@@ -81,11 +87,14 @@ pub(super) fn child_run(state: &State, task: TaskHandle) -> Option<v1::ChildRunV
     let attempt = state.control_attempt(task)?;
     let id = attempt.child()?;
     let (spec, index) = spec_and_index(state, task);
+
+    // The child may have been compacted to a summary, or have expired altogether.
     let summary = || state.tables().summaries().get(&id).map(|summary| super::summary(state, id, summary));
     let (job, status) = match state.run_with_id(id).map(|run| super::run(state, run)).or_else(summary) {
         Some(child) => (child.job, child.status),
         None => (spec.child_job()?.name.clone(), v1::RunStatus::Expired.into()),
     };
+
     Some(v1::ChildRunView {
         task: spec.name.clone(),
         index,

@@ -82,7 +82,8 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
     let mut shown: Vec<(Vertex, i32)> = shown.into_iter().collect();
     shown.sort_by_key(|(vertex, depth)| (depth.abs(), *vertex));
     let mut remaining_bytes = URI_BYTES_MAX;
-    let view = |(vertex, depth): (Vertex, i32)| {
+    let mut views = Vec::with_capacity(shown.len());
+    for (vertex, depth) in shown {
         let mut view = v1::WindowView { depth, ..window(state, vertex) };
         if is_own(&vertex) {
             view.reason = status_reason(state, vertex).unwrap_or_default();
@@ -92,9 +93,8 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
             let bytes = view.outputs.iter().chain(&view.external_inputs).map(String::len).sum();
             remaining_bytes = remaining_bytes.saturating_sub(bytes);
         }
-        (vertex, view)
-    };
-    let mut views: Vec<(Vertex, v1::WindowView)> = shown.into_iter().map(view).collect();
+        views.push((vertex, view));
+    }
     views.sort_by_key(|(vertex, view)| (view.depth, *vertex));
 
     // Edges refer to windows by their position in the reply.

@@ -4,7 +4,7 @@ use berth_planner::explain;
 use berth_proto::convert::reason;
 use berth_proto::{time, v1};
 use berth_state::State;
-use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
+use berth_types::id::{AttemptHandle, JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{Count, UpstreamResult, scopes_of};
 use berth_types::model::{Outputs, RootCause, RunCause, RunState, RunSummary, Step, StepState, TaskState};
 use berth_types::name::pluralize;
@@ -239,10 +239,15 @@ fn warning(state: &State, step: &Step) -> String {
     warnings.into_iter().flatten().collect::<Vec<String>>().join("; ")
 }
 
+/// Returns the latest attempts of a step's first [`FAILURE_SCAN_MAX`] tasks.
+fn latest_attempts(state: &State, step: &Step) -> impl Iterator<Item = AttemptHandle> {
+    let indexes = 0..step.opened.min(FAILURE_SCAN_MAX);
+    indexes.filter_map(move |index| state.tables().tasks().get(step.task(index))?.latest_attempt())
+}
+
 /// Describes the output that is missing from the logs of a step's latest attempts.
 fn log_gap(state: &State, step: &Step) -> Option<String> {
-    let attempts = (0..step.opened.min(FAILURE_SCAN_MAX))
-        .filter_map(|index| state.tables().tasks().get(step.task(index))?.latest_attempt());
+    let attempts = latest_attempts(state, step);
     let lost: u64 =
         attempts.filter_map(|attempt| Some(state.tables().usages().get(&attempt)?.log_lost())).sum();
     if lost == 0 {
@@ -267,8 +272,7 @@ fn restrictions(state: &State, step: &Step) -> Option<String> {
         return None;
     }
 
-    let mut attempts = (0..step.opened.min(FAILURE_SCAN_MAX))
-        .filter_map(|index| state.tables().tasks().get(step.task(index))?.latest_attempt());
+    let mut attempts = latest_attempts(state, step);
     attempts
         .any(|attempt| has_failed_restricted(state, attempt))
         .then(|| describe_restrictions(&state.task_spec(step).security))
@@ -358,8 +362,11 @@ pub(in crate::api) fn known_size(step: &Step, count: &Count) -> Option<u32> {
         StepState::Failed => step.size > 0,
     };
 
+    if opened {
+        return Some(step.size);
+    }
+
     match count {
-        _ if opened => Some(step.size),
         Count::Single => Some(1),
         Count::Fixed(size) => Some(*size),
         Count::Each(values) => u32::try_from(values.len()).ok(),

@@ -61,21 +61,6 @@ impl<'a> ServiceSnapshot<'a> {
         let job = self.state.job(self.job);
         let rollout = &self.record.rollout;
 
-        let leader = self.spec.leader();
-        let ports =
-            self.task.service.iter().flat_map(|service| &service.ports).map(|port| v1::ServicePortView {
-                name: port.name.clone(),
-                port: port.port.into(),
-                protocol: port.protocol.to_proto(),
-                publish: port.publish.map(u32::from),
-                publish_leader: leader
-                    .and_then(|leader| leader.publish.get(&port.name).copied())
-                    .map(u32::from),
-                publish_replicas: leader
-                    .and_then(|leader| leader.publish_replicas.get(&port.name).copied())
-                    .map(u32::from),
-            });
-
         let (outcome, failure) = self.outcome(awaited_version);
         v1::ServiceView {
             tenant: self.state.tenant(job.tenant).name.clone(),
@@ -96,7 +81,7 @@ impl<'a> ServiceSnapshot<'a> {
                 .iter()
                 .map(|service| describe_check(&service.health.check))
                 .collect(),
-            ports: ports.collect(),
+            ports: self.ports(),
             leader: self.leader(),
             update: Some(v1::ServiceUpdateView {
                 state: rollout.state.to_proto(),
@@ -109,6 +94,25 @@ impl<'a> ServiceSnapshot<'a> {
             failure,
             ..Default::default()
         }
+    }
+
+    fn ports(&self) -> Vec<v1::ServicePortView> {
+        let leader = self.spec.leader();
+        let ports =
+            self.task.service.iter().flat_map(|service| &service.ports).map(|port| v1::ServicePortView {
+                name: port.name.clone(),
+                port: port.port.into(),
+                protocol: port.protocol.to_proto(),
+                publish: port.publish.map(u32::from),
+                publish_leader: leader
+                    .and_then(|leader| leader.publish.get(&port.name).copied())
+                    .map(u32::from),
+                publish_replicas: leader
+                    .and_then(|leader| leader.publish_replicas.get(&port.name).copied())
+                    .map(u32::from),
+            });
+
+        ports.collect()
     }
 
     pub(in crate::api) fn details(&self, awaited_version: Option<u64>) -> v1::ServiceView {
@@ -197,6 +201,15 @@ impl<'a> ServiceSnapshot<'a> {
         )
     }
 
+    /// Returns whether the service lacks ready instances or a ready leader.
+    fn is_degraded(&self) -> bool {
+        if self.status.ready < self.status.desired || self.vacant_lock().is_some() {
+            return true;
+        }
+
+        self.status.desired > 0 && self.unready_leader().is_some()
+    }
+
     fn overall_status(&self) -> v1::ServiceStatus {
         if !self.state.job(self.job).enabled {
             return if self.status.instances.is_empty() {
@@ -211,10 +224,7 @@ impl<'a> ServiceSnapshot<'a> {
             _ if self.crash_loop().is_some() => v1::ServiceStatus::Failing,
             RolloutState::Rolling => v1::ServiceStatus::Updating,
             RolloutState::Reverting => v1::ServiceStatus::Reverting,
-            _ if self.status.ready < self.status.desired || self.vacant_lock().is_some() => {
-                v1::ServiceStatus::Degraded
-            }
-            _ if self.status.desired > 0 && self.unready_leader().is_some() => v1::ServiceStatus::Degraded,
+            _ if self.is_degraded() => v1::ServiceStatus::Degraded,
             RolloutState::Canary => v1::ServiceStatus::Canary,
             RolloutState::Done | RolloutState::Reverted if self.status.desired == 0 => {
                 v1::ServiceStatus::Idle
@@ -402,23 +412,8 @@ impl<'a> ServiceSnapshot<'a> {
         warnings.extend(self.shared_node_warning(&restart));
         warnings.extend(self.status.blocked.clone());
 
-        warnings.extend(self.unready_leader().map(|leader| {
-            format!(
-                "the leader {}-{} is {}, so writes may fail or block",
-                job.name,
-                leader.index,
-                leader.phase.as_str()
-            )
-        }));
-        warnings.extend(self.vacant_lock().map(|lock| {
-            if state.are_locks_suspended(self.job, state.time()) {
-                return format!("no instance can acquire `{lock}` until the sessions from before the restore have expired");
-            }
-            format!(
-                "no instance holds the lock `{lock}`, so connections to the leader wait; if this lasts, check the \
-                 logs, and that `leader.lock` is the key that the application acquires"
-            )
-        }));
+        warnings.extend(self.unready_leader_warning());
+        warnings.extend(self.vacant_lock_warning());
 
         warnings.extend(self.secret_warnings(&restart));
 
@@ -430,21 +425,47 @@ impl<'a> ServiceSnapshot<'a> {
             ));
         }
         warnings.extend(self.restrictions());
+        self.warn_of_lost_volumes(&mut warnings);
 
+        warnings
+    }
+
+    fn unready_leader_warning(&self) -> Option<String> {
+        let leader = self.unready_leader()?;
+        let name = &self.state.job(self.job).name;
+        let phase = leader.phase.as_str();
+
+        Some(format!("the leader {name}-{} is {phase}, so writes may fail or block", leader.index))
+    }
+
+    fn vacant_lock_warning(&self) -> Option<String> {
+        let lock = self.vacant_lock()?;
+        if self.state.are_locks_suspended(self.job, self.state.time()) {
+            return Some(format!(
+                "no instance can acquire `{lock}` until the sessions from before the restore have expired"
+            ));
+        }
+
+        Some(format!(
+            "no instance holds the lock `{lock}`, so connections to the leader wait; if this lasts, check the \
+             logs, and that `leader.lock` is the key that the application acquires"
+        ))
+    }
+
+    /// Adds a warning for each lost node whose volumes keep instances from starting elsewhere.
+    fn warn_of_lost_volumes(&self, warnings: &mut Vec<String>) {
         let lost = self
             .status
             .instances
             .iter()
             .filter(|instance| instance.phase == Phase::Lost && self.task.writes_volume());
         for node in lost.filter_map(|instance| instance.node).collect::<BTreeSet<_>>() {
-            let node = node_name(state, node);
+            let node = node_name(self.state, node);
             warnings.push(format!(
                 "instances wait for the lost node {node}, which has their volumes; after `berth node remove --dead \
                  {node}`, they start elsewhere with empty volumes"
             ));
         }
-
-        warnings
     }
 }
 

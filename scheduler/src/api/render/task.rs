@@ -48,8 +48,7 @@ pub(in crate::api) fn task(
         Some(TaskState::Ended(end)) => (v1::TaskState::Ended, Some(end)),
     };
 
-    let outputs = if with_outputs { state.tables().outputs().get(&handle) } else { None };
-    Some(v1::TaskView {
+    let mut view = v1::TaskView {
         name: spec.name.clone(),
         index,
         value: String::new(),
@@ -60,27 +59,24 @@ pub(in crate::api) fn task(
         approval: control::approval(state, handle),
         delay: spec.delay().map(|delay| time::duration(delay.0)),
         child_run: control::child_run(state, handle),
-        outputs: outputs
-            .into_iter()
-            .flat_map(|outputs| &outputs.inline)
-            .map(|(key, values)| (key.clone(), v1::OutputValues { values: values.clone() }))
-            .collect(),
-        large_outputs: outputs
-            .into_iter()
-            .flat_map(|outputs| &outputs.large)
-            .map(|(key, pages)| (key.clone(), large_output(pages)))
-            .collect(),
-        output_files: outputs
-            .into_iter()
-            .flat_map(|outputs| &outputs.files)
-            .map(ToString::to_string)
-            .collect(),
         array: spec.count != Count::Single,
         disconnection: record
             .and_then(|task| explain::attempt_disconnection(state, task.latest_attempt()?))
             .map(|s| disconnection(state, s)),
         memory_max_bytes: spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied()),
-    })
+        ..Default::default()
+    };
+
+    if with_outputs && let Some(outputs) = state.tables().outputs().get(&handle) {
+        let inline = outputs.inline.iter();
+        view.outputs =
+            inline.map(|(key, values)| (key.clone(), v1::OutputValues { values: values.clone() })).collect();
+        view.large_outputs =
+            outputs.large.iter().map(|(key, pages)| (key.clone(), large_output(pages))).collect();
+        view.output_files = outputs.files.iter().map(ToString::to_string).collect();
+    }
+
+    Some(view)
 }
 
 fn large_output(pages: &[OutputPage]) -> v1::LargeOutput {

@@ -43,6 +43,7 @@ impl CompactedRun {
             return Err(error_status(ErrorCode::UnknownTask, message));
         }
 
+        // Attempt 0 stands for the latest one.
         let found =
             attempts.into_iter().rfind(|source| request.attempt == 0 || request.attempt == source.attempt);
         let message = "the run was compacted, and no output of this attempt is stored on the servers";
@@ -62,26 +63,7 @@ impl CompactedRun {
             return Ok((Vec::new(), String::new()));
         }
 
-        let mut tasks: Vec<v1::TaskView> = Vec::new();
-        let mut positions = BTreeMap::new();
-        for source in self.attempts(catalog, &request.task, request.index)? {
-            let position = *positions.entry((source.task.clone(), source.index)).or_insert(tasks.len());
-            if position == tasks.len() {
-                tasks.push(v1::TaskView {
-                    name: source.task,
-                    index: source.index.unwrap_or(0),
-                    array: source.index.is_some(),
-                    state: ended,
-                    ..Default::default()
-                });
-            }
-            tasks[position].attempts.push(v1::AttemptView {
-                number: source.attempt,
-                node: source.node,
-                state: v1::AttemptState::Ended.into(),
-                ..Default::default()
-            });
-        }
+        let mut tasks = group_by_task(self.attempts(catalog, &request.task, request.index)?);
         if request.skip_arrays {
             tasks.retain(|task| !task.array);
         }
@@ -108,4 +90,31 @@ impl CompactedRun {
         let message = "cannot list the tasks of a compacted run: too many match; select a task and an index";
         filter.find(catalog, STREAMS_MAX).ok_or_else(|| error_status(ErrorCode::Invalid, message))
     }
+}
+
+/// Groups attempts into tasks, in the order in which each task first appears.
+fn group_by_task(attempts: Vec<Source>) -> Vec<v1::TaskView> {
+    let mut tasks: Vec<v1::TaskView> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for source in attempts {
+        let position = *positions.entry((source.task.clone(), source.index)).or_insert(tasks.len());
+        if position == tasks.len() {
+            tasks.push(v1::TaskView {
+                name: source.task,
+                index: source.index.unwrap_or(0),
+                array: source.index.is_some(),
+                state: v1::TaskState::Ended.into(),
+                ..Default::default()
+            });
+        }
+
+        tasks[position].attempts.push(v1::AttemptView {
+            number: source.attempt,
+            node: source.node,
+            state: v1::AttemptState::Ended.into(),
+            ..Default::default()
+        });
+    }
+
+    tasks
 }

@@ -156,7 +156,8 @@ fn template_warning(state: &State, tenants: &[TenantHandle], top: Option<TenantH
         return None;
     }
 
-    if let more @ 1.. = templates.len().saturating_sub(NAMED_TEMPLATES_MAX) {
+    if templates.len() > NAMED_TEMPLATES_MAX {
+        let more = templates.len() - NAMED_TEMPLATES_MAX;
         templates.truncate(NAMED_TEMPLATES_MAX);
         templates.push(format!("and {more} more"));
     }
@@ -188,9 +189,14 @@ fn progress(admitted: &Authorized<'_>, state: &State, handle: TenantHandle) -> v
     let mut pending_servers = admitted.server.log.members();
     pending_servers.retain(|member| !state.has_erased(DataHost::Server(*member), handle));
 
-    let mut remaining = v1::TenantContents::default();
-    let phase = if tenant.erasure_number().is_none() {
-        remaining = total_contents(state, &state.deleted_subtree(handle));
+    let is_deleting_records = tenant.erasure_number().is_none();
+    let remaining = if is_deleting_records {
+        total_contents(state, &state.deleted_subtree(handle))
+    } else {
+        v1::TenantContents::default()
+    };
+
+    let phase = if is_deleting_records {
         ErasureState::DeletingRecords
     } else if pending_nodes.is_empty() && pending_servers.is_empty() {
         ErasureState::Complete

@@ -15,16 +15,18 @@ pub(in crate::api) fn list(
     request: &v1::ListQueueRequest,
 ) -> Result<(Vec<v1::QueuedStep>, String), Status> {
     let (first, position) = from_token(&request.page_token).ok_or_else(pagination::invalid_token)?;
+
     let tenants =
         state.index().tenants().iter().filter(|(name, _)| scope.includes(name) && name.as_str() >= first);
     let keys = tenants.flat_map(|(name, &tenant)| {
-        let (behind, step) = if name == first { position } else { FRONT };
+        let (rank, step) = if name == first { position } else { FRONT };
         state
             .index()
             .queue()
-            .range(QueueKey { tenant, rank: behind, step }..)
+            .range(QueueKey { tenant, rank, step }..)
             .take_while(move |key| key.tenant == tenant)
     });
+
     let token = |key: &&QueueKey| format!("{}/{}/{}", state.tenant(key.tenant).name, key.rank, key.step.0);
     Ok(pagination::paginate(keys, pagination::size(request.page_size), |key| queued(state, key), token))
 }
@@ -34,12 +36,17 @@ type QueuePosition = (u8, StepHandle);
 
 const FRONT: QueuePosition = (0, StepHandle(0));
 
+/// Parses a page token of the form `TENANT/RANK/STEP`.
 fn from_token(token: &str) -> Option<(&str, QueuePosition)> {
     if token.is_empty() {
         return Some(("", FRONT));
     }
+
     let mut parts = token.split('/');
-    Some((parts.next()?, (parts.next()?.parse().ok()?, StepHandle(parts.next()?.parse().ok()?))))
+    let tenant = parts.next()?;
+    let rank = parts.next()?.parse().ok()?;
+    let step = StepHandle(parts.next()?.parse().ok()?);
+    Some((tenant, (rank, step)))
 }
 
 fn queued(state: &State, key: &QueueKey) -> v1::QueuedStep {

@@ -57,13 +57,7 @@ pub(super) fn report(
 
     let top =
         if request.tenant.is_empty() { caller } else { Some(find_latest(state, caller, &request.tenant)?) };
-    let handles: Vec<TenantHandle> = match top {
-        Some(top) => {
-            state.index().quotas.subtree(top).flat_map(|tenant| state.deleted_subtree(tenant)).collect()
-        }
-        None => state.tables().tenants().iter().map(|(handle, _)| *handle).collect(),
-    };
-    let keyed = handles.into_iter().map(|handle| {
+    let keyed = tenants_within(state, top).into_iter().map(|handle| {
         let tenant = state.tenant(handle);
         ((tenant.name.as_str(), tenant.id), handle)
     });
@@ -87,6 +81,16 @@ pub(super) fn report(
         first_day: format_day(days.start),
         last_day: format_day(days.end - 1),
     })
+}
+
+/// Returns the subtree of `top`, or all tenants if it is `None`, including the deleted ones.
+fn tenants_within(state: &State, top: Option<TenantHandle>) -> Vec<TenantHandle> {
+    match top {
+        Some(top) => {
+            state.index().quotas.subtree(top).flat_map(|tenant| state.deleted_subtree(tenant)).collect()
+        }
+        None => state.tables().tenants().iter().map(|(handle, _)| *handle).collect(),
+    }
 }
 
 /// Finds the latest tenant with this name among those that the caller can see, whether or not it is deleted.

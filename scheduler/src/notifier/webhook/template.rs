@@ -63,6 +63,8 @@ impl Template {
         if body.matches("${").count() > EXPANSIONS_MAX {
             return Err(format!("`body` has more than {EXPANSIONS_MAX} variables"));
         }
+
+        // Expanding every variable to an empty string must give valid JSON.
         let known = |name: &str| VARIABLES.contains(&name).then(String::new);
         let example = substitute(body, known).ok_or_else(|| {
             let names = VARIABLES.map(|name| format!("${{{name}}}")).join(", ");
@@ -108,8 +110,10 @@ fn shortened(text: &str) -> String {
     if excess == 0 {
         return text.to_owned();
     }
-    let first: String = text.chars().take(CHAT_MAX / 3).collect();
-    let last: String = text.chars().skip(CHAT_MAX / 3 + excess).collect();
+
+    let head_length = CHAT_MAX / 3;
+    let first: String = text.chars().take(head_length).collect();
+    let last: String = text.chars().skip(head_length + excess).collect();
     format!("{first}\n[...]\n{last}")
 }
 

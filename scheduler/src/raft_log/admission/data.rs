@@ -13,6 +13,9 @@ use berth_types::name::pluralize;
 
 use super::violation;
 
+/// Maximum number of downstream jobs that a warning names.
+const NAMED_READERS_MAX: usize = 10;
+
 pub(crate) fn violations(
     state: &State,
     spec: &JobSpec,
@@ -86,7 +89,7 @@ fn lost_readers(before: &State, after: &State, spec: &JobSpec) -> Option<FieldVi
     let readers = datasets.filter(|(_, dataset)| dataset.job.is_some()).map(|(reader, _)| *reader);
     let lost: Vec<String> = readers
         .filter(|reader| reads(before, *reader) && !reads(after, *reader))
-        .take(10)
+        .take(NAMED_READERS_MAX)
         .map(|reader| before.dataset_name(reader))
         .collect();
     if lost.is_empty() {

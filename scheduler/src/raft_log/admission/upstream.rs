@@ -59,10 +59,17 @@ pub(super) fn warnings(
         return warnings;
     }
 
-    let Some(job) = state.job_named(tenant, &spec.name) else { return warnings };
+    check_downstream(&mut graph, spec, warn);
+    warnings
+}
+
+/// Calls `warn` with a field's path, a message and a remedy for each downstream job that `spec` would keep from starting.
+fn check_downstream(graph: &mut Graph<'_>, spec: &JobTriggers, mut warn: impl FnMut(&str, String, &str)) {
+    let state = graph.state;
+    let Some(job) = state.job_named(graph.tenant, &spec.name) else { return };
     let old = state.spec(state.job(job).spec);
     if old.schedule == spec.schedule && old.after == spec.after {
-        return warnings;
+        return;
     }
 
     let path = if spec.schedule.is_some() { "schedule" } else { "name" };
@@ -96,7 +103,6 @@ pub(super) fn warnings(
             warn(path, format!("{conflict}, so job `{name}` would never start"), &help);
         }
     }
-    warnings
 }
 
 /// Returns a job's health, including a join that can never match. Once `budget` is exhausted, such a join is reported
@@ -114,7 +120,11 @@ fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     while found.len() < VISITED_MAX
         && let Some(job) = pending.pop()
     {
-        pending.extend(state.triggered_by(job).filter(|downstream| found.insert(*downstream)));
+        for downstream in state.triggered_by(job) {
+            if found.insert(downstream) {
+                pending.push(downstream);
+            }
+        }
     }
     found
 }
@@ -212,6 +222,7 @@ fn share_scheduled_time(
     now: Timestamp,
     budget: &mut SearchBudget,
 ) -> Option<bool> {
+    // Advance each schedule to its first time at or after `latest`. If none moves it, they all include that time.
     let mut latest = now;
     for _ in 0..ITERATIONS_MAX {
         let before = latest;

@@ -27,7 +27,7 @@ pub(crate) struct WaitLogger {
     next_sweep: Millis,
     /// The runs that this sweep has not reached yet.
     runs: Vec<RunHandle>,
-    /// The remaining steps of the run that this sweep has reached, in reverse order.
+    /// The remaining unfinished steps of the run that this sweep has reached, in reverse order.
     steps: Vec<StepHandle>,
     /// The hashes of the reasons that the previous sweep found. Whole reasons would take memory that no quota covers.
     previous: BTreeMap<StepHandle, u64>,
@@ -53,10 +53,13 @@ impl WaitLogger {
     }
 
     fn next_step(&mut self, state: &State) -> Option<StepHandle> {
+        let is_unfinished =
+            |handle: StepHandle| state.tables().steps().get(handle).is_some_and(|step| !step.is_ended());
+
         while self.steps.is_empty() {
             // The run may have been deleted since the sweep began.
             if let Some(run) = state.tables().runs().get(self.runs.pop()?) {
-                self.steps.extend(run.step_handles().rev());
+                self.steps.extend(run.step_handles().rev().filter(|step| is_unfinished(*step)));
             }
         }
 

@@ -12,9 +12,9 @@ fn resource_handle(state: &mut State, name: &str) -> ResourceHandle {
     if let Some(handle) = state.index.resources().get(name) {
         return *handle;
     }
-    let handle = ResourceHandle(next_free(state.tables.header.next.resource, |number| {
-        state.tables.resources().get(&ResourceHandle(number)).is_none()
-    }));
+
+    let is_free = |number: u32| state.tables.resources().get(&ResourceHandle(number)).is_none();
+    let handle = ResourceHandle(next_free(state.tables.header.next.resource, is_free));
     state.tables.header.next.resource = handle.0.wrapping_add(1);
     tables::resources::insert(state, handle, name.to_owned());
     handle
@@ -24,13 +24,17 @@ fn resource_handle(state: &mut State, name: &str) -> ResourceHandle {
 pub(crate) fn intern_resources(state: &mut State, named: &NamedResources) -> Resources {
     let named = named.iter().filter(|(_, amount)| **amount > 0);
     let resources: Resources = named.map(|(name, amount)| (resource_handle(state, name), *amount)).collect();
-    resources.iter().for_each(|(resource, _)| retain_resource(state, resource));
+    for (resource, _) in resources.iter() {
+        retain_resource(state, resource);
+    }
     resources
 }
 
 /// Reverses `intern_resources`.
 pub(crate) fn release_resources(state: &mut State, resources: &Resources) {
-    resources.iter().for_each(|(resource, _)| release_resource(state, resource));
+    for (resource, _) in resources.iter() {
+        release_resource(state, resource);
+    }
 }
 
 pub(crate) fn retain_resource(state: &mut State, handle: ResourceHandle) {
@@ -56,9 +60,10 @@ impl Index {
         let guarantees =
             tables.tenants().iter().filter_map(|(_, tenant)| self.find_resources(&tenant.policy.guarantee));
         let guarantees: Vec<Resources> = guarantees.collect();
-        let amounts = (tables.classes().iter().map(|(_, class)| &class.resources))
-            .chain(tables.nodes().iter().map(|(_, node)| &node.capacity))
-            .chain(&guarantees);
+        let requests = tables.classes().iter().map(|(_, class)| &class.resources);
+        let capacities = tables.nodes().iter().map(|(_, node)| &node.capacity);
+        let amounts = requests.chain(capacities).chain(&guarantees);
+
         let metered = tables.usage_weeks().iter().map(|(&(_, (_, resource)), _)| resource);
         for resource in amounts.flat_map(Resources::iter).map(|(resource, _)| resource).chain(metered) {
             table::retain(&mut self.cluster.resource_users, resource);

@@ -87,12 +87,13 @@ pub(super) fn readers_of<'a>(
         let reads = state.revision(dataset, number).reads.iter();
         reads.filter(move |read| read.producers.contains(&window.dataset)).map(move |read| (dataset, read))
     });
-    reads.filter(move |(dataset, read)| seen.insert((*dataset, &read.address, read.lookback))).map(
-        move |(dataset, read)| {
-            let Range { start, end } = state.grid(dataset).covering(&range);
-            (dataset, start..end + read.lookback, read)
-        },
-    )
+
+    // Most revisions of a dataset have the same inputs, which need only one visit.
+    let distinct = reads.filter(move |(dataset, read)| seen.insert((*dataset, &read.address, read.lookback)));
+    distinct.map(move |(dataset, read)| {
+        let Range { start, end } = state.grid(dataset).covering(&range);
+        (dataset, start..end + read.lookback, read)
+    })
 }
 
 /// Counts the revisions and downstream windows that `dependents_of_window` would visit.
@@ -117,9 +118,12 @@ pub(super) fn lost_input(
 /// Returns the windows that a window was built from and whose location is no longer written by any job.
 pub(super) fn unlinked_inputs(state: &State, window: Window) -> impl Iterator<Item = Window> {
     let current = state.current_revision(window.dataset);
+
+    // Only a window that was built under an earlier revision can have lost a producer.
     let built = materializations(state, window).last().map(|record| record.revision);
     let built = built.filter(|revision| *revision != state.dataset(window.dataset).revision);
     let reads = built.into_iter().flat_map(move |revision| &state.revision(window.dataset, revision).reads);
+
     reads
         .filter(|old| {
             current.reads.iter().any(|read| read.address == old.address && read.producers.is_empty())
@@ -144,16 +148,32 @@ pub(super) fn dependents_of_window(
         let record = materializations(state, reader).last().map(|record| (record.revision, record.started));
         let target =
             writer_of(state, reader).and_then(|(_, target)| Some((target.revision, target.started?)));
-        // Match by address, because the run may predate the job that now produces its input. Ignore
-        // dependencies that had already been removed when the run started.
-        let has_read = move |(revision, _): &(u16, Timestamp)| {
-            let [then, now] =
-                [state.revision(reader.dataset, *revision), state.current_revision(reader.dataset)];
-            then.reads.iter().any(|read| read.address == link.address && read.lookback >= link.lookback)
-                && then.producers().chain(now.producers()).any(|producer| producer == window.dataset)
-        };
-        record.into_iter().chain(target).filter(has_read).map(move |(_, started)| (reader, started))
+
+        let builds = record.into_iter().chain(target);
+        builds
+            .filter(move |(revision, _)| has_read(state, reader, *revision, link, window.dataset))
+            .map(move |(_, started)| (reader, started))
     })
+}
+
+/// Returns true if a run that builds `reader` under `revision` reads from `producer` through `link`.
+fn has_read(
+    state: &State,
+    reader: Window,
+    revision: u16,
+    link: &DatasetInput,
+    producer: DatasetHandle,
+) -> bool {
+    let built = state.revision(reader.dataset, revision);
+    let current = state.current_revision(reader.dataset);
+
+    // Match by address, because the run may predate the job that now produces its input.
+    if !built.reads.iter().any(|read| read.address == link.address && read.lookback >= link.lookback) {
+        return false;
+    }
+
+    // Ignore dependencies that had already been removed when the run started.
+    built.producers().chain(current.producers()).any(|dataset| dataset == producer)
 }
 
 /// Returns the run that is currently materializing a time window, if any.

@@ -30,6 +30,9 @@ use super::{ALL_WINDOWS, materializations, rebuilds_of, runs_for, tables};
 use crate::store::Change;
 use crate::{runs, triggers};
 
+/// The cost of finding a window and looking up its runs, its repairs and its staleness.
+const READS_PER_RECHECK: usize = 4;
+
 /// Re-evaluates all pending time windows of a dataset after its job, or its links to other datasets, have
 /// changed.
 pub(crate) fn recheck_dataset(cx: &mut Change<'_>, dataset: DatasetHandle) {
@@ -46,7 +49,7 @@ pub(crate) fn recheck_windows(cx: &mut Change<'_>, dataset: DatasetHandle, mut n
             return cx.enqueue_work(WorkItem::Recheck { from: window, until: numbers.end });
         }
 
-        cx.spend_on_reads(4);
+        cx.spend_on_reads(READS_PER_RECHECK);
         let is_pending =
             runs_for(cx.state, window).next().is_some() || rebuilds_of(cx.state, window).next().is_some();
         if is_pending {

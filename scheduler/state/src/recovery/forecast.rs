@@ -94,26 +94,10 @@ pub fn plan_resume(
 
     let mut forecast = Forecast::default();
     for (_, (_, recovered)) in before.tables.recovered().iter() {
-        forecast.count(&after, recovered);
+        forecast.count_attempt(&after, recovered);
     }
 
-    // Do what the leader would do next, until nothing more is due.
-    for _ in 0..ROUNDS_MAX {
-        let fires = due::fires(&after, calendar, now, usize::MAX);
-        if !fires.is_empty() {
-            simulate(&mut after, Command::Fire(fires.clone()), now);
-            for fire in &fires {
-                forecast.count_skipped(&after, calendar, fire);
-            }
-        } else if !after.index.runs_without_interval().is_empty() {
-            let intervals = due::intervals(&after, calendar);
-            simulate(&mut after, Command::SetIntervals(intervals), now);
-        } else if due::advance_needed(&after, now) {
-            simulate(&mut after, Command::Advance, now);
-        } else {
-            break;
-        }
-    }
+    forecast.simulate_leader(&mut after, calendar, now);
 
     let active = after.index.active_runs().iter();
     forecast.pending_runs =
@@ -125,6 +109,27 @@ pub fn plan_resume(
 }
 
 impl Forecast {
+    /// Does what the leader would do next, until nothing more is due.
+    fn simulate_leader(&mut self, after: &mut State, calendar: &mut dyn Calendar, now: Timestamp) {
+        for _ in 0..ROUNDS_MAX {
+            let fires = due::fires(after, calendar, now, usize::MAX);
+            if !fires.is_empty() {
+                simulate(after, Command::Fire(fires.clone()), now);
+                for fire in &fires {
+                    self.count_skipped(after, calendar, fire);
+                }
+            } else if !after.index.runs_without_interval().is_empty() {
+                let intervals = due::intervals(after, calendar);
+                simulate(after, Command::SetIntervals(intervals), now);
+            } else if due::advance_needed(after, now) {
+                simulate(after, Command::Advance, now);
+            } else {
+                break;
+            }
+        }
+    }
+
+    /// Adds the scheduled times that `fire` has skipped because of a promotion.
     fn count_skipped(&mut self, after: &State, calendar: &mut dyn Calendar, fire: &Fire) {
         let job = after.job(fire.job);
         let mut previous = fire.expected;
@@ -153,7 +158,8 @@ impl Forecast {
         }
     }
 
-    fn count(&mut self, after: &State, recovered: &RecoveredAttempt) {
+    /// Records whether a recovered attempt was adopted, and how its job differs from the backup.
+    fn count_attempt(&mut self, after: &State, recovered: &RecoveredAttempt) {
         let labels = &recovered.labels;
         let job = after
             .live_tenant_with_id(labels.tenant_id)

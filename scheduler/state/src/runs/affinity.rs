@@ -85,27 +85,21 @@ impl State {
     /// returns those that use its volumes. Instances of services are replaced instead of finishing, so they do not count.
     pub fn runs_held_by(&self, node: NodeHandle) -> impl Iterator<Item = RunHandle> + '_ {
         let is_closed = self.tables.nodes().get(node).is_some_and(|node| node.drain.is_some());
-        let by_volume = is_closed.then(|| self.runs_held_by_volumes(node)).into_iter().flatten();
+        let by_volume = if is_closed { Some(self.runs_held_by_volumes(node)) } else { None };
 
         let by_run_dir =
             self.index.runs_on(node).filter(|run| self.run(*run).cause.instance_index().is_none());
-        by_run_dir.chain(by_volume)
+        by_run_dir.chain(by_volume.into_iter().flatten())
     }
 
     /// Returns the runs in progress that use a volume on this node, but do not have their run directory there.
     pub fn runs_held_by_volumes(&self, node: NodeHandle) -> impl Iterator<Item = RunHandle> + '_ {
-        let here = FileLocation::Node(node);
+        // Skip the scan of all runs if no tenant, starting from the lowest handle, has a volume here.
         let has_volumes = next_volume_owner(self, node, TenantHandle(0)).is_some();
-        let running = has_volumes.then(|| self.index.running_runs().iter()).into_iter().flatten();
+        let running = if has_volumes { Some(self.index.running_runs().iter()) } else { None };
 
-        running.map(|(.., run)| *run).filter(move |run| {
-            let run = self.run(*run);
-            let tenant = self.job(run.job).tenant;
-            next_volume_owner(self, node, tenant) == Some(tenant)
-                && run.cause.instance_index().is_none()
-                && run.files.as_ref() != Some(&here)
-                && volume_homes(self, run).any(|home| home == node)
-        })
+        let candidates = running.into_iter().flatten().map(|(.., run)| *run);
+        candidates.filter(move |run| is_held_only_by_volume(self, self.run(*run), node))
     }
 
     /// Returns true if a node's drain is waiting for the runs that the node holds.
@@ -181,6 +175,21 @@ impl State {
     pub fn volume(&self, tenant: TenantHandle, name: &str) -> Option<&Volume> {
         self.tables.volumes().get(&(tenant, name.to_owned()))
     }
+}
+
+/// Returns true if one of a run's volumes ties it to a node, and its run directory does not.
+fn is_held_only_by_volume(state: &State, run: &Run, node: NodeHandle) -> bool {
+    // This lookup is cheaper than going through the run's tasks.
+    let tenant = state.job(run.job).tenant;
+    if next_volume_owner(state, node, tenant) != Some(tenant) {
+        return false;
+    }
+
+    let is_service_instance = run.cause.instance_index().is_some();
+    if is_service_instance || run.files == Some(FileLocation::Node(node)) {
+        return false;
+    }
+    volume_homes(state, run).any(|home| home == node)
 }
 
 /// Returns the first tenant in handle order, beginning at `from`, that has a volume on a node.

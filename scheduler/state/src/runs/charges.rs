@@ -14,6 +14,9 @@ use crate::hooks::names_of_run;
 use crate::store::{Change, SharedResource, table};
 use crate::{Index, State, Tables, store};
 
+/// Finished runs may exceed their retention limit by one part in this many of the state's memory.
+const FINISHED_SLACK_DIVISOR: u64 = 16;
+
 /// Rejects a run whose initial tasks would exceed the queue limit of its tenant or of an ancestor, or whose
 /// parameters give an array an invalid size.
 pub(super) fn check_queue_limit(
@@ -89,7 +92,7 @@ pub(crate) fn check_finished_runs(state: &State, tenant: TenantHandle) -> Result
     let top = state.index.quotas.top(tenant);
     let held = state.index.ledger.finished.held(tenant);
     let total = state.index.ledger.finished.held(top);
-    let limit = state.retention().bytes.saturating_add(state.state_memory() / 16);
+    let limit = state.retention().bytes.saturating_add(state.state_memory() / FINISHED_SLACK_DIVISOR);
 
     let has_room = if tenant == top {
         total <= limit
@@ -259,10 +262,14 @@ impl Index {
         let classes = || record.classes.iter().copied().collect::<BTreeSet<_>>();
         if before.active == 0 && after.active > 0 {
             self.charge(tenant, record.memory);
-            classes().into_iter().for_each(|class| self.activate_class(tenant, class));
+            for class in classes() {
+                self.activate_class(tenant, class);
+            }
         } else if before.active > 0 && after.active == 0 {
             self.refund(tenant, record.memory);
-            classes().into_iter().for_each(|class| self.deactivate_class(tenant, class));
+            for class in classes() {
+                self.deactivate_class(tenant, class);
+            }
         }
     }
 

@@ -45,13 +45,8 @@ pub fn starts(
     calendar: &mut dyn Calendar,
     is_served: impl Fn(TenantHandle) -> bool,
 ) -> Starts {
-    let first_from = |tenant: TenantHandle| {
-        let first = (tenant, String::new(), QueueKey { tenant, rank: 0, step: StepHandle(0) });
-        state.index.control_queue().range(first..).next().map(|(tenant, ..)| *tenant)
-    };
-    let tenants =
-        std::iter::successors(first_from(TenantHandle(0)), |tenant| first_from(TenantHandle(tenant.0 + 1)));
-    let mut tenants: Vec<TenantHandle> = tenants.filter(|tenant| is_served(*tenant)).collect();
+    let mut tenants: Vec<TenantHandle> =
+        tenants_with_queues(state).filter(|tenant| is_served(*tenant)).collect();
     if tenants.is_empty() {
         return Starts::default();
     }
@@ -81,8 +76,8 @@ pub fn starts(
         let (queues, steps) = startable_steps(state, tenant);
         examined.push((tenant, queues as u64));
 
-        for (step, index) in steps.flat_map(|step| ready_indexes(state, step).map(move |index| (step, index)))
-        {
+        let tasks = steps.flat_map(|step| ready_indexes(state, step).map(move |index| (step, index)));
+        for (step, index) in tasks {
             if cost >= limit {
                 break;
             }
@@ -100,6 +95,16 @@ pub fn starts(
     }
 
     Starts { starts, examined }
+}
+
+/// Returns the tenants that have ready control tasks, with one lookup for each.
+fn tenants_with_queues(state: &State) -> impl Iterator<Item = TenantHandle> {
+    let first_from = move |tenant: TenantHandle| {
+        let first = (tenant, String::new(), QueueKey { tenant, rank: 0, step: StepHandle(0) });
+        state.index.control_queue().range(first..).next().map(|(tenant, ..)| *tenant)
+    };
+
+    std::iter::successors(first_from(TenantHandle(0)), move |tenant| first_from(TenantHandle(tenant.0 + 1)))
 }
 
 /// Returns the number of a tenant's queues, and the steps in them that need not wait for memory. The steps that run the

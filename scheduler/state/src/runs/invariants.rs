@@ -96,37 +96,42 @@ fn step_counters_match_tasks(state: &State) -> Check {
             || format!("{handle:?} {step:?}"),
         )?;
 
-        let TaskCounts { blocked, ready, live, backoff, skipped, failed, .. } = counts;
-        let succeeded = counts.succeeded + compacted_tasks(state, step);
-        let unopened = step.size - step.opened;
-        let waits = if step.is_ended() { 0 } else { ready + unopened };
-        let abandoned = if step.is_ended() { unopened } else { 0 };
-
-        let open = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;
-        let is_per_item = state.task_spec(step).flow.is_per_item();
-        let open = open && (!is_per_item || step.ready() == ready);
-        let same = (step.live, step.backoff, step.succeeded, step.failed + step.to_retry())
-            == (live, backoff, succeeded, failed + abandoned);
-
-        // A cancelled step counts its never-placed tasks as failed right away, even while some attempts are
-        // still running.
-        let cancelled = step.state == StepState::Open
-            && (step.live, step.backoff, step.succeeded, step.failed)
-                == (live, backoff, succeeded, failed + unopened)
-            && step.ready() == ready;
-
-        ensure(
-            "step counters match task states",
-            step.skipped == skipped && ((same && open) || cancelled),
-            || {
-                format!(
-                    "{handle:?} {step:?}: task counts are {ready} ready, {live} live, {backoff} in backoff, \
-            {succeeded} succeeded, {failed} failed"
-                )
-            },
-        )?;
+        state_counters_match(state, handle, step, counts)?;
     }
     Ok(())
+}
+
+/// Compares the number of tasks in each state, including the tasks that have no record.
+fn state_counters_match(state: &State, handle: StepHandle, step: &Step, counts: TaskCounts) -> Check {
+    let TaskCounts { blocked, ready, live, backoff, skipped, failed, .. } = counts;
+    let succeeded = counts.succeeded + compacted_tasks(state, step);
+    let unopened = step.size - step.opened;
+    let waits = if step.is_ended() { 0 } else { ready + unopened };
+    let abandoned = if step.is_ended() { unopened } else { 0 };
+
+    let waiting_match = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;
+    let is_per_item = state.task_spec(step).flow.is_per_item();
+    let ready_match = !is_per_item || step.ready() == ready;
+    let started_match = (step.live, step.backoff, step.succeeded, step.failed + step.to_retry())
+        == (live, backoff, succeeded, failed + abandoned);
+
+    // A cancelled step counts its never-placed tasks as failed right away, even while some attempts are
+    // still running.
+    let cancelled = step.state == StepState::Open
+        && (step.live, step.backoff, step.succeeded, step.failed)
+            == (live, backoff, succeeded, failed + unopened)
+        && step.ready() == ready;
+
+    ensure(
+        "step counters match task states",
+        step.skipped == skipped && ((started_match && waiting_match && ready_match) || cancelled),
+        || {
+            format!(
+                "{handle:?} {step:?}: task counts are {ready} ready, {live} live, {backoff} in backoff, \
+        {succeeded} succeeded, {failed} failed"
+            )
+        },
+    )
 }
 
 fn kept_results_name_steps(state: &State) -> Check {
@@ -279,30 +284,31 @@ fn steps_can_progress(state: &State) -> Check {
             continue;
         }
 
-        let sweeps =
+        let has_cancel_timer =
             || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
-        let retries =
+        let has_retry_timer =
             || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::RetryStep(handle));
-        let opens =
+        let is_open_queued =
             || state.tables.work_items().get(&(state.job(run.job).tenant, WorkItem::Open(handle))).is_some();
 
         // The `finally` steps of a cancelled run progress like the steps of an active run.
         let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
         let ok = match (step.state, run_state) {
-            (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
+            (StepState::Open, RunState::Active) if step.to_retry() > 0 => has_retry_timer(),
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() + step.blocked > 0,
-            (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
+            (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || has_cancel_timer(),
             (StepState::Waiting, RunState::Active) => {
                 let has_items =
                     !state.task_spec(step).flow.after_each.is_empty() && decide(state, step).is_some();
                 (step.waits_for > 0 && !has_items)
                     || step.awaits_condition
                     || state.unfinished_sources(step).next().is_some()
-                    || opens()
+                    || is_open_queued()
             }
             (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
             (StepState::Waiting, RunState::Cancelling { .. }) => {
-                sweeps() || (state.task_spec(step).is_exit() && (step.waits_for > 0 || opens()))
+                has_cancel_timer()
+                    || (state.task_spec(step).is_exit() && (step.waits_for > 0 || is_open_queued()))
             }
             (StepState::Succeeded | StepState::Failed | StepState::Skipped, _) => true,
             (StepState::Open | StepState::Waiting, RunState::Ended { .. }) => false,
@@ -351,11 +357,22 @@ pub(crate) fn cursors_are_monotonic(before: &State, after: &State) -> Check {
 /// Checks that each record changes state only in legal ways. One command may take a task or attempt through
 /// several transitions. A finished record is immutable unless its run is retried.
 pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
-    let times = |state: &State, run: RunHandle| {
-        state.tables.runs().get(run).and_then(|run| Some(run.retries.as_ref()?.count)).unwrap_or_default()
-    };
-    let is_retried = |run: RunHandle| times(before, run) < times(after, run);
+    attempt_transitions_are_legal(before, after)?;
+    run_transitions_are_legal(before, after)?;
+    step_transitions_are_legal(before, after)?;
+    finished_tasks_are_immutable(before, after)
+}
 
+/// Returns true if a retry of the run began between the two states.
+fn is_retried(before: &State, after: &State, run: RunHandle) -> bool {
+    let retry_count = |state: &State| {
+        let retries = state.tables.runs().get(run).and_then(|run| run.retries.as_ref());
+        retries.map_or(0, |retries| retries.count)
+    };
+    retry_count(before) < retry_count(after)
+}
+
+fn attempt_transitions_are_legal(before: &State, after: &State) -> Check {
     for (handle, attempt) in before.tables.attempts().unshared(after.tables.attempts()) {
         let Some(next) = after.tables.attempts().get(handle) else { continue };
         let stays = matches!(attempt.state, AttemptState::Ended { .. });
@@ -364,24 +381,32 @@ pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
         } else {
             attempt.state == next.state
                 || attempt.state.can_transition_to(&next.state)
-                || next_is_ended(&next.state)
+                || matches!(next.state, AttemptState::Ended { .. })
         };
         ensure("attempt transitions are legal", legal, || format!("{handle:?} {attempt:?} {next:?}"))?;
     }
+    Ok(())
+}
 
+fn run_transitions_are_legal(before: &State, after: &State) -> Check {
     for (handle, run) in before.tables.runs().unshared(after.tables.runs()) {
         let Some(next) = after.tables.runs().get(handle) else { continue };
         let legal = match run.state {
-            RunState::Ended { .. } => run.state == next.state || is_retried(handle),
+            RunState::Ended { .. } => run.state == next.state || is_retried(before, after, handle),
             RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => {
                 // After a restore, one command that adopts recovered attempts can both finish a run and retry
                 // it.
-                run.state == next.state || run.state.can_transition_to(&next.state) || is_retried(handle)
+                run.state == next.state
+                    || run.state.can_transition_to(&next.state)
+                    || is_retried(before, after, handle)
             }
         };
         ensure("run transitions are legal", legal, || format!("{handle:?} {run:?} {next:?}"))?;
     }
+    Ok(())
+}
 
+fn step_transitions_are_legal(before: &State, after: &State) -> Check {
     for (handle, step) in before.tables.steps().unshared(after.tables.steps()) {
         let Some(next) = after.tables.steps().get(handle) else { continue };
         let legal = match step.state {
@@ -393,17 +418,23 @@ pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
         // Compaction deletes a step's tasks before the step itself.
         let is_compacting = after.tables.runs().get(step.run).is_some_and(|run| run.compacting);
         let grows = step.opened <= next.opened || is_compacting;
-        ensure("step transitions are legal", (legal && grows) || is_retried(step.run), || {
-            format!("{handle:?} {step:?} {next:?}")
-        })?;
+        ensure(
+            "step transitions are legal",
+            (legal && grows) || is_retried(before, after, step.run),
+            || format!("{handle:?} {step:?} {next:?}"),
+        )?;
     }
+    Ok(())
+}
 
+fn finished_tasks_are_immutable(before: &State, after: &State) -> Check {
     for (handle, task) in before.tables.tasks().unshared(after.tables.tasks()) {
         let Some(next) = after.tables.tasks().get(handle) else { continue };
         // The retry may have begun in an earlier command, with a timer still requeuing the failed tasks.
         let retried = before.tables.steps().get(task.step).is_some_and(|step| {
             let mut steps = (0..=step.position).map(|at| before.step(before.run(step.run).step(at)));
-            is_retried(step.run) || (next.uncounted == task.attempts && steps.any(|step| step.to_retry() > 0))
+            is_retried(before, after, step.run)
+                || (next.uncounted == task.attempts && steps.any(|step| step.to_retry() > 0))
         });
         let stays = matches!(task.state, TaskState::Ended(_)) && !retried;
         ensure("finished tasks are immutable", !stays || task == next, || {
@@ -427,10 +458,6 @@ fn usages_belong_to_attempts(state: &State) -> Check {
         })?;
     }
     Ok(())
-}
-
-fn next_is_ended(state: &AttemptState) -> bool {
-    matches!(state, AttemptState::Ended { .. })
 }
 
 /// Checks the invariants of this subsystem in a single state.

@@ -121,33 +121,22 @@ pub(super) fn register(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rej
 pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(&submit.tenant)?;
     let existing = cx.state.job_named(tenant, &submit.job);
-    if let Some(spec) = &submit.spec {
-        if spec.tenant != submit.tenant || spec.name != submit.job {
-            return Err(Rejection::Invalid(
-                "the tenant or job name in the spec does not match the request".into(),
-            ));
-        }
-        check_spec(cx, tenant, existing, spec)?;
-    }
-
-    if existing.is_none() && submit.spec.is_none() {
-        return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
-    }
-    if submit.start.is_some() {
-        check_start(cx, tenant, existing, &submit)?;
-    }
-
-    if existing.is_some_and(|job| cx.state.job(job).superseded.len() >= SUPERSEDED_MAX) {
-        let message = "replaced schedules that still have pending runs".into();
-        return Err(Rejection::Full { what: message, limit: SUPERSEDED_MAX as u64 });
-    }
+    check_submission(cx, tenant, existing, &submit)?;
 
     let before = existing.map(|job| current_version(cx.state, job));
     let pinned = submit.spec.is_some();
     let is_apply = pinned && submit.start.is_none();
     let (job, mut changed) = match (existing, submit.spec.take()) {
-        (None, Some(spec)) => (add_job(cx, tenant, &spec, std::mem::take(&mut submit.note), !is_apply), true),
-        (Some(job), Some(spec)) => (job, update_job(cx, job, &spec, !stays_stopped(cx, job, &spec, &submit))),
+        (None, Some(spec)) => {
+            let is_draft = !is_apply;
+            let job = add_job(cx, tenant, &spec, std::mem::take(&mut submit.note), is_draft);
+            (job, true)
+        }
+        (Some(job), Some(spec)) => {
+            let enabled = !stays_stopped(cx, job, &spec, &submit);
+            let changed = update_job(cx, job, &spec, enabled);
+            (job, changed)
+        }
         (Some(job), None) => (job, false),
         (None, None) => unreachable!("rejected above"),
     };
@@ -185,6 +174,36 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
         hooks::observe_dependencies(cx, job);
     }
     Ok(Reply::Submitted { job, version: cx.state.job(job).version, changed, run })
+}
+
+/// Makes the checks that need no change to the state. `existing` is the job that already has the submitted name.
+fn check_submission(
+    cx: &Change<'_>,
+    tenant: TenantHandle,
+    existing: Option<JobHandle>,
+    submit: &Submit,
+) -> Result<(), Rejection> {
+    if let Some(spec) = &submit.spec {
+        if spec.tenant != submit.tenant || spec.name != submit.job {
+            return Err(Rejection::Invalid(
+                "the tenant or job name in the spec does not match the request".into(),
+            ));
+        }
+        check_spec(cx, tenant, existing, spec)?;
+    }
+
+    if existing.is_none() && submit.spec.is_none() {
+        return Err(Rejection::UnknownJob { tenant: submit.tenant.clone(), job: submit.job.clone() });
+    }
+    if submit.start.is_some() {
+        check_start(cx, tenant, existing, submit)?;
+    }
+
+    if existing.is_some_and(|job| cx.state.job(job).superseded.len() >= SUPERSEDED_MAX) {
+        let message = "replaced schedules that still have pending runs".into();
+        return Err(Rejection::Full { what: message, limit: SUPERSEDED_MAX as u64 });
+    }
+    Ok(())
 }
 
 /// Checks a spec against its tenant's limits, and against the jobs, uploads, calendars and volumes that it names.
@@ -451,6 +470,7 @@ fn replace_schedule(
 
         // The first schedule stays, because it also covers the time before the job existed.
         if job.past_schedules.len() > PAST_SCHEDULES_MAX {
+            // The next two merge into one period without a schedule, for which the job's history stands in.
             job.past_schedules.remove(1);
             job.past_schedules[1].when = None;
         }

@@ -55,21 +55,6 @@ impl State {
             return None;
         }
 
-        let is_held = |date: Timestamp| match after.join {
-            JoinPolicy::SameRun => {
-                self.tables.outcomes().get(&(job, date)).is_some_and(|own| match own.kind {
-                    OutcomeKind::Skipped(_) => true,
-                    OutcomeKind::Run(_) => self.index.waiting_runs_of(job, date..=date).next().is_some(),
-                })
-            }
-            JoinPolicy::Window => {
-                let next = self.index.waiting_runs_of(job, date..=Timestamp::MAX).next();
-                next.and_then(|run| self.run(run).interval.as_ref())
-                    .is_some_and(|interval| interval.from < date)
-            }
-            JoinPolicy::Latest => false,
-        };
-
         let history = self.tables.outcomes().range((upstream, Timestamp(0))..=(upstream, Timestamp::MAX));
         let (date, run, outcome) =
             history.rev().take(RECENT_DATES_MAX).find_map(|(&(_, date), outcome)| {
@@ -82,7 +67,8 @@ impl State {
                 let lacks_run = after.joins_by_date()
                     && key != ParamsKey::DEFAULTS
                     && outcome_for(self, job, date, key).is_none();
-                let holds = lacks_run || (is_held(date) && !provides(self, upstream, date, after));
+                let holds = lacks_run
+                    || (is_date_held(self, job, after, date) && !provides(self, upstream, date, after));
                 (holds && !outcome.ad_hoc).then_some((date, run, outcome))
             })?;
 
@@ -149,6 +135,26 @@ impl State {
     /// otherwise its nearest upstream jobs that have one, in the order of `after`.
     pub fn scheduled_sources(&self, job: JobHandle) -> Vec<JobHandle> {
         ancestors(self, job).filter(|job| self.spec(self.job(*job).spec).schedule.is_some()).collect()
+    }
+}
+
+/// Returns true if the run of `job` that needs an upstream job's `date` is waiting or was skipped.
+fn is_date_held(state: &State, job: JobHandle, after: &UpstreamJobs, date: Timestamp) -> bool {
+    match after.join {
+        JoinPolicy::SameRun => {
+            let Some(own) = state.tables.outcomes().get(&(job, date)) else { return false };
+            match own.kind {
+                OutcomeKind::Skipped(_) => true,
+                OutcomeKind::Run(_) => state.index.waiting_runs_of(job, date..=date).next().is_some(),
+            }
+        }
+        JoinPolicy::Window => {
+            let Some(next) = state.index.waiting_runs_of(job, date..=Timestamp::MAX).next() else {
+                return false;
+            };
+            state.run(next).interval.as_ref().is_some_and(|interval| interval.from < date)
+        }
+        JoinPolicy::Latest => false,
     }
 }
 
@@ -262,7 +268,11 @@ pub(crate) fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> 
     while found.len() < VISITED_JOBS_MAX
         && let Some(job) = pending.pop()
     {
-        pending.extend(state.downstream_of(job).filter(|downstream| found.insert(*downstream)));
+        for downstream in state.downstream_of(job) {
+            if found.insert(downstream) {
+                pending.push(downstream);
+            }
+        }
     }
     found
 }

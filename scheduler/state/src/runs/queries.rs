@@ -159,6 +159,7 @@ impl State {
         if !self.task_spec(step).one_per_node {
             return missing_on.cloned();
         }
+
         let mut nodes: Vec<NodeHandle> = self.nodes_of(step).collect();
         nodes.extend(missing_on.iter().flat_map(|nodes| nodes.iter()));
         nodes.sort_unstable();
@@ -202,11 +203,8 @@ impl State {
     /// Returns the compacted record of the first attempt of the task at `index`, if there is one.
     pub fn done_task(&self, step: &Step, index: u32) -> Option<&DoneTask> {
         let earlier = step.previous_tasks().iter().filter_map(|earlier| earlier.task(index));
-        (index < step.opened)
-            .then(|| step.task(index))
-            .into_iter()
-            .chain(earlier)
-            .find_map(|task| self.tables.done_tasks().get(task))
+        let current = if index < step.opened { Some(step.task(index)) } else { None };
+        current.into_iter().chain(earlier).find_map(|task| self.tables.done_tasks().get(task))
     }
 
     /// Looks up a task's attempt by `number`, or its latest attempt if `number` is `None`. Returns the
@@ -220,6 +218,8 @@ impl State {
         let record = |handle| Some((handle, self.tables.attempts().get(handle)?));
         let latest = self.latest_attempt(step, index).and_then(record);
         let all = std::iter::successors(latest, |(_, attempt)| record(attempt.previous.get()?));
+
+        // A compacted record always stands for attempt number 1.
         let done = self.done_task(step, index).map(|done| (done.attempt, 1, done.node));
         let mut all = all.map(|(handle, attempt)| (handle, attempt.number, attempt.node)).chain(done);
         all.find(|(_, found, _)| number.is_none_or(|number| number == *found))

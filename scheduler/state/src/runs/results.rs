@@ -110,24 +110,8 @@ pub(super) fn results_for(state: &State, reader: &TaskSpec, step: &Step) -> Resu
         return ResultCounts::one(StepResult::Succeeded);
     }
 
-    if let Some(checked) = checked_step(state, step)
-        && step.is_ended()
-        && step.mark.is_none()
-        && checked.state == StepState::Failed
-        && !checked.tolerated
-    {
-        // The check stands for the task, whose own failure must start a fallback.
-        return ResultCounts::one(results_for(state, reader, checked).overall());
-    }
-
-    if let Some(checked) = checked_step(state, step)
-        && checked.tolerated
-        && step.first_failure.is_none()
-        && step.mark.is_none()
-        && (step.is_ended() || step.finished() > 0)
-    {
-        // Postconditions that hold do not turn a failure into a success.
-        return ResultCounts { skipped: 0, ..results_for(state, reader, checked) };
+    if let Some(counts) = results_of_checked_failure(state, reader, step) {
+        return counts;
     }
 
     let spec = state.task_spec(step);
@@ -147,6 +131,26 @@ pub(super) fn results_for(state: &State, reader: &TaskSpec, step: &Step) -> Resu
     } else {
         counts
     }
+}
+
+/// If a step checks the postconditions of a task that has failed, returns the results that it takes from that task.
+fn results_of_checked_failure(state: &State, reader: &TaskSpec, step: &Step) -> Option<ResultCounts> {
+    let checked = checked_step(state, step)?;
+    if step.mark.is_some() {
+        return None;
+    }
+
+    // The check stands for the task, whose own failure must start a fallback.
+    if step.is_ended() && checked.state == StepState::Failed && !checked.tolerated {
+        return Some(ResultCounts::one(results_for(state, reader, checked).overall()));
+    }
+
+    // Postconditions that hold do not turn a failure into a success.
+    let postconditions_hold = step.first_failure.is_none() && (step.is_ended() || step.finished() > 0);
+    if checked.tolerated && postconditions_hold {
+        return Some(ResultCounts { skipped: 0, ..results_for(state, reader, checked) });
+    }
+    None
 }
 
 /// Adjusts a step's `counts` for an `on_failure` task, which responds to exactly what fails the run. That includes a

@@ -50,6 +50,14 @@ const RETRIES_MAX: u32 = 1_000;
 /// Scanning this many tasks costs about as much as one state transition.
 const SCANS_PER_TRANSITION: u32 = 16;
 
+/// What has caused a retry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Initiator {
+    User,
+    /// The retry of an upstream run.
+    Upstream,
+}
+
 pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, Rejection> {
     let handle = retryable_run(cx, retry.run)?;
     if retry.repair.is_some() && cx.state.run(handle).state == RunState::Active {
@@ -82,7 +90,7 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
         cx.spend_on_reads(reads);
     }
 
-    restart_run(cx, handle, &plan, false);
+    restart_run(cx, handle, &plan, Initiator::User);
     Ok(Reply::Done)
 }
 
@@ -103,7 +111,7 @@ pub(crate) fn retry_downstream(cx: &mut Change<'_>, handle: RunHandle) {
     if let Ok(plan) = Plan::new(cx.state, record, &retry) {
         // Besides its steps, this changes the run and the outcome of its date.
         cx.spend_saturating(2);
-        restart_run(cx, handle, &plan, true);
+        restart_run(cx, handle, &plan, Initiator::Upstream);
     }
 }
 
@@ -152,7 +160,7 @@ fn is_steady(cx: &Change<'_>, run: &Run) -> bool {
 }
 
 /// Carries out a plan: records the retry, discards the planned results, and lets the run continue.
-fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: bool) {
+fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, initiator: Initiator) {
     let run = cx.state.run(handle);
     let is_live = run.state == RunState::Active;
     let steps: Vec<(StepHandle, &StepAction, u16)> = (0..)
@@ -166,44 +174,7 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
         plan.actions[usize::from(position)] != StepAction::Keep
     });
 
-    cx.state.index.refund_run(&cx.state.tables, handle);
-    retain_spec(cx.state, plan.spec);
-    release_spec(cx.state, cx.state.run(handle).spec);
-
-    let at = cx.now;
-    let by = cx.actor.clone();
-    tables::runs::update(cx.state, handle, |run| {
-        if !is_live {
-            run.state.transition_to(RunState::Waiting(RunWait::Queued));
-            run.started = None;
-            run.interval = None;
-            run.retry_pending = false;
-        }
-        run.spec = plan.spec;
-        run.version = plan.version;
-        run.steps_open += u16::try_from(reopened).expect("a run has at most 5,000 steps");
-        if plan.directory == DirAction::Replace {
-            run.files = None;
-        }
-
-        let before = run.retries.as_deref();
-        run.retries = Some(Arc::new(RunRetries {
-            count: before.map_or(0, |before| before.count).saturating_add(1),
-            at,
-            by,
-            new_dirs: before.map_or(0, |before| before.new_dirs)
-                + u32::from(plan.directory == DirAction::Replace),
-            needs_dir: plan.directory == DirAction::Preserve
-                || (is_live && before.is_some_and(|before| before.needs_dir)),
-            downstream: plan.downstream || (is_live && before.is_some_and(|before| before.downstream)),
-            automatic,
-            setup: plan.setup.clone(),
-            setup_failed: false,
-            kept: plan.kept.iter().copied().collect(),
-        }));
-        run.outdated &= !plan.from_start;
-    });
-    cx.state.index.charge_run(&cx.state.tables, handle);
+    record_retry(cx, handle, plan, reopened, initiator);
 
     // Downstream runs that have not started yet wait until the run succeeds again.
     if is_outcome(cx, handle) {
@@ -231,6 +202,49 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
     } else {
         admit(cx, handle);
     }
+}
+
+/// Updates the run's own record and its charges. `reopened` is the number of finished steps that the plan repeats.
+fn record_retry(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, reopened: usize, initiator: Initiator) {
+    cx.state.index.refund_run(&cx.state.tables, handle);
+    retain_spec(cx.state, plan.spec);
+    release_spec(cx.state, cx.state.run(handle).spec);
+
+    let at = cx.now;
+    let by = cx.actor.clone();
+    tables::runs::update(cx.state, handle, |run| {
+        let is_live = run.state == RunState::Active;
+        if !is_live {
+            run.state.transition_to(RunState::Waiting(RunWait::Queued));
+            run.started = None;
+            run.interval = None;
+            run.retry_pending = false;
+        }
+        run.spec = plan.spec;
+        run.version = plan.version;
+        run.steps_open += u16::try_from(reopened).expect("a run has at most 5,000 steps");
+        if plan.directory == DirAction::Replace {
+            run.files = None;
+        }
+
+        let before = run.retries.as_deref();
+        run.retries = Some(Arc::new(RunRetries {
+            count: before.map_or(0, |before| before.count).saturating_add(1),
+            at,
+            by,
+            new_dirs: before.map_or(0, |before| before.new_dirs)
+                + u32::from(plan.directory == DirAction::Replace),
+            needs_dir: plan.directory == DirAction::Preserve
+                || (is_live && before.is_some_and(|before| before.needs_dir)),
+            downstream: plan.downstream || (is_live && before.is_some_and(|before| before.downstream)),
+            automatic: initiator == Initiator::Upstream,
+            setup: plan.setup.clone(),
+            setup_failed: false,
+            kept: plan.kept.iter().copied().collect(),
+        }));
+        run.outdated &= !plan.from_start;
+    });
+    cx.state.index.charge_run(&cx.state.tables, handle);
 }
 
 /// Continues the retried steps of a run that is still in progress, and therefore needs no admission.
@@ -426,7 +440,12 @@ fn repeat_item_downstream(cx: &mut Change<'_>, origin: StepHandle, index: u32) {
 /// Returns a step in which a retry may still discard results that the items of `step` depend on.
 /// Adds the number of records visited to `reads`.
 pub(super) fn requeuing_step(cx: &Change<'_>, step: &Step, reads: &mut usize) -> Option<StepHandle> {
-    let run = Some(cx.state.run(step.run)).filter(|run| run.retries.is_some())?;
+    let run = cx.state.run(step.run);
+    let was_retried = run.retries.is_some();
+    if !was_retried {
+        return None;
+    }
+
     let last = limiting_exit(cx.state, step).unwrap_or(step).position;
     let mut steps = (0..=last).map(|at| run.step(at)).inspect(|_| *reads += 1);
     steps.find(|step| cx.state.step(*step).to_retry() > 0)

@@ -348,21 +348,7 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
         return;
     }
 
-    // Record what has become of the run's logical date.
-    match reason {
-        EndReason::Succeeded => record_run(cx, handle, true),
-        EndReason::Skipped(SkipReason::AlreadySucceeded) if is_outcome(cx, handle) => {
-            record_run(cx, handle, true)
-        }
-        EndReason::Skipped(SkipReason::AlreadySucceeded) => {}
-        EndReason::Skipped(reason)
-            if is_outcome(cx, handle) || cx.state.tables.outcomes().get(&(job, logical_date)).is_none() =>
-        {
-            record_skip(cx, job, logical_date, reason, 1);
-        }
-        _ if is_outcome(cx, handle) => record_run(cx, handle, false),
-        _ => {}
-    }
+    record_date_result(cx, handle, job, logical_date, &reason);
 
     // Wake whatever has been waiting for this run.
     wake_siblings(cx, handle);
@@ -377,6 +363,31 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     schedule_array_compaction(cx, handle);
     if cx.state.tables.runs().get(handle).is_some_and(|run| run.retry_pending) {
         cx.enqueue_work(WorkItem::Retry(handle));
+    }
+}
+
+/// Records what has become of a finished run's logical date.
+fn record_date_result(
+    cx: &mut Change<'_>,
+    handle: RunHandle,
+    job: JobHandle,
+    logical_date: Timestamp,
+    reason: &EndReason,
+) {
+    match *reason {
+        EndReason::Succeeded => record_run(cx, handle, true),
+        EndReason::Skipped(SkipReason::AlreadySucceeded) if is_outcome(cx, handle) => {
+            record_run(cx, handle, true)
+        }
+        EndReason::Skipped(SkipReason::AlreadySucceeded) => {}
+        // Neither a skip nor a failure replaces the outcome of another run.
+        EndReason::Skipped(reason)
+            if is_outcome(cx, handle) || cx.state.tables.outcomes().get(&(job, logical_date)).is_none() =>
+        {
+            record_skip(cx, job, logical_date, reason, 1);
+        }
+        _ if is_outcome(cx, handle) => record_run(cx, handle, false),
+        _ => {}
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use berth_types::command::event::StateEvent;
 use berth_types::encoding::hash;
-use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
+use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, StepHandle, TaskHandle, TenantHandle};
 use berth_types::injected_bugs::{Bug, is_injected};
 use berth_types::job_spec::ProgramSpec;
 use berth_types::model::transition::Phased;
@@ -512,6 +512,25 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
     };
     room.map_err(|error| error.to_string())?;
 
+    hold_output_blobs(cx, tenant, run, step, &outputs)?;
+
+    cx.state.index.charge(tenant, memory);
+    tables::runs::update(cx.state, run, |run| {
+        run.output_bytes = total;
+        run.output_memory += memory;
+    });
+    tables::outputs::insert(cx.state, handle, Arc::new(outputs));
+    Ok(())
+}
+
+/// Ensures that a run holds every blob that the outputs of one of its tasks refer to.
+fn hold_output_blobs(
+    cx: &mut Change<'_>,
+    tenant: TenantHandle,
+    run: RunHandle,
+    step: StepHandle,
+    outputs: &Outputs,
+) -> Result<(), String> {
     // A `job` task takes over its child's blobs. A node can name only those that were stored for this run.
     let takes_over = cx.state.task_spec(cx.state.step(step)).child_job().is_some();
     cx.spend_on_reads(outputs.blobs().count());
@@ -528,12 +547,6 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
         }
     }
 
-    cx.state.index.charge(tenant, memory);
-    tables::runs::update(cx.state, run, |run| {
-        run.output_bytes = total;
-        run.output_memory += memory;
-    });
-    tables::outputs::insert(cx.state, handle, Arc::new(outputs));
     Ok(())
 }
 

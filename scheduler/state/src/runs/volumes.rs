@@ -15,6 +15,9 @@ use super::tables;
 use crate::store::{Change, SharedResource};
 use crate::{hooks, store};
 
+/// Maximum number of volumes listed in an error message.
+const LISTED_VOLUMES_MAX: usize = 3;
+
 /// Creates the volumes that a task needs on the node where it is being placed, and makes a service the owner of those
 /// that it writes to. Changes nothing if they exceed the tenant's share or have another writer.
 pub(super) fn claim_volumes(
@@ -236,7 +239,7 @@ pub(crate) fn check_volumes_on(cx: &Change<'_>, node: NodeHandle, name: &str) ->
         cx.state.tables.volumes().iter().filter(|(_, volume)| volume.files == FileLocation::Node(node));
     let names: Vec<String> = on_node
         .map(|((tenant, volume), _)| format!("{}/{volume}", cx.state.tenant(*tenant).name))
-        .take(3)
+        .take(LISTED_VOLUMES_MAX)
         .collect();
     if names.is_empty() {
         return Ok(());

@@ -56,16 +56,7 @@ pub(crate) fn control_service(
             });
         }
         ServiceAction::Promote { version } => {
-            if service.rollout.promoted && service.rollout.state != RolloutState::Paused {
-                return Err(reject("no update is waiting for a promotion"));
-            }
-
-            let waiting = service.rollout.version;
-            if version.is_some_and(|version| version != waiting) {
-                return Err(reject(&format!(
-                    "the waiting update is to version {waiting}; check its instances first"
-                )));
-            }
+            check_promotable(service, version).map_err(|cause| reject(&cause))?;
             promote(cx, job);
         }
         ServiceAction::Rollback { version } => {
@@ -148,7 +139,8 @@ pub(super) fn set_replicas(cx: &mut Change<'_>, job: JobHandle, replicas: u32) {
     };
     update_service(cx, job, |service| {
         // A service that is down has no better order than the one that it had before.
-        if let Some(survey) = survey.filter(|survey| survey.instances.iter().any(InstanceStatus::is_working))
+        if let Some(survey) = survey
+            && survey.instances.iter().any(InstanceStatus::is_working)
         {
             service.sort_indexes(|&index| (Reverse(survey.instances_at(index).map(merit).max()), index));
         }
@@ -170,6 +162,19 @@ fn request_restart(
         update_instance_record(cx, run, |record| record.restart = Some(cause));
     }
     cx.emit(StateEvent::ServiceChanged(job));
+}
+
+/// Checks that an update is waiting for a promotion, and that it is to `version` if the user has named one.
+fn check_promotable(service: &Service, version: Option<u64>) -> Result<(), String> {
+    if service.rollout.promoted && service.rollout.state != RolloutState::Paused {
+        return Err("no update is waiting for a promotion".to_owned());
+    }
+
+    let waiting = service.rollout.version;
+    if version.is_some_and(|version| version != waiting) {
+        return Err(format!("the waiting update is to version {waiting}; check its instances first"));
+    }
+    Ok(())
 }
 
 fn promote(cx: &mut Change<'_>, job: JobHandle) {

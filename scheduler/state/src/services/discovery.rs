@@ -257,6 +257,14 @@ pub(crate) fn check_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -
 
     let Some(service) = &spec.service else { return Ok(()) };
     let name = spec.name.as_str();
+    check_instance_names(state, tenant, name)?;
+    check_leader_names(state, tenant, spec)?;
+    check_published_ports(state, tenant, spec)?;
+    extended_blocks(state, tenant, name, service.replicas.max()).map(drop)
+}
+
+/// Rejects a clash between one service's name and the name of another's instance, such as `web-1` beside `web`.
+fn check_instance_names(state: &State, tenant: TenantHandle, name: &str) -> Result<(), Rejection> {
     // An instance's name is that of its service, a hyphen and digits. A colon sorts right after the digits.
     let services = state.tables.address_blocks();
     let shorter =
@@ -271,9 +279,7 @@ pub(crate) fn check_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -
         )));
     }
 
-    check_leader_names(state, tenant, spec)?;
-    check_published_ports(state, tenant, spec)?;
-    extended_blocks(state, tenant, name, service.replicas.max()).map(drop)
+    Ok(())
 }
 
 /// Rejects a new key for a lock that is held, because a second leader could acquire it at once.

@@ -38,6 +38,8 @@ const ROOM_RETRY: Millis = Millis::from_secs(5);
 const NODE_CHANGES_MS: u64 = 250;
 /// Creating or cancelling a run costs about this many state transitions.
 const TRANSITIONS_PER_ACTION: usize = 4;
+/// Visiting a service reads its own record, its job and its spec.
+const READS_PER_SERVICE: usize = 3;
 
 /// Queues the services that an event concerns.
 pub(crate) fn wake_services(cx: &mut Change<'_>, event: StateEvent) {
@@ -107,7 +109,7 @@ pub(crate) fn wake_node_dependent_services(cx: &mut Change<'_>, from: JobHandle)
         }
 
         let state = &*cx.state;
-        let mut reads = 3;
+        let mut reads = READS_PER_SERVICE;
         let mut steps = state
             .instances_of(job)
             .inspect(|_| reads += 1)
@@ -131,7 +133,8 @@ pub(crate) fn reconcile_service(cx: &mut Change<'_>, job: JobHandle) {
         reconcile_later(cx, job);
     } else {
         report_crash_loop(cx, job, &survey);
-        let retry = replace_instances(cx, job, &survey).err().map(|_| cx.now + ROOM_RETRY);
+        let lacks_room = replace_instances(cx, job, &survey).is_err();
+        let retry = if lacks_room { Some(cx.now + ROOM_RETRY) } else { None };
         let compaction = compact_finished_instances(cx, job);
         set_service_timer(cx, job, [survey.expires, retry, compaction].into_iter().flatten().min());
     }
@@ -178,7 +181,10 @@ fn replace_instances(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) -> Re
             reconcile_later(cx, job);
             break;
         }
-        result = result.and(carry_out(cx, job, survey, action));
+
+        // The remaining actions are carried out even after a failure, and the first failure is returned.
+        let outcome = carry_out(cx, job, survey, action);
+        result = result.and(outcome);
     }
     result
 }

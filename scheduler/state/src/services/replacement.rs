@@ -80,12 +80,8 @@ pub(super) fn plan(survey: &Survey) -> Plan {
             }
 
             // The successors of broken instances use no budget, but must also show that the version works.
-            let is_unproven = |other: &InstanceStatus| {
-                !other.outdated && !other.proven && !other.stalled && !other.is_draining()
-            };
             is_leader_next = budget.replacing_besides(old) > 0
-                || (cause == ReplaceCause::Update
-                    && survey.by_index().any(|slot| !slot[0].stranded && slot.iter().any(is_unproven)));
+                || (cause == ReplaceCause::Update && survey.by_index().any(is_proving_version));
         }
 
         // Later causes wait with the leader, or they could keep the budget in use forever.
@@ -113,6 +109,16 @@ fn precedes_leader(slot: &[InstanceStatus], cause: ReplaceCause) -> bool {
         && instance
             .due
             .is_some_and(|due| due == cause || matches!(due, ReplaceCause::Update | ReplaceCause::Restart))
+}
+
+/// Returns true if an index has an instance of the current version that may yet prove to be healthy.
+fn is_proving_version(slot: &[InstanceStatus]) -> bool {
+    if slot[0].stranded {
+        return false;
+    }
+
+    let mut unproven = slot.iter().filter(|instance| !instance.outdated && !instance.proven);
+    unproven.any(|instance| !instance.stalled && !instance.is_draining())
 }
 
 /// Returns true if Berth has begun to replace the ready instance of an index, and that is neither finished nor waiting for
@@ -191,8 +197,11 @@ impl Budget {
             self.interrupt(old, cause)?;
         }
 
-        let replaces_ready_on = if old.is_working() {
+        if old.is_working() {
             self.replacing = self.replacing_besides(old) + 1;
+        }
+
+        let replaces_ready_on = if old.is_working() {
             old.node
         } else if old.proven {
             None

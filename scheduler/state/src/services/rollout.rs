@@ -54,22 +54,7 @@ pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<
     };
 
     let Some((service, before)) = cx.state.service(job).zip(before) else {
-        let service = Service {
-            // Even a service that scales to zero starts once, to show that it works.
-            replicas: replicas_under(policy, 1),
-            scaled: now,
-            next_serial: 0,
-            stable: None,
-            previous: None,
-            rollout,
-            recycled: now,
-            crash_looping: false,
-            due: None,
-            leadership: Leadership::default(),
-            index_order: recover_index_order(cx, job),
-        };
-        tables::services::insert(cx.state, job, service);
-        inherit_service_data(cx, job);
+        create_service(cx, job, policy, rollout);
         return cx.emit(StateEvent::ServiceChanged(job));
     };
 
@@ -96,6 +81,27 @@ pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<
     update_leader(cx, job);
 }
 
+/// Creates the record of a job that has just become a service.
+fn create_service(cx: &mut Change<'_>, job: JobHandle, policy: &ServiceSpec, rollout: Rollout) {
+    let service = Service {
+        // Even a service that scales to zero starts once, to show that it works.
+        replicas: replicas_under(policy, 1),
+        scaled: cx.now,
+        next_serial: 0,
+        stable: None,
+        previous: None,
+        rollout,
+        recycled: cx.now,
+        crash_looping: false,
+        due: None,
+        leadership: Leadership::default(),
+        index_order: recover_index_order(cx, job),
+    };
+
+    tables::services::insert(cx.state, job, service);
+    inherit_service_data(cx, job);
+}
+
 /// Moves an update to its next state, and returns true, if its instances have succeeded or failed.
 pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) -> bool {
     let Some(service) = cx.state.service(job) else { return false };
@@ -105,21 +111,10 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
     let Rollout { state, promoted, .. } = service.rollout;
 
     // An index that was broken before, perhaps by its node, says nothing about a version that another index can test.
-    let ready = survey.instances.iter().filter(|instance| instance.is_ready()).count();
-    let can_test = |other: &InstanceStatus| {
-        let is_next = other.is_ready() && !other.leader && (other.may_overlap || ready > 1);
-        let is_testing = !other.outdated && (other.is_ready() || other.replaces_ready_on.is_some());
-        !other.stranded && (is_next || is_testing)
-    };
     let can_verify_elsewhere =
-        service.stable.is_some() && promoted && !survey.has_data && survey.instances.iter().any(can_test);
+        service.stable.is_some() && promoted && !survey.has_data && has_index_to_test(survey);
     let is_excused = |instance: &InstanceStatus| {
-        instance.stranded
-            || (can_verify_elsewhere
-                && instance.stalled
-                && !instance.outdated
-                && instance.replaces_ready_on.is_none()
-                && (instance.phase != Phase::Waiting || instance.crashes > 0))
+        instance.stranded || (can_verify_elsewhere && was_already_broken(instance))
     };
 
     if matches!(state, RolloutState::Rolling | RolloutState::Canary) {
@@ -157,6 +152,29 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
     true
 }
 
+/// Returns true if some index is testing the current version, or could be the next to do so.
+fn has_index_to_test(survey: &Survey) -> bool {
+    let ready = survey.instances.iter().filter(|instance| instance.is_ready()).count();
+    let can_test = |other: &InstanceStatus| {
+        let is_next = other.is_ready() && !other.leader && (other.may_overlap || ready > 1);
+        let is_testing = !other.outdated && (other.is_ready() || other.replaces_ready_on.is_some());
+        !other.stranded && (is_next || is_testing)
+    };
+
+    survey.instances.iter().any(can_test)
+}
+
+/// Returns true if an instance of the current version has stalled on an index that was not ready before either.
+fn was_already_broken(instance: &InstanceStatus) -> bool {
+    if !instance.stalled || instance.outdated {
+        return false;
+    }
+
+    let has_started = instance.phase != Phase::Waiting || instance.crashes > 0;
+    has_started && instance.replaces_ready_on.is_none()
+}
+
+/// Describes how an instance shows that the current version has failed, if it does.
 fn failure_of(cx: &Change<'_>, job: JobHandle, instance: &InstanceStatus) -> Option<RolloutFailure> {
     if instance.outdated || instance.is_draining() || instance.is_ready() {
         return None;

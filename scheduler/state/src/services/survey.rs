@@ -3,7 +3,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_types::id::{JobHandle, NodeHandle, RunHandle, SpecHandle};
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle, SpecHandle};
 use berth_types::injected_bugs::{Bug, is_injected};
 use berth_types::job_spec::{JobSpec, REPLICAS_MAX, Restart, ServiceSpec};
 use berth_types::model::{
@@ -88,14 +88,7 @@ impl Survey {
 
         let mut indexes = surveyor.wanted_indexes();
         let nodes_left_out = indexes.split_off(&REPLICAS_MAX).len();
-        let mut indexes = Vec::from_iter(indexes);
-        if !service.rollout.promoted {
-            indexes.sort_by_cached_key(|(index, _)| surveyor.canary_rank(*index));
-        }
-        let slots: BTreeMap<u32, Slot> = (0..)
-            .zip(indexes)
-            .map(|(position, (index, node))| (index, surveyor.slot(position, index, node)))
-            .collect();
+        let slots = surveyor.slots(indexes);
 
         let instances = state.instances_of(job).map(|(index, run, record)| {
             let status = surveyor.observe(index, run, record);
@@ -208,11 +201,13 @@ impl Surveyor<'_> {
         let mut placed = BTreeSet::new();
         for (index, run, instance) in state.instances_of(self.job) {
             taken.insert(index);
-            indexes.extend(instance.node.map(|node| (node, index)));
             let run = state.run(run);
-            placed.extend(instance.node.filter(|node| {
-                task_of_instance(state, run).is_some() || state.kept_nodes(run.first_step).contains(node)
-            }));
+            let Some(node) = instance.node else { continue };
+
+            indexes.insert(node, index);
+            if task_of_instance(state, run).is_some() || state.kept_nodes(run.first_step).contains(&node) {
+                placed.insert(node);
+            }
         }
 
         // A node keeps the index of its instance, and a node without one gets the lowest free index.
@@ -330,6 +325,19 @@ impl Surveyor<'_> {
         }
     }
 
+    /// Chooses the release for each wanted index. Until an update is promoted, the best canaries come first.
+    fn slots(&self, indexes: BTreeMap<u32, Option<NodeHandle>>) -> BTreeMap<u32, Slot> {
+        let mut indexes = Vec::from_iter(indexes);
+        if !self.service.rollout.promoted {
+            indexes.sort_by_cached_key(|(index, _)| self.canary_rank(*index));
+        }
+
+        (0..)
+            .zip(indexes)
+            .map(|(position, (index, node))| (index, self.slot(position, index, node)))
+            .collect()
+    }
+
     /// Chooses the release for an index. `position` is its place in the order of [`CanaryRank`].
     fn slot(&self, position: u32, index: u32, node: Option<NodeHandle>) -> Slot {
         let rollout = &self.service.rollout;
@@ -373,12 +381,7 @@ impl Surveyor<'_> {
             spec.tasks[0].service.as_ref().map_or(Millis(0), |service| service.health.start_timeout);
 
         let is_tied = self.is_tied(run, record);
-        let has_place = || {
-            state.kept_nodes(run.first_step).iter().any(|&node| {
-                !self.is_closed(node) && !state.violates_distinct(state.step(run.first_step), node)
-            })
-        };
-        let lacks_room = (has_waited(PLACEMENT_WAIT) && !has_place())
+        let lacks_room = (has_waited(PLACEMENT_WAIT) && !self.has_kept_place(run))
             || (phase == Phase::Waiting && task.is_some_and(|task| self.cannot_restart(task)));
 
         let is_lost = host.is_some_and(|host| host.state != NodeState::Ready);
@@ -397,15 +400,7 @@ impl Surveyor<'_> {
         let crashes = if crashes > 0 && is_ready_for(Restart::RESET_AFTER) { 0 } else { crashes };
 
         let overdue = match attempt {
-            Some(attempt) if matches!(phase, Phase::Starting | Phase::Unready) => {
-                // Otherwise, an instance whose readiness flaps could hold up an update forever.
-                let proof = observed_since(state, state.attempt(attempt).placed) + start_timeout;
-                health_deadline(state, attempt).is_some_and(|at| {
-                    self.has_passed(at)
-                        || (phase == Phase::Unready && !record.proven && self.has_passed(proof))
-                })
-            }
-            Some(_) => false,
+            Some(attempt) => self.is_attempt_overdue(attempt, phase, record, start_timeout),
             None => {
                 let is_late = record.replaces_ready_on.is_some()
                     && !stranded
@@ -458,10 +453,45 @@ impl Surveyor<'_> {
         }
     }
 
+    /// Returns true if capacity is kept for an instance on a node where it may start.
+    fn has_kept_place(&self, run: &Run) -> bool {
+        let state = self.state;
+        state
+            .kept_nodes(run.first_step)
+            .iter()
+            .any(|&node| !self.is_closed(node) && !state.violates_distinct(state.step(run.first_step), node))
+    }
+
+    /// Returns true if a live attempt has taken too long to become ready, or to show that it stays ready.
+    fn is_attempt_overdue(
+        &self,
+        attempt: AttemptHandle,
+        phase: Phase,
+        record: &ServiceInstance,
+        start_timeout: Millis,
+    ) -> bool {
+        let state = self.state;
+        if !matches!(phase, Phase::Starting | Phase::Unready) {
+            return false;
+        }
+
+        let proof_deadline = observed_since(state, state.attempt(attempt).placed) + start_timeout;
+        let Some(deadline) = health_deadline(state, attempt) else { return false };
+        if self.has_passed(deadline) {
+            return true;
+        }
+
+        // Without this second deadline, an instance whose readiness flaps could hold up an update forever.
+        phase == Phase::Unready && !record.proven && self.has_passed(proof_deadline)
+    }
+
     fn phase(&self, run: &Run, task: Option<&Task>) -> Phase {
         let state = self.state;
+        if is_draining(run) {
+            return Phase::Draining;
+        }
+
         let attempt = match task {
-            _ if is_draining(run) => return Phase::Draining,
             Some(Task { state: TaskState::Live, latest, .. }) => *latest,
             Some(Task { state: TaskState::Backoff { .. }, .. }) => return Phase::Backoff,
             Some(_) | None => return Phase::Waiting,
@@ -525,6 +555,8 @@ impl Surveyor<'_> {
 
         let health = status.attempt.and_then(|attempt| state.tables.health().get(&attempt));
         let is_old = |age: Millis| self.is_old(run, age);
+
+        // The first cause that applies wins. All are evaluated, because checking the age also sets its timer.
         let causes = [
             // For an instance that is not ready, an update is the better cause, because it needs no budget.
             (ReplaceCause::Drain, must_leave && status.is_ready()),

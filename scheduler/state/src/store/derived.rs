@@ -33,6 +33,8 @@ pub(crate) trait Derived {
         if before == after {
             return;
         }
+
+        // Walk both lists in step. An old entry stays if it is also the next new one, and the remaining new ones are added.
         let mut added = after.into_iter().flatten().peekable();
         for entry in before.into_iter().flatten() {
             if added.next_if_eq(&entry).is_none() {

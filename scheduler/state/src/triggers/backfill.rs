@@ -7,6 +7,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::model::{Backfill, Batch, BatchState, BatchWork, DateState, RunCause, RunState, WorkItem};
 use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
 
 use super::batch::{add_batch, set_batch_state};
 use super::tables;
@@ -53,7 +54,7 @@ pub(super) fn advance_backfill(
     batch: &Batch,
     backfill: &Backfill,
 ) -> BatchState {
-    let Backfill { job, round, rerun, no_downstream, .. } = *backfill;
+    let Backfill { job, round, no_downstream, .. } = *backfill;
     cx.spend_on_reads(backfill.dates.len() / DATES_PER_READ);
 
     let running = backfill.count(DateState::Running);
@@ -79,7 +80,19 @@ pub(super) fn advance_backfill(
         return batch.state;
     }
 
-    // Take the first pending date that needs a run, and skip those before it.
+    let next = take_next_date(cx, id, backfill);
+    if let Some(date) = next {
+        let request = RunRequest::new(RunCause::Backfill { id, round }, date);
+        runs::request_run(cx, job, RunRequest { no_downstream, ..request });
+    }
+    cx.enqueue_work(WorkItem::Batch(id));
+    BatchState::Running
+}
+
+/// Marks the first pending date that needs a run as running, and those before it as skipped.
+fn take_next_date(cx: &mut Change<'_>, id: u64, backfill: &Backfill) -> Option<Timestamp> {
+    let Backfill { job, rerun, no_downstream, .. } = *backfill;
+
     let mut dates = Vec::clone(&backfill.dates);
     let mut next = None;
     for (date, state) in dates.iter_mut().filter(|(_, state)| *state == DateState::Pending) {
@@ -92,12 +105,7 @@ pub(super) fn advance_backfill(
     }
     update_backfill(cx, id, |backfill| backfill.dates = Arc::new(dates));
 
-    if let Some(date) = next {
-        let request = RunRequest::new(RunCause::Backfill { id, round }, date);
-        runs::request_run(cx, job, RunRequest { no_downstream, ..request });
-    }
-    cx.enqueue_work(WorkItem::Batch(id));
-    BatchState::Running
+    next
 }
 
 /// Updates the backfill that a run belongs to, if any, after the run has finished, or was retried or adopted.

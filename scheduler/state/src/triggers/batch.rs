@@ -66,7 +66,10 @@ pub(crate) fn control_batch(cx: &mut Change<'_>, id: u64, action: BatchAction) -
         let mut runs = jobs.flat_map(|job| cx.state.index.active_runs_of(job)).take(WAITING_MAX);
         runs.any(|run| runs::is_caused_by_backfill(cx.state, cx.state.run(run), id))
     };
-    let job = batch.backfill().map(|backfill| cx.state.tables.jobs().get(backfill.job));
+    let is_job_deleted = match batch.backfill() {
+        Some(backfill) => cx.state.tables.jobs().get(backfill.job).is_none_or(|job| job.deleted),
+        None => false,
+    };
     let invalid =
         |cause: &str| Err(Rejection::Invalid(format!("cannot {} batch {id}: {cause}", action.as_str())));
 
@@ -76,7 +79,7 @@ pub(crate) fn control_batch(cx: &mut Change<'_>, id: u64, action: BatchAction) -
         }
         (BatchState::Cancelled, _) => return invalid("it has already been cancelled"),
         (_, BatchAction::Pause) if batch.ended.is_some() => return invalid("it has already failed"),
-        (_, BatchAction::Resume) if job.is_some_and(|job| job.is_none_or(|job| job.deleted)) => {
+        (_, BatchAction::Resume) if is_job_deleted => {
             return invalid("its job was deleted");
         }
         (_, BatchAction::Pause) => set_batch_state(cx, id, BatchState::Paused),

@@ -47,7 +47,7 @@ pub(super) fn message(
             )));
         };
         if !is_unset(&field, &json) {
-            let set = message.try_set_field(&field, value(&name, &field, json)?);
+            let set = message.try_set_field(&field, field_value(&name, &field, json)?);
             set.map_err(|error| ApiError::invalid(error.to_string()))?;
         }
     }
@@ -62,15 +62,17 @@ fn is_unset(field: &FieldDescriptor, json: &Json) -> bool {
     json.is_null() || (is_plain_time && is_zero)
 }
 
-fn value(name: &str, field: &FieldDescriptor, json: Json) -> Result<Value, ApiError> {
-    let list =
-        |items: Vec<Json>| items.into_iter().map(|item| single(name, field, item)).collect::<Result<_, _>>();
+/// Converts the whole value of a field, which may be a map or a list. `name` is the field's key, for error messages.
+fn field_value(name: &str, field: &FieldDescriptor, json: Json) -> Result<Value, ApiError> {
+    let list = |items: Vec<Json>| {
+        items.into_iter().map(|item| single_value(name, field, item)).collect::<Result<_, _>>()
+    };
     match (json, field.kind()) {
         (Json::Object(entries), Kind::Message(entry)) if field.is_map() => {
             let values = entry.map_entry_value_field();
             let entries = entries
                 .into_iter()
-                .map(|(key, json)| Ok((MapKey::String(key), single(name, &values, json)?)));
+                .map(|(key, json)| Ok((MapKey::String(key), single_value(name, &values, json)?)));
             entries.collect::<Result<_, _>>().map(Value::Map)
         }
         (Json::Array(items), _) if field.is_list() => list(items).map(Value::List),
@@ -78,11 +80,13 @@ fn value(name: &str, field: &FieldDescriptor, json: Json) -> Result<Value, ApiEr
             list(text.split(',').map(Json::from).collect()).map(Value::List)
         }
         _ if field.is_list() => Err(type_error(name, "a list")),
-        (json, _) => single(name, field, json),
+        (json, _) => single_value(name, field, json),
     }
 }
 
-fn single(name: &str, field: &FieldDescriptor, json: Json) -> Result<Value, ApiError> {
+/// Converts a scalar or a message, which may be one element of a map or a list.
+fn single_value(name: &str, field: &FieldDescriptor, json: Json) -> Result<Value, ApiError> {
+    // Parsing scalars from text treats `5` in a body and `"5"` from a query alike.
     let text = json.as_str().map_or_else(|| json.to_string(), str::to_owned);
     let number_error = |max: u64| type_error(name, &format!("an integer between 0 and {max}"));
     let time_type = TimeType::of(field);

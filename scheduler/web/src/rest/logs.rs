@@ -29,6 +29,8 @@ pub(crate) fn read_resuming(client: Client, call: &Call) -> Lines {
     resuming(query(call), move |query| open(&client, query))
 }
 
+/// Tracks the offset of the lines from `open`, and opens the log there again after an overload or a server error. The
+/// error itself is still passed on.
 fn resuming(query: LogQuery, open: impl Fn(LogQuery) -> Lines + Send + 'static) -> Lines {
     let can_resume = query.follow && query.stream.is_some();
     let lines =
@@ -63,7 +65,7 @@ fn query(call: &Call) -> LogQuery {
         call.request.transcode_to().expect("the message was built from this type's descriptor");
     LogQuery {
         index: request.index,
-        attempt: Some(request.attempt).filter(|attempt| *attempt > 0),
+        attempt: if request.attempt == 0 { None } else { Some(request.attempt) },
         stream: match request.stream() {
             v1::LogStream::Stdout => Some(LogStream::Stdout),
             v1::LogStream::Stderr => Some(LogStream::Stderr),
@@ -86,7 +88,7 @@ fn query(call: &Call) -> LogQuery {
 /// A disconnected client resumes from the `next_offset` field.
 fn lines(item: &LogItem, decoder: &mut LogDecoder) -> impl Iterator<Item = Value> + use<> {
     let text = decoder.text(item);
-    let (text_end, written_ms, rest) = match *item {
+    let (text_end, written_ms, marker) = match *item {
         LogItem::Data { stream, offset, ref bytes, written_ms, .. } => {
             let end = offset.saturating_add(bytes.len() as u64);
             (end.saturating_sub(decoder.pending(stream) as u64), written_ms, None)
@@ -101,6 +103,7 @@ fn lines(item: &LogItem, decoder: &mut LogDecoder) -> impl Iterator<Item = Value
             (offset, None, Some(json!({ "stream": name(stream), "complete": complete })))
         }
     };
+
     let text = text.map(|text| {
         json!({
             "stream": name(text.stream),
@@ -110,7 +113,7 @@ fn lines(item: &LogItem, decoder: &mut LogDecoder) -> impl Iterator<Item = Value
             "next_offset": text_end,
         })
     });
-    text.into_iter().chain(rest)
+    text.into_iter().chain(marker)
 }
 
 fn name(stream: LogStream) -> &'static str {

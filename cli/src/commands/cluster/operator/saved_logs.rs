@@ -46,10 +46,14 @@ pub(super) async fn save(session: &Session, dir: &Path) -> Result<(), Failure> {
 
 /// Lists the log segments in a backup directory.
 pub(super) fn find(dir: &Path) -> Result<Vec<SegmentName>, Failure> {
-    SegmentName::list(dir).ok().filter(|segments| !segments.is_empty()).ok_or_else(|| {
-        Failure::usage(format!("no saved logs found in {}", dir.display()))
-            .help("specify the directory written by `berth operator snapshot save --logs`, or omit --logs")
-    })
+    match SegmentName::list(dir) {
+        Ok(segments) if !segments.is_empty() => Ok(segments),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Failure::other(format!("cannot read {}: {error}", dir.display())))
+        }
+        _ => Err(Failure::usage(format!("no saved logs found in {}", dir.display()))
+            .help("specify the directory written by `berth operator snapshot save --logs`, or omit --logs")),
+    }
 }
 
 /// Copies the segments into a data directory, where the server discovers them at startup.

@@ -38,7 +38,9 @@ impl FromArgMatches for Settings {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         for (option, flag) in all_flags() {
             if let Argument::Implied(value) = flag.argument {
-                self.0.extend(matches.get_flag(flag.long).then(|| (option, value.to_owned())));
+                if matches.get_flag(flag.long) {
+                    self.0.push((option, value.to_owned()));
+                }
             } else if let Some(values) = matches.get_many::<String>(flag.long) {
                 self.0.extend(values.map(|value| (option, value.clone())));
             }
@@ -59,6 +61,7 @@ fn build_arg(option: &Definition, flag: &Flag) -> Arg {
         .help(help)
         .help_heading(option.group().map(|group| group.heading))
         .conflicts_with_all(alternatives);
+
     let arg = match flag.argument {
         Argument::Implied(_) => return arg.action(ArgAction::SetTrue),
         Argument::Required { placeholder } => arg.value_name(placeholder),
@@ -67,6 +70,7 @@ fn build_arg(option: &Definition, flag: &Flag) -> Arg {
         }
         Argument::CommaSeparated { placeholder } => arg.value_name(placeholder).value_delimiter(','),
     };
+
     let arg = arg.action(ArgAction::Set).value_parser(setting_parser(option.kind));
     if matches!(option.kind, Kind::List | Kind::Map) {
         arg.action(ArgAction::Append).help(format!("{help} (repeatable)"))

@@ -65,10 +65,13 @@ impl Crontab {
             names.insert(name.clone());
 
             let mut unsupported = Vec::new();
-            let fields = entry.map_err(str::to_owned).map(|entry| {
-                unsupported = differences(&entry, &script);
-                fields(&entry, &name, &zone, &mut unsupported)
-            });
+            let fields = match entry {
+                Ok(entry) => {
+                    unsupported = differences(&entry, &script);
+                    Ok(fields(&entry, &name, &zone, &mut unsupported))
+                }
+                Err(reason) => Err(reason.to_owned()),
+            };
             Draft { source: format!("line {number}"), name, fields, unsupported }
         };
         Ok(lines::read(text, has_users).map(draft).collect())

@@ -64,8 +64,13 @@ pub(super) fn flag(from: &mut Value, pointer: &str) -> Option<bool> {
 
 /// Takes the value if it equals `expected`, ignoring case. Returns true if it did.
 pub(super) fn take_if_equal(from: &mut Value, pointer: &str, expected: &str) -> bool {
-    let is_match = |slot: &&mut Value| slot.as_str().is_some_and(|text| text.eq_ignore_ascii_case(expected));
-    from.pointer_mut(pointer).filter(is_match).map(Value::take).is_some()
+    let Some(slot) = from.pointer_mut(pointer) else { return false };
+
+    let is_match = slot.as_str().is_some_and(|text| text.eq_ignore_ascii_case(expected));
+    if is_match {
+        *slot = Value::Null;
+    }
+    is_match
 }
 
 /// Iterates over an array's elements without removing them.
@@ -79,7 +84,15 @@ pub(super) fn translate<T>(
     name: &str,
     mut convert: impl FnMut(&Value) -> Option<T>,
 ) -> Vec<T> {
-    items(parent, name).filter_map(|item| convert(item).inspect(|_| *item = Value::Null)).collect()
+    let mut converted = Vec::new();
+    for item in items(parent, name) {
+        let Some(value) = convert(item) else { continue };
+        converted.push(value);
+
+        // A null keeps the indexes of the other elements, by which they are reported.
+        *item = Value::Null;
+    }
+    converted
 }
 
 /// Removes fields that do not affect the job's behavior.
@@ -105,9 +118,14 @@ pub(super) fn leftovers(value: &Value, path: &str, reasons: &Reasons) -> Vec<Uns
             .zip(items)
             .flat_map(|(at, item)| leftovers(item, &format!("{path}[{at}]"), reasons))
             .collect(),
-        _ if value.is_null() || boolean(value) == Some(false) || *value == "" || *value == 0.0 => Vec::new(),
+        _ if is_unset(value) => Vec::new(),
         _ => vec![Unsupported::new(path, NO_FIELD)],
     }
+}
+
+/// Returns true for a value that asks for nothing, and so need not be reported.
+fn is_unset(value: &Value) -> bool {
+    value.is_null() || boolean(value) == Some(false) || *value == "" || *value == 0.0
 }
 
 /// Describes a field and what remains of its value, so that the spec keeps it.

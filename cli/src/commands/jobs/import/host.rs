@@ -249,12 +249,18 @@ fn uses_localhost(script: &Script, env: &BTreeMap<&str, &str>) -> bool {
     let has_server_in_variable = may_expand_to_server(script, env);
     let is_server = |word: &str| names_server(word) || (word == "$" && has_server_in_variable);
 
-    let mut commands = script.commands.iter().filter(|command| !TEXT_PROGRAMS.contains(&command.program()));
-    commands.any(|command| {
+    for command in script.commands.iter().filter(|command| !TEXT_PROGRAMS.contains(&command.program())) {
+        if command.words.iter().any(|word| is_local(word)) {
+            return true;
+        }
+
+        // A database client that is given no server connects to localhost.
         let has_server = has_host_variable || command.words.iter().any(|word| is_server(word));
-        command.words.iter().any(|word| is_local(word))
-            || (LOCAL_CLIENTS.contains(&command.program()) && !has_server)
-    })
+        if LOCAL_CLIENTS.contains(&command.program()) && !has_server {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns true if the arguments of a database client in `text` select a server.

@@ -48,6 +48,13 @@ pub(super) struct Script {
     has_background_command: bool,
 }
 
+/// Whether a script is inside `$(...)` or backquotes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Context {
+    Plain,
+    Substitution,
+}
+
 /// A here-document, whose body starts on the line after its redirection.
 #[derive(Debug)]
 struct HereDocument {
@@ -137,8 +144,11 @@ impl Command {
 
         // First look at the words that are known to be paths. For `find`, that is only the first operand.
         let operands = argv.iter().skip(1).filter(|word| !word.starts_with('-'));
-        let path_count =
-            if FILE_PROGRAMS.contains(&program) { argv.len() } else { usize::from(program == "find") };
+        let path_count = match program {
+            _ if FILE_PROGRAMS.contains(&program) => argv.len(),
+            "find" => 1,
+            _ => 0,
+        };
         let paths = operands.take(path_count).chain(&self.inputs).chain(&self.outputs);
         if let Some(path) = paths.map(String::as_str).find(is_relative) {
             return Some(path);
@@ -159,7 +169,7 @@ impl Command {
 impl Script {
     pub(super) fn scan(text: &str) -> Script {
         let mut script = Script::default();
-        script.scan_nested(text, 0, false);
+        script.scan_nested(text, 0, Context::Plain);
         script
     }
 
@@ -187,6 +197,7 @@ impl Script {
         self.has_background_command && !self.commands.iter().any(|command| command.program() == "wait")
     }
 
+    /// Records that the script reads a variable.
     fn read(&mut self, name: &str) {
         if is_name(name) && !self.assigned.contains(name) {
             self.inherited.insert(name.to_owned());
@@ -194,7 +205,7 @@ impl Script {
     }
 
     /// Scans a script that runs in its own shell, so that its assignments end with it.
-    fn scan_nested(&mut self, text: &str, depth: usize, is_substitution: bool) {
+    fn scan_nested(&mut self, text: &str, depth: usize, context: Context) {
         if depth > DEPTH_MAX {
             return;
         }
@@ -210,7 +221,7 @@ impl Script {
                 let before = self.assigned.clone();
                 let leading = command.words.iter().take_while(|word| word.as_str() != script);
                 self.assigned.extend(leading.filter_map(|word| assigned_name(word)).map(str::to_owned));
-                self.scan_nested(script, depth + 1, is_substitution);
+                self.scan_nested(script, depth + 1, context);
                 self.assigned = before;
             }
 
@@ -218,7 +229,7 @@ impl Script {
                 self.read("HOME");
             }
             self.assigned.extend(command.declared_names().map(str::to_owned));
-            self.commands.push(Command { is_substitution, ..command });
+            self.commands.push(Command { is_substitution: context == Context::Substitution, ..command });
         }
 
         self.assigned = outer;
@@ -266,12 +277,7 @@ impl Script {
             chars.next();
             match next {
                 '#' => drop(take_while(chars, |c| c != '\n')),
-                '<' | '>' => {
-                    redirection = format!("{next}{}", take_while(chars, |c| "<>&|".contains(c)));
-                    if redirection == "<<" && chars.next_if_eq(&'-').is_some() {
-                        redirection.push('-');
-                    }
-                }
+                '<' | '>' => redirection = take_redirection(chars, next),
                 // `&>` is a redirection, and does not start a background command.
                 '&' if chars.peek() == Some(&'>') => {}
                 '&' | '|' => {
@@ -312,7 +318,7 @@ impl Script {
             self.scan_text(&body, depth + 1);
         }
         if document.is_script {
-            self.scan_nested(&body, depth + 1, false);
+            self.scan_nested(&body, depth + 1, Context::Plain);
         }
     }
 
@@ -343,6 +349,7 @@ impl Script {
                 '"' => is_quoted = !is_quoted,
                 '\'' if !is_quoted => word.extend(chars.by_ref().take_while(|c| *c != '\'')),
                 '\\' => word.extend(chars.next().filter(|c| *c != '\n')),
+                // A tilde expands at the start of a word, or of the value in `NAME=~/dir`.
                 '~' if !is_quoted && (word.is_empty() || (word.ends_with('=') && word != "=")) => {
                     self.read("HOME");
                     word.push('$');
@@ -364,7 +371,7 @@ impl Script {
     /// Consumes what follows an opening backquote.
     fn scan_backquotes(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) {
         let inner: String = chars.by_ref().take_while(|c| *c != '`').collect();
-        self.scan_nested(&inner, depth + 1, true);
+        self.scan_nested(&inner, depth + 1, Context::Substitution);
     }
 
     /// Consumes what follows a `$`.
@@ -373,7 +380,7 @@ impl Script {
             let inner = take_enclosed(chars, '(', ')');
             // Arithmetic has no commands, so scan it as a quoted word.
             let inner = if inner.starts_with('(') { format!("echo \"{inner}\"") } else { inner };
-            self.scan_nested(&inner, depth + 1, true);
+            self.scan_nested(&inner, depth + 1, Context::Substitution);
         } else if chars.next_if_eq(&'{').is_some() {
             self.scan_parameter(&take_enclosed(chars, '{', '}'), depth);
         } else {
@@ -388,7 +395,10 @@ impl Script {
     /// Scans the text inside `${...}`.
     fn scan_parameter(&mut self, text: &str, depth: usize) {
         // `${#NAME}` and `${!NAME}` also read the variable.
-        let text = text.strip_prefix(['#', '!']).filter(|rest| !rest.is_empty()).unwrap_or(text);
+        let text = match text.strip_prefix(['#', '!']) {
+            Some(rest) if !rest.is_empty() => rest,
+            _ => text,
+        };
         let name_len = text.find(|c| !is_name_char(c)).unwrap_or(text.len());
         let (name, rest) = text.split_at(name_len);
         let rest = rest.trim_start_matches(':');
@@ -442,6 +452,15 @@ fn is_separator(c: char) -> bool {
 
 fn take_while(chars: &mut Peekable<Chars<'_>>, accept: impl Fn(char) -> bool) -> String {
     iter::from_fn(|| chars.next_if(|c| accept(*c))).collect()
+}
+
+/// Consumes the rest of a redirection operator, such as `>>` or `<<-`, and returns the whole operator.
+fn take_redirection(chars: &mut Peekable<Chars<'_>>, first: char) -> String {
+    let mut operator = format!("{first}{}", take_while(chars, |c| "<>&|".contains(c)));
+    if operator == "<<" && chars.next_if_eq(&'-').is_some() {
+        operator.push('-');
+    }
+    operator
 }
 
 /// Consumes the text up to the `close` that matches an `open` that was already consumed.

@@ -68,35 +68,7 @@ impl Apply {
             Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
         let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
 
-        let mut jobs = Vec::new();
-        let mut names = Vec::new();
-        for (spec, validation) in specs.into_iter().zip(&validations) {
-            let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
-            let starts_update = spec.parsed.job.service.is_some() && validation.changes && !self.plan;
-
-            let result = if self.plan {
-                let planned = Box::pin(plan(&client, &spec, validation)).await;
-                planned.map(|(text, mut json)| {
-                    json["warnings"] = spec.print_warnings(session, validation).into();
-                    (text, json)
-                })
-            } else {
-                Box::pin(apply(session, &client, spec, validation, &checkouts, self.key)).await
-            };
-            let (text, json) = result.map_err(|failure| match names.as_slice() {
-                [] => failure,
-                names => failure.note(format!("already processed: {}", names.join(", "))),
-            })?;
-
-            print_text(session, &text)?;
-            if starts_update {
-                let hint = format!("the update continues; to see its result: berth service wait {name}");
-                session.output.info(&hint);
-            }
-            names.push(name);
-            jobs.push(json);
-        }
-
+        let mut jobs = self.apply_all(session, &client, specs, &validations, &checkouts).await?;
         let (pruned, failures) = self.prune(session, &client, &orphans).await?;
         for job in &kept {
             session.output.warn(&format!(
@@ -116,6 +88,46 @@ impl Apply {
             return Err(Failure::several(failures, orphans.len(), message));
         }
         Ok(if self.plan && has_changes { Exit::PlanHasChanges } else { Exit::Ok })
+    }
+
+    /// Applies or plans the specs in order, up to the first failure. Returns the JSON output of each.
+    async fn apply_all(
+        &self,
+        session: &Session,
+        client: &Client,
+        specs: Vec<Spec>,
+        validations: &[Validation],
+        checkouts: &[Checkout],
+    ) -> Result<Vec<Value>, Failure> {
+        let mut jobs = Vec::new();
+        let mut names = Vec::new();
+        for (spec, validation) in specs.into_iter().zip(validations) {
+            let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
+            let starts_update = spec.parsed.job.service.is_some() && validation.changes && !self.plan;
+
+            let result = if self.plan {
+                let planned = Box::pin(plan(client, &spec, validation)).await;
+                planned.map(|(text, mut json)| {
+                    json["warnings"] = spec.print_warnings(session, validation).into();
+                    (text, json)
+                })
+            } else {
+                Box::pin(apply(session, client, spec, validation, checkouts, self.key)).await
+            };
+            let (text, json) = result.map_err(|failure| match names.as_slice() {
+                [] => failure,
+                names => failure.note(format!("already processed: {}", names.join(", "))),
+            })?;
+
+            print_text(session, &text)?;
+            if starts_update {
+                let hint = format!("the update continues; to see its result: berth service wait {name}");
+                session.output.info(&hint);
+            }
+            names.push(name);
+            jobs.push(json);
+        }
+        Ok(jobs)
     }
 
     /// Identifies the directories among the arguments.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use berth_client::api::JobView;
 use berth_client::{Client, Error};
 use berth_types::job_spec::JobSpec;
 use berth_types::name::pluralize;
@@ -96,24 +97,35 @@ async fn load_orphans(
             Some(format!("`{}` is not checked out; use a full checkout, with submodules", path.display()))
         } else if let Some(dependent) = dependent {
             Some(format!("`{}` depends on it", dependent.file))
-        } else if spec.service.is_some() && job.enabled {
-            Some(format!(
-                "it is a service that has not been stopped; run `berth service delete {tenant}/{name}`"
-            ))
-        } else if job.active_runs > 0 {
-            let runs = pluralize(job.active_runs, "active run");
-            Some(format!("it has {runs}; apply again later, or after `berth job stop {tenant}/{name}`"))
-        } else if pending_events > 0 {
-            let events = pluralize(pending_events, "pending event");
-            Some(format!(
-                "it has {events}; let them run first, or discard them with `berth job delete {tenant}/{name}`"
-            ))
         } else {
-            None
+            unfinished_work(&spec, &job, pending_events)
         };
         orphans.push(Orphan { spec, file, obstacle });
     }
     Ok(orphans)
+}
+
+/// Describes the work that keeps a job from being deleted, if it has any.
+fn unfinished_work(spec: &JobSpec, job: &JobView, pending_events: u64) -> Option<String> {
+    let JobView { tenant, name, .. } = job;
+    if spec.service.is_some() && job.enabled {
+        return Some(format!(
+            "it is a service that has not been stopped; run `berth service delete {tenant}/{name}`"
+        ));
+    }
+
+    if job.active_runs > 0 {
+        let runs = pluralize(job.active_runs, "active run");
+        return Some(format!("it has {runs}; apply again later, or after `berth job stop {tenant}/{name}`"));
+    }
+
+    if pending_events > 0 {
+        let events = pluralize(pending_events, "pending event");
+        return Some(format!(
+            "it has {events}; let them run first, or discard them with `berth job delete {tenant}/{name}`"
+        ));
+    }
+    None
 }
 
 /// Sorts orphans for deletion. One that has to stay is an obstacle for its upstream jobs.

@@ -135,17 +135,7 @@ impl Run {
         let Started { submitted, run, mut warnings } =
             Box::pin(start(session, &client, target, configure, self.key)).await?;
 
-        if submitted.changed && submitted.version > 1 {
-            let version = submitted.version;
-            session.output.info(&format!(
-                "updated the job to version {version}; to see an earlier run's spec: berth run show \
-                 RUN --spec"
-            ));
-        }
-        for message in &submitted.date_notes {
-            session.output.warn(&berth_spec::escape(message));
-            warnings.push(json!({ "severity": "warning", "message": message }));
-        }
+        report_submission(session, &submitted, &mut warnings);
 
         let wait_reason = report_waiting(session, &client, &run).await;
         if wait_reason.as_ref().is_some_and(|reason| reason.kind() == wait_reason::Kind::PreviousRun) {
@@ -188,6 +178,21 @@ impl Run {
             )));
         }
         Ok(exit)
+    }
+}
+
+/// Says if the job was updated. Also prints the notes about its logical date, and adds them to `warnings`.
+fn report_submission(session: &Session, submitted: &Submitted, warnings: &mut Vec<Value>) {
+    if submitted.changed && submitted.version > 1 {
+        let version = submitted.version;
+        session.output.info(&format!(
+            "updated the job to version {version}; to see an earlier run's spec: berth run show \
+             RUN --spec"
+        ));
+    }
+    for message in &submitted.date_notes {
+        session.output.warn(&berth_spec::escape(message));
+        warnings.push(json!({ "severity": "warning", "message": message }));
     }
 }
 

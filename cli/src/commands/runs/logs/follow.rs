@@ -68,6 +68,7 @@ pub(super) async fn follow(
     };
 
     follower.follow_run().await?;
+    follower.ensure_any_started().await?;
     follower.failure.map_or(Ok(Exit::Ok), Err)
 }
 
@@ -137,13 +138,16 @@ impl<'a> Follower<'a> {
             }
             self.open_streams();
         }
+        Ok(())
+    }
 
+    /// Fails with an explanation if none of the selected tasks has started, so that nothing was printed.
+    async fn ensure_any_started(&mut self) -> Result<(), Failure> {
         let any_started = self.tasks.values().any(|progress| progress.latest > 0);
         if any_started || self.failure.is_some() {
             return Ok(());
         }
 
-        // Nothing was printed, so explain why.
         if let Some(failure) = self.logs.refer_to_child(&self.client.reconnecting().run(self.run).await?) {
             return Err(failure);
         }
@@ -197,7 +201,8 @@ impl<'a> Follower<'a> {
             let task = &progress.task;
             let name = labels::task(&task.name, task.index, &task.value, task.array);
 
-            if let Some(before) = progress.current.replace(number)
+            let previous_attempt = progress.current.replace(number);
+            if let Some(before) = previous_attempt
                 && !self.session.output.is_json()
             {
                 let ended = task.attempts.iter().find(|attempt| attempt.number == before);

@@ -118,6 +118,7 @@ impl Named {
 pub(crate) async fn resolve(client: &Client, reference: &str, tenant: &str) -> Result<Named, Failure> {
     let found = Box::pin(find_run_or_job(client, reference, tenant)).await.map(Box::new);
     let (tenant, name) = split_qualified(reference, tenant);
+
     let may_be_service = match &found {
         Ok(run) => !run.instance.is_empty() && run.job == name,
         Err(failure) => failure.exit() == Exit::NotFound || failure.is_awaiting_resume(),
@@ -129,6 +130,7 @@ pub(crate) async fn resolve(client: &Client, reference: &str, tenant: &str) -> R
             Err(error) => return Err(error.into()),
         }
     }
+
     found.map(Named::Run)
 }
 
@@ -137,8 +139,9 @@ pub(crate) async fn find(client: &Client, reference: &str, tenant: &str) -> Resu
     resolve(client, reference, tenant).await?.into_run(client).await
 }
 
+/// Tries `reference` as a run ID or ID prefix first, and then as the name of a job.
 async fn find_run_or_job(client: &Client, reference: &str, tenant: &str) -> Result<RunView, Failure> {
-    let not_found = if reference.parse::<IdPrefix>().is_ok() {
+    let id_error = if reference.parse::<IdPrefix>().is_ok() {
         match client.run(reference).await {
             Err(error @ (Error::NotFound { .. } | Error::AwaitingResume(_))) => Some(error),
             response => return Ok(response?),
@@ -146,17 +149,19 @@ async fn find_run_or_job(client: &Client, reference: &str, tenant: &str) -> Resu
     } else {
         None
     };
-    let (tenant, name) = split_qualified(reference, tenant);
+
     // Look up the latest run by listing runs, which also works for deleted jobs.
+    let (tenant, name) = split_qualified(reference, tenant);
     let owner = Some(tenant.to_owned());
     let job = Some(name.to_owned());
     let runs = client.runs(RunFilter { tenant: owner, job, ..RunFilter::default() });
     let latest: Option<RunView> = match runs.take(1).try_collect::<Vec<_>>().await {
         Ok(mut runs) => runs.pop(),
-        Err(Error::NotFound { .. }) if not_found.is_some() => None,
+        Err(Error::NotFound { .. }) if id_error.is_some() => None,
         Err(error) => return Err(error.into()),
     };
-    match (latest, not_found) {
+
+    match (latest, id_error) {
         (Some(latest), _) => Ok(client.run(&latest.id).await?),
         (None, Some(error)) => Err(error.into()),
         (None, None) => Err(Failure::new(Exit::NotFound, None, format!("job {tenant}/{name} has no runs"))

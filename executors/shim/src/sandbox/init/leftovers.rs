@@ -44,7 +44,8 @@ impl Leftovers {
 
     /// The kernel frees a namespace in the background, and until then its queues would count against their user's limit.
     pub(super) fn remove_message_queues(&self) {
-        for queue in self.list_message_queues().into_iter().flatten().flatten() {
+        let Some(queues) = self.list_message_queues() else { return };
+        for queue in queues.flatten() {
             let _ = fs::remove_file(queue.path());
         }
     }
@@ -63,24 +64,33 @@ impl Leftovers {
     /// Returns true if the task has left no process, IPC object, socket or connection, and has changed nothing that it shares
     /// with the next.
     pub(super) fn are_absent(&self, preloader: Option<&Preloader>) -> bool {
-        let is_init_unchanged = geteuid().is_root()
-            || (self.attributes.is_some()
-                && self.attributes == Attributes::of(getpid())
-                && self.terminal_modes == terminal_modes());
+        let is_init_unchanged = self.is_init_unchanged();
         let is_alone = match preloader {
+            // The two processes are the init and the preloader.
             Some(preloader) => count_processes() == Some(2) && preloader.is_unchanged(),
             None => !has_children(),
         };
+        if !is_init_unchanged || !is_alone || !self.has_no_ipc_objects() {
+            return false;
+        }
+        if !self.has_own_network {
+            return true;
+        }
 
+        // The init talks to its preloader through a pair of sockets.
         let own_sockets = if preloader.is_some() { 2 } else { 0 };
-        let is_network_unused = || {
-            count_sockets().is_some_and(|count| count <= own_sockets)
-                && !has_carried_packets(Path::new(NET_DIR))
-        };
-        is_init_unchanged
-            && is_alone
-            && self.has_no_ipc_objects()
-            && (!self.has_own_network || is_network_unused())
+        count_sockets().is_some_and(|count| count <= own_sockets) && !has_carried_packets(Path::new(NET_DIR))
+    }
+
+    fn is_init_unchanged(&self) -> bool {
+        // A task can change the init only if both have the same user.
+        if geteuid().is_root() {
+            return true;
+        }
+
+        self.attributes.is_some()
+            && self.attributes == Attributes::of(getpid())
+            && self.terminal_modes == terminal_modes()
     }
 }
 
@@ -127,6 +137,8 @@ fn count_processes() -> Option<usize> {
 /// Counts the sockets of all protocols except netlink, in which the kernel has some of its own.
 fn count_sockets() -> Option<i64> {
     let table = fs::read_to_string(Path::new(NET_DIR).join("protocols")).ok()?;
+
+    // After a header, each row starts with `PROTOCOL SIZE SOCKETS`.
     let rows = table.lines().skip(1).filter(|row| !row.starts_with("NETLINK"));
     rows.map(|row| row.split_whitespace().nth(2)?.parse::<i64>().ok()).sum()
 }

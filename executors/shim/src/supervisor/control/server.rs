@@ -14,6 +14,10 @@ use super::{BODY_MAX, Reply, Request, SOCKET};
 /// Maximum number of concurrent connections; additional ones are closed. Each `berth exec` session briefly
 /// needs one.
 const PEERS_MAX: usize = 72;
+/// Size of a frame's length prefix.
+const PREFIX_BYTES: usize = 4;
+/// Size of the version and the kind, which precede a frame's body.
+const HEADER_BYTES: usize = 2;
 
 /// The control socket server. It does not accept connections until [`Server::listen`] is called.
 #[derive(Debug, Default)]
@@ -35,10 +39,13 @@ impl Server {
         if self.listener.is_some() {
             return Ok(());
         }
+
+        // Binding fails if an earlier socket was left behind.
         match fs::remove_file(SOCKET) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let listener = UnixListener::bind(SOCKET)?;
         fs::set_permissions(SOCKET, fs::Permissions::from_mode(0o700))?;
         listener.set_nonblocking(true)?;
@@ -53,21 +60,45 @@ impl Server {
 
     /// Accepts new connections and serves all received requests with `handle`.
     pub(crate) fn serve(&mut self, mut handle: impl FnMut(Request) -> Reply) {
-        while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
-            if self.peers.len() < PEERS_MAX && is_authorized(&stream) && stream.set_nonblocking(true).is_ok()
-            {
-                self.peers.push(Peer { stream, received: Vec::new(), closed: false });
-            }
-        }
+        self.accept_pending();
+
         for peer in &mut self.peers {
             peer.serve(&mut handle);
         }
         self.peers.retain(|peer| !peer.closed);
     }
+
+    /// Accepts the waiting connections, and closes those that cannot be served.
+    fn accept_pending(&mut self) {
+        let Some(listener) = &self.listener else { return };
+
+        while let Ok((stream, _)) = listener.accept() {
+            if self.peers.len() >= PEERS_MAX || !is_authorized(&stream) {
+                continue;
+            }
+            if stream.set_nonblocking(true).is_ok() {
+                self.peers.push(Peer { stream, received: Vec::new(), closed: false });
+            }
+        }
+    }
 }
 
 impl Peer {
     fn serve(&mut self, handle: &mut impl FnMut(Request) -> Reply) {
+        self.receive();
+
+        while let Some(frame) = self.next_frame() {
+            let reply = match Request::decode(&frame) {
+                Ok(request) => handle(request),
+                Err(cause) => Reply::Rejected(cause),
+            };
+            // Ignore the error if the peer has disconnected.
+            let _ = self.stream.write_all(&reply.encode());
+        }
+    }
+
+    /// Reads what has arrived. Stops after about one full frame, so that a peer cannot exhaust the shim's memory.
+    fn receive(&mut self) {
         let mut buffer = [0; 512];
         loop {
             match self.stream.read(&mut buffer) {
@@ -81,23 +112,20 @@ impl Peer {
                 break;
             }
         }
-        while let Some(frame) = self.next_frame() {
-            let reply = Request::decode(&frame).map_or_else(Reply::Rejected, &mut *handle);
-            // Ignore the error if the peer has disconnected.
-            let _ = self.stream.write_all(&reply.encode());
-        }
     }
 
     /// Removes one complete frame from the receive buffer and returns it without its length prefix.
     fn next_frame(&mut self) -> Option<Vec<u8>> {
-        let length = u32::from_le_bytes(self.received.get(..4)?.try_into().expect("four bytes"));
+        let length = u32::from_le_bytes(self.received.get(..PREFIX_BYTES)?.try_into().expect("four bytes"));
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        if length > BODY_MAX + 2 {
+        if length > BODY_MAX + HEADER_BYTES {
             self.closed = true;
             return None;
         }
-        let frame = self.received.get(4..4 + length)?.to_vec();
-        self.received.drain(..4 + length);
+
+        let end = PREFIX_BYTES + length;
+        let frame = self.received.get(PREFIX_BYTES..end)?.to_vec();
+        self.received.drain(..end);
         Some(frame)
     }
 }

@@ -26,16 +26,20 @@ pub(super) fn decode<'a>(bytes: &'a [u8], content_type: Option<&str>) -> Result<
     let declared = marked.or_else(|| of_content_type(content_type?)).or_else(|| of_meta(bytes));
     let is_guessed = declared.is_none() && str::from_utf8(bytes).is_err();
     let encoding = declared.unwrap_or(if is_guessed { WINDOWS_1252 } else { UTF_8 });
-    let text =
-        encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark_bytes.unwrap_or(0)..]);
+
+    let content = &bytes[mark_bytes.unwrap_or(0)..];
+    let text = encoding.decode_without_bom_handling_and_without_replacement(content);
     let invalid = || format!("it is not valid {}, which it declares as its encoding", encoding.name());
     Ok(Decoded { text: text.ok_or_else(invalid)?, is_guessed })
 }
 
 fn of_content_type(content_type: &str) -> Option<&'static Encoding> {
     let content_type = content_type.to_ascii_lowercase();
-    let value = content_type.split_once("charset")?.1.trim_start().strip_prefix('=')?;
-    Encoding::for_label(value.split(';').next()?.trim().trim_matches(['"', '\'']).as_bytes())
+    let (_, after_name) = content_type.split_once("charset")?;
+    let value = after_name.trim_start().strip_prefix('=')?;
+
+    let label = value.split(';').next()?.trim().trim_matches(['"', '\'']);
+    Encoding::for_label(label.as_bytes())
 }
 
 fn of_meta(bytes: &[u8]) -> Option<&'static Encoding> {

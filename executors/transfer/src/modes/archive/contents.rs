@@ -27,6 +27,8 @@ pub(super) const MAX_PATH_BYTES: usize = 4096;
 const ENTRY_OVERHEAD: usize = 160;
 /// The mode bits that an archive is not trusted with: setuid, setgid, and write permission for everyone.
 const UNSAFE_MODE_BITS: u32 = 0o6002;
+/// Maximum number of bytes of an invalid name that a message quotes.
+const MAX_QUOTED_BYTES: usize = 100;
 const BUFFER_SIZE: usize = 64 << 10;
 
 /// What an archive records about an entry.
@@ -150,7 +152,9 @@ impl Contents {
                 content = Content::Special("symlink that may point outside the destination");
             }
             Content::File { .. } | Content::Directory => {
-                if let Some(mode) = attributes.mode.filter(|mode| mode & UNSAFE_MODE_BITS != 0) {
+                if let Some(mode) = attributes.mode
+                    && mode & UNSAFE_MODE_BITS != 0
+                {
                     let safe = mode & !UNSAFE_MODE_BITS;
                     self.report.altered(display(&path), format!("its unsafe mode {mode:o} became {safe:o}"));
                     attributes.mode = Some(safe);
@@ -252,7 +256,7 @@ fn components(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn normalize(name: &[u8]) -> Result<Vec<u8>, Error> {
     if name.len() > MAX_PATH_BYTES || name.contains(&0) {
         return Err(entry_error(
-            &name[..name.len().min(100)],
+            &name[..name.len().min(MAX_QUOTED_BYTES)],
             "is too long for a path, or contains a NUL byte",
         ));
     }

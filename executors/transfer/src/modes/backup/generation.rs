@@ -47,7 +47,8 @@ pub(super) fn time_of(name: &str) -> Option<Timestamp> {
 
 /// Returns `true` if `time_ms` was in the future when the backup `observer` started.
 pub(super) fn is_future(time_ms: i64, observer: &Trailer) -> bool {
-    time_ms > observer.started_ns / 1_000_000 + MAX_CLOCK_SKEW_MS
+    let started_ms = observer.started_ns / 1_000_000;
+    time_ms > started_ms + MAX_CLOCK_SKEW_MS
 }
 
 /// Sorts generations from the oldest to the newest.
@@ -63,6 +64,16 @@ pub(super) fn sort(generations: &mut [Generation]) {
         let time_ms = observers.map(|later| later.time_ms).fold(trailer.time_ms, i64::min);
         (time_ms, trailer.sequence, trailer.started_ns)
     });
+}
+
+/// Returns a generation of another source or host that a restore could mean instead of `selected`. A host whose
+/// backups all precede those of the selected host does not count, because it was renamed or replaced.
+fn find_alternative<'a>(generations: &'a [Generation], selected: &Trailer) -> Option<&'a Generation> {
+    let (own, foreign): (Vec<&Generation>, Vec<&Generation>) =
+        generations.iter().filter(|it| !it.is_damaged).partition(|it| it.trailer.has_same_source(selected));
+    let oldest = own.iter().map(|it| it.trailer.sequence).min()?;
+
+    foreign.into_iter().rfind(|it| it.trailer.source != selected.source || it.trailer.sequence >= oldest)
 }
 
 /// Returns a generation that is known to be from another source than `own`.
@@ -136,7 +147,7 @@ impl Selector {
         }
 
         let is_ambiguous = !selected.is_damaged && !matches!(self, Selector::Name(_));
-        if is_ambiguous && let Some(other) = find_foreign(generations, &selected.trailer) {
+        if is_ambiguous && let Some(other) = find_alternative(generations, &selected.trailer) {
             caveats.push(format!(
                 "generation {} is from another source or host; restore it by its name",
                 other.name
@@ -203,7 +214,7 @@ pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str)
     let has_own_source =
         |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.has_same_source(&own.trailer) };
 
-    let mut kept_runs = HashSet::new();
+    let mut kept_runs: HashSet<&String> = HashSet::new();
     let mut expired = Vec::new();
     // Once enough complete generations exist, nothing older than the last of them is of use.
     let mut horizon = 0;
@@ -215,7 +226,9 @@ pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str)
             }
 
             let run = &generation.trailer.run;
-            if kept < retain && position >= horizon && kept_runs.insert(run) {
+            let has_room = kept < retain && position >= horizon;
+            if has_room && !kept_runs.contains(run) {
+                kept_runs.insert(run);
                 kept += 1;
                 if kept == retain {
                     horizon = position;

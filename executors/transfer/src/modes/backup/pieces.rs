@@ -46,7 +46,8 @@ impl Digest {
 
     /// Returns the digest of the object at `path`, or `None` for an unrelated file.
     fn from_path(path: &str) -> Option<Digest> {
-        Digest::parse(path.get(3..)?).filter(|digest| digest.path() == path)
+        let (_, name) = path.split_once('/')?;
+        Digest::parse(name).filter(|digest| digest.path() == path)
     }
 }
 

@@ -45,6 +45,7 @@ impl Repository {
             dir: spec.dir.clone(),
             ..Default::default()
         };
+
         let [objects, generations, leases] =
             [OBJECTS, GENERATIONS, LEASES].map(|name| Directory::open(&spec, name));
         Ok(Repository { objects: objects?, generations: generations?, leases: leases?, spec })
@@ -89,6 +90,7 @@ impl Repository {
             |file| self.describe(file),
             add,
         )?;
+
         generation::sort(&mut generations);
         Ok(generations)
     }
@@ -97,16 +99,20 @@ impl Repository {
     fn describe(&self, file: Entry) -> Result<Option<Generation>, Error> {
         let name = file.path.strip_suffix(MANIFEST_SUFFIX).unwrap_or_default().to_owned();
         let Some(time) = generation::time_of(&name) else { return Ok(None) };
+
         let mut end = buffer_of(file.size.min(MAX_TRAILER_LEN));
         if self.generations.read(&file, file.size - end.len() as u64, &mut end)?.is_none() {
+            if self.generations.find(&file.path)?.is_none() {
+                return Ok(None);
+            }
+
             // Overlooking a manifest that still exists would have its objects deleted.
             let message = format!("cannot read generation {name}: its manifest has just changed; try again");
-            return self
-                .generations
-                .find(&file.path)?
-                .map_or(Ok(None), |_| Err(Error::new(Kind::Conflict, message)));
+            return Err(Error::new(Kind::Conflict, message));
         }
+
         let trailer = Trailer::parse(&end).map(|(trailer, _)| trailer);
+        // A damaged generation is dated by its name. Its start and sequence are taken to be the latest possible.
         let unknown = || Trailer {
             time_ms: time.as_millisecond(),
             started_ns: i64::MAX,
@@ -149,11 +155,13 @@ impl Repository {
             if !ends.sink.capabilities().directories {
                 continue;
             }
-            // Only a source lists them.
+
+            // The sink's listing hides partial files, so the directory is listed as a source.
             for entry in store::empty_if_missing(ends.source.list(Prune::default())) {
                 let entry = entry?;
                 if store::is_partial_file(&entry) {
-                    guard().and_then(|()| ends.sink.remove(&entry))?;
+                    guard()?;
+                    ends.sink.remove(&entry)?;
                 }
             }
         }
@@ -165,7 +173,9 @@ impl Repository {
         &self,
         generations: impl IntoIterator<Item = &'a Generation>,
     ) -> Result<(), Error> {
-        generations.into_iter().try_for_each(|generation| self.generations.remove(&generation.file))?;
+        for generation in generations {
+            self.generations.remove(&generation.file)?;
+        }
         self.generations.sync()
     }
 }

@@ -59,19 +59,7 @@ pub(super) fn recall(
 
     let (source, series) = identify(spec);
     let entries = checkpoint.all::<Fields>()?;
-
-    // The next file of a series has no new fields. One that has may be another feed, as in `vendor2.json`.
-    let continues = |fields: &Fields| {
-        fields.series == series && present.iter().all(|column| fields.names.contains(&column.name))
-    };
-    let same = entries.iter().find(|(_, fields)| fields.source == source);
-    let closest = || {
-        entries
-            .iter()
-            .filter(|(_, fields)| continues(fields))
-            .max_by_key(|(_, fields)| (fields.loaded, fields.names.len()))
-    };
-    let own = same.or_else(closest);
+    let own = find_own_entry(&entries, &source, &series, present);
 
     let id = if let Some((id, Fields { names, .. })) = own {
         let is_absent = |name: &&String| column::find(present, name, destination.ignores_case()).is_none();
@@ -95,6 +83,25 @@ pub(super) fn recall(
     Ok(known)
 }
 
+/// Returns the entry of this `source`, or else the latest one of its `series` that the `present` fields continue.
+fn find_own_entry<'e>(
+    entries: &'e [(String, Fields)],
+    source: &str,
+    series: &str,
+    present: &[Column],
+) -> Option<&'e (String, Fields)> {
+    if let Some(same) = entries.iter().find(|(_, fields)| fields.source == source) {
+        return Some(same);
+    }
+
+    // The next file of a series has no new fields. One that has may be another feed, as in `vendor2.json`.
+    let continues = |fields: &Fields| {
+        fields.series == series && present.iter().all(|column| fields.names.contains(&column.name))
+    };
+    let candidates = entries.iter().filter(|(_, fields)| continues(fields));
+    candidates.max_by_key(|(_, fields)| (fields.loaded, fields.names.len()))
+}
+
 /// Commits the fields that [`recall`] has noted on their own, after the rows.
 pub(super) fn store(
     spec: &TransferSpec,
@@ -108,11 +115,13 @@ pub(super) fn store(
     }
 
     let update = checkpoint.into_update();
-    if update.next != update.previous
-        && let Err(error) = destination.commit(Some(update))
-        // Only a merge can leave an old value behind.
-        && spec.options.rows == RowsMode::Merge
-    {
+    if update.next == update.previous {
+        return Ok(());
+    }
+    let Err(error) = destination.commit(Some(update)) else { return Ok(()) };
+
+    // Only a merge can leave an old value behind.
+    if spec.options.rows == RowsMode::Merge {
         spec.report.warn(format_args!(
             "the rows were written, but a field that later documents lack will keep its values: {error}"
         ));

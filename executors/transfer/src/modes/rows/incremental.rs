@@ -33,6 +33,7 @@ const DATE_LOOKBACK: i128 = time::DAY;
 const NUMBER_LOOKBACK: i128 = 10_000;
 /// Number of different positions within the lookback that are counted. The rows at lower ones count as old.
 const MAX_RECENT: usize = 100_000;
+const NANOS_PER_MICRO: i128 = 1000;
 
 /// The range of the `newer_by` column that a load reads. A position is a number, or nanoseconds since 1970.
 #[derive(Debug)]
@@ -106,9 +107,9 @@ impl Window {
         self.recent.clear();
         self.limit = match self.kind {
             kind if kind.is_number() => i128::MAX,
-            Kind::TimestampTz(_) => i128::from(now.utc_micros) * 1000,
+            Kind::TimestampTz(_) => i128::from(now.utc_micros) * NANOS_PER_MICRO,
             // A column without a zone may hold either time.
-            _ => i128::from(now.utc_micros.min(now.local_micros)) * 1000,
+            _ => i128::from(now.utc_micros.min(now.local_micros)) * NANOS_PER_MICRO,
         };
         self.bound()
     }
@@ -127,22 +128,29 @@ impl Window {
     /// Records the position of a row that was read.
     pub(super) fn observe(&mut self, row: &Row) {
         let position = row[self.index].as_deref().and_then(|text| self.parse(text));
-        let floor = self.second.map_or(i128::MIN, |second| second.saturating_sub(self.lookback));
         let counted_at = if row[self.index].is_none() { Some(i128::MAX) } else { position };
-        if let Some(position) = counted_at
-            && position >= floor
-        {
-            *self.recent.entry(position).or_default() += 1;
-        }
-        if self.recent.len() > MAX_RECENT || self.recent.keys().next().is_some_and(|lowest| *lowest < floor) {
-            self.recent.pop_first();
-        }
+        self.count_recent(counted_at);
 
         // A value in the future must not become the watermark.
         let position = position.filter(|position| *position <= self.limit);
         if position != self.newest {
             self.second = self.second.max(position.min(self.newest));
             self.newest = self.newest.max(position);
+        }
+    }
+
+    /// Counts a row if the next load may read it again, and forgets the lowest position once that is too old.
+    fn count_recent(&mut self, position: Option<i128>) {
+        // The floor follows the second highest position, because the highest may be passed over as an outlier.
+        let floor = self.second.map_or(i128::MIN, |second| second.saturating_sub(self.lookback));
+        if let Some(position) = position
+            && position >= floor
+        {
+            *self.recent.entry(position).or_default() += 1;
+        }
+
+        if self.recent.len() > MAX_RECENT || self.recent.keys().next().is_some_and(|lowest| *lowest < floor) {
+            self.recent.pop_first();
         }
     }
 
@@ -304,7 +312,9 @@ impl<'a> Increment<'a> {
         }
         self.next.columns = checkpoint::id(&types);
 
-        if let Some((previous, window)) = self.previous.as_ref().zip(load.source.window.as_mut()) {
+        if let Some(previous) = &self.previous
+            && let Some(window) = &mut load.source.window
+        {
             window.resume(Some(&previous.value));
             if previous.columns != self.next.columns || !window.is_partial() {
                 return Ok(false);
@@ -347,10 +357,13 @@ impl<'a> Increment<'a> {
 
         if self.options.verify != Verify::None {
             // Without a snapshot, the load may have read some of the rows that arrived after the first count.
-            let seen = previous
-                .as_ref()
-                .map_or(read, |previous| previous.source_rows.saturating_add(added + rejected));
-            let seen = if seen > source_rows { seen.min(source.count()?) } else { source_rows };
+            let accounted_for = match previous.as_ref() {
+                Some(previous) => previous.source_rows.saturating_add(added + rejected),
+                None => read,
+            };
+            let seen =
+                if accounted_for > source_rows { accounted_for.min(source.count()?) } else { source_rows };
+
             next.old_rows = seen.saturating_sub(window.overlap(&next.value));
             // The next load counts the rejected rows as new, so that they cannot hide as many late rows.
             next.source_rows = seen.saturating_sub(rejected);

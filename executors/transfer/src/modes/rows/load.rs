@@ -279,6 +279,14 @@ fn supply_partition_values(
     }
 }
 
+/// How much of the source an import covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Whole,
+    /// One split, which may be empty even if the source is not.
+    Split,
+}
+
 /// A source that is mapped to the columns of a destination.
 pub(super) struct Load<'a> {
     pub(super) spec: &'a TransferSpec,
@@ -299,7 +307,7 @@ impl<'a> Load<'a> {
     /// Imports the rows, and compares their number with the source's own count.
     pub(super) fn write(&mut self, destination: &mut dyn Destination) -> Result<Summary, Error> {
         let expected = self.source.expected_rows()?;
-        let summary = self.write_with(destination, self.import(), false)?;
+        let summary = self.write_with(destination, self.import(), Extent::Whole)?;
         let written = summary.rows.unwrap_or_default();
         self.spec.refuse_empty(written)?;
         self.source.check_rows(expected, written + summary.rejected_rows)?;
@@ -308,7 +316,7 @@ impl<'a> Load<'a> {
 
     /// Replaces the rows of a staging table with those of the selected split, which may be empty.
     pub(super) fn write_split(&mut self, staging: &mut dyn SqlTable) -> Result<Summary, Error> {
-        self.write_with(staging, Import { rows: RowsMode::Replace, ..self.import() }, true)
+        self.write_with(staging, Import { rows: RowsMode::Replace, ..self.import() }, Extent::Split)
     }
 
     /// Like [`Load::write`], for `rows` rows that are already in staging tables.
@@ -360,9 +368,10 @@ impl<'a> Load<'a> {
         &mut self,
         destination: &mut dyn Destination,
         mut import: Import,
-        is_part: bool,
+        extent: Extent,
     ) -> Result<Summary, Error> {
         let spec = self.spec;
+        let is_part = extent == Extent::Split;
         let is_unparsed =
             spec.options.bad_rows == 0 && self.mapping.is_identity() && self.source.has_binary();
 

@@ -11,6 +11,9 @@ use crate::table::rows::Row;
 use crate::table::value::Converter;
 use crate::table::{Destination, Layout};
 
+/// The fractional digits of a timestamp that a cast parses from untyped text.
+const PARSED_TIME_DIGITS: u8 = 6;
+
 /// Returns the destination's `existing` columns, followed by the others that `types` declares.
 ///
 /// # Errors
@@ -88,7 +91,7 @@ fn apply_cast(spec: &TransferSpec, layout: &Layout, column: &mut Column) {
 
     // Without a schema, only the cast says what the values are to become.
     if column.is_untyped() && cast.format.is_some() {
-        column.kind = Kind::DateTime(6);
+        column.kind = Kind::DateTime(PARSED_TIME_DIGITS);
     }
     if let Kind::DateTime(digits) = column.kind
         && cast.zone.is_some()
@@ -208,14 +211,7 @@ impl Mapping {
             pairs.push(Pair { index, from: from.clone(), to: to.clone(), converter, altered: 0 });
         }
         transform::ensure_distinct(pairs.iter().map(|pair| pair.to.name.as_str()))?;
-
-        let is_used = |name: &String| {
-            let is_absent = source.iter().any(|from| from.name == *name && from.field == Some(Field::Absent));
-            is_absent || pairs.iter().any(|pair| [&pair.to.name, &pair.from.name].contains(&name))
-        };
-        if let Some((name, _)) = spec.options.casts.iter().find(|(name, _)| !is_used(name)) {
-            return Err(Error::invalid(format!("cannot cast column `{name}`: no such column is copied")));
-        }
+        ensure_casts_used(spec, source, &pairs)?;
 
         pairs.sort_by_key(|pair| pair.to.is_computed());
         if pairs.first().is_none_or(|pair| pair.to.is_computed()) {
@@ -299,6 +295,18 @@ impl Mapping {
             report.altered_many(*altered, subject, format_args!("cast {}", converter.types()));
         }
     }
+}
+
+/// Fails if a cast names a column that is neither copied nor a field that the documents at hand lack.
+fn ensure_casts_used(spec: &TransferSpec, source: &[Column], pairs: &[Pair]) -> Result<(), Error> {
+    for (name, _) in &spec.options.casts {
+        let is_absent = source.iter().any(|from| from.name == *name && from.field == Some(Field::Absent));
+        let is_copied = pairs.iter().any(|pair| pair.to.name == *name || pair.from.name == *name);
+        if !is_absent && !is_copied {
+            return Err(Error::invalid(format!("cannot cast column `{name}`: no such column is copied")));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the spec has an `id` that is not the primary key of the `existing` columns.

@@ -33,8 +33,12 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     }
 
     let started = from.begin_snapshot()?;
-    let definitions = names.iter().map(|name| from.switch_to(name).and_then(|()| from.definition()));
-    let definitions = definitions.collect::<Result<Vec<_>, _>>()?;
+    let mut definitions = Vec::new();
+    for name in &names {
+        from.switch_to(name)?;
+        definitions.push(from.definition()?);
+    }
+
     if table_names(spec, from)? != names {
         let cause = "tables were added or removed during the transfer; run it again";
         return Err(Error::new(Kind::Unavailable, format!("cannot read {}: {cause}", spec.from)));
@@ -118,14 +122,20 @@ fn table_names(spec: &TransferSpec, from: &mut dyn SqlTable) -> Result<Vec<Strin
         return Err(Error::new(Kind::NotFound, format!("cannot copy {}: {cause}", spec.from)));
     }
 
+    ensure_columns_qualified(spec, &names)?;
+    Ok(names)
+}
+
+/// Fails unless each column in `cast` and `types` is qualified with one of the `tables`.
+fn ensure_columns_qualified(spec: &TransferSpec, tables: &[String]) -> Result<(), Error> {
     let Options { casts, types, .. } = &spec.options;
-    let mut columns = casts.iter().map(|(column, _)| column).chain(types.iter().map(|(column, _)| column));
-    match columns.find(|column| names.iter().all(|table| column_in(table, column).is_none())) {
-        Some(column) => {
-            Err(Error::invalid(format!("`{column}` is not in a copied table; write TABLE.COLUMN")))
+    let columns = casts.iter().map(|(column, _)| column).chain(types.iter().map(|(column, _)| column));
+    for column in columns {
+        if tables.iter().all(|table| column_in(table, column).is_none()) {
+            return Err(Error::invalid(format!("`{column}` is not in a copied table; write TABLE.COLUMN")));
         }
-        None => Ok(names),
     }
+    Ok(())
 }
 
 /// Returns the column of `TABLE.COLUMN`, if it is in this table.
@@ -180,7 +190,8 @@ fn prepare(
             let columns: Vec<Column> = columns_of(from, &spec.from)?.into_iter().map(typed).collect();
             let layout = to.layout()?;
             let wanted = mapping::wanted_columns(spec, to, &layout, columns)?;
-            to.prepare(&wanted, &spec.options).map(|_| layout == Layout::Missing)
+            to.prepare(&wanted, &spec.options)?;
+            Ok(layout == Layout::Missing)
         })?;
         if is_new {
             created.push(name.clone());
@@ -211,7 +222,7 @@ fn is_in_key(definition: &Definition, column: &Column) -> bool {
 /// Returns `true` if the destination lacks an index and can have it. Reports it if it cannot.
 fn needs_index(spec: &TransferSpec, index: &Index, existing: &Definition) -> bool {
     let is_native = is_native(spec);
-    if index.sql.is_empty() || !is_native && index.columns.is_empty() {
+    if index.sql.is_empty() || (!is_native && index.columns.is_empty()) {
         let reason = "it has an expression, a condition or a method that cannot be translated";
         spec.report.skipped(schema::subject("index", &index.name, &existing.table), reason);
         return false;

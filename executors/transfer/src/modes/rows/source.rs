@@ -121,6 +121,69 @@ impl TableInput {
         }
         Ok(*self.started.insert(started))
     }
+
+    /// Passes the rows in `window`, or else all rows, to `consume`, and stores their size in `bytes`.
+    fn read<T>(
+        &mut self,
+        spec: &TransferSpec,
+        window: &mut Option<Window>,
+        origin: &Origin,
+        bytes: &mut u64,
+        consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let started = self.begin(spec)?;
+        let bound = window.as_mut().and_then(|window| window.start(started));
+        let export = Export { since: spec.options.newer_by.as_deref().zip(bound.as_deref()) };
+        let mut meter = Meter::new(None, spec.options.rate);
+        let read = |from: &mut dyn BufRead| {
+            let mut from = Reader::new(meter.reader(from));
+            if from.read_header().map_err(Error::from_read)? != column::names(&self.columns) {
+                return Err(columns_changed(spec));
+            }
+
+            let mut number = 0;
+            consume(&mut || {
+                let Some(row) = from.next_checked().map_err(Error::from_read)? else { return Ok(None) };
+                number += 1;
+                origin.set("", number);
+                if let Some(window) = window.as_mut() {
+                    window.observe(&row);
+                }
+                Ok(Some(row))
+            })
+        };
+
+        let consumed = stream::pipe(|to| self.table.export(&export, to), read)?;
+        *bytes = meter.bytes;
+        Ok(consumed)
+    }
+}
+
+/// Passes all rows of `files` to `consume`, and the records that cannot be parsed to `malformed`.
+fn read_files<T>(
+    spec: &TransferSpec,
+    files: &mut FileRows<'_>,
+    total_bytes: u64,
+    origin: &Origin,
+    malformed: &mut RejectedRows,
+    consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    // The size of a compressed file does not predict the size of its rows.
+    let is_plain = files.entries().iter().all(|entry| compression::inner_name(&entry.path).is_none());
+    let mut meter = Meter::new(is_plain.then_some(total_bytes), spec.options.rate);
+
+    files.rewind();
+    consume(&mut || {
+        let Some(row) = files.next(&mut |row, error| malformed.skip(row, &error.message))? else {
+            return Ok(None);
+        };
+        files.locate(origin);
+
+        let separator_bytes = row.len();
+        let value_bytes: usize = row.iter().flatten().map(String::len).sum();
+        meter.add(separator_bytes + value_bytes)?;
+        Ok(Some(row))
+    })
 }
 
 /// Transformed rows that can be read more than once.
@@ -180,12 +243,15 @@ impl<'a> RowSource<'a> {
         let dropped = &self.spec.options.transforms.drop;
         omissions.retain(|own| own.column.as_ref().is_none_or(|column| !dropped.contains(column)));
 
-        let [from, to] = [&self.spec.from, &self.spec.to].map(|location| Store::of(location));
-        let is_database = to.is_some_and(|to| to.is_sql() || to.has_connector() && to != Store::Kafka);
+        let from = Store::of(&self.spec.from);
+        let to = Store::of(&self.spec.to);
+        let is_database = to.is_some_and(|to| to.is_sql() || (to.has_connector() && to != Store::Kafka));
         let has_definitions = omissions.iter().any(|own| own.is_definition) && !self.spec.is_part_of_schema;
         let could_keep_definitions = has_definitions && (is_database || from == to);
         let destination = if could_keep_definitions { destination } else { None };
+
         match (destination, layout) {
+            // A new table lacks all of the definitions.
             (Some(_), Layout::Missing) => {}
             (Some(table), Layout::Schemaless(_)) if from == to => {
                 let existing = table.omissions()?;
@@ -271,9 +337,14 @@ impl<'a> RowSource<'a> {
 
     /// Warns if `read` differs from the result of [`RowSource::expected_rows`], unless concurrent writes explain it.
     pub(super) fn check_rows(&mut self, expected: Option<u64>, read: u64) -> Result<(), Error> {
-        let Some(before) = expected.filter(|before| *before != read) else { return Ok(()) };
+        let Some(before) = expected else { return Ok(()) };
+        if before == read {
+            return Ok(());
+        }
+
         let after = self.count()?;
-        if !(before.min(after)..=before.max(after)).contains(&read) {
+        let plausible = before.min(after)..=before.max(after);
+        if !plausible.contains(&read) {
             self.spec.report.warn(format_args!(
                 "{read} rows were read, but {} counts {after}",
                 location::masked(&self.spec.from)
@@ -309,50 +380,13 @@ impl<'a> RowSource<'a> {
             })
         };
 
-        let input = match input {
-            Input::Table(input) => input,
+        match input {
+            Input::Table(input) => input.read(spec, window, origin, bytes, transform),
             Input::Files(files) => {
                 *bytes = files.entries().iter().map(|entry| entry.size).sum();
-                let is_plain =
-                    files.entries().iter().all(|entry| compression::inner_name(&entry.path).is_none());
-                let mut meter = Meter::new(is_plain.then_some(*bytes), spec.options.rate);
-                files.rewind();
-                return transform(&mut || {
-                    let Some(row) = files.next(&mut |row, error| malformed.skip(row, &error.message))? else {
-                        return Ok(None);
-                    };
-                    files.locate(origin);
-                    meter.add(row.len() + row.iter().flatten().map(String::len).sum::<usize>())?;
-                    Ok(Some(row))
-                });
+                read_files(spec, files, *bytes, origin, &mut malformed, transform)
             }
-        };
-
-        let started = input.begin(spec)?;
-        let bound = window.as_mut().and_then(|window| window.start(started));
-        let export = Export { since: spec.options.newer_by.as_deref().zip(bound.as_deref()) };
-        let mut meter = Meter::new(None, spec.options.rate);
-        let read = |from: &mut dyn BufRead| {
-            let mut from = Reader::new(meter.reader(from));
-            if from.read_header().map_err(Error::from_read)? != column::names(&input.columns) {
-                return Err(columns_changed(spec));
-            }
-
-            let mut number = 0;
-            transform(&mut || {
-                let Some(row) = from.next_checked().map_err(Error::from_read)? else { return Ok(None) };
-                number += 1;
-                origin.set("", number);
-                if let Some(window) = window.as_mut() {
-                    window.observe(&row);
-                }
-                Ok(Some(row))
-            })
-        };
-
-        let consumed = stream::pipe(|to| input.table.export(&export, to), read)?;
-        *bytes = meter.bytes;
-        Ok(consumed)
+        }
     }
 
     /// Passes a table to `consume` in the common row format. The rows are parsed only if they are transformed.

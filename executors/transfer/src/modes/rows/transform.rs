@@ -109,36 +109,9 @@ impl<'a> Transformer<'a> {
 
         ensure_top_level(spec, &columns)?;
         let inputs = columns.clone();
-        let mut origins: Vec<Origin> = (0..columns.len()).map(Origin::Column).collect();
-        for name in &transforms.mask {
-            let index = position(&columns, name)?;
-            origins[index] = Origin::Masked(index);
-            columns[index] = derived_text(&columns[index]);
-        }
-
-        for name in &transforms.drop {
-            let index = position(&columns, name)?;
-            origins.remove(index);
-            // The rest of a primary key would not be unique.
-            if columns.remove(index).key_position.is_some() {
-                columns.iter_mut().for_each(|column| column.key_position = None);
-            }
-        }
-
-        // All names are checked before any is changed, so that two columns can swap theirs.
-        for (old, _) in &transforms.rename {
-            position(&columns, old)?;
-        }
-        for column in &mut columns {
-            column.name = renamed(transforms, &column.name).to_owned();
-        }
-
-        for (name, value) in &transforms.add {
-            columns.push(Column::text(name));
-            origins.push(Origin::Constant(value.clone()));
-        }
-
+        let origins = reshape(transforms, &mut columns)?;
         ensure_distinct(columns.iter().map(|column| column.name.as_str()))?;
+
         Ok(Transformer {
             spec,
             input_width: source.len(),
@@ -250,6 +223,40 @@ impl<'a> Transformer<'a> {
     }
 }
 
+/// Applies `mask`, `drop`, `rename` and `add` to `columns`, and returns the origin of each resulting column.
+fn reshape(transforms: &Transforms, columns: &mut Vec<Column>) -> Result<Vec<Origin>, Error> {
+    let mut origins: Vec<Origin> = (0..columns.len()).map(Origin::Column).collect();
+    for name in &transforms.mask {
+        let index = position(columns, name)?;
+        origins[index] = Origin::Masked(index);
+        columns[index] = derived_text(&columns[index]);
+    }
+
+    for name in &transforms.drop {
+        let index = position(columns, name)?;
+        origins.remove(index);
+        // The rest of a primary key would not be unique.
+        if columns.remove(index).key_position.is_some() {
+            columns.iter_mut().for_each(|column| column.key_position = None);
+        }
+    }
+
+    // All names are checked before any is changed, so that two columns can swap theirs.
+    for (old, _) in &transforms.rename {
+        position(columns, old)?;
+    }
+    for column in columns.iter_mut() {
+        column.name = renamed(transforms, &column.name).to_owned();
+    }
+
+    for (name, value) in &transforms.add {
+        columns.push(Column::text(name));
+        origins.push(Origin::Constant(value.clone()));
+    }
+
+    Ok(origins)
+}
+
 /// Returns a column for text that is made from the values of another.
 fn derived_text(column: &Column) -> Column {
     let Column { is_required, key_position, field, .. } = *column;
@@ -262,9 +269,10 @@ fn content<'v>(column: &Column, value: Option<&'v str>) -> Option<Cow<'v, str>> 
     let value = value?;
     match column.kind {
         Kind::Char(_) => Some(value.trim_end_matches(' ').into()),
-        _ if column.has_mixed_types() => {
-            read_scalar(value).map_or(Some(value.into()), |text| text.map(Cow::Owned))
-        }
+        _ if column.has_mixed_types() => match read_scalar(value) {
+            Ok(text) => text.map(Cow::Owned),
+            Err(_) => Some(value.into()),
+        },
         _ => Some(value.into()),
     }
 }

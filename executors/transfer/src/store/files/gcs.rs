@@ -63,6 +63,7 @@ impl Gcs {
                 "missing bucket in gs://{name}; use gs://{name}/BUCKET/PATH"
             )));
         }
+
         Ok(Gcs {
             bucket: Bucket::connect(name, connection, bucket, options)?,
             scope: Scope::parse(path),
@@ -89,6 +90,7 @@ impl Gcs {
         } else {
             return Ok(name);
         };
+
         let location = format!("{}/{}", self.bucket.location(), name.escape_debug());
         let message = format!("cannot write {location}: an object's name cannot {problem}; rename it");
         Err(Error::new(Kind::Rejected, message))

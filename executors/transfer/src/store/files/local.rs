@@ -416,10 +416,15 @@ impl Sink for Files {
             Ok(dir) => rustix::fs::syncfs(&dir).map_err(io::Error::from),
             // Nothing was written.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            // A drop box is writable but not readable, so its file system can only be synced with all the others.
+            // A drop box is writable but not readable, so an unnamed file in it identifies its file system.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                rustix::fs::sync();
-                Ok(())
+                let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+                if let Ok(file) = rustix::fs::open(&self.dir, flags, Mode::WUSR) {
+                    rustix::fs::syncfs(&file).map_err(io::Error::from)
+                } else {
+                    rustix::fs::sync();
+                    Ok(())
+                }
             }
             Err(error) => Err(error),
         };

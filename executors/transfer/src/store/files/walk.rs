@@ -23,10 +23,12 @@ pub(super) fn walk<'a, I>(
 where
     I: Iterator<Item = Result<Entry, Error>> + Send + 'a,
 {
+    // The stack of unfinished listings, from the root down to the current directory.
     let mut open = match read_dir(b"") {
         Ok(root) => vec![root],
         Err(error) => return Box::new(std::iter::once(Err(error))),
     };
+
     Box::new(std::iter::from_fn(move || {
         loop {
             let mut dir = match open.last_mut()?.next() {
@@ -37,6 +39,8 @@ where
                     continue;
                 }
             };
+
+            // Open a directory before returning it, so that its entry can say that it is unreadable.
             match read_dir(dir.path_bytes()) {
                 Ok(entries) => open.push(entries),
                 // The directory was deleted after its parent was listed.
@@ -55,6 +59,7 @@ where
 pub(super) fn child(dir: &[u8], name: &[u8], kind: EntryKind) -> Entry {
     let slash: &[u8] = if kind == EntryKind::Directory { b"/" } else { b"" };
     let entry = Entry::at([dir, name, slash].concat());
+
     // A server that returns such a name is attempting path traversal.
     let kind = if !is_valid_name(name) {
         EntryKind::Unreadable { reason: format!("cannot read {}: the name is invalid", entry.path) }
@@ -85,18 +90,20 @@ fn is_valid_name(name: &[u8]) -> bool {
 pub(super) fn check_path(entry: &Entry) -> Result<(), Error> {
     let path = entry.path_bytes();
     let path = if entry.is_dir() { path.strip_suffix(b"/").unwrap_or(path) } else { path };
-    let reason = if !path.split(|byte| *byte == b'/').all(is_valid_name) {
-        "it is not a valid file name"
-    } else if !entry.is_dir()
-        && !is_partial_file(entry)
-        && path.rsplit(|byte| *byte == b'/').next().is_some_and(is_partial)
-    {
-        "the name is reserved for partial files"
-    } else {
-        return Ok(());
+    let reject = |reason: &str| {
+        let path = entry.path.escape_debug();
+        Error::new(Kind::Rejected, format!("cannot write `{path}`: {reason}; rename or exclude it"))
     };
-    let path = entry.path.escape_debug();
-    Err(Error::new(Kind::Rejected, format!("cannot write `{path}`: {reason}; rename or exclude it")))
+
+    if !path.split(|byte| *byte == b'/').all(is_valid_name) {
+        return Err(reject("it is not a valid file name"));
+    }
+
+    let has_reserved_name = path.rsplit(|byte| *byte == b'/').next().is_some_and(is_partial);
+    if has_reserved_name && !entry.is_dir() && !is_partial_file(entry) {
+        return Err(reject("the name is reserved for partial files"));
+    }
+    Ok(())
 }
 
 /// Returns the name of the partial file or manifest for the file `name`. Its length is fixed, so it is valid
@@ -109,9 +116,10 @@ pub(super) fn partial_name(name: &[u8], suffix: &str) -> String {
 pub(super) fn is_partial(name: &[u8]) -> bool {
     let stem =
         [PARTIAL_SUFFIX, MANIFEST_SUFFIX].iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes()));
-    stem.and_then(<[u8]>::split_last_chunk::<TAG_LEN>).is_some_and(|(start, tag)| {
-        start.starts_with(b".") && start.ends_with(b".") && tag.iter().all(u8::is_ascii_hexdigit)
-    })
+    let Some(stem) = stem else { return false };
+    let Some((start, tag)) = stem.split_last_chunk::<TAG_LEN>() else { return false };
+
+    start.starts_with(b".") && start.ends_with(b".") && tag.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// Formats the manifest line that records a completed part of a file: its number and its hash.

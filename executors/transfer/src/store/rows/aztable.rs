@@ -121,6 +121,7 @@ impl AzTable {
     }
 
     /// Passes each page of entities to `consume`. Returns `false` if the table does not exist.
+    /// `select` lists the properties to fetch. If it is empty, all are fetched.
     fn for_each_page(
         &self,
         filter: Option<&str>,
@@ -182,7 +183,9 @@ impl Table for AzTable {
         let schema = self.schema.clone().unwrap_or_default();
 
         let mut filter = self.filter.clone();
-        if let Some((name, value)) = options.since.filter(|(name, _)| schema.is_uniform(name)) {
+        if let Some((name, value)) = options.since
+            && schema.is_uniform(name)
+        {
             let column = columns.iter().find(|column| column.name == name);
             let column = column
                 .ok_or_else(|| Error::invalid(format!("{} has no column `{name}`", self.display_name)))?;
@@ -245,7 +248,7 @@ impl Destination for AzTable {
         let layout = self.layout()?;
         let stored = |column: &Column| {
             let is_annotated = column::find(wanted, &edm::annotation(&column.name), false).is_some();
-            let adapts = column.is_untyped() && !is_annotated || options.cast(&column.name).is_some();
+            let adapts = (column.is_untyped() && !is_annotated) || options.cast(&column.name).is_some();
             let known = if adapts && column.name != TIMESTAMP {
                 column::find(layout.columns(), &column.name, false)
             } else {
@@ -271,7 +274,12 @@ impl Destination for AzTable {
     fn stored_as(&mut self, column: &Column) -> Result<Option<Column>, Error> {
         let is_kept = column.name != TIMESTAMP && edm::annotated(&column.name).is_none();
         let existing = self.columns()?.unwrap_or_default();
-        Ok(is_kept.then(|| column::find(&existing, &column.name, false).unwrap_or(column).clone()))
+        if !is_kept {
+            return Ok(None);
+        }
+
+        let stored = column::find(&existing, &column.name, false).unwrap_or(column);
+        Ok(Some(stored.clone()))
     }
 
     /// Does nothing, because each batch is visible as soon as it is written.

@@ -160,6 +160,7 @@ impl Connector {
     }
 
     fn supports(&mut self, capability: Capability) -> Result<bool, Error> {
+        // An empty exchange starts the connector, whose first reply lists its capabilities.
         self.exchange("open", |_| Ok(()))?;
         Ok(self.capabilities.contains(&capability))
     }
@@ -231,9 +232,9 @@ impl Connector {
         self.columns.as_ref().map(|all| all.iter().map(convert).collect())
     }
 
-    fn request_count(&mut self, any: bool) -> Result<u64, Error> {
+    fn request_count(&mut self, request: Request) -> Result<u64, Error> {
         self.require_reading()?;
-        self.exchange("read", |process| match process.call(Request::Count { any })? {
+        self.exchange("read", |process| match process.call(request)? {
             Reply::Count { rows } => Ok(rows),
             _ => Err(process.unexpected()),
         })
@@ -317,7 +318,8 @@ impl Table for Connector {
         self.columns()?;
         let columns = self.columns.clone().unwrap_or_default();
         let mapped = self.is_mapped;
-        write_text(&[columns.iter().map(|column| Some(column.name.clone())).collect()], to)?;
+        let header: Row = columns.iter().map(|column| Some(column.name.clone())).collect();
+        write_text(&[header], to)?;
 
         let split = self.split.clone();
         self.exchange("read", |process| {
@@ -348,11 +350,11 @@ impl Table for Connector {
 
 impl Count for Connector {
     fn count(&mut self) -> Result<u64, Error> {
-        self.request_count(false)
+        self.request_count(Request::Count { any: false })
     }
 
     fn has_rows(&mut self) -> Result<bool, Error> {
-        Ok(self.request_count(true)? > 0)
+        Ok(self.request_count(Request::Count { any: true })? > 0)
     }
 }
 

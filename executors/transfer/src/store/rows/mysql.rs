@@ -30,6 +30,8 @@ mod values;
 /// The URL scheme.
 const SCHEME: &str = "mysql";
 const MAX_NAME_CHARS: usize = 64;
+/// The first version of MariaDB that has the type `uuid`.
+const MARIADB_UUID_VERSION: (u32, u32) = (10, 7);
 /// Session settings. The first line ensures that values are formatted consistently and that the server
 /// rejects data instead of truncating it. The timeouts limit how long the server waits for a slow reader or
 /// for a lock, and how long it holds the locks of a dead transfer. The last line overrides server defaults that
@@ -49,7 +51,8 @@ const LOCAL_ZONE: &str = "SELECT @@time_zone FROM DUAL \
 const INCOMPLETE_WARNINGS: [u16; 3] = [1260, 1301, 1931];
 /// SQL condition that detects a JSON column in MariaDB, where such a column is text with a `json_valid` check
 /// constraint.
-const IS_JSON: &str = "EXISTS (SELECT 1 FROM information_schema.CHECK_CONSTRAINTS j WHERE j.CONSTRAINT_SCHEMA = ? AND j.TABLE_NAME = ? \
+const IS_JSON: &str = "EXISTS (SELECT 1 FROM information_schema.CHECK_CONSTRAINTS j \
+                       WHERE j.CONSTRAINT_SCHEMA = ? AND j.TABLE_NAME = ? \
                        AND j.CHECK_CLAUSE = concat('json_valid(`', c.COLUMN_NAME, '`)'))";
 
 /// A query that finds the table if MariaDB keeps the history of its rows.
@@ -105,8 +108,10 @@ impl Mysql {
         query: Option<&str>,
     ) -> Result<Mysql, Error> {
         let display_name = format!("{SCHEME}://{name}/{table}");
-        let (schema, table) =
-            table.split_once('.').map_or((None, table), |(schema, table)| (Some(schema), table));
+        let (schema, table) = match table.split_once('.') {
+            Some((schema, table)) => (Some(schema), table),
+            None => (None, table),
+        };
         if query.is_none() && (table.is_empty() || schema == Some("")) {
             return Err(Error::invalid(format!(
                 "the URL {display_name} does not name a table; use {SCHEME}://{name}/TABLE"
@@ -145,7 +150,7 @@ impl Mysql {
             display_name,
             local_zone,
             is_mariadb,
-            has_uuid: is_mariadb && (major, minor) >= (10, 7),
+            has_uuid: is_mariadb && (major, minor) >= MARIADB_UUID_VERSION,
             collation,
         })
     }
@@ -247,6 +252,24 @@ impl Mysql {
         self.execute("START TRANSACTION")
     }
 
+    fn column_from_catalog(&self, info: ColumnInfo) -> Column {
+        let (name, mut sql_type, collation, is_required, key_ordinal, is_computed) = info;
+        if let Some(collation) = collation
+            && sql_type != "json"
+        {
+            sql_type.push_str(&format!(" COLLATE {collation}"));
+        }
+
+        let mut column = types::column(&name, &sql_type);
+        if column.kind == column::Kind::Json && !self.is_mariadb {
+            column.restriction = Some(Restriction::UniqueKeys);
+        }
+
+        let key_position = key_ordinal.map(|ordinal| ordinal.saturating_sub(1));
+        let generated = is_computed.then_some(Generated::Computed);
+        Column { is_required, key_position, generated, ..column }
+    }
+
     /// Formats a column's type and nullability for a definition.
     fn column_definition(&self, column: &Column) -> String {
         let required = match (column.is_required, column.kind) {
@@ -301,35 +324,24 @@ impl Table for Mysql {
 
         // MySQL has a JSON type. Its condition is always false, and only uses up the same two parameters.
         let is_json = if self.is_mariadb { IS_JSON } else { "? <> ? AND FALSE" };
+        // Each row of the result is a `ColumnInfo`.
         let query = format!(
-            "SELECT c.COLUMN_NAME, if({is_json}, 'json', c.COLUMN_TYPE), c.COLLATION_NAME, c.IS_NULLABLE = 'NO', k.ORDINAL_POSITION, \
+            "SELECT c.COLUMN_NAME, if({is_json}, 'json', c.COLUMN_TYPE), c.COLLATION_NAME, \
+             c.IS_NULLABLE = 'NO', k.ORDINAL_POSITION, \
              coalesce(c.GENERATION_EXPRESSION, '') <> '' \
-             FROM information_schema.COLUMNS c LEFT JOIN information_schema.KEY_COLUMN_USAGE k \
+             FROM information_schema.COLUMNS c \
+             LEFT JOIN information_schema.KEY_COLUMN_USAGE k \
              ON k.TABLE_SCHEMA = ? AND k.TABLE_NAME = ? AND k.CONSTRAINT_NAME = 'PRIMARY' AND k.COLUMN_NAME = c.COLUMN_NAME \
-             WHERE c.TABLE_SCHEMA = ? AND c.TABLE_NAME = ? ORDER BY c.ORDINAL_POSITION"
+             WHERE c.TABLE_SCHEMA = ? AND c.TABLE_NAME = ? \
+             ORDER BY c.ORDINAL_POSITION"
         );
 
         let schema = &self.schema;
         let table = &self.table;
         let params = (schema, table, schema, table, schema, table);
         let found: Result<Vec<ColumnInfo>, mysql::Error> = self.conn.exec(query, params);
-        let columns = found.map_err(|error| self.failed(&error))?.into_iter();
-
-        let columns = columns.map(|(name, mut sql_type, collation, is_required, in_key, is_computed)| {
-            if let Some(collation) = collation
-                && sql_type != "json"
-            {
-                sql_type.push_str(&format!(" COLLATE {collation}"));
-            }
-            let in_key = in_key.map(|position| position.saturating_sub(1));
-            let generated = is_computed.then_some(Generated::Computed);
-            let mut column = types::column(&name, &sql_type);
-            if column.kind == column::Kind::Json && !self.is_mariadb {
-                column.restriction = Some(Restriction::UniqueKeys);
-            }
-            Column { is_required, key_position: in_key, generated, ..column }
-        });
-        let columns: Vec<Column> = columns.collect();
+        let found = found.map_err(|error| self.failed(&error))?;
+        let columns: Vec<Column> = found.into_iter().map(|info| self.column_from_catalog(info)).collect();
 
         // No columns means that the table does not exist.
         Ok((!columns.is_empty()).then_some(columns))
@@ -389,6 +401,8 @@ impl Table for Mysql {
         self.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
         self.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT")?;
 
+        // The columns are the time in UTC and the local time. If the clocks go back within the next hour, the local
+        // time is taken as it would be after that change, so that no later row has an earlier time.
         let query = "SELECT timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6)), timestampdiff(MICROSECOND, \
                      '1970-01-01', least(now(6), from_unixtime(unix_timestamp() + 3601) - INTERVAL 1 HOUR))";
         let micros = self.conn.query_first(query).map_err(|error| self.failed(&error))?;

@@ -177,6 +177,28 @@ impl Postgres {
         Ok(columns.iter().map(select).collect::<Vec<_>>().join(", "))
     }
 
+    /// Returns an omission for each column whose values refer to large objects.
+    fn large_object_omissions(&mut self) -> Result<Vec<Omission>, Error> {
+        let mut omissions = Vec::new();
+        for column in self.columns()?.unwrap_or_default() {
+            let name = quoted(&column.name);
+            let references = match column.native_type_in(SCHEME) {
+                Some("oid") => name,
+                Some("oid[]") => format!("unnest({name})"),
+                _ => continue,
+            };
+
+            let references = format!("SELECT {references} FROM {}", self.relation());
+            let query = format!("SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN ({references})");
+            if self.query_count(&query)? > 0 {
+                let reason = "only their OIDs are copied; read them with `lo_get` in a `query`";
+                omissions.push(Omission::of_column(&column.name, "the large objects", reason));
+            }
+        }
+
+        Ok(omissions)
+    }
+
     fn failed(&self, error: &postgres::Error) -> Error {
         convert_error(&self.display_name, error)
     }
@@ -277,23 +299,7 @@ impl Table for Postgres {
     }
 
     fn omissions(&mut self) -> Result<Vec<Omission>, Error> {
-        let mut omissions = Vec::new();
-        for column in self.columns()?.unwrap_or_default() {
-            let name = quoted(&column.name);
-            let references = match column.native_type_in(SCHEME) {
-                Some("oid") => name,
-                Some("oid[]") => format!("unnest({name})"),
-                _ => continue,
-            };
-
-            let references = format!("SELECT {references} FROM {}", self.relation());
-            let query = format!("SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN ({references})");
-            if self.query_count(&query)? > 0 {
-                let reason = "only their OIDs are copied; read them with `lo_get` in a `query`";
-                omissions.push(Omission::of_column(&column.name, "the large objects", reason));
-            }
-        }
-
+        let mut omissions = self.large_object_omissions()?;
         if self.query.is_some() {
             return Ok(omissions);
         }
@@ -415,8 +421,10 @@ fn convert_error(display_name: &str, error: &postgres::Error) -> Error {
 
     let code = db_error.code().code();
     let kind = match code.get(..2).unwrap_or_default() {
+        // A failed login, or a missing privilege.
         "28" => Kind::AccessDenied,
         _ if code == "42501" => Kind::AccessDenied,
+        // An unknown database, schema or table.
         "3D" | "3F" => Kind::NotFound,
         _ if code == "42P01" => Kind::NotFound,
         // The data violates the table's types or constraints.
@@ -436,7 +444,9 @@ fn convert_error(display_name: &str, error: &postgres::Error) -> Error {
             "; use a role that bypasses the policy, or set `row_security` to read only the visible rows of a source"
                 .to_owned()
         }
+        // A `NOT NULL` violation.
         "23502" => format!("; {}", sql::NULL_REMEDY),
+        // An undefined object, such as a type.
         "42704" => "; create it, or choose another type with `types`".to_owned(),
         _ => String::new(),
     };

@@ -20,6 +20,8 @@ use crate::table::rows;
 
 /// Maximum number of characters of a value that a message quotes.
 const MAX_QUOTED_CHARS: usize = 60;
+/// Number of digits after the point that a `money` column is assumed to keep.
+const MONEY_SCALE: i64 = 2;
 
 /// Why a value cannot be stored.
 #[derive(Debug, Clone, Copy)]
@@ -232,11 +234,19 @@ impl Converter {
             return Ok(number::whole_float(value, bytes));
         }
 
+        self.decode_bits(value, from, to)
+    }
+
+    /// Converts between a bit string, such as `0101`, and a bit field, which is written as a decimal number.
+    /// Returns `None` if the value needs no rewriting.
+    fn decode_bits(&self, value: &str, from: Kind, to: Kind) -> Result<Option<String>, Loss> {
         let is_bits = self.from.restriction == Some(Restriction::Bits);
         if self.to.restriction == Some(Restriction::Bits) {
-            let number =
-                if from == Kind::Bool { parse_bool(value).map(u64::from) } else { value.parse().ok() };
-            let width = self.from.bit_field_width().or((from == Kind::Bool).then_some(1));
+            // A Boolean counts as a field of one bit.
+            let is_bool = from == Kind::Bool;
+            let number = if is_bool { parse_bool(value).map(u64::from) } else { value.parse().ok() };
+            let width = self.from.bit_field_width().or(is_bool.then_some(1));
+
             return match width.zip(number) {
                 Some((width, number)) => Ok(Some(format!("{number:0width$b}"))),
                 None if is_bits || from.is_text() => Ok(None),
@@ -255,7 +265,7 @@ impl Converter {
             };
         }
 
-        let holds_bits = to.is_text() || to == Kind::Bool && value.len() == 1;
+        let holds_bits = to.is_text() || (to == Kind::Bool && value.len() == 1);
         if is_bits && !holds_bits { Err(Loss::invalid("is a bit string")) } else { Ok(None) }
     }
 
@@ -265,9 +275,11 @@ impl Converter {
         }
 
         let number = Decimal::parse(value).and_then(|number| number.to_integer());
-        match (number.ok_or(Loss::invalid("is not true or false"))?, &self.to.restriction) {
+        let number = number.ok_or(Loss::invalid("is not true or false"))?;
+        match (number, &self.to.restriction) {
             (0, _) => Ok("f".to_owned()),
             (1, _) => Ok("t".to_owned()),
+            // A Boolean of MySQL can hold any small integer.
             (number, Some(Restriction::Range(range)))
                 if range.contains(&number) && !self.cast.nonzero_is_true =>
             {
@@ -295,7 +307,7 @@ impl Converter {
     fn restricted_scale(&self) -> Option<i64> {
         match self.to.restriction {
             Some(Restriction::Scale(scale)) => Some(i64::from(scale)),
-            Some(Restriction::Money) => Some(2),
+            Some(Restriction::Money) => Some(MONEY_SCALE),
             _ => None,
         }
     }
@@ -438,13 +450,17 @@ impl Converter {
             Some(format) => self.permit(time::parse_clock_as(format, value), NOT_IN_FORMAT)?,
             None => time::parse_clock(value).ok_or(NOT_ISO)?,
         };
-        Ok(time::format_clock(nanos.signum() * self.fraction(nanos.abs(), digits)?))
+
+        // A time of MySQL can be negative, and loses the same digits as its absolute value.
+        let magnitude = self.fraction(nanos.abs(), digits)?;
+        Ok(time::format_clock(nanos.signum() * magnitude))
     }
 
     fn timestamp(&mut self, value: &str, from: Kind, to: Kind) -> Converted {
         if time::is_zero_date(value) {
             let loss = Loss::permitted_by("zero_date_to_null", "is a zero date");
-            return self.permit(self.cast.zero_date_to_null.then_some(None), loss);
+            self.permit(self.cast.zero_date_to_null.then_some(()), loss)?;
+            return Ok(None);
         }
 
         let moment = match (&self.cast.format, Moment::parse(value)) {
@@ -513,10 +529,8 @@ impl Converter {
             return Err(NOT_A_NUMBER);
         }
 
-        let fraction = value.rsplit_once('.').map_or("", |(_, fraction)| fraction);
-        let digits = fraction.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
         let scale = self.restricted_scale().and_then(|scale| usize::try_from(scale).ok());
-        if scale.is_some_and(|scale| digits.trim_end_matches('0').len() > scale) {
+        if scale.is_some_and(|scale| count_fraction_digits(value) > scale) {
             self.permit(self.cast.excess, LOSES_DIGITS)?;
         }
 
@@ -576,6 +590,14 @@ fn inapplicable_rule(cast: &Cast, column: &Column) -> Option<&'static str> {
     rules.into_iter().find_map(|(rule, is_inapplicable)| is_inapplicable.then_some(rule))
 }
 
+/// Counts the digits that follow the last point, without trailing zeros.
+fn count_fraction_digits(value: &str) -> usize {
+    let Some((_, fraction)) = value.rsplit_once('.') else { return 0 };
+    let digits = fraction.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+    digits.trim_end_matches('0').len()
+}
+
+/// Returns the range of a two's complement integer of this size.
 fn signed_range(bytes: u8) -> RangeInclusive<i128> {
     let limit = 1 << (u32::from(bytes.clamp(1, 8)) * 8 - 1);
     -limit..=limit - 1

@@ -18,18 +18,24 @@ pub(crate) fn restate(from: &Column, to: &Column, value: &str) -> Option<String>
             || column.bit_field_width().is_some()
     };
     if is_opaque(from) || is_opaque(to) || to.kind == Kind::Native {
-        None
-    } else if to.kind == Kind::Json && !from.is_json_text(value) {
-        Some(to_json(from, value))
-    } else if to.kind != Kind::Json && from.has_mixed_types() {
-        restate_scalar(Kind::Text(None), to.kind, &read_scalar(value).ok()??)
-    } else {
-        restate_scalar(from.kind, to.kind, value)
+        return None;
     }
+
+    if to.kind == Kind::Json && !from.is_json_text(value) {
+        return Some(to_json(from, value));
+    }
+
+    // The values of a field with mixed types are JSON, whose quotes are no part of their meaning.
+    if to.kind != Kind::Json && from.has_mixed_types() {
+        let Ok(Some(content)) = read_scalar(value) else { return None };
+        return restate_scalar(Kind::Text(None), to.kind, &content);
+    }
+
+    restate_scalar(from.kind, to.kind, value)
 }
 
 fn restate_scalar(from: Kind, to: Kind, value: &str) -> Option<String> {
-    // No number is equal to a quoted text.
+    // A value that no number stands for is put in quotes, so that it differs from whatever number it has become.
     let unequal = || format!("{value:?}");
     Some(match (from, to) {
         (Kind::Char(_), _) => restate_scalar(Kind::Text(None), to, value.trim_end_matches(' '))?,

@@ -7,6 +7,8 @@ use serde_json::value::RawValue;
 
 /// The largest exponent that is accepted. It covers PostgreSQL's `numeric`, and bounds the formatted length.
 const MAX_EXPONENT: i64 = 200_000;
+/// No binary64 number has more significant digits.
+const MAX_FLOAT_DIGITS: usize = 767;
 
 /// The number `digits` × 10^`exponent`. Equal numbers have equal fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,8 +120,7 @@ impl Decimal {
 
     /// Returns `true` if `float` gives this number back, in its shortest form or with this many digits.
     pub(crate) fn is_kept_by(&self, float: impl fmt::LowerExp) -> bool {
-        // No binary64 number has more significant digits.
-        let precision = self.digits.len().saturating_sub(1).min(767);
+        let precision = self.digits.len().saturating_sub(1).min(MAX_FLOAT_DIGITS);
         let is_same = |text: String| Decimal::parse(&text).as_ref() == Some(self);
         is_same(format!("{float:e}")) || is_same(format!("{float:.precision$e}"))
     }

@@ -119,7 +119,7 @@ fn same_path_on_another_node_causes_a_warning() -> Result<()> {
 
 #[test]
 fn each_node_expires_only_the_generations_of_its_own_disk() -> Result<()> {
-    for (from, kept, is_ambiguous) in [("$DIR/s/", "1 3", true), ("pipe:cat s/a", "3", false)] {
+    for (from, kept) in [("$DIR/s/", "1 3"), ("pipe:cat s/a", "3")] {
         let workspace = source("")?;
         for (node, content) in [("n1", "1"), ("n2", "22"), ("n2", "3")] {
             workspace.write("s/a", content)?;
@@ -127,9 +127,21 @@ fn each_node_expires_only_the_generations_of_its_own_disk() -> Result<()> {
             Run::of(command.env("BERTH_NODE", node))?.expect(exit::OK, "")?;
         }
         ensure!(objects(&workspace)? == kept, "{from}");
+    }
+    Ok(())
+}
+
+#[test]
+fn restore_warns_of_alternating_hosts_but_not_of_a_renamed_one() -> Result<()> {
+    for (nodes, is_ambiguous) in [(["n1", "n2", "n2"], false), (["n1", "n2", "n1"], true)] {
+        let workspace = source("echo 1 > a")?;
+        for node in nodes {
+            let mut command = workspace.command("from $DIR/s/\nto bk/\ngenerations 3")?;
+            Run::of(command.env("BERTH_NODE", node))?.expect(exit::OK, "")?;
+        }
 
         let restore = workspace.run(RESTORE)?.expect(exit::OK, "")?;
-        ensure!(restore.stderr.contains("another source or host") == is_ambiguous, "{from}: {restore:?}");
+        ensure!(restore.stderr.contains("another source or host") == is_ambiguous, "{nodes:?}: {restore:?}");
     }
     Ok(())
 }
@@ -140,8 +152,9 @@ fn array_restores_one_generation_although_a_backup_finishes_meanwhile() -> Resul
         let workspace = source("for n in $(seq 20); do echo old > $n; done")?;
         let backup = workspace.run(BACKUP)?.expect(exit::OK, "")?;
         let selector = if is_named { backup.output("generation") } else { "latest" };
-        let restore =
-            |index: u32| workspace.run(&format!("from bk/\nto out/\nrestore {selector}\nshare {index}/2"));
+        let restore = |index: u32| {
+            workspace.run(&format!("from bk/\nto out/\nrestore {selector}\nexact true\nshare {index}/2"))
+        };
 
         let first = restore(0)?.expect(exit::OK, "")?;
         let is_split = workspace.sh("ls out | wc -l")?.trim() != "20";

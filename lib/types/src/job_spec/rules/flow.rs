@@ -59,25 +59,25 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         "cannot be used in a mapped group, with `fail_fast` or with an `if` that reads the index or its value, because the indexes then start one by one",
     )?;
 
-    let limit = match *allow_failure {
-        None | Some(AllowFailure::Always) => None,
-        Some(AllowFailure::Count(count)) => Some((count, limits::ARRAY_SIZE)),
-        Some(AllowFailure::Percent(percent)) => Some((percent, limits::PERCENT)),
-    };
-    if let Some((limit, bounds)) = limit {
-        ensure(
-            "allow_failure",
-            is_array,
-            "a number or percentage requires `count` or `for_each`; use `true`",
-        )?;
-        in_range("allow_failure", Some(limit), bounds)?;
-    }
-
+    check_failure_limit(task)?;
     ensure("is_postcondition", !(*is_postcondition && is_array), "cannot be used in an array")?;
     for code in skip_exit_codes {
         in_range("skip_exit_codes", Some(code.cast_unsigned()), limits::RETRY_EXIT_CODE)?;
     }
     distinct("skip_exit_codes", skip_exit_codes)
+}
+
+/// Checks an `allow_failure` that is a number or a percentage of an array's tasks.
+fn check_failure_limit(task: &TaskSpec) -> Checked {
+    let (limit, bounds) = match task.flow.allow_failure {
+        None | Some(AllowFailure::Always) => return Ok(()),
+        Some(AllowFailure::Count(count)) => (count, limits::ARRAY_SIZE),
+        Some(AllowFailure::Percent(percent)) => (percent, limits::PERCENT),
+    };
+
+    let is_array = task.count != Count::Single;
+    ensure("allow_failure", is_array, "a number or percentage requires `count` or `for_each`; use `true`")?;
+    in_range("allow_failure", Some(limit), bounds)
 }
 
 fn check_types(condition: &Predicate, task: &TaskSpec, params: &[Param]) -> Result<(), String> {

@@ -47,6 +47,7 @@ pub(super) fn check(program: &ProgramSpec, container: &Container) -> Checked {
 
 fn check_container(container: &Container) -> Checked {
     let Container { entrypoint, work_dir, tmpfs, shared_memory, ports, pull_secret } = container;
+
     let entrypoint = entrypoint.as_deref().unwrap_or_default();
     let has_program = entrypoint.first().is_none_or(|program| !program.is_empty());
     ensure("container.entrypoint", has_program, "must not start with an empty string")?;
@@ -56,6 +57,7 @@ fn check_container(container: &Container) -> Checked {
         entrypoint.iter().all(|text| !text.contains('\0')),
         "contains a NUL byte",
     )?;
+
     no_error("container.work_dir", work_dir.as_deref().and_then(Container::work_dir_error))?;
     at_most("container.tmpfs", tmpfs.len(), PORTS_MAX)?;
     tmpfs.iter().try_for_each(|path| no_error("container.tmpfs", VolumeMount::path_error(path)))?;
@@ -65,6 +67,7 @@ fn check_container(container: &Container) -> Checked {
         pull_secret.as_deref().is_none_or(is_secret_name),
         "is not a secret name",
     )?;
+
     at_most("container.ports", ports.len(), PORTS_MAX)?;
     for Port { name, container, node, udp: _ } in ports {
         valid_name("container.ports", name, NameKind::Object)?;
@@ -115,7 +118,7 @@ fn check_condition(Condition { kind, subject, settings }: &Condition) -> Checked
     no_error("wait", kind.subject_error(subject).map(|error| format!("`{}` {error}", kind.as_str())))?;
 
     for (name, value) in settings.iter() {
-        let applies = (name == "status") == (*kind == ConditionKind::Http);
+        let applies = if *kind == ConditionKind::Http { name == "status" } else { name != "status" };
         let bounds = match bounds_of(name, &CONDITION_SETTINGS) {
             Some(bounds) if applies => bounds,
             _ => {

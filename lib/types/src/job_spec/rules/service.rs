@@ -62,21 +62,7 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
     );
     ensure("", is_process, "a service must use `exec`, `python` or `container`")?;
 
-    let batch_fields = [
-        ("role", task.role != TaskRole::Main),
-        ("retry", task.retry != Retry::default()),
-        ("timeout", task.runtime.timeout.is_some()),
-        ("after_each", !task.flow.after_each.is_empty()),
-        ("allow_failure", task.flow.allow_failure.is_some()),
-        ("skip_exit_codes", !task.flow.skip_exit_codes.is_empty()),
-        ("setup", task.flow.setup),
-        ("is_postcondition", task.flow.is_postcondition),
-        ("gang", task.placement.gang),
-        ("max_parallel", task.placement.max_parallel.is_some()),
-        ("semaphores", !task.placement.semaphores.is_empty()),
-    ];
-    none_set(&batch_fields, "applies only to tasks that run to completion; remove it")?;
-
+    reject_batch_fields(task)?;
     check_ports(task, ports)?;
     check_health(service, health)?;
 
@@ -107,6 +93,23 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
         recycle_memory.is_none_or(|threshold| Some(threshold) < limit),
         "must be below the memory limit, at which the instance is killed; lower it or raise `resources.memory`",
     )
+}
+
+fn reject_batch_fields(task: &TaskSpec) -> Checked {
+    let batch_fields = [
+        ("role", task.role != TaskRole::Main),
+        ("retry", task.retry != Retry::default()),
+        ("timeout", task.runtime.timeout.is_some()),
+        ("after_each", !task.flow.after_each.is_empty()),
+        ("allow_failure", task.flow.allow_failure.is_some()),
+        ("skip_exit_codes", !task.flow.skip_exit_codes.is_empty()),
+        ("setup", task.flow.setup),
+        ("is_postcondition", task.flow.is_postcondition),
+        ("gang", task.placement.gang),
+        ("max_parallel", task.placement.max_parallel.is_some()),
+        ("semaphores", !task.placement.semaphores.is_empty()),
+    ];
+    none_set(&batch_fields, "applies only to tasks that run to completion; remove it")
 }
 
 fn check_host_name(name: &str) -> Checked {
@@ -290,15 +293,16 @@ fn check_leader(leader: &Leader, task: &TaskSpec, process: &ServiceTask) -> Chec
 
 fn check_published_ports(job: &JobSpec, task: &TaskSpec, process: &ServiceTask) -> Checked {
     let mut seen = BTreeSet::new();
-    job.published_ports().try_for_each(|(field, port)| {
+    for (field, port) in job.published_ports() {
         in_range(field, Some(port), limits::PORT)?;
         ensure(field, seen.insert(port), format_args!("cannot publish {port} twice; choose another port"))?;
         ensure(
             field,
             task.runtime.network != Some(Network::Host) || process.ports.iter().all(|own| own.port != port),
             format_args!("cannot publish {port}, which the service itself opens on the node"),
-        )
-    })
+        )?;
+    }
+    Ok(())
 }
 
 /// Rejects whatever has a meaning only for the runs of a `kind: Job`.

@@ -3,15 +3,24 @@
 use super::{DAY, HOUR, MINUTE, Size};
 use crate::time::{civil_from_days, days_from_civil};
 
-/// The supported format specifiers. Each entry has the letter, the width in digits, and the corresponding
-/// window size.
-const PARTS: [(char, usize, Size); 5] = [
-    ('Y', 4, Size::Month),
-    ('m', 2, Size::Month),
-    ('d', 2, Size::Day),
-    ('H', 2, Size::Hour),
-    ('M', 2, Size::Minute),
+struct Specifier {
+    letter: char,
+    digits: usize,
+    /// The window size of a format in which this is the finest specifier.
+    size: Size,
+}
+
+/// The supported format specifiers, from the coarsest to the finest.
+const PARTS: [Specifier; 5] = [
+    Specifier { letter: 'Y', digits: 4, size: Size::Month },
+    Specifier { letter: 'm', digits: 2, size: Size::Month },
+    Specifier { letter: 'd', digits: 2, size: Size::Day },
+    Specifier { letter: 'H', digits: 2, size: Size::Hour },
+    Specifier { letter: 'M', digits: 2, size: Size::Minute },
 ];
+
+/// The value of each of [`PARTS`] at the Unix epoch, which it keeps if a text omits it.
+const EPOCH: [u64; 5] = [1970, 1, 1, 0, 0];
 
 enum Item {
     Plain(char),
@@ -25,7 +34,9 @@ fn items(format: &str) -> impl Iterator<Item = Item> {
     std::iter::from_fn(move || match chars.next()? {
         '%' => Some(match chars.next() {
             Some('%') => Item::Plain('%'),
-            letter => PARTS.iter().position(|part| Some(part.0) == letter).map_or(Item::Unknown, Item::Part),
+            letter => {
+                PARTS.iter().position(|part| Some(part.letter) == letter).map_or(Item::Unknown, Item::Part)
+            }
         }),
         plain => Some(Item::Plain(plain)),
     })
@@ -41,14 +52,14 @@ pub fn is_valid(format: &str) -> bool {
 
 /// Returns the window size of the format's finest specifier, or `None` if it has no specifier.
 pub fn size(format: &str) -> Option<Size> {
-    parts(format).max().map(|part| PARTS[part].2)
+    parts(format).max().map(|part| PARTS[part].size)
 }
 
 /// Returns a specifier that the format lacks even though it has a finer one, such as `m` in `%Y/%d`.
 pub fn missing_specifier(format: &str) -> Option<char> {
     (0..parts(format).max()?)
         .find(|larger| parts(format).all(|part| part != *larger))
-        .map(|part| PARTS[part].0)
+        .map(|part| PARTS[part].letter)
 }
 
 /// Converts a format to the URI syntax of specs, such as `/raw/${window:%Y/%m/%d}/*.json`.
@@ -57,15 +68,20 @@ pub fn to_template(format: &str) -> String {
     let is_part = |item: &Item| matches!(item, Item::Part(_));
     let first = items.iter().position(is_part);
     let last = items.iter().rposition(is_part);
+
     let mut text = String::new();
     for (at, item) in items.iter().enumerate() {
-        text.push_str(if Some(at) == first { "${window:" } else { "" });
+        if Some(at) == first {
+            text.push_str("${window:");
+        }
         match item {
             Item::Plain(plain) => text.push(*plain),
-            Item::Part(part) => text.extend(['%', PARTS[*part].0]),
+            Item::Part(part) => text.extend(['%', PARTS[*part].letter]),
             Item::Unknown => {}
         }
-        text.push_str(if Some(at) == last { "}" } else { "" });
+        if Some(at) == last {
+            text.push('}');
+        }
     }
     text
 }
@@ -73,11 +89,12 @@ pub fn to_template(format: &str) -> String {
 pub(super) fn render(format: &str, local: u64) -> String {
     let (year, month, day) = civil_from_days(local / DAY);
     let values = [year, month, day, local % DAY / HOUR, local % HOUR / MINUTE];
+
     let mut text = String::new();
     for item in items(format) {
         match item {
             Item::Plain(plain) => text.push(plain),
-            Item::Part(part) => text.push_str(&format!("{:01$}", values[part], PARTS[part].1)),
+            Item::Part(part) => text.push_str(&format!("{:01$}", values[part], PARTS[part].digits)),
             Item::Unknown => {}
         }
     }
@@ -95,8 +112,10 @@ fn read_piece<'a>(piece: &str, state: ParseState<'a>) -> Option<ParseState<'a>> 
             Item::Plain('/') if rest.is_empty() => break,
             Item::Plain(plain) => rest = rest.strip_prefix(plain)?,
             Item::Part(part) => {
-                let (digits, after) = rest.split_at_checked(PARTS[part].1)?;
-                (values[part], rest, smallest) = (digits.parse().ok()?, after, smallest.max(part));
+                let (digits, after) = rest.split_at_checked(PARTS[part].digits)?;
+                values[part] = digits.parse().ok()?;
+                rest = after;
+                smallest = smallest.max(part);
             }
             Item::Unknown => return None,
         }
@@ -109,7 +128,7 @@ fn read_piece<'a>(piece: &str, state: ParseState<'a>) -> Option<ParseState<'a>> 
 pub(super) fn read(format: &str, text: &str) -> Option<(u64, Size)> {
     let is_at_end = |rest: &str| rest.is_empty() || rest.starts_with('/');
     let mut pieces = format.split('*').peekable();
-    let mut state = read_piece(pieces.next()?, (text.trim_end_matches('/'), [1970, 1, 1, 0, 0], 0))?;
+    let mut state = read_piece(pieces.next()?, (text.trim_end_matches('/'), EPOCH, 0))?;
     while let Some(piece) = pieces.next() {
         let (rest, values, smallest) = state;
         if rest.is_empty() {
@@ -128,7 +147,11 @@ pub(super) fn read(format: &str, text: &str) -> Option<(u64, Size)> {
     if !is_whole || year < 1970 || month == 0 || day == 0 || hour > 23 || minute > 59 {
         return None;
     }
+
+    // A day that does not exist, such as February 30, does not survive the round trip.
     let days = days_from_civil(year, month, day);
-    (civil_from_days(days) == (year, month, day))
-        .then_some((days * DAY + hour * HOUR + minute * MINUTE, PARTS[smallest].2))
+    if civil_from_days(days) != (year, month, day) {
+        return None;
+    }
+    Some((days * DAY + hour * HOUR + minute * MINUTE, PARTS[smallest].size))
 }

@@ -243,6 +243,7 @@ impl<'pass> Forecaster<'pass> {
             })
         });
 
+        // Only the tasks beyond those already reserved on this node pay for a move.
         let times = staying.into_iter().take(reserved).chain(moving.into_iter().skip(reserved));
         times
             .enumerate()
@@ -352,6 +353,7 @@ pub(super) fn withheld_by(
     let forecaster = Forecaster { now, since: reservation.since, reserved: BTreeMap::new(), grants: &[] };
     let by_node: Vec<_> = reservation.nodes.chunk_by(NodeHandle::eq).collect();
 
+    // There is no cluster model here, so the position of a node in `by_node` serves as its slot.
     let mut withheld = BTreeMap::new();
     let mut occupants = Occupants::new();
     let mut likely_at = now;
@@ -366,6 +368,7 @@ pub(super) fn withheld_by(
         let mut running: Vec<_> = running.collect();
         running.sort_by_key(|occupant| forecaster.likely_end(occupant));
 
+        // Let the attempts end in their likely order until the reserved tasks fit.
         let mut free = record.capacity.clone();
         free.saturating_sub(state.index().used_on(node));
         for occupant in &running {

@@ -102,12 +102,13 @@ impl Hosts {
         let mut needs_rebuild = is_sparse || cache_sizes.iter().any(|sets| *sets > SETS_MAX);
 
         for handle in std::mem::take(&mut self.dirty) {
+            // A new node can only be appended. Inserting one would shift other slots, so that needs a rebuild.
             if self.handles.last().is_none_or(|last| *last < handle) {
                 self.handles.push(handle);
                 self.records.push(None);
             }
             match self.slot(handle) {
-                Some(slot) => self.read(state, slot),
+                Some(slot) => self.refresh_node(state, slot),
                 None => needs_rebuild |= state.tables().nodes().get(handle).is_some(),
             }
         }
@@ -118,7 +119,7 @@ impl Hosts {
     }
 
     /// Updates one node's entries from the state.
-    fn read(&mut self, state: &State, slot: Slot) {
+    fn refresh_node(&mut self, state: &State, slot: Slot) {
         let handle = self.handles[slot];
         let node = state.tables().nodes().get(handle).filter(|node| node.state == NodeState::Ready);
         // A node's reported inventory cannot change unless its epoch changes too.
@@ -370,16 +371,17 @@ impl Hosts {
 
     /// Allocates resources on a node until the next refresh. The node may become overcommitted.
     pub(in crate::placement) fn allocate(&mut self, node: Slot, amounts: &Resources) {
-        self.add(node, amounts, -1);
+        self.adjust_free(node, amounts, -1);
     }
 
     /// Releases resources on a node until the next refresh.
     pub(in crate::placement) fn release(&mut self, node: Slot, amounts: &Resources) {
         self.unfit_classes.clear();
-        self.add(node, amounts, 1);
+        self.adjust_free(node, amounts, 1);
     }
 
-    fn add(&mut self, node: Slot, amounts: &Resources, sign: i128) {
+    /// Adds `amounts` to the free capacity of a node if `sign` is 1, and subtracts them if it is -1.
+    fn adjust_free(&mut self, node: Slot, amounts: &Resources, sign: i128) {
         self.dirty.insert(self.handles[node]);
         for (resource, amount) in amounts.iter() {
             let capacity_index = self.free_capacity.entry(resource).or_default();
@@ -431,7 +433,8 @@ impl Hosts {
     pub(in crate::placement) fn best(&self, mut nodes: NodeSet, request: &Resources) -> Option<Slot> {
         let standard = [self.cpu, self.memory];
         for (resource, capacity_index) in &self.when_empty {
-            if !standard.contains(&Some(*resource)) && request.get(*resource) == 0 {
+            let is_device = !standard.contains(&Some(*resource));
+            if is_device && request.get(*resource) == 0 {
                 nodes.avoid(capacity_index.with_any());
             }
         }

@@ -2,6 +2,7 @@
 
 /// The number of bitset words processed without branching, which allows the loop to be vectorized.
 const BLOCK: usize = 16;
+const WORD_BITS: usize = 64;
 
 /// The index of a node in placement's sets and lists.
 pub(in crate::placement) type Slot = usize;
@@ -14,8 +15,8 @@ pub(in crate::placement) static NO_NODES: NodeSet = NodeSet(Vec::new());
 
 impl NodeSet {
     pub(in crate::placement) fn set(&mut self, node: Slot, is_in: bool) {
-        let at = node / 64;
-        let bit = 1 << (node % 64);
+        let at = node / WORD_BITS;
+        let bit = 1 << (node % WORD_BITS);
         if is_in && at >= self.0.len() {
             self.0.resize(at + 1, 0);
         }
@@ -25,7 +26,7 @@ impl NodeSet {
     }
 
     pub(in crate::placement) fn contains(&self, node: Slot) -> bool {
-        self.word(node / 64) & (1 << (node % 64)) != 0
+        self.word(node / WORD_BITS) & (1 << (node % WORD_BITS)) != 0
     }
 
     pub(in crate::placement) fn is_empty(&self) -> bool {
@@ -78,7 +79,7 @@ impl NodeSet {
             // Clear the bit of each uncertain node that fails, without a branch.
             for (at, word) in (first..).zip(words) {
                 for bit in bits(*word & !certain.word(at)) {
-                    *word ^= u64::from(!passes(at * 64 + bit)) << bit;
+                    *word ^= u64::from(!passes(at * WORD_BITS + bit)) << bit;
                 }
             }
         }
@@ -91,7 +92,9 @@ impl NodeSet {
     /// Iterates over the nodes that are not in `other`, in ascending order.
     pub(in crate::placement) fn difference(&self, other: &NodeSet) -> impl Iterator<Item = Slot> {
         let words = self.0.iter().enumerate().map(|(at, word)| (at, word & !other.word(at)));
-        words.filter(|(_, word)| *word != 0).flat_map(|(at, word)| bits(word).map(move |bit| at * 64 + bit))
+        words
+            .filter(|(_, word)| *word != 0)
+            .flat_map(|(at, word)| bits(word).map(move |bit| at * WORD_BITS + bit))
     }
 
     pub(in crate::placement) fn intersects(&self, other: &NodeSet) -> bool {
@@ -145,6 +148,7 @@ impl Candidates {
             return false;
         };
 
+        // Compact in place without a branch: a word that has become zero is overwritten by the next one.
         let mut len = 0;
         for from in first..self.0.len() {
             let (at, word) = self.0[from];
@@ -156,7 +160,7 @@ impl Candidates {
     }
 
     pub(in crate::placement) fn iter(&self) -> impl Iterator<Item = Slot> {
-        self.0.iter().flat_map(|&(at, word)| bits(word).map(move |bit| at * 64 + bit))
+        self.0.iter().flat_map(|&(at, word)| bits(word).map(move |bit| at * WORD_BITS + bit))
     }
 }
 
@@ -164,7 +168,7 @@ impl Candidates {
 fn covers(all: &[u64], some: &[u64]) -> bool {
     let (common, beyond) = some.split_at(some.len().min(all.len()));
     let lacks = |(some, all): (&[u64], &[u64])| {
-        some.iter().zip(all).fold(0, |lacking, (some, all)| lacking | some & !all)
+        some.iter().zip(all).fold(0, |lacking, (some, all)| lacking | (some & !all))
     };
     common.chunks(BLOCK).zip(all.chunks(BLOCK)).all(|blocks| lacks(blocks) == 0)
         && beyond.iter().all(|word| *word == 0)

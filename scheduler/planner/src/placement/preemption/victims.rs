@@ -111,9 +111,12 @@ impl<'a> VictimSearch<'a> {
         }
 
         self.restore_unneeded(model, &mut victims, |model, node| {
-            model.excess(pending).is_none()
-                && (!pending.assigned[before..].contains(&node)
-                    || overcommitted_on(model, pending, node).is_empty())
+            if model.excess(pending).is_some() {
+                return false;
+            }
+
+            let has_new_task = pending.assigned[before..].contains(&node);
+            !has_new_task || overcommitted_on(model, pending, node).is_empty()
         });
 
         model.charge(pending, pending.group.gang_size);
@@ -318,15 +321,19 @@ impl<'a> VictimSearch<'a> {
         self.work += READ_WORK;
         self.occupants.entry(node).or_insert_with(|| {
             let index = model.state.index();
-            let attempts = index.attempts_on(model.hosts.handle(node)).inspect(|_| self.work += READ_WORK);
-            attempts
-                .filter(|attempt| !index.stopping().contains(attempt))
-                .map(|attempt| Occupant::of(model, attempt, self.now))
-                .collect()
+            let mut occupants = Vec::new();
+            for attempt in index.attempts_on(model.hosts.handle(node)) {
+                self.work += READ_WORK;
+                if !index.stopping().contains(&attempt) {
+                    occupants.push(Occupant::of(model, attempt, self.now));
+                }
+            }
+            occupants
         });
         true
     }
 
+    /// Frees the capacity and quota of a victim, and of the rest of its gang, in the model.
     fn stop(&mut self, model: &mut ClusterModel<'a>, Victim { occupant, .. }: &Victim<'a>) {
         for (attempt, node) in occupant.members(model) {
             self.work += 1;
@@ -338,6 +345,7 @@ impl<'a> VictimSearch<'a> {
         }
     }
 
+    /// Undoes [`VictimSearch::stop`].
     fn restore(&mut self, model: &mut ClusterModel<'a>, Victim { occupant, .. }: &Victim<'a>) {
         for (attempt, node) in occupant.members(model) {
             self.work += 1;
@@ -350,17 +358,28 @@ impl<'a> VictimSearch<'a> {
     }
 }
 
+/// The victims that are preempted only if there is no other choice. The value that sorts first is preferred.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LastResorts {
+    services: usize,
+    has_slow: bool,
+}
+
+impl LastResorts {
+    fn among(victims: &[Victim<'_>]) -> LastResorts {
+        LastResorts {
+            services: victims.iter().filter(|victim| victim.is_service).count(),
+            has_slow: victims.iter().any(|victim| victim.is_slow),
+        }
+    }
+}
+
 /// Chooses among nodes, each with the victims that make room on it. Priorities are compared only within a tenant, so
 /// that a tenant cannot shift preemptions to others by raising its own.
 fn cheapest(candidates: Vec<(Vec<Victim<'_>>, Slot)>) -> Option<(Vec<Victim<'_>>, Slot)> {
-    let last_resorts = |victims: &[Victim<'_>]| {
-        let services = victims.iter().filter(|victim| victim.is_service).count();
-        let has_slow = victims.iter().any(|victim| victim.is_slow);
-        (services, has_slow)
-    };
-    let fewest = candidates.iter().map(|(victims, _)| last_resorts(victims)).min()?;
+    let fewest = candidates.iter().map(|(victims, _)| LastResorts::among(victims)).min()?;
     let candidates: Vec<_> =
-        candidates.into_iter().filter(|(victims, _)| last_resorts(victims) == fewest).collect();
+        candidates.into_iter().filter(|(victims, _)| LastResorts::among(victims) == fewest).collect();
 
     // For each tenant, find the lowest priority up to which its tasks suffice on some node.
     let mut sufficient = BTreeMap::new();

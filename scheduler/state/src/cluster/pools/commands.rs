@@ -291,9 +291,15 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
         }
     }
 
+    observe_node(cx, node, &instance);
+}
+
+/// Records what a node shows about its pool's settings. `instance` is its record from before it registered.
+fn observe_node(cx: &mut Change<'_>, node: NodeHandle, instance: &Instance) {
+    let now = cx.now;
     let facts = NodeFacts::clone(&cx.state.node(node).facts);
     let is_healthy = facts.unhealthy.is_none();
-    let fails_pool = !is_healthy && !has_delivered_since(cx, &instance);
+    let fails_pool = !is_healthy && !has_delivered_since(cx, instance);
     tables::pools::update(cx.state, &instance.pool, |pool| {
         // An instance from before the pool's last change says nothing about its current settings.
         if instance.requested < pool.applied {
@@ -303,16 +309,16 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
             Some(NodeFacts { unhealthy: None, shutting_down: false, over_disk_quota: [].into(), ..facts });
 
         // An agent that only reconnects says nothing about new instances, unless it came up unhealthy and has recovered.
-        let has_recovered = is_healthy && came_up_unhealthy(pool, &instance);
+        let has_recovered = is_healthy && came_up_unhealthy(pool, instance);
         if instance.registered.is_some() && !has_recovered {
             return;
         }
 
         let missing = pool.missing();
         if fails_pool {
-            record_failure(pool, &instance, PoolFailureCause::NoNode, now);
+            record_failure(pool, instance, PoolFailureCause::NoNode, now);
         } else if !missing.is_empty() {
-            record_failure(pool, &instance, PoolFailureCause::Missing(missing), now);
+            record_failure(pool, instance, PoolFailureCause::Missing(missing), now);
         } else if is_healthy {
             pool.failure = None;
         }

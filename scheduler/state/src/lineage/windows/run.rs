@@ -75,29 +75,54 @@ pub(crate) fn end_window(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool
 
     let no_downstream =
         run.no_downstream && !matches!(run.cause, RunCause::Inputs { .. } | RunCause::Repair { .. });
-    let was_last_writer =
-        materializations(cx.state, window).last().is_some_and(|record| record.run == run.id);
-    let has_written =
-        is_materialized(cx.state, window) && working_steps(cx.state, run).any(|step| step.attempts > 0);
-
-    let spec = cx.state.spec(run.spec);
-    // A run with parameters of its own may write only part of what the job's automatic runs do.
-    let is_partial = runs::is_variant(cx.state, run) && (spec.schedule.is_some() || spec.after.is_some());
-    let is_complete = succeeded && !is_partial && has_written_outputs(cx.state, run);
-    let has_tried = |step: &Step| step.attempts > 0 && !cx.state.task_spec(step).flow.outputs.is_empty();
-    let is_damaged = !succeeded || (!is_partial && cx.state.task_steps(run).any(has_tried));
+    let effect = effect_on_window(cx.state, run, window, succeeded);
 
     cx.enqueue_work(WorkItem::Check(window));
     let Some(started) = started else { return };
     wake_readers_later(cx, window, !no_downstream);
 
-    if is_complete {
-        record_success(cx, handle, window, revision, started);
-    } else if was_last_writer || (has_written && is_damaged) {
-        mark_stale(cx, window, Stale { since: Timestamp(0), cause: StaleCause::Failed });
-    } else if !is_materialized(cx.state, window) {
-        tables::stale::remove(cx.state, &window);
+    match effect {
+        Effect::Materialized => record_success(cx, handle, window, revision, started),
+        Effect::Damaged => {
+            // Every run starts after time zero, so the next success clears this mark.
+            mark_stale(cx, window, Stale { since: Timestamp(0), cause: StaleCause::Failed });
+        }
+        Effect::Unchanged if is_materialized(cx.state, window) => {}
+        Effect::Unchanged => {
+            tables::stale::remove(cx.state, &window);
+        }
     }
+}
+
+/// What a finished run has done to the data of its time window.
+enum Effect {
+    Materialized,
+    Damaged,
+    Unchanged,
+}
+
+fn effect_on_window(state: &State, run: &Run, window: Window, succeeded: bool) -> Effect {
+    // A run with parameters of its own may write only part of what the job's automatic runs do.
+    let spec = state.spec(run.spec);
+    let is_partial = runs::is_variant(state, run) && (spec.schedule.is_some() || spec.after.is_some());
+    if succeeded && !is_partial && has_written_outputs(state, run) {
+        return Effect::Materialized;
+    }
+
+    // The current data came from this run, whose earlier success no longer holds.
+    if materializations(state, window).last().is_some_and(|record| record.run == run.id) {
+        return Effect::Damaged;
+    }
+
+    let may_have_overwritten =
+        is_materialized(state, window) && working_steps(state, run).any(|step| step.attempts > 0);
+    if !may_have_overwritten {
+        return Effect::Unchanged;
+    }
+
+    let has_tried = |step: &Step| step.attempts > 0 && !state.task_spec(step).flow.outputs.is_empty();
+    let is_damaged = !succeeded || (!is_partial && state.task_steps(run).any(has_tried));
+    if is_damaged { Effect::Damaged } else { Effect::Unchanged }
 }
 
 fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revision: u16, started: Timestamp) {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use berth_types::command::{AttemptReport, AttemptUpdate, MarkTask, RecoveredAttempt, RetryRun};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, StepHandle};
 use berth_types::job_spec::{Count, Trigger};
-use berth_types::model::{Job, ReplayedRun, Restore, RunOrigin, RunState, Step, StepState, TaskState};
+use berth_types::model::{Job, ReplayedRun, Restore, Run, RunOrigin, RunState, Step, StepState, TaskState};
 use berth_types::reason::EndReason;
 
 use super::{cancel_key, may_have_run, pending_recovered, run_key, task_key};
@@ -167,13 +167,7 @@ fn step_for(
     }
 
     let step = record.step(position);
-    let follows_retry = restore.is_frozen() && recovered.retries() > record.times_retried();
-    let needs_retry = match record.state {
-        RunState::Ended { at, .. } => follows_retry && at <= cx.now.max(restore.as_of),
-        RunState::Active => follows_retry && cx.state.step(step).first_failure.is_some(),
-        RunState::Waiting(_) | RunState::Cancelling { .. } => false,
-    };
-    if needs_retry {
+    if needs_retry(cx, restore, record, step, recovered) {
         // The retry must be complete before the next recovered attempt is processed, and no timer can run in between.
         cx.with_separate_budget(usize::MAX, |cx| retry_for(cx, step, recovered));
     }
@@ -196,6 +190,25 @@ fn step_for(
         open_for(cx, step, recovered);
     }
     (cx.state.step(step).state == StepState::Open).then_some(step)
+}
+
+/// Returns true if an attempt belongs to a retry that the backup lacks, which must be replayed first.
+fn needs_retry(
+    cx: &Change<'_>,
+    restore: &Restore,
+    run: &Run,
+    step: StepHandle,
+    recovered: &RecoveredAttempt,
+) -> bool {
+    if !restore.is_frozen() || recovered.retries() <= run.times_retried() {
+        return false;
+    }
+
+    match run.state {
+        RunState::Ended { at, .. } => at <= cx.now.max(restore.as_of),
+        RunState::Active => cx.state.step(step).first_failure.is_some(),
+        RunState::Waiting(_) | RunState::Cancelling { .. } => false,
+    }
 }
 
 fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAttempt) -> Option<RunHandle> {
@@ -261,6 +274,8 @@ fn replay_marks(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) 
     for upstream in blocking_tasks(cx, step) {
         let upstream = &spec.tasks[usize::from(upstream)];
         let mut task = upstream.name.clone();
+
+        // Within one mapped group, the attempt is evidence only for its own item.
         let outermost = |task| {
             spec.groups_of(task)
                 .filter(|group| spec.tasks[usize::from(group.entry)].count != Count::Single)

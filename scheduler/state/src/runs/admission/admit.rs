@@ -21,7 +21,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RunHandle, StepHandle};
 use berth_types::job_spec;
-use berth_types::job_spec::Overlap;
+use berth_types::job_spec::{JobSpec, Overlap};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
     CancelCause, Interval, Job, ParamsKey, PostponedWork, Run, RunState, RunWait, StepState, Timer, WorkItem,
@@ -45,13 +45,22 @@ use crate::{hooks, store};
 
 pub(crate) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
 
+/// A waiting run's place in its job's queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// No queued run is ahead of it.
+    Next,
+    /// It has to go through the queue, unless its start is forced.
+    Later,
+}
+
 /// Starts, skips or parks a waiting run.
 pub(crate) fn admit(cx: &mut Change<'_>, handle: RunHandle) {
     let job = cx.state.run(handle).job;
 
     // Queued runs start in order, so this run must not overtake them.
-    let is_next = !cx.state.index.has_queued_runs(job);
-    act_on_admission(cx, handle, is_next);
+    let turn = if cx.state.index.has_queued_runs(job) { Turn::Later } else { Turn::Next };
+    act_on_admission(cx, handle, turn);
     dispatch_later(cx, job);
 }
 
@@ -62,7 +71,7 @@ pub(crate) fn readmit(cx: &mut Change<'_>, handle: RunHandle) {
     let RunState::Waiting(_) = &run.state else { return };
     let job = run.job;
 
-    act_on_admission(cx, handle, false);
+    act_on_admission(cx, handle, Turn::Later);
     dispatch_later(cx, job);
 }
 
@@ -71,7 +80,7 @@ pub(crate) fn readmit(cx: &mut Change<'_>, handle: RunHandle) {
 pub(crate) fn dispatch_queue(cx: &mut Change<'_>, job: JobHandle) -> bool {
     for is_batch in [false, true] {
         let Some(head) = cx.state.index.queued_runs_of(job, is_batch).next() else { continue };
-        act_on_admission(cx, head, true);
+        act_on_admission(cx, head, Turn::Next);
         if cx.state.run(head).state != RunState::Waiting(RunWait::Queued) {
             fill_free_slots(cx, job);
             return true;
@@ -80,8 +89,8 @@ pub(crate) fn dispatch_queue(cx: &mut Change<'_>, job: JobHandle) -> bool {
     false
 }
 
-/// Evaluates a waiting run's admission and applies the result. `is_next` means that no queued run is ahead of it.
-fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, is_next: bool) {
+/// Evaluates a waiting run's admission and applies the result.
+fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, turn: Turn) {
     switch_to_latest_version(cx, handle);
     adopt_latest_semaphores(cx, handle);
 
@@ -90,7 +99,7 @@ fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, is_next: bool) {
     let was_queued = cx.state.index.is_queued(handle, run);
     // A run that `job stop` is about to cancel must not start first.
     let is_stopping = cx.state.job(job).stopping.as_ref().is_some_and(|stopping| handle < stopping.until);
-    let may_start = (is_next || run.is_forced_start()) && !is_stopping;
+    let may_start = (turn == Turn::Next || run.is_forced_start()) && !is_stopping;
 
     let admission = cx.state.admission(run);
     cx.spend_on_reads(admission_cost(cx.state, run));
@@ -394,21 +403,9 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
     let run = run.clone();
     let latest = Arc::clone(cx.state.spec(spec));
     let target = hooks::target_window_for(cx, run.job, &latest, run.logical_date);
-    let params = run.params.as_deref().cloned().unwrap_or_default();
     let changes_window =
         target.map(|target| target.window) != run.target.as_ref().map(|target| target.window);
-    if changes_window || job_spec::params_error(&latest.params, &params).is_some() {
-        return;
-    }
-
-    let new_key = ParamsKey::of(&latest, Some(&params));
-    let old_key = ParamsKey::of(cx.state.spec(run.spec), Some(&params));
-    if new_key != old_key {
-        return;
-    }
-
-    let adds_tasks = latest.tasks.len() > usize::from(run.steps);
-    if adds_tasks && !store::has_memory(cx.state, cx.state.job(run.job).tenant) {
+    if changes_window || !fits_version(cx, &run, &latest) {
         return;
     }
 
@@ -422,7 +419,10 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
     cx.spend_saturating(run.steps.into());
     cx.state.index.runs.semaphores.dequeue_run(&cx.state.tables, handle);
     recharge_run(cx, handle, |cx| {
-        run.step_handles().for_each(|step| drop(tables::steps::remove(cx.state, step)));
+        for step in run.step_handles() {
+            tables::steps::remove(cx.state, step);
+        }
+
         let (first_step, steps) = create_steps(cx, handle, &latest);
         retain_spec(cx.state, spec);
         release_spec(cx.state, run.spec);
@@ -445,4 +445,21 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
         hooks::arm_deadline(cx, handle);
     }
     cx.emit(StateEvent::RunUpdated(handle));
+}
+
+/// Returns true if a run's parameters mean the same in `latest`, and its tenant has memory for any additional tasks.
+fn fits_version(cx: &Change<'_>, run: &Run, latest: &JobSpec) -> bool {
+    let params = run.params.as_deref().cloned().unwrap_or_default();
+    if job_spec::params_error(&latest.params, &params).is_some() {
+        return false;
+    }
+
+    let new_key = ParamsKey::of(latest, Some(&params));
+    let old_key = ParamsKey::of(cx.state.spec(run.spec), Some(&params));
+    if new_key != old_key {
+        return false;
+    }
+
+    let adds_tasks = latest.tasks.len() > usize::from(run.steps);
+    !adds_tasks || store::has_memory(cx.state, cx.state.job(run.job).tenant)
 }

@@ -122,23 +122,8 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
     let part = if tasks.is_empty() { String::new() } else { format!("task {} of ", tasks.join(" or ")) };
     let mut text = format!("{part}upstream job {name} has not succeeded for {scope}{}", listed.join(", "));
 
-    // Suggest the command that would provide the dates.
-    let mut absent = unmet
-        .iter()
-        .filter(|(date, status)| {
-            *date <= state.time() && matches!(status, DateStatus::Missing | DateStatus::Failed(_))
-        })
-        .map(|(date, _)| *date);
-    if let Some(first) = absent.next() {
-        let values = upstream_values(state, run, name, first);
-        text += &match absent.next_back().map(Timestamp::rfc3339) {
-            // A backfill can only run the defaults.
-            Some(last) if values.is_none() => {
-                let first = first.rfc3339();
-                format!("; run `berth job backfill {name} --from {first} --until {last} --mode failed`")
-            }
-            Some(_) | None => format!("; run `{}`", run_command(name, first, values.as_ref())),
-        };
+    if let Some(command) = command_for_absent_dates(state, run, name, &unmet) {
+        text += &format!("; run `{command}`");
     } else if tasks.is_empty() && unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
         text += &format!("; run `berth repair {name} --stale`");
     }
@@ -147,6 +132,30 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
         text += "; to start without it, cancel this run and use `--force`";
     }
     Some(text)
+}
+
+/// Returns the command that runs the upstream job `name` for the past dates that are missing or have failed, if any.
+fn command_for_absent_dates(
+    state: &State,
+    run: &Run,
+    name: &str,
+    unmet: &[(Timestamp, DateStatus)],
+) -> Option<String> {
+    let mut absent = unmet.iter().filter(|(date, status)| {
+        *date <= state.time() && matches!(status, DateStatus::Missing | DateStatus::Failed(_))
+    });
+    let &(first, _) = absent.next()?;
+    let values = upstream_values(state, run, name, first);
+
+    // A backfill can only run the defaults.
+    if values.is_none()
+        && let Some(&(last, _)) = absent.next_back()
+    {
+        let first = first.rfc3339();
+        let last = last.rfc3339();
+        return Some(format!("berth job backfill {name} --from {first} --until {last} --mode failed"));
+    }
+    Some(run_command(name, first, values.as_ref()))
 }
 
 /// Returns the values with which an upstream job has to succeed for a waiting run, or `None` for its defaults.

@@ -33,6 +33,10 @@ use crate::{State, hooks};
 const PIECE_WORK: usize = 16;
 /// The memory of an argument apart from its text.
 const ARGUMENT_BYTES: usize = 24;
+/// Escaping scans this many bytes for one unit of work.
+const SCANNED_BYTES_PER_WORK: usize = 4;
+/// The number of characters of a run's ID in the name of an attempt.
+const RUN_ID_PREFIX_LEN: usize = 10;
 
 type EnvValue = fn(&LaunchContext<'_>) -> Result<String, Error>;
 
@@ -164,7 +168,7 @@ impl<'a> LaunchContext<'a> {
 
     pub(super) fn name(&self) -> String {
         let run = self.run.id.to_string();
-        format!("{}.{}.{}.{}", &run[..10], self.spec.name, self.index, self.number)
+        format!("{}.{}.{}.{}", &run[..RUN_ID_PREFIX_LEN], self.spec.name, self.index, self.number)
     }
 
     pub(super) fn launch(&self) -> Result<Launch, Error> {
@@ -205,15 +209,7 @@ impl<'a> LaunchContext<'a> {
             runtime: spec.runtime,
             disconnect_timeout: self.state.on_disconnect(self.attempt()?).disconnect_timeout(),
             freeze_limit: self.state.freeze_limit(self.attempt()?),
-            labels: Labels {
-                tenant: self.tenant.to_owned(),
-                tenant_id: self.state.tenant(self.state.job(self.run.job).tenant).id,
-                job: self.job.to_owned(),
-                run: self.run.id,
-                task: spec.name.clone(),
-                index: self.index,
-                number: self.number,
-            },
+            labels: self.labels(),
             user: self.run.user,
             tenant_user: Some(UserIds::of_tenant(self.state.job(self.run.job).tenant)),
             volumes: self.volumes(),
@@ -246,6 +242,18 @@ impl<'a> LaunchContext<'a> {
         let copied =
             params.chain(self.spec.container.entrypoint.iter().flatten()).chain(&self.spec.security.devices);
         self.budget.add_bytes(copied.map(String::len).sum())
+    }
+
+    fn labels(&self) -> Labels {
+        Labels {
+            tenant: self.tenant.to_owned(),
+            tenant_id: self.state.tenant(self.state.job(self.run.job).tenant).id,
+            job: self.job.to_owned(),
+            run: self.run.id,
+            task: spec.name.clone(),
+            index: self.index,
+            number: self.number,
+        }
     }
 
     fn origin(&self) -> RunOrigin {
@@ -372,6 +380,30 @@ impl<'a> LaunchContext<'a> {
 
     /// Adds all environment variables but those in [`IDENTITY_ENV`].
     fn add_env(&self, launch: &mut Launch) -> Result<(), Error> {
+        let mut env = self.standard_env()?;
+
+        let standard = env.len();
+        for (name, template) in &self.spec.env {
+            // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
+            if IDENTITY_ENV.iter().any(|(known, _)| *known == name.as_str())
+                || env[..standard].iter().any(|(known, _)| known == name)
+            {
+                continue;
+            }
+
+            if template.has_secret() {
+                launch.secret_env.push((name.clone(), self.render_parts(template, Syntax::Plain)?));
+            } else {
+                env.push((name.clone(), self.render(template)?));
+            }
+        }
+
+        launch.env = env;
+        Ok(())
+    }
+
+    /// Returns the environment variables that Berth sets only for some kinds of runs and tasks.
+    fn standard_env(&self) -> Result<Vec<(String, String)>, Error> {
         let mut env: Vec<(String, String)> = Vec::new();
         if let Some(before) = self.run.upstream.and_then(|run| self.state.tables().runs().get(run)) {
             env.push(("BERTH_AFTER_RUN".to_owned(), before.id.to_string()));
@@ -405,24 +437,7 @@ impl<'a> LaunchContext<'a> {
             env.push((param.env_name(), value));
         }
 
-        let standard = env.len();
-        for (name, template) in &self.spec.env {
-            // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
-            if IDENTITY_ENV.iter().any(|(known, _)| *known == name.as_str())
-                || env[..standard].iter().any(|(known, _)| known == name)
-            {
-                continue;
-            }
-
-            if template.has_secret() {
-                launch.secret_env.push((name.clone(), self.render_parts(template, Syntax::Plain)?));
-            } else {
-                env.push((name.clone(), self.render(template)?));
-            }
-        }
-
-        launch.env = env;
-        Ok(())
+        Ok(env)
     }
 
     /// Returns the outcome of the tasks in the lists that precede this task's list.
@@ -503,7 +518,7 @@ impl<'a> LaunchContext<'a> {
                     let mut value = self.value(variable);
                     if variable.is_data() && syntax != Syntax::Plain {
                         // Escaping scans the text so far, several bytes at a time.
-                        self.budget.add_work(text.len() / 4)?;
+                        self.budget.add_work(text.len() / SCANNED_BYTES_PER_WORK)?;
                         let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
                         value = value.and_then(|value| syntax.escape(&text, value).map_err(to_error));
                     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{JobHandle, RunId, TaskHandle, TenantHandle};
 use berth_types::job_spec;
-use berth_types::job_spec::{ChildJob, JoinPolicy, UpstreamResult, Values};
+use berth_types::job_spec::{ChildJob, JobSpec, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{
     ChildStop, ControlSubject, OUTPUT_BYTES_MAX, Outputs, Run, RunCause, RunState, WorkItem,
 };
@@ -29,6 +29,8 @@ const DEPENDENCIES_SEARCHED_MAX: usize = 10_000;
 /// The length of the longest cycle of semaphores that is detected, and the number of each run's child runs that are examined.
 const CYCLE_DEPTH_MAX: usize = 16;
 const CYCLE_CHILDREN_MAX: usize = 16;
+/// Copying this many bytes of outputs costs about as much as reading a record.
+const OUTPUT_BYTES_PER_READ: usize = 16;
 
 /// Requests the child run for a new attempt of a task, unless that run already exists.
 pub(super) fn start_child(
@@ -136,7 +138,7 @@ fn child_outputs(cx: &mut Change<'_>, task: TaskHandle, child: RunId) -> Result<
         merged.append(outputs).map_err(|cause| error(&cause))?;
     }
 
-    cx.spend_on_reads(usize::from(position) + bytes / 16);
+    cx.spend_on_reads(usize::from(position) + bytes / OUTPUT_BYTES_PER_READ);
     if bytes > OUTPUT_BYTES_MAX {
         Err(error(&format!("they exceed {OUTPUT_BYTES_MAX} bytes")))
     } else {
@@ -252,19 +254,7 @@ fn check_no_deadlock(state: &State, parent: &Run, child: JobHandle, reads: &mut 
         let subject =
             if job == child { "it".to_owned() } else { format!("its upstream job `{}`", record.name) };
 
-        for run in &waiting {
-            let id = run.id;
-            let held = &state.spec(run.spec).semaphores;
-            if held.is_empty() {
-                continue;
-            }
-            *reads += spec.tasks.len();
-            if let Some((name, _)) = spec.all_semaphores().find(|(name, _)| held.contains_key(*name)) {
-                return Err(format!(
-                    "{subject} needs semaphore `{name}`, which run {id} holds while it waits; remove it from one of the jobs"
-                ));
-            }
-        }
+        check_semaphores_not_held(state, &waiting, spec, &subject, reads)?;
 
         let Some(after) = &spec.after else { continue };
         let needs_dates =
@@ -295,6 +285,31 @@ fn check_no_deadlock(state: &State, parent: &Run, child: JobHandle, reads: &mut 
             if seen.insert(upstream) {
                 pending.push(upstream);
             }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that none of the `waiting` runs holds a semaphore that `spec` needs. `subject` names the job in the error.
+fn check_semaphores_not_held(
+    state: &State,
+    waiting: &[&Run],
+    spec: &JobSpec,
+    subject: &str,
+    reads: &mut usize,
+) -> Result<(), String> {
+    for run in waiting {
+        let id = run.id;
+        let held = &state.spec(run.spec).semaphores;
+        if held.is_empty() {
+            continue;
+        }
+
+        *reads += spec.tasks.len();
+        if let Some((name, _)) = spec.all_semaphores().find(|(name, _)| held.contains_key(*name)) {
+            return Err(format!(
+                "{subject} needs semaphore `{name}`, which run {id} holds while it waits; remove it from one of the jobs"
+            ));
         }
     }
     Ok(())
@@ -352,22 +367,29 @@ impl CycleSearch<'_> {
         let calls = steps().filter(|step| state.task_spec(step).child_job().is_some());
         let tasks = calls.flat_map(|step| state.index.open_tasks_of(step)).take(CYCLE_CHILDREN_MAX);
         let children = tasks.filter_map(|task| state.run_with_id(state.live_control_attempt(task)?.child()?));
-        let path = children.map(|child| state.run(child)).find_map(|child| {
-            *self.reads += usize::from(child.steps);
-            let unfinished =
-                child.step_handles().map(|step| state.step(step)).filter(|step| !step.is_ended());
-            let of_tasks = unfinished.flat_map(|step| &state.task_spec(step).placement.semaphores);
-
-            // A run that has started already holds its own semaphores.
-            let is_waiting = matches!(child.state, RunState::Waiting(_));
-            let of_run = is_waiting.then_some(&state.spec(child.spec).semaphores).into_iter().flatten();
-
-            let tenant = state.job(child.job).tenant;
-            self.blocked_by(tenant, of_run.chain(of_tasks), depth + 1)
-                .or_else(|| self.path_from(child, depth + 1))
-        });
+        let path =
+            children.map(|child| state.run(child)).find_map(|child| self.path_from_child(child, depth + 1));
 
         self.stuck.insert(run.id, path.clone());
         path
+    }
+
+    /// Like [`CycleSearch::path_from`], for a child run, which may also wait for permits itself.
+    fn path_from_child(&mut self, child: &Run, depth: usize) -> Option<Vec<String>> {
+        let state = self.state;
+        *self.reads += usize::from(child.steps);
+
+        let unfinished = child.step_handles().map(|step| state.step(step)).filter(|step| !step.is_ended());
+        let of_tasks = unfinished.flat_map(|step| &state.task_spec(step).placement.semaphores);
+
+        let tenant = state.job(child.job).tenant;
+        let path = if matches!(child.state, RunState::Waiting(_)) {
+            let of_run = state.spec(child.spec).semaphores.iter();
+            self.blocked_by(tenant, of_run.chain(of_tasks), depth)
+        } else {
+            // A run that has started already holds its own semaphores.
+            self.blocked_by(tenant, of_tasks, depth)
+        };
+        path.or_else(|| self.path_from(child, depth))
     }
 }

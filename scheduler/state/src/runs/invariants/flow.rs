@@ -1,6 +1,7 @@
 //! Invariants of per-item dependencies and tolerated failures.
 
-use berth_types::model::{BlockedOn, RunState, Step, StepState, TaskState, Timer, WorkItem};
+use berth_types::id::StepHandle;
+use berth_types::model::{BlockedOn, RunState, Step, StepState, Task, TaskState, Timer, WorkItem};
 
 use super::has_details;
 use crate::State;
@@ -26,33 +27,50 @@ fn is_release_queued(state: &State, step: &Step) -> bool {
 pub(super) fn blocked_tasks_have_causes(state: &State) -> Check {
     for (handle, step) in state.tables.steps().iter().filter(|(_, step)| step.blocked > 0) {
         ensure("only open steps have blocked tasks", step.state == StepState::Open, || format!("{step:?}"))?;
-        let is_due = state.tables.timers().iter().any(|((at, timer), ())| {
-            matches!(timer, Timer::RetryStep(other) if (state.run(step.run).first_step..=handle).contains(other)) || (*timer == Timer::Timeout(step.run) && *at <= state.time())
-        });
-        if is_due || !state.may_run(step) || is_release_queued(state, step) {
+
+        if has_pending_timer(state, handle, step) || !state.may_run(step) || is_release_queued(state, step) {
             continue;
         }
-        // The end of an upstream step also wakes the items that a sweep has failed in bulk.
-        let is_swept = |index| {
-            item_upstream_steps(state, step).any(|upstream| {
-                !upstream.is_ended()
-                    && upstream.failed > 0
-                    && state.run(step.run).retries.is_some()
-                    && state.item_result(upstream, index).is_some()
-            })
-        };
-        let stuck = state.index.open_tasks_of(step).map(|task| state.task(task)).find(|task| {
-            task.state == TaskState::Blocked(BlockedOn::Upstream)
-                && decide_item(state, step, task.index).is_some()
-                && !is_swept(task.index)
-                && (state.task_spec(step).boundary().is_some()
-                    || state.last_admitted_item(step).is_none_or(|last| task.index <= last))
-        });
+
+        let mut tasks = state.index.open_tasks_of(step).map(|task| state.task(task));
+        let stuck = tasks.find(|task| is_stuck(state, step, task));
         ensure("a blocked task waits for something", step.opened == step.size && stuck.is_none(), || {
             format!("{stuck:?} of {step:?}")
         })?;
     }
     Ok(())
+}
+
+/// Returns true if a timer will retry this step or an earlier one of its run, or if the run's timeout is due.
+fn has_pending_timer(state: &State, handle: StepHandle, step: &Step) -> bool {
+    state.tables.timers().iter().any(|((at, timer), ())| match timer {
+        Timer::RetryStep(other) => (state.run(step.run).first_step..=handle).contains(other),
+        Timer::Timeout(run) => *run == step.run && *at <= state.time(),
+        _ => false,
+    })
+}
+
+/// Returns true if a task is still blocked, although its upstream results are known and nothing else holds it.
+fn is_stuck(state: &State, step: &Step, task: &Task) -> bool {
+    if task.state != TaskState::Blocked(BlockedOn::Upstream) || decide_item(state, step, task.index).is_none()
+    {
+        return false;
+    }
+
+    // The end of an upstream step also wakes the items that a sweep has failed in bulk.
+    let is_swept = item_upstream_steps(state, step).any(|upstream| {
+        !upstream.is_ended()
+            && upstream.failed > 0
+            && state.run(step.run).retries.is_some()
+            && state.item_result(upstream, task.index).is_some()
+    });
+    if is_swept {
+        return false;
+    }
+
+    // A member of a group may also wait until the group admits its item.
+    state.task_spec(step).boundary().is_some()
+        || state.last_admitted_item(step).is_none_or(|last| task.index <= last)
 }
 
 pub(super) fn only_allowed_failures_are_tolerated(state: &State) -> Check {

@@ -24,6 +24,7 @@ pub(super) fn instances_match_their_version(state: &State) -> Check {
     for (handle, job) in state.tables.jobs().iter().filter(|(_, job)| !job.deleted) {
         let is_linked = state.spec(job.spec).template_tenant().is_some() == job.template.is_some();
         ensure("exactly the instances have a template", is_linked, || format!("{job:?}"))?;
+
         if let Some(link) = &job.template
             && let Some(template) = state.tables.jobs().get(link.job)
             && !template.deleted
@@ -42,16 +43,21 @@ pub(super) fn instances_match_their_version(state: &State) -> Check {
 /// Checks that no change is lost: a work item or a timer leads to every instance that differs from its template.
 pub(super) fn outdated_instances_are_revisited(state: &State) -> Check {
     for (&child, record) in state.tables.tenants().iter() {
+        // Both kinds of work item advance through a list, and only help if they have yet to reach the instance.
+        let is_sync_queued = |job: &String| {
+            state.tables.work_items().iter().any(|((_, item), ())| match item {
+                WorkItem::SyncTemplate { tenant, name, from } => {
+                    record.parent == Some(*tenant) && **name == *job && *from <= child
+                }
+                WorkItem::SyncTenant { tenant, after } => *tenant == child && **after < *job,
+                _ => false,
+            })
+        };
+
         let names =
             successors(next_instance_name(state, child, ""), |name| next_instance_name(state, child, name));
         for job in names.filter(|name| state.is_instance_outdated(child, name)) {
-            let is_queued = state.tables.work_items().iter().any(|((_, item), ())| match item {
-                WorkItem::SyncTemplate { tenant, name, from } => {
-                    record.parent == Some(*tenant) && **name == job && *from <= child
-                }
-                WorkItem::SyncTenant { tenant, after } => *tenant == child && **after < job,
-                _ => false,
-            });
+            let is_queued = is_sync_queued(&job);
             let is_retried = || {
                 state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::RetryInstances(child))
             };

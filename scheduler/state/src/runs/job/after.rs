@@ -234,15 +234,7 @@ fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJo
             }
 
             if next == job {
-                let mut path = vec![job, name];
-                while let Some(downstream) = visited.get(path[path.len() - 1]).filter(|name| **name != job) {
-                    path.push(downstream);
-                }
-                path.push(job);
-                path.reverse();
-                if path.len() > LISTED_JOBS_MAX {
-                    path.splice(LISTED_JOBS_MAX - 2..path.len() - 1, ["..."]);
-                }
+                let path = cycle_path(&visited, job, name);
                 return Some(format!("dependency cycle between jobs: {}", path.join(" after ")));
             }
 
@@ -253,4 +245,25 @@ fn find_cycle(state: &State, tenant: TenantHandle, job: &str, after: &UpstreamJo
         }
     }
     None
+}
+
+/// Lists a cycle from `job` through `last` back to `job`, abbreviating a long one. `reached_from` maps each job to the
+/// downstream job from which the search has reached it.
+fn cycle_path<'a>(reached_from: &BTreeMap<&'a str, &'a str>, job: &'a str, last: &'a str) -> Vec<&'a str> {
+    let mut path = vec![job, last];
+    let mut current = last;
+    while let Some(&downstream) = reached_from.get(current)
+        && downstream != job
+    {
+        path.push(downstream);
+        current = downstream;
+    }
+    path.push(job);
+    path.reverse();
+
+    // The ellipsis and the final job take two of the places.
+    if path.len() > LISTED_JOBS_MAX {
+        path.splice(LISTED_JOBS_MAX - 2..path.len() - 1, ["..."]);
+    }
+    path
 }

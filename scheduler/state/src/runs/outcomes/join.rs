@@ -79,6 +79,25 @@ struct PartialJoin<'a> {
     members: Vec<Arguments<'a>>,
 }
 
+impl<'a> PartialJoin<'a> {
+    /// Returns a copy that also covers an outcome of `upstream`, with the values that `job` inherits from it.
+    fn with_outcome(
+        &self,
+        state: &'a State,
+        job: JobHandle,
+        upstream: JobHandle,
+        outcome: &'a Outcome,
+    ) -> PartialJoin<'a> {
+        let member = Arguments::of_outcome(state, upstream, outcome);
+
+        let mut extended = self.clone();
+        inherit(state, job, member.given, &mut extended.joined.values);
+        extended.joined.partners.push((upstream, outcome.params_key));
+        extended.members.push(member);
+        extended
+    }
+}
+
 /// Returns the runs of `job` for which `trigger` is an input, or `None` if there are too many combinations.
 pub(crate) fn join_by_date(
     state: &State,
@@ -139,12 +158,8 @@ pub(crate) fn join_by_date(
             let wanted = Wanted { names: &names, given: Some(&join.joined.values), members: &join.members };
             let outcomes = matching_outcomes(state, upstream, date, &wanted, reads);
             for &outcome in &outcomes {
-                let member = Arguments::of_outcome(state, upstream, outcome);
-                let mut extended = join.clone();
-                inherit(state, job, member.given, &mut extended.joined.values);
-                extended.joined.partners.push((upstream, outcome.params_key));
+                let mut extended = join.with_outcome(state, job, upstream, outcome);
                 extended.joined.is_ready &= is_ready(Some(outcome));
-                extended.members.push(member);
 
                 *reads += 1 + extended.joined.values.len() + value_reads(Some(&extended.joined.values));
                 if *reads > JOIN_READS_MAX {
@@ -163,6 +178,11 @@ pub(crate) fn join_by_date(
         }
     }
 
+    Some(distinct_runs(joins, reads))
+}
+
+/// Returns one run for each set of values, preferring a combination that is ready.
+fn distinct_runs(joins: Vec<PartialJoin<'_>>, reads: &mut usize) -> Vec<Joined> {
     // The charge for visiting a downstream job covers one combination.
     *reads += COMBINATION_READS * joins.len().saturating_sub(1);
 
@@ -171,7 +191,7 @@ pub(crate) fn join_by_date(
     runs.sort_by(|one, other| one.values.cmp(&other.values).then(other.is_ready.cmp(&one.is_ready)));
     runs.dedup_by(|one, other| one.values == other.values);
     *reads += runs.iter().map(|run| value_reads(Some(&run.values))).sum::<usize>();
-    Some(runs)
+    runs
 }
 
 impl State {

@@ -133,11 +133,7 @@ pub(crate) fn record_skipped_outcome(
 }
 
 /// Stores an outcome, and evicts an older one if the job has too many.
-///
-/// Dates before the job's retained history have a separate allowance. Otherwise, the outcomes of a backfill of
-/// old dates would be evicted at once, before downstream jobs could use them.
 fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, outcome: Outcome) {
-    let Job { tenant, evicted_until, .. } = *cx.state.job(job);
     wake_successors(cx, job, logical_date);
 
     let Outcome { kind, params_key: key, .. } = outcome;
@@ -167,6 +163,15 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
         return;
     }
 
+    count_new_date(cx, job, logical_date);
+}
+
+/// Counts a date that has just got its first outcome, and evicts the oldest one if that exceeds the job's allowance.
+///
+/// Dates before the job's retained history have a separate allowance. Otherwise, the outcomes of a backfill of
+/// old dates would be evicted at once, before downstream jobs could use them.
+fn count_new_date(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp) {
+    let Job { tenant, evicted_until, .. } = *cx.state.job(job);
     let is_old = evicted_until.is_some_and(|until| logical_date <= until);
     let count = cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default();
     *count += 1;

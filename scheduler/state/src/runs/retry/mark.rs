@@ -14,7 +14,7 @@ use berth_types::reason::{EndReason, SkipReason};
 
 use super::plan::{ItemScan, Plan, StepAction, reject};
 use super::versions::Versions;
-use super::{discard_result, plan, restart_run, retryable_run};
+use super::{Initiator, discard_result, plan, restart_run, retryable_run};
 use crate::runs::groups::{exits_of, group_result, has_failed_fast, limiting_exit};
 use crate::runs::outcomes::deciding_step;
 use crate::runs::results::{
@@ -25,8 +25,24 @@ use crate::runs::tables;
 use crate::store::Change;
 use crate::{State, hooks};
 
-/// The steps whose results a mark has changed, each with the item if there is only one.
-type Changes = BTreeMap<u16, Option<u32>>;
+/// The steps whose results a mark has changed, by position.
+type Changes = BTreeMap<u16, Changed>;
+
+/// The part of a step whose result has changed.
+#[derive(Clone, Copy)]
+enum Changed {
+    WholeStep,
+    Item(u32),
+}
+
+impl Changed {
+    fn item(self) -> Option<u32> {
+        match self {
+            Changed::WholeStep => None,
+            Changed::Item(index) => Some(index),
+        }
+    }
+}
 
 pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply, Rejection> {
     let handle = retryable_run(cx, request.run)?;
@@ -51,7 +67,7 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
         Plan::complete(cx.state, &run, &Versions::new(cx.state, &run, false)?, actions)
     })?;
 
-    restart_run(cx, handle, &plan, false);
+    restart_run(cx, handle, &plan, Initiator::User);
     let exits = exits_of(cx.state, cx.state.step(step)).map(|exit| run.step(exit.position));
     for changed in Vec::from_iter(std::iter::once(step).chain(exits)) {
         hooks::trigger_task_dependents(cx, changed);
@@ -105,7 +121,10 @@ fn check_markable(
         return Err(reject(run, &cause));
     }
 
-    let is_mixed = item.is_none() && step.mark.is_none() && (1..step.failed).contains(&step.not_run);
+    // `failed` includes the items that never ran because of an upstream failure, which `not_run` counts.
+    let has_unstarted_items = step.not_run > 0;
+    let has_own_failures = step.failed > step.not_run;
+    let is_mixed = item.is_none() && step.mark.is_none() && has_unstarted_items && has_own_failures;
     if is_mixed && request.succeeded {
         let cause = format!(
             "`{name}` has indexes that never started, which would count as done; mark the failed ones, as in `{name}[0]`"
@@ -150,56 +169,76 @@ fn revise_downstream(
     halted: &BTreeSet<u16>,
 ) -> Result<Vec<StepAction>, Rejection> {
     let mut actions = vec![StepAction::Keep; run.steps.into()];
-    let mut changes = Changes::from([(marked, item)]);
+    let mut changes = Changes::from([(marked, item.map_or(Changed::WholeStep, Changed::Item))]);
     let name = &cx.state.task_spec(cx.state.step(run.step(marked))).name;
     if let Some(check) = deciding_step(cx.state, run, name)
         && check != marked
     {
-        changes.insert(check, None);
+        changes.insert(check, Changed::WholeStep);
     }
 
     let mut examined = 0;
     let after_marked = marked + 1;
     let first_affected = halted.first().map_or(after_marked, |first| after_marked.min(*first));
     for position in first_affected..run.steps {
-        let step = cx.state.step(run.step(position));
-        let task = cx.state.task_spec(step);
-        let is_discarded = |at: &u16| actions[usize::from(*at)] != StepAction::Keep;
-        let is_changed = |at: &u16| is_discarded(at) || changes.contains_key(at);
-        let has_new_inputs =
-            cx.state.spec_record(run.spec).output_sources(position).any(|at| is_changed(&at));
         let is_halted = halted.contains(&position);
-        if !has_new_inputs && !is_halted && !task.after.iter().any(is_changed) {
-            continue;
-        }
-
-        let follows_rerun = task.after.iter().any(is_discarded);
-        actions[usize::from(position)] = if step.state == StepState::Waiting
-            || (follows_rerun && (never_started(step) || task.role == TaskRole::Finally))
-        {
-            StepAction::Reset
-        } else if task.is_exit() {
-            revise_exit(cx, run, position, &actions, &mut changes, &mut examined)?
-        } else if !never_started(step) {
-            let mut scan = ItemScan::new(cx.state, run, &mut examined);
-            revise_items(cx.state, &mut scan, step, &actions, &changes, is_halted)?
-        } else if let Some(reason) = decide_again(cx.state, step).and_then(|decision| decision.end_reason()) {
-            let before = step.result(task);
-            replace_end_reason(cx, run.step(position), reason);
-            let step = cx.state.step(run.step(position));
-            if step.result(cx.state.task_spec(step)) != before {
-                changes.insert(position, None);
-            }
-            StepAction::Keep
-        } else if has_new_inputs
-            || !matches!(step.skip_reason, Some(SkipReason::Condition | SkipReason::NoItems))
-        {
-            StepAction::Reset
-        } else {
-            StepAction::Keep
-        };
+        let action = revise_step(cx, run, position, is_halted, &actions, &mut changes, &mut examined)?;
+        actions[usize::from(position)] = action;
     }
     Ok(actions)
+}
+
+/// Returns the action for one step, given those for the steps before it. If the step gets a new result at once, it is
+/// added to `changes`.
+fn revise_step(
+    cx: &mut Change<'_>,
+    run: &Run,
+    position: u16,
+    is_halted: bool,
+    actions: &[StepAction],
+    changes: &mut Changes,
+    examined: &mut usize,
+) -> Result<StepAction, Rejection> {
+    let handle = run.step(position);
+    let step = cx.state.step(handle);
+    let task = cx.state.task_spec(step);
+
+    let is_discarded = |at: &u16| actions[usize::from(*at)] != StepAction::Keep;
+    let is_changed = |at: &u16| is_discarded(at) || changes.contains_key(at);
+    let has_new_inputs = cx.state.spec_record(run.spec).output_sources(position).any(|at| is_changed(&at));
+    if !has_new_inputs && !is_halted && !task.after.iter().any(is_changed) {
+        return Ok(StepAction::Keep);
+    }
+
+    let follows_rerun = task.after.iter().any(is_discarded);
+    let must_wait_again = follows_rerun && (never_started(step) || task.role == TaskRole::Finally);
+    if step.state == StepState::Waiting || must_wait_again {
+        return Ok(StepAction::Reset);
+    }
+
+    if task.is_exit() {
+        return revise_exit(cx, run, position, actions, changes, examined);
+    }
+    if !never_started(step) {
+        let mut scan = ItemScan::new(cx.state, run, examined);
+        return revise_items(cx.state, &mut scan, step, actions, changes, is_halted);
+    }
+
+    // A step that still cannot start may now have a different reason.
+    if let Some(reason) = decide_again(cx.state, step).and_then(|decision| decision.end_reason()) {
+        let before = step.result(task);
+        replace_end_reason(cx, handle, reason);
+
+        let step = cx.state.step(handle);
+        if step.result(cx.state.task_spec(step)) != before {
+            changes.insert(position, Changed::WholeStep);
+        }
+        return Ok(StepAction::Keep);
+    }
+
+    // With the same inputs, a false condition or an empty list would skip the step again.
+    let is_skipped_by_inputs = matches!(step.skip_reason, Some(SkipReason::Condition | SkipReason::NoItems));
+    if is_skipped_by_inputs && !has_new_inputs { Ok(StepAction::Keep) } else { Ok(StepAction::Reset) }
 }
 
 /// Derives the result of a group again after some of its members have changed. Returns the action for what has to wait
@@ -226,12 +265,12 @@ fn revise_exit(
         let exit = cx.state.step(handle);
         let tolerated = exit.state == StepState::Failed && is_failure_allowed(cx.state, exit);
         tables::steps::update(cx.state, handle, |exit| exit.tolerated = tolerated);
-        changes.insert(position, None);
+        changes.insert(position, Changed::WholeStep);
         return Ok(StepAction::Keep);
     }
 
     let mut indexes = plan::retried_items(task, actions);
-    indexes.extend(task.after.iter().filter_map(|at| *changes.get(at)?));
+    indexes.extend(task.after.iter().filter_map(|at| changes.get(at)?.item()));
     let changes_all = task.after.iter().any(|at| changes_all_items(task, *at, actions, changes));
     if exit.is_ended() && (changes_all || exit.opened < exit.size) {
         return Ok(StepAction::Reset);
@@ -248,7 +287,7 @@ fn revise_exit(
     // A single item that waits for nothing gets its new result at once.
     if finished.len() == 1 && !awaits_members && decide_item(cx.state, exit, index).is_some() {
         mark_item(cx, handle, index, group_result(cx.state, exit, Some(index)));
-        changes.insert(position, Some(index));
+        changes.insert(position, Changed::Item(index));
         return Ok(StepAction::Keep);
     }
 
@@ -284,7 +323,7 @@ fn revise_items(
     };
 
     let mut indexes: BTreeSet<u32> = plan::retried_items(task, actions);
-    indexes.extend(task.flow.after_each.iter().filter_map(|at| *changes.get(at)?));
+    indexes.extend(task.flow.after_each.iter().filter_map(|at| changes.get(at)?.item()));
     let indexes = if is_halted
         || indexes.is_empty()
         || task.after.iter().any(|at| changes_all_items(task, *at, actions, changes))
@@ -300,8 +339,8 @@ fn revise_items(
 fn changes_all_items(task: &TaskSpec, position: u16, actions: &[StepAction], changes: &Changes) -> bool {
     match (changes.get(&position), &actions[usize::from(position)]) {
         (None, StepAction::Keep) => false,
-        (Some(Some(_)), _) | (None, StepAction::Items(_)) => !task.flow.follows_items_of(position),
-        (Some(None), _) | (None, StepAction::Reopen | StepAction::Reset) => true,
+        (Some(Changed::Item(_)), _) | (None, StepAction::Items(_)) => !task.flow.follows_items_of(position),
+        (Some(Changed::WholeStep), _) | (None, StepAction::Reopen | StepAction::Reset) => true,
     }
 }
 

@@ -291,6 +291,7 @@ fn step_actions(
     // Tasks that are still running could fail while a reopened step is being scanned.
     let is_itemized = selects_items || run.state == RunState::Active;
 
+    // A service that a failed task has used is repeated as a setup step, so its downstream steps keep their results.
     let services = hooks::run_services(state, run);
     let failed_tasks = failures.iter().copied().filter(|at| {
         tasks[usize::from(*at)].service.is_none() && state.step(run.step(*at)).state == StepState::Failed
@@ -325,9 +326,10 @@ fn step_actions(
                 .any(|member| failures.contains(&member.position) || requests.contains_key(&member.position));
         let is_admitted =
             !(has_failed || request.is_some() || reruns_members) || is_still_admitted(state, run, step);
-        let may_keep_items = !step.has_one_result()
-            && !task.flow.setup
-            && task.service.is_none()
+
+        // An array keeps the results of its other items only if the decision that opened it still stands.
+        let has_item_results = !step.has_one_result() && !task.flow.setup && task.service.is_none();
+        let may_keep_items = has_item_results
             && (step.succeeded > 0 || !versions.has_new_gate(position))
             && is_admitted
             && follows_retried_items(task, &actions);
@@ -349,24 +351,15 @@ fn step_actions(
             if has_failed {
                 indexes.extend(items.select(step, 0..step.opened, |_, reason| reason.is_failure())?);
             }
-            items.repeat(step, indexes, is_requested || !appends_rows(task))?
-        } else if is_affected {
-            // An item that was marked as failed has not been stopped here.
-            let has_passed =
-                item_upstream_steps(state, step).any(|upstream| upstream.failed > step.failed + step.skipped);
-            let repeats = has_passed
-                || !stops_retried_items(task, tasks, &actions)
-                || task.after.iter().any(|at| repeating.contains(at));
-            if repeats && !can_repeat_items(state, step, task) {
-                StepAction::Reset
-            } else {
-                if repeats {
-                    repeating.insert(position);
-                }
-                StepAction::Reopen
-            }
-        } else {
+            let may_repeat_success = is_requested || !appends_rows(task);
+            items.repeat(step, indexes, may_repeat_success)?
+        } else if !is_affected || !repeats_passed_items(state, step, tasks, &actions, &repeating) {
             StepAction::Reopen
+        } else if can_repeat_items(state, step, task) {
+            repeating.insert(position);
+            StepAction::Reopen
+        } else {
+            StepAction::Reset
         };
 
         let is_side_effect = (is_affected || !is_admitted) && !is_requested;
@@ -376,6 +369,24 @@ fn step_actions(
         actions.push(action);
     }
     Ok(actions)
+}
+
+/// Returns true if an item that is retried upstream may already have passed this step. `repeating` holds the earlier
+/// steps for which that is so.
+fn repeats_passed_items(
+    state: &State,
+    step: &Step,
+    tasks: &[TaskSpec],
+    actions: &[StepAction],
+    repeating: &BTreeSet<u16>,
+) -> bool {
+    // An item that was marked as failed has not been stopped here.
+    if item_upstream_steps(state, step).any(|upstream| upstream.failed > step.failed + step.skipped) {
+        return true;
+    }
+
+    let task = &tasks[usize::from(step.position)];
+    !stops_retried_items(task, tasks, actions) || task.after.iter().any(|at| repeating.contains(at))
 }
 
 /// Returns true if a step has had tasks. An entry stands for the successful tasks of its group.

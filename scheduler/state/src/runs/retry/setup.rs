@@ -45,12 +45,11 @@ pub(super) fn plan(
     for (position, task) in (0u16..).zip(tasks) {
         let at = usize::from(position);
         let step = state.step(run.step(position));
-        let is_torn_down = (task.flow.setup && step.succeeded > 0 && step.mark.is_none() && has_cleaned_up)
-            || (task.service.is_some()
-                && step.state != StepState::Skipped
-                && (step.is_ended() || step.released));
+        let was_set_up = task.flow.setup && step.succeeded > 0 && step.mark.is_none();
+        let is_torn_down = (was_set_up && has_cleaned_up) || is_stopped_service(task, step);
         is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
 
+        // A repeated setup task may write another list, so an array over that list cannot keep some of its items.
         let is_reset = |at: &u16| actions[usize::from(*at)] == StepAction::Reset;
         let kept = std::iter::once(&position).chain(&task.flow.after_each).find(|at| !is_reset(at));
         if let (&Count::LengthOf { task: source, .. }, Some(kept)) = (&task.count, kept)
@@ -76,6 +75,10 @@ pub(super) fn plan(
         actions[usize::from(*position)] = StepAction::Reset;
     }
     Ok(setup)
+}
+
+fn is_stopped_service(task: &TaskSpec, step: &Step) -> bool {
+    task.service.is_some() && step.state != StepState::Skipped && (step.is_ended() || step.released)
 }
 
 /// Returns for each position whether that step is upstream of a main task that runs again.

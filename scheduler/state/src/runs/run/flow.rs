@@ -27,6 +27,9 @@ use crate::runs::task::{create_task, end_task, set_task_state};
 use crate::store;
 use crate::store::{Change, SharedResource};
 
+/// The cost of looking up an item in one step.
+const READS_PER_ITEM_RESULT: usize = 4;
+
 /// Applies the leader's results, ignoring outdated ones. Those beyond the budget stay pending.
 pub(crate) fn resolve_conditions(cx: &mut Change<'_>, results: Vec<ConditionResult>) -> Reply {
     for ConditionResult { step: handle, index, retries, verdict } in results {
@@ -195,13 +198,8 @@ fn release_range(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
 
     for index in indexes.clone() {
         let Some(step) = cx.state.tables.steps().get(handle) else { return };
-        // The indexes may date from before a retry. The tasks of a step that must stop are left to `sweep_run`.
-        if (step.blocked == 0 && !(may_halt && step.ready() > 0))
-            || index > step.opened
-            || index >= step.size
-            || !cx.state.may_run(step)
-            || stop_reason(cx, step).is_some()
-        {
+        let has_waiting_items = step.blocked > 0 || (may_halt && step.ready() > 0);
+        if !has_waiting_items || !may_release_index(cx, step, index) {
             break;
         }
 
@@ -232,9 +230,19 @@ fn release_range(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
     }
 }
 
+fn may_release_index(cx: &Change<'_>, step: &Step, index: u32) -> bool {
+    // The index may date from before a retry.
+    if index > step.opened || index >= step.size {
+        return false;
+    }
+
+    // The tasks of a step that must stop are left to `sweep_run`.
+    cx.state.may_run(step) && stop_reason(cx, step).is_none()
+}
+
 /// `is_admitted` is false while the `max_parallel` of a group holds the item back.
 fn release_item(cx: &mut Change<'_>, handle: StepHandle, index: u32, is_admitted: bool) {
-    cx.spend_on_reads(4 * (1 + cx.state.task_spec(cx.state.step(handle)).after.len()));
+    cx.spend_on_reads(READS_PER_ITEM_RESULT * (1 + cx.state.task_spec(cx.state.step(handle)).after.len()));
     let task = cx.state.step(handle).task(index);
     if halt_ready_task(cx, handle, task) {
         return cx.spend_saturating(1);

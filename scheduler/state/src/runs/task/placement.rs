@@ -48,11 +48,14 @@ pub(crate) fn place_all(cx: &mut Change<'_>, placements: &[Placement]) -> Reply 
         let tenant = step.map(|step| cx.state.job(cx.state.run(step.run).job).tenant);
         let spent = tenant.map(|tenant| launch_work.entry(cx.state.index.quotas.top(tenant)).or_default());
         let placed = match tenant.zip(spent) {
-            Some((tenant, spent)) if *spent < LAUNCH_WORK_PER_TENANT => place_together(cx, together, size)
-                .map(|work| {
+            Some((tenant, spent)) if *spent < LAUNCH_WORK_PER_TENANT => {
+                let placed = place_together(cx, together, size);
+                if let Ok(work) = &placed {
                     *grants.entry(tenant).or_default() += u64::from(count);
-                    *spent += work;
-                }),
+                    *spent += *work;
+                }
+                placed
+            }
             Some(_) | None => Err(Rejection::NotReady),
         };
         if let Err(rejection) = placed {
@@ -122,15 +125,7 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection
     let position = usize::from(step.position);
     let class = cx.state.class(spec.classes[position]);
     check_node(cx, placement, class, step)?;
-    if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&placement.node)) {
-        return Err(Rejection::DoesNotFit("the task's binary or image is missing on the node".to_owned()));
-    }
-    if cx.state.violates_distinct(step, placement.node) {
-        return Err(Rejection::DoesNotFit("the node already runs another task of the array".to_owned()));
-    }
-    if cx.state.pinned_node(step.run).is_some_and(|pinned| pinned != placement.node) {
-        return Err(Rejection::DoesNotFit("the `per_node` instance belongs to another node".to_owned()));
-    }
+    check_not_excluded(cx, step, placement.node)?;
 
     let tenant = cx.state.job(run.job).tenant;
     if let Some(shortage) =
@@ -276,6 +271,21 @@ fn check_node(
         }
         None => Ok(()),
     }
+}
+
+/// Rejects a node that suits the step's request class, but not this step.
+fn check_not_excluded(cx: &Change<'_>, step: &Step, node: NodeHandle) -> Result<(), Rejection> {
+    if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&node)) {
+        return Err(Rejection::DoesNotFit("the task's binary or image is missing on the node".to_owned()));
+    }
+    if cx.state.violates_distinct(step, node) {
+        return Err(Rejection::DoesNotFit("the node already runs another task of the array".to_owned()));
+    }
+    if cx.state.pinned_node(step.run).is_some_and(|pinned| pinned != node) {
+        return Err(Rejection::DoesNotFit("the `per_node` instance belongs to another node".to_owned()));
+    }
+
+    Ok(())
 }
 
 fn files_on(handle: NodeHandle, node: &Node) -> FileLocation {

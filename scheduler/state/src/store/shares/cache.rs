@@ -45,18 +45,23 @@ impl<K: Ord + Copy> FairCache<K> {
 
     /// Replaces `before` with `after` in a holder's weight. Callers use it for what several entries keep alive.
     pub(crate) fn reweigh(&mut self, quotas: &QuotaTree, holder: Holder, before: u64, after: u64) {
+        // Weights are part of the keys in the ranking, so the holder and its ancestors leave it during the change.
         let path = || holder.into_iter().flat_map(|tenant| quotas.path(tenant));
         for (tenant, account) in path() {
             self.ranking.remove(&(account.parent, self.tally.held(tenant), tenant));
         }
+
         if after > before {
             self.tally.add(quotas, holder, after - before);
         } else {
             self.tally.sub(quotas, holder, before - after);
         }
+
         for (tenant, account) in path() {
             let weight = self.tally.held(tenant);
-            self.ranking.extend((weight > 0).then_some((account.parent, weight, tenant)));
+            if weight > 0 {
+                self.ranking.insert((account.parent, weight, tenant));
+            }
         }
     }
 
@@ -81,13 +86,14 @@ impl<K: Ord + Copy> FairCache<K> {
 
     /// Returns the entries of the largest holder in key order, or none if the total weight is within `capacity`.
     pub(crate) fn candidates(&self, capacity: u64) -> impl DoubleEndedIterator<Item = K> {
-        let entries = (self.total() > capacity).then(|| self.entries.get(&self.largest())).flatten();
+        let entries = if self.total() > capacity { self.entries.get(&self.largest()) } else { None };
         entries.into_iter().flat_map(|entries| entries.keys().copied())
     }
 
     /// Walks down the tenant tree, always to the heaviest subtree, until a holder outweighs all its children.
     fn largest(&self) -> Holder {
         let mut holder = None;
+        // The last key that begins with a holder is that of its heaviest child.
         while let Some(&(parent, weight, child)) =
             self.ranking.get_prev(&(holder, u64::MAX, TenantHandle(u32::MAX)))
             && parent == holder
@@ -102,6 +108,8 @@ impl<K: Ord + Copy> FairCache<K> {
     pub(super) fn regroup(&mut self, quotas: &QuotaTree) {
         let before = std::mem::take(&mut self.tally);
         self.ranking.clear();
-        before.holders().for_each(|(holder, weight)| self.reweigh(quotas, holder, 0, weight));
+        for (holder, weight) in before.holders() {
+            self.reweigh(quotas, holder, 0, weight);
+        }
     }
 }

@@ -80,8 +80,15 @@ impl Evaluator<'_> {
     ) -> (Option<SkippedRange>, Option<Timestamp>) {
         let mut range = None;
         let mut next = self.next(when, owner, after);
-        while let Some(at) = next.filter(|at| *at <= until && (self.left() > 0 || range.is_none())) {
-            add(&mut range, at);
+        while let Some(at) = next
+            && at <= until
+        {
+            // The first time is counted even without a budget, so that the cursor always advances.
+            if self.left() == 0 && range.is_some() {
+                break;
+            }
+
+            extend_range(&mut range, at);
             next = self.next(when, owner, at);
         }
         (range, next)
@@ -114,13 +121,12 @@ impl Evaluator<'_> {
         let mut skipped = None;
         let mut runs: VecDeque<FireDecision> = VecDeque::new();
         let when = &schedule.when;
-        let first_time = match cursor.next {
-            Some(next) if next > cursor.last && !when.moves_times() => Some(next),
-            _ => self.next(when, owner, cursor.last),
-        };
-        let mut next = first_time.map(|time| self.run_for(when, owner, time));
+        let mut next = self.first_undecided(when, owner, cursor);
 
-        while let Some(newest) = next.filter(|run| run.due() <= now && remaining > 0) {
+        while let Some(newest) = next
+            && newest.due() <= now
+            && remaining > 0
+        {
             if self.left() == 0 && skipped.is_some() {
                 // The evaluation budget is exhausted. Some times in `runs` may still have to be skipped, so leave
                 // them to the next command.
@@ -142,14 +148,10 @@ impl Evaluator<'_> {
 
             runs.push_back(newest);
             let is_superseded = |run: &FireDecision| start(run) < start(&newest) && start(&newest) <= now;
-            // An earlier version of the job may have had its own run for a time that was moved back.
-            let is_missed = |run: &FireDecision| {
-                start(run) < oldest || (start(run) < run.logical_date && start(run) <= updated)
-            };
             while let Some(first) = runs.front().copied()
-                && (is_missed(&first) || (runs.len() > runs_max && is_superseded(&first)))
+                && (is_missed(&first, oldest, updated) || (runs.len() > runs_max && is_superseded(&first)))
             {
-                add(&mut skipped, first.logical_date);
+                extend_range(&mut skipped, first.logical_date);
                 runs.pop_front();
             }
 
@@ -173,6 +175,21 @@ impl Evaluator<'_> {
         (decisions, next.map(FireDecision::due))
     }
 
+    /// Returns the decision that runs the first scheduled time after the cursor.
+    fn first_undecided(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        cursor: Cursor,
+    ) -> Option<FireDecision> {
+        // The cursor holds the next due time, which is the scheduled time unless the schedule moves its times.
+        let time = match cursor.next {
+            Some(next) if next > cursor.last && !when.moves_times() => next,
+            _ => self.next(when, owner, cursor.last)?,
+        };
+        Some(self.run_for(when, owner, time))
+    }
+
     /// Returns the decision that runs a scheduled time.
     pub(super) fn run_for(
         &mut self,
@@ -186,11 +203,24 @@ impl Evaluator<'_> {
     }
 }
 
+/// Returns true if it is too late for a run. `oldest` is the start of the catch-up window, and `updated` is when the job
+/// was last applied.
+fn is_missed(run: &FireDecision, oldest: Timestamp, updated: Timestamp) -> bool {
+    if start(run) < oldest {
+        return true;
+    }
+
+    // An earlier version of the job may have had its own run for a time that was moved back.
+    let was_moved_back = start(run) < run.logical_date;
+    was_moved_back && start(run) <= updated
+}
+
+/// Returns when a run starts, which differs from its logical date if the schedule has moved it.
 fn start(run: &FireDecision) -> Timestamp {
     run.moved_to.unwrap_or(run.logical_date)
 }
 
 /// Extends a range with the next scheduled time.
-fn add(range: &mut Option<SkippedRange>, at: Timestamp) {
+fn extend_range(range: &mut Option<SkippedRange>, at: Timestamp) {
     *range = Some((at, range.map_or(0, |(_, count)| count).saturating_add(1)));
 }

@@ -28,6 +28,12 @@ const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 /// Every time zone's offset is a multiple of this.
 const OFFSET_STEP_MS: usize = 900_000;
+/// How far a time zone can be ahead of UTC.
+const OFFSET_AHEAD_MAX_MS: u64 = 14 * HOUR_MS;
+/// How far a time zone can be behind UTC.
+const OFFSET_BEHIND_MAX_MS: u64 = 12 * HOUR_MS;
+/// The length of a day on which daylight saving time ends.
+const LONGEST_DAY: Millis = Millis(DAY_MS + HOUR_MS);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -127,18 +133,10 @@ impl<'a> Timetable<'a> {
     ) -> Result<RunDate, Error> {
         let (start, end) = self.requested_span(date, now, format_date).into_inner();
         if start == end {
-            // An exact time needs no schedule. The other time is only a hint, which is not worth a long search.
-            let mut calendar = LimitedCalendar::for_run(calendar);
-            let next = self.times(&mut calendar, start..=start + Millis(DAY_MS + HOUR_MS), 1).pop();
-            if next == Some(start) {
-                return Ok(RunDate::Scheduled(start));
-            }
-
-            let mut neighbors = self.last_before(&mut calendar, start).into_iter().chain(next);
-            let same_day = neighbors.find(|time| self.is_same_day(*time, start, format_date));
-            return Ok(RunDate::Unscheduled { time: start, same_day });
+            return Ok(self.exact_run_date(calendar, start, format_date));
         }
 
+        // A second time is enough to show that the day is ambiguous.
         match self.requested_times(calendar, start..=end, 2)?[..] {
             [] => Ok(RunDate::Midnight(start)),
             [time] => match self.former_time(calendar, time, format_date)? {
@@ -152,6 +150,25 @@ impl<'a> Timetable<'a> {
             },
             [first, ..] => Err(Error::SeveralTimes { first }),
         }
+    }
+
+    /// Like [`Timetable::run_date`], for an exact time.
+    fn exact_run_date(
+        &self,
+        calendar: &mut dyn Calendar,
+        time: Timestamp,
+        format_date: DateFormatter,
+    ) -> RunDate {
+        // An exact time needs no schedule. The other time is only a hint, which is not worth a long search.
+        let mut calendar = LimitedCalendar::for_run(calendar);
+        let next = self.times(&mut calendar, time..=time + LONGEST_DAY, 1).pop();
+        if next == Some(time) {
+            return RunDate::Scheduled(time);
+        }
+
+        let mut neighbors = self.last_before(&mut calendar, time).into_iter().chain(next);
+        let same_day = neighbors.find(|other| self.is_same_day(*other, time, format_date));
+        RunDate::Unscheduled { time, same_day }
     }
 
     /// Returns the first `max` scheduled times in a range.
@@ -222,11 +239,11 @@ impl<'a> Timetable<'a> {
 
             let day = self.day_of(time, format_date);
             let neighbors = former.range(..time).next_back().into_iter().chain(former.range(time..).next());
-            let nearest = neighbors
-                .filter(|&&date| {
-                    *former_days.entry(date).or_insert_with(|| self.day_of(date, format_date)) == day
-                })
-                .min_by_key(|date| date.0.abs_diff(time.0));
+            let mut cached_day_of =
+                |date: Timestamp| *former_days.entry(date).or_insert_with(|| self.day_of(date, format_date));
+            let on_same_day = neighbors.filter(|&&date| cached_day_of(date) == day);
+            let nearest = on_same_day.min_by_key(|date| date.0.abs_diff(time.0));
+
             if let Some(&date) = nearest.or_else(|| days.get(&day))
                 && self.outcome(date).is_some_and(|outcome| outcome.succeeded)
             {
@@ -538,9 +555,8 @@ fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Times
         return local;
     }
 
-    // Offsets range from -12 to +14 hours.
-    let shifts = (0..=26 * HOUR_MS).step_by(OFFSET_STEP_MS);
-    let mut times = shifts.map(|shift| local + Millis(shift) - Millis(14 * HOUR_MS));
+    let shifts = (0..=OFFSET_AHEAD_MAX_MS + OFFSET_BEHIND_MAX_MS).step_by(OFFSET_STEP_MS);
+    let mut times = shifts.map(|shift| local + Millis(shift) - Millis(OFFSET_AHEAD_MAX_MS));
     // A clock that goes back rules out a binary search.
     times.find(|time| wall_clock(zone, *time, format_date) >= Some(local)).unwrap_or(local)
 }

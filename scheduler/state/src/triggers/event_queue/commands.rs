@@ -35,6 +35,8 @@ const DATA_CHARS_RETAINED: usize = 200;
 /// Maximum number of already-seen files that are remembered per job. The file poller reports deleted files,
 /// so that they can be forgotten, long before this limit is reached.
 const KNOWN_FILES_MAX: usize = 20_000;
+/// How long pending events wait while the cluster is frozen, or their tenant has no room for a run.
+const START_RETRY_DELAY: Millis = Millis::from_secs(1);
 
 pub(crate) fn emit_trigger_event(
     cx: &mut Change<'_>,
@@ -151,7 +153,10 @@ fn enqueue_files(
 
     for (id, uri) in outputs.values("file").iter().filter_map(|line| line.split_once(' ')) {
         let fits = capacity > 0 && listed.len() < KNOWN_FILES_MAX && validate_event(id, uri).is_ok();
-        if fits && hash(id).is_some_and(|hash| listed.insert(hash)) {
+        if fits
+            && let Some(file_hash) = hash(id)
+            && listed.insert(file_hash)
+        {
             add_trigger_event(cx, job, "", id, uri);
             capacity -= 1;
         }
@@ -177,7 +182,7 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
 
     // After a restore, wait until the attempts reported by agents show which runs already exist.
     if cx.state.is_frozen() || runs::check_room_for_run_of(cx.state, job).is_err() {
-        return set_due(cx, job, Some(cx.now + Millis::from_secs(1)));
+        return set_due(cx, job, Some(cx.now + START_RETRY_DELAY));
     }
     if batch.due > cx.now {
         return set_due(cx, job, Some(batch.due));

@@ -31,18 +31,9 @@ pub(super) fn convert(
         unsupported.push(Unsupported::new("the URL in `command`", DOWNLOAD));
     }
 
-    let has_shell = flag(job, "/shell").unwrap_or(true) && command.is_some();
-    let mut words = Vec::from_iter(command);
-    let line = if has_shell {
-        let line = words.concat();
-        words.splice(..0, ["/bin/sh", "-c"].map(str::to_owned));
-        line
-    } else {
-        words.extend(translate(job, "arguments", scalar));
-        shlex::try_join(words.iter().map(String::as_str)).map_err(|error| error.to_string())?
-    };
-    let script = Script::scan(&line);
-    let mentioned = variables(&line);
+    let command = Command::take(job, command)?;
+    let script = Script::scan(&command.line);
+    let mentioned = variables(&command.line);
 
     // If a variable is listed twice, Chronos uses the first value.
     let pairs = translate(job, "environmentVariables", |pair| {
@@ -65,15 +56,11 @@ pub(super) fn convert(
         unsupported.extend(host::dependencies(&script, &given));
         unsupported.extend(script.unset_variables(|name| name == SANDBOX_VARIABLE || env.contains_key(name)));
 
-        let mut setup = translate(job, "fetch", download);
-        setup.extend(translate(job, "uris", download));
-        if !setup.is_empty() {
-            unsupported.push(Unsupported::note("URIs", FETCHED));
-        }
+        let mut setup = take_downloads(job, unsupported);
         if mentioned.contains(SANDBOX_VARIABLE) {
             setup.push(format!("export {SANDBOX_VARIABLE}=\"$PWD\""));
         }
-        task["exec"] = json!({ "command": with_setup(&setup, &words) });
+        task["exec"] = json!({ "command": with_setup(&setup, &command.words) });
         return Ok(task);
     };
 
@@ -90,13 +77,55 @@ pub(super) fn convert(
     }
     take_container_defaults(job);
 
+    task["container"] = container(&image, &command);
+    Ok(task)
+}
+
+/// What a job runs.
+struct Command {
+    /// The program and its arguments.
+    words: Vec<String>,
+    /// The command as a line of shell code.
+    line: String,
+    /// True if `words` starts a shell that runs `line`.
+    has_shell: bool,
+}
+
+impl Command {
+    /// Combines a job's `command` with its `shell` and `arguments` fields.
+    fn take(job: &mut Value, command: Option<String>) -> Result<Command, String> {
+        let wants_shell = flag(job, "/shell").unwrap_or(true);
+        if wants_shell && let Some(line) = &command {
+            let words = vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()];
+            return Ok(Command { words, line: line.clone(), has_shell: true });
+        }
+
+        let mut words = Vec::from_iter(command);
+        words.extend(translate(job, "arguments", scalar));
+        let line = shlex::try_join(words.iter().map(String::as_str)).map_err(|error| error.to_string())?;
+        Ok(Command { words, line, has_shell: false })
+    }
+}
+
+/// Returns the shell commands that download a job's files.
+fn take_downloads(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Vec<String> {
+    let mut commands = translate(job, "fetch", download);
+    commands.extend(translate(job, "uris", download));
+    if !commands.is_empty() {
+        unsupported.push(Unsupported::note("URIs", FETCHED));
+    }
+    commands
+}
+
+/// Returns a task's `container` section. A shell replaces the image's entrypoint.
+fn container(image: &str, command: &Command) -> Value {
     // Early versions of Mesos named images by URL.
     let image = literal(image.trim_start_matches("docker://").trim_start_matches('/'));
-    let mut words: Vec<String> = words.iter().map(|word| literal(word)).collect();
-    let entrypoint = if has_shell { Some([words.remove(0)]) } else { None };
+
+    let mut words: Vec<String> = command.words.iter().map(|word| literal(word)).collect();
+    let entrypoint = if command.has_shell { Some([words.remove(0)]) } else { None };
     let command = if words.is_empty() { None } else { Some(words) };
-    task["container"] = json!({ "image": image, "entrypoint": entrypoint, "command": command });
-    Ok(task)
+    json!({ "image": image, "entrypoint": entrypoint, "command": command })
 }
 
 /// Converts the fields that do not depend on the executor.

@@ -67,10 +67,12 @@ fn entry<'a>(
     if cron == "@reboot" {
         return Err(REBOOT);
     }
+
     let sizes = env.iter().map(|(name, value)| name.len() + value.len());
     if env.len() > VARIABLES_MAX || sizes.sum::<usize>() > VARIABLE_BYTES_MAX {
         return Err(TOO_LARGE);
     }
+
     let (command, input) = split_input(rest);
     Ok(Entry { cron, user, command, input, env: env.clone() })
 }
@@ -79,14 +81,20 @@ fn entry<'a>(
 /// would otherwise start.
 pub(super) fn has_root_user(text: &str) -> bool {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#') && variable(line).is_none());
-    lines.filter_map(|line| split(line, true)).any(|(_, user, _)| user == Some("root"))
+    let has_user = true;
+    lines.filter_map(|line| split(line, has_user)).any(|(_, user, _)| user == Some("root"))
 }
 
 /// Parses a variable assignment into its name and value.
 fn variable(text: &str) -> Option<(&str, &str)> {
     let (name, value) = text.split_once('=')?;
     let name = unquoted(name.trim());
-    (!name.contains(char::is_whitespace)).then(|| (name, unquoted(value.trim())))
+
+    // An entry can contain `=` too, but only after the spaces of its schedule.
+    if name.contains(char::is_whitespace) {
+        return None;
+    }
+    Some((name, unquoted(value.trim())))
 }
 
 fn unquoted(text: &str) -> &str {
@@ -110,6 +118,7 @@ fn split(text: &str, has_user: bool) -> Option<(String, Option<&str>, &str)> {
     if !has_user {
         return Some((cron, None, rest));
     }
+
     let (user, command) = split_word(rest)?;
     Some((cron, Some(user), command))
 }
@@ -143,6 +152,7 @@ fn split_input(text: &str) -> (String, Option<String>) {
             _ => lines.push(next),
         }
     }
+
     let (command, input) = lines.split_once('\n').unwrap_or((&lines, ""));
     let input = (!input.is_empty()).then(|| format!("{}\n", input.strip_suffix('\n').unwrap_or(input)));
     (command.to_owned(), input)

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use berth_client::Client;
 use berth_client::api::ServiceView;
+use berth_client::{Client, Submitted};
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -70,21 +70,7 @@ impl ApplyServices {
 
         for (tenant, name, submitted, warnings) in updates {
             match Box::pin(self.wait.wait(session, &client, &tenant, &name, Some(submitted.version))).await {
-                Ok(service) => {
-                    // The service's warnings explain why a new secret or image has changed nothing.
-                    if !submitted.changed {
-                        let is_new = |text: &&String| warnings.iter().all(|shown| shown["message"] != **text);
-                        for warning in service.warnings.iter().filter(is_new) {
-                            session.output.warn(&berth_spec::escape(warning));
-                        }
-                    }
-
-                    print_text(session, &view::service::summary(&service))?;
-                    let mut document: Value = json::render(&service);
-                    document["changed"] = submitted.changed.into();
-                    document["spec_warnings"] = warnings.into();
-                    documents.push(document);
-                }
+                Ok(service) => documents.push(report_update(session, &service, &submitted, warnings)?),
                 Err(failure) if failure.is_silent() => return Err(failure),
                 Err(failure) => failures.push(failure),
             }
@@ -121,6 +107,28 @@ impl ApplyServices {
         }
         Ok(batch)
     }
+}
+
+/// Prints a service whose update has finished, and returns it as JSON. `warnings` have been shown already.
+fn report_update(
+    session: &Session,
+    service: &ServiceView,
+    submitted: &Submitted,
+    warnings: Vec<Value>,
+) -> Result<Value, Failure> {
+    // The service's warnings explain why a new secret or image has changed nothing.
+    if !submitted.changed {
+        let is_new = |text: &&String| warnings.iter().all(|shown| shown["message"] != **text);
+        for warning in service.warnings.iter().filter(is_new) {
+            session.output.warn(&berth_spec::escape(warning));
+        }
+    }
+
+    print_text(session, &view::service::summary(service))?;
+    let mut document: Value = json::render(service);
+    document["changed"] = submitted.changed.into();
+    document["spec_warnings"] = warnings.into();
+    Ok(document)
 }
 
 /// Applies one service and waits until it is ready.

@@ -28,6 +28,8 @@ const MARKER: &str = "load/split/";
 const END: &str = "load/end";
 /// The prefix of the receipts, which outlive their loads.
 const RECEIPT: &str = "result/";
+/// Number of hexadecimal digits that identify the destination in the name of a staging table.
+const STAGING_HASH_DIGITS: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
@@ -140,15 +142,19 @@ impl<'t> PlanStore<'t> {
     pub(super) fn state(&mut self) -> Result<Option<State>, Error> {
         let records = self.table.records(&self.name, LOAD)?;
         let Some(plan) = records.get(PLAN) else { return Ok(None) };
-        let markers = records.iter().filter_map(|(name, value)| {
-            let number = name.strip_prefix(MARKER)?.parse::<usize>().ok()?;
-            Some(self.parse(value).map(|marker| (number, marker)))
-        });
-        Ok(Some(State {
-            plan: self.parse(plan)?,
-            markers: markers.collect::<Result<_, _>>()?,
-            end: records.get(END).map(|end| self.parse(end)).transpose()?,
-        }))
+        let plan = self.parse(plan)?;
+
+        let mut markers = BTreeMap::new();
+        for (name, value) in &records {
+            if let Some(suffix) = name.strip_prefix(MARKER)
+                && let Ok(number) = suffix.parse::<usize>()
+            {
+                markers.insert(number, self.parse::<Marker>(value)?);
+            }
+        }
+
+        let end = records.get(END).map(|end| self.parse(end)).transpose()?;
+        Ok(Some(State { plan, markers, end }))
     }
 
     pub(super) fn receipt(&mut self, run: Option<&str>) -> Result<Option<Receipt>, Error> {
@@ -174,22 +180,28 @@ impl<'t> PlanStore<'t> {
     }
 
     pub(super) fn staging_table(&self, number: usize) -> String {
-        format!("{STAGING_PREFIX}{}_{number}", &blake3::hash(self.name.as_bytes()).to_hex()[..16])
+        let hash = blake3::hash(self.name.as_bytes()).to_hex();
+        format!("{STAGING_PREFIX}{}_{number}", &hash[..STAGING_HASH_DIGITS])
     }
 
     /// Discards the current load unless a task is working on it. Returns `false` if one is. Requires the table's lock.
     pub(super) fn clear(&mut self) -> Result<bool, Error> {
         let Some(State { plan, end, .. }) = self.state()? else { return Ok(true) };
+
+        // A task holds its lock for as long as it works on the plan.
         for lock in (0..plan.tasks).map(|index| plan.task_lock(index)) {
             if !self.table.try_lock(&lock)? {
                 return Ok(false);
             }
             self.table.unlock(&lock)?;
         }
+
+        // The end is recorded first, so that no task continues a plan that has lost some of its staging tables.
         if end.is_none() {
             self.put_end(&End::Obsolete)?;
         }
-        self.discard(&plan).map(|()| true)
+        self.discard(&plan)?;
+        Ok(true)
     }
 
     /// Drops the staging tables and the records of a load that has ended. Requires the table's lock.

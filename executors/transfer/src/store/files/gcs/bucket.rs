@@ -34,6 +34,7 @@ pub(super) enum Precondition {
 }
 
 impl Precondition {
+    /// Returns the query parameter. An empty value is not sent, and generation 0 matches only a missing object.
     fn query(&self) -> (&'static str, &str) {
         let generation = match self {
             Precondition::None => "",
@@ -242,6 +243,7 @@ impl Bucket {
     }
 
     /// Returns the URL of a path below the bucket's objects. Empty query values are omitted.
+    /// `api` is `/upload` or `/download` for a request with an object's content, and otherwise empty.
     fn url(&self, api: &str, path: &str, query: &[(&str, &str)]) -> String {
         let query = query.iter().filter(|(_, value)| !value.is_empty());
         let query: Vec<_> = query.map(|(name, value)| format!("{name}={}", encode(value))).collect();

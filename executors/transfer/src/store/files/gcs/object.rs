@@ -114,8 +114,11 @@ impl Object {
     pub(super) fn into_entry(self) -> Entry {
         let version = self.version();
         let Object { name, size, storage_class, mut metadata, content, details, .. } = self;
-        let copied_from = metadata.remove(&RULES.own_header(ORIGIN, "").0).unwrap_or_default();
+
+        let (origin_name, _) = RULES.own_header(ORIGIN, "");
+        let copied_from = metadata.remove(&origin_name).unwrap_or_default();
         metadata.retain(|name, _| !RULES.is_own(name));
+
         let present = |text: String| Some(text).filter(|text| !text.is_empty());
         let properties = Properties {
             content_type: present(content.content_type),
@@ -129,6 +132,7 @@ impl Object {
             unsupported: details.unsupported(),
             ..Properties::default()
         };
+
         let modified = details.time_created.parse().ok();
         Entry { path: name, size, version, modified, copied_from, properties, ..Entry::default() }
     }

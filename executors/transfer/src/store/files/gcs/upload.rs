@@ -17,6 +17,8 @@ use crate::store::{Entry, Parts, WriteOutcome};
 
 const NAME_START: &str = ".berth-";
 const NAME_END: &str = ".berth-part";
+/// Length of the hashes of the destination and the source in a name.
+const HASH_DIGITS: usize = 16;
 /// Maximum number of objects that one request can compose.
 const MAX_SOURCES: usize = 32;
 /// Number of threads that delete the temporary objects, of which there can be 10,000.
@@ -28,8 +30,8 @@ pub(super) fn is_temporary(name: &str) -> bool {
     let Some(rest) = file.strip_prefix(NAME_START) else { return false };
     let Some(fields) = rest.strip_suffix(NAME_END) else { return false };
 
-    // The fields start with two hashes of 16 digits each.
-    fields.len() > 32 && fields.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-')
+    // The fields start with two hashes.
+    fields.len() > 2 * HASH_DIGITS && fields.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-')
 }
 
 #[derive(Debug)]
@@ -53,7 +55,7 @@ impl<'a> Upload<'a> {
         part_size: u64,
         existing: Option<&Entry>,
     ) -> Result<Upload<'a>, Error> {
-        let short_hash = |text: &str| blake3::hash(text.as_bytes()).to_hex()[..16].to_owned();
+        let short_hash = |text: &str| blake3::hash(text.as_bytes()).to_hex()[..HASH_DIGITS].to_owned();
         let name = store.writable_name(source)?;
         let destination_prefix = format!("{}{NAME_START}{}-", store.scope.name(""), short_hash(&name));
         let version = short_hash(&format!("{} {part_size}", source.fingerprint()));

@@ -95,11 +95,17 @@ impl Hdfs {
                 "cannot list {path}: it is a file; remove the trailing slash"
             )));
         }
+
         let mut batch = first.into_iter();
         Ok(std::iter::from_fn(move || {
             if batch.len() == 0 {
-                match self.batch(&path, &last_name.take()?) {
-                    Ok((next, name)) => (batch, last_name) = (next.into_iter(), name),
+                // Without a name to continue from, the listing has ended.
+                let after = last_name.take()?;
+                match self.batch(&path, &after) {
+                    Ok((next, name)) => {
+                        batch = next.into_iter();
+                        last_name = name;
+                    }
                     Err(error) => return Some(Err(error)),
                 }
             }
@@ -115,6 +121,8 @@ impl Hdfs {
         if listing.remaining_entries == 0 {
             return Ok((found, None));
         }
+
+        // A server that ignores `startAfter` would return the same batch forever.
         let last_name = found.last().map(|last| last.path_suffix.clone()).filter(|name| name != after);
         let stuck =
             || Error::invalid(format!("cannot list {path}: the server does not continue the listing"));
@@ -129,6 +137,7 @@ impl Hdfs {
             "DIRECTORY" => EntryKind::Directory,
             other => EntryKind::Special { description: other.to_lowercase() },
         };
+
         let entry = walk::child(dir.as_bytes(), name.as_bytes(), kind);
         Entry {
             size: if entry.is_file() { found.length } else { 0 },

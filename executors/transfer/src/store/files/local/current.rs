@@ -36,6 +36,7 @@ impl Files {
         })
     }
 
+    /// Calls `read` with the regular file that is at the path of `entry` now. Returns `None` if there is none.
     fn with_current<T>(
         &self,
         entry: &Entry,
@@ -52,11 +53,21 @@ impl Files {
                 target => target?.open_existing(flags),
             }
         };
-        let result = match opened {
-            Err(Errno::LOOP | Errno::NXIO) => return Ok(None),
-            opened => opened.map(File::from).map_err(io::Error::from),
+
+        let read_if_regular = |file: File| -> io::Result<Option<T>> {
+            if !file.metadata()?.is_file() {
+                return Ok(None);
+            }
+            read(&file).map(Some)
         };
-        match result.and_then(|file| file.metadata()?.is_file().then(|| read(&file)).transpose()) {
+        let result = match opened {
+            Ok(descriptor) => read_if_regular(File::from(descriptor)),
+            // The path now names a symlink, a socket or a missing device.
+            Err(Errno::LOOP | Errno::NXIO) => return Ok(None),
+            Err(errno) => Err(io::Error::from(errno)),
+        };
+
+        match result {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             result => result.map_err(|error| Error::from_disk(format!("read {}", path.display()), &error)),
         }

@@ -24,6 +24,10 @@ use crate::store::Entry;
 use crate::store::files::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, check_path, partial_name};
 
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+/// The bits of a mode that `chmod(2)` sets, which are all but the file type.
+const CHMOD_BITS: u32 = 0o7777;
+const OWNER_READ_WRITE: u32 = 0o600;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// What to do about directories that do not exist on the way to a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,7 +142,7 @@ impl Target {
     fn open_hidden(&self, suffix: &str, source: &Entry, flags: OFlags) -> io::Result<File> {
         let name = self.partial_name(suffix);
         let flags = flags | OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mode = Mode::from_raw_mode((source.file_mode().unwrap_or(0o666) & 0o777) | 0o600);
+        let mode = Mode::from_raw_mode((source.file_mode().unwrap_or(0o666) & 0o777) | OWNER_READ_WRITE);
         Ok(self.modify(|| rustix::fs::openat(&self.parent, &name, flags, mode))?.into())
     }
 
@@ -156,19 +160,26 @@ impl Target {
         let found = file.metadata()?;
         version::record(file, &found, source);
 
-        let mode = set_owner(file, &found, source);
-        let set_mode = |mode: Option<u32>| {
-            if let Some(mode) = mode {
-                // Some file systems have no modes. The caller reports that.
-                let _ = file.set_permissions(Permissions::from_mode(mode));
-            }
+        let Some(mode) = set_owner(file, &found, source) else {
+            self.rename_partial()?;
+            return file.metadata();
+        };
+        let set_mode = |mode: u32| {
+            // Some file systems have no modes. The caller reports that.
+            let _ = file.set_permissions(Permissions::from_mode(mode));
         };
 
         // The next attempt could not resume a read-only partial file, so it stays writable until it is in
         // place.
-        set_mode(mode.map(|mode| mode | 0o600).filter(|mode| *mode != found.mode() & 0o7777));
+        let writable_mode = mode | OWNER_READ_WRITE;
+        if writable_mode != found.mode() & CHMOD_BITS {
+            set_mode(writable_mode);
+        }
+
         self.rename_partial()?;
-        set_mode(mode.filter(|mode| mode & 0o600 != 0o600));
+        if mode != writable_mode {
+            set_mode(mode);
+        }
         file.metadata()
     }
 
@@ -203,7 +214,7 @@ impl Target {
         match self.modify(|| rustix::fs::mkdirat(&self.parent, &self.name[..], mode)) {
             Err(Errno::EXIST) => {
                 // This fails unless the existing entry is a directory.
-                open_child(&self.parent, &self.name, Parents::MustExist, true)?;
+                open_child(&self.parent, &self.name, Parents::MustExist, self.is_top_level)?;
                 Ok(())
             }
             created => Ok(created?),
@@ -216,14 +227,17 @@ impl Target {
         let dir = File::from(rustix::fs::openat(&self.parent, &self.name[..], flags, Mode::empty())?);
         let found = dir.metadata()?;
 
-        if let Some(modified) = source.modified.filter(|time| Some(*time) != version::modified(&found)) {
+        if let Some(modified) = source.modified
+            && Some(modified) != version::modified(&found)
+        {
             rustix::fs::futimens(&dir, &timestamps(modified))?;
         }
 
-        match set_owner(&dir, &found, source).filter(|mode| *mode != found.mode() & 0o7777) {
-            Some(mode) => dir.set_permissions(Permissions::from_mode(mode)),
-            None => Ok(()),
+        let Some(mode) = set_owner(&dir, &found, source) else { return Ok(()) };
+        if mode != found.mode() & CHMOD_BITS {
+            dir.set_permissions(Permissions::from_mode(mode))?;
         }
+        Ok(())
     }
 
     pub(super) fn remove(&self, existing: &Entry) -> io::Result<()> {
@@ -291,20 +305,22 @@ fn modify<T>(dir: &OwnedFd, is_root: bool, operation: impl Fn() -> Result<T, Err
 /// Gives a file the owner of its source if that is permitted, and returns the mode that it should get. A
 /// program must not become setuid or setgid for a different owner.
 fn set_owner(file: &File, found: &fs::Metadata, source: &Entry) -> Option<u32> {
-    let has_owner = source.owner.is_some_and(|owner| {
-        (owner.uid, owner.gid) == (found.uid(), found.gid())
-            || fchown(file, Some(owner.uid), Some(owner.gid)).is_ok()
-    });
+    let has_owner = match source.owner {
+        Some(owner) if owner.uid == found.uid() && owner.gid == found.gid() => true,
+        Some(owner) => fchown(file, Some(owner.uid), Some(owner.gid)).is_ok(),
+        None => false,
+    };
+
     let dropped = if has_owner || source.is_dir() { 0 } else { SET_ID_BITS };
-    source.file_mode().map(|mode| mode & 0o7777 & !dropped)
+    source.file_mode().map(|mode| mode & CHMOD_BITS & !dropped)
 }
 
 fn timestamps(modified: Timestamp) -> Timestamps {
     // Before 1970 the fraction of a `Timestamp` is negative, which that of a `timespec` cannot be.
     let nanos = i64::from(modified.subsec_nanosecond());
     let last_modification = Timespec {
-        tv_sec: modified.as_second() + nanos.div_euclid(1_000_000_000),
-        tv_nsec: nanos.rem_euclid(1_000_000_000),
+        tv_sec: modified.as_second() + nanos.div_euclid(NANOS_PER_SECOND),
+        tv_nsec: nanos.rem_euclid(NANOS_PER_SECOND),
     };
     Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification }
 }

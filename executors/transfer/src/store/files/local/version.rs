@@ -17,6 +17,8 @@ use crate::store::Entry;
 
 /// The extended attribute with the source's fingerprint and the copy's own mtime, which reveals later edits.
 pub(super) const ATTRIBUTE: &str = "user.berth";
+/// Maximum length of the value of [`ATTRIBUTE`].
+const MAX_RECORD_BYTES: usize = 64;
 /// Stands for the fingerprint of a file that could have a valid record but does not.
 const NOT_A_COPY: &str = "none";
 /// Timestamp granularities of file systems, from FAT's two seconds down to a nanosecond.
@@ -65,14 +67,19 @@ pub(super) fn record(file: &File, found: &Metadata, source: &Entry) {
 
 /// Returns the value of [`Entry::copied_from`], which is empty only if the file system keeps no records.
 pub(super) fn recorded(path: &Path, found: &Metadata) -> String {
-    let mut value = [0; 64];
+    let mut value = [0; MAX_RECORD_BYTES];
     let length = match rustix::fs::lgetxattr(path, ATTRIBUTE, &mut value[..]) {
         Err(Errno::NOTSUP) => return String::new(),
         length => length.unwrap_or(0),
     };
+
     let record = str::from_utf8(&value[..length]).ok().and_then(|value| value.split_once(' '));
-    let valid = record.filter(|(fingerprint, mtime)| !fingerprint.is_empty() && *mtime == mtime_text(found));
-    valid.map_or(NOT_A_COPY, |(fingerprint, _)| fingerprint).to_owned()
+    match record {
+        Some((fingerprint, mtime)) if !fingerprint.is_empty() && mtime == mtime_text(found) => {
+            fingerprint.to_owned()
+        }
+        _ => NOT_A_COPY.to_owned(),
+    }
 }
 
 /// Returns `true` if `existing` is a copy of the current version of `source`.
@@ -89,15 +96,19 @@ pub(super) fn is_copy(existing: &Entry, source: &Entry) -> bool {
 fn times_match(existing: &Entry, source: &Entry) -> Option<bool> {
     let modified = existing.modified?.as_nanosecond();
     let written = existing.changed?.as_nanosecond();
+
     // The file system set the change time itself, so that time shows its real granularity.
     let step = GRANULARITIES_NS.into_iter().find(|step| written % step == 0 && modified % step == 0)?;
     let expected = source.file_time()?.as_nanosecond();
+    let has_same_mtime = modified == expected - expected.rem_euclid(step);
+
     // Other stores report whole seconds, so the source may have changed until the end of that second.
-    let source_changed =
-        source.changed.map_or(source.modified?.as_nanosecond() + 1_000_000_000, Timestamp::as_nanosecond);
+    let end_of_second_ns = source.modified?.as_nanosecond() + 1_000_000_000;
+    let source_changed = source.changed.map_or(end_of_second_ns, Timestamp::as_nanosecond);
+
     // FAT has no change time, and reports the mtime instead.
     let is_later = written == modified || written > source_changed;
-    Some(modified == expected - expected.rem_euclid(step) && is_later)
+    Some(has_same_mtime && is_later)
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ pub(in crate::store) const BLAKE3: &str = "blake3";
 pub(in crate::store) const PART_SIZE: &str = "part";
 /// Bytes of a service's metadata limit that are reserved for those entries.
 const OWN_METADATA_SIZE: usize = 128;
+/// Number of hexadecimal digits that stand for the properties in [`Stored::origin`].
+const ORIGIN_DIGEST_DIGITS: usize = 16;
 
 /// How a service stores properties.
 #[derive(Debug)]
@@ -93,7 +95,8 @@ impl PropertyRules {
         };
 
         for (name, value) in content_fields(&mut properties) {
-            if value.take_if(|value| !value.chars().all(self.is_header_char)).is_some() {
+            if value.as_ref().is_some_and(|text| !text.chars().all(self.is_header_char)) {
+                *value = None;
                 losses.push(Loss::Property(Property::Header(name)));
             }
         }
@@ -108,7 +111,7 @@ impl PropertyRules {
             described.extend_from_slice(b"tags are unsupported");
         }
         let digest = blake3::hash(&described);
-        let origin = format!("{}-{}", source.fingerprint(), &digest.to_hex()[..16]);
+        let origin = format!("{}-{}", source.fingerprint(), &digest.to_hex()[..ORIGIN_DIGEST_DIGITS]);
 
         // Lifecycle rules change the tier as an object ages, so it is no part of the origin.
         if let Some(tier) = &source.properties.tier {

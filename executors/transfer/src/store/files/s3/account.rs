@@ -42,6 +42,7 @@ impl Account {
             }
             None => (format!("https://{bucket}.s3.{region}.amazonaws.com"), String::new()),
         };
+
         Ok(Account { origin, path, access: Access::new(Store::S3, connection)? })
     }
 }
@@ -64,18 +65,14 @@ impl Protocol for Account {
         body: &'a [u8],
     ) -> PreparedRequest<'a> {
         let path = format!("{}/{}", self.path, utf8_percent_encode(key, IN_PATH));
-        let sorted: BTreeMap<String, String> = query
-            .iter()
-            .map(|(name, value)| {
-                (
-                    utf8_percent_encode(name, IN_QUERY).to_string(),
-                    utf8_percent_encode(value, IN_QUERY).to_string(),
-                )
-            })
-            .collect();
+
+        let encode = |text: &str| utf8_percent_encode(text, IN_QUERY).to_string();
+        let sorted: BTreeMap<String, String> =
+            query.iter().map(|(name, value)| (encode(name), encode(value))).collect();
         let query =
             sorted.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
         let question = if query.is_empty() { "" } else { "?" };
+
         PreparedRequest {
             method: method.clone(),
             url: format!("{}{path}{question}{query}", self.origin),

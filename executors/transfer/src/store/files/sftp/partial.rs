@@ -27,13 +27,19 @@ const MAX_MANIFEST_SIZE: u64 = 2 << 20;
 /// Maximum number of bytes of a file's name to include in the name of its partial file, which must stay
 /// within the server's length limit.
 const MAX_NAME_PREFIX: usize = 180;
+/// Length of the digest in the name of a partial file.
+const HASH_DIGITS: usize = 16;
 
 /// Returns the path of a partial file or manifest. It includes a digest of the name, because long names are
 /// truncated.
 pub(super) fn hidden_sibling(path: &str, fingerprint: &str, suffix: &str) -> String {
     let (parent, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
     let hash = blake3::hash(format!("{name}/{fingerprint}").as_bytes()).to_hex();
-    format!("{parent}.{}.{}{suffix}", &name[..name.floor_char_boundary(MAX_NAME_PREFIX)], &hash[..16])
+    format!(
+        "{parent}.{}.{}{suffix}",
+        &name[..name.floor_char_boundary(MAX_NAME_PREFIX)],
+        &hash[..HASH_DIGITS]
+    )
 }
 
 #[derive(Debug)]

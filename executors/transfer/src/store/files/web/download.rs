@@ -164,8 +164,8 @@ impl Download {
         if !is_whole(&response) {
             return Err(client.status_error(&response));
         }
-        if let Some(coding) =
-            response.header("transfer-encoding").filter(|it| !it.eq_ignore_ascii_case("chunked"))
+        if let Some(coding) = response.header("transfer-encoding")
+            && !coding.eq_ignore_ascii_case("chunked")
         {
             let cause = format!("the transfer encoding `{coding}` is not supported");
             return Err(Error::new(Kind::Rejected, format!("cannot read {}: {cause}", client.name())));
@@ -250,8 +250,12 @@ impl Download {
 
         let is_same = found.validator.as_ref() == Some(&validator);
         match (response.status, range) {
-            _ if is_whole(&response) && !(is_same && found.length == self.head.length) => return Ok(false),
-            _ if is_whole(&response) => self.position = 0,
+            _ if is_whole(&response) => {
+                if !is_same || found.length != self.head.length {
+                    return Ok(false);
+                }
+                self.position = 0;
+            }
             (206, Some(length))
                 if is_range(&response, offset, length) && (is_same || found.validator.is_none()) =>
             {

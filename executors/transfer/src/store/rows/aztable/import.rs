@@ -33,6 +33,8 @@ const GROUP_BYTES: usize = 32 << 20;
 const CONCURRENCY: usize = 16;
 /// Maximum number of attempts to send a batch that the service throttles.
 const MAX_ATTEMPTS: u32 = 6;
+/// The pause before a batch is sent again is this, doubled for each attempt so far.
+const BASE_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The operation that a request applies to each entity.
 #[derive(Clone, Copy)]
@@ -198,6 +200,8 @@ impl<'a> Load<'a> {
             let rows = entities.iter().map(|entity| vec![text(entity, PARTITION), text(entity, ROW)]);
             let old = batches(rows.filter(|row| !self.keys.contains(&key.hash(row))).collect(), key);
             let refused = table.send_all(&old, key, Action::Delete)?;
+
+            // `send_all` does not say why a batch was refused, so sending it again yields the error.
             refused.into_iter().try_for_each(|batch| table.send(batch, key, Action::Delete).map(drop))
         };
         table.for_each_page(None, &format!("{PARTITION},{ROW}"), delete).map(drop)
@@ -288,7 +292,7 @@ impl AzTable {
                 part(partition),
                 part(name)
             );
-            let (method, more, entity) = match action {
+            let (method, extra_header, entity) = match action {
                 Action::Put(writer) => {
                     let entity = writer.write(row).map_err(|why| self.rejection(&why))?;
                     ("PUT", "content-type: application/json", entity)
@@ -297,7 +301,7 @@ impl AzTable {
             };
             body.push_str(&format!(
                 "--changeset_berth\r\ncontent-type: application/http\r\ncontent-transfer-encoding: binary\r\n\r\n\
-                 {method} {url} HTTP/1.1\r\naccept: application/json;odata=minimalmetadata\r\ndataserviceversion: 3.0\r\n{more}\r\n\r\n{entity}\r\n"
+                 {method} {url} HTTP/1.1\r\naccept: application/json;odata=minimalmetadata\r\ndataserviceversion: 3.0\r\n{extra_header}\r\n\r\n{entity}\r\n"
             ));
         }
         body.push_str("--changeset_berth--\r\n--batch_berth--\r\n");
@@ -315,8 +319,7 @@ impl AzTable {
             if response.is_success() {
                 // The request was accepted, but the response body tells whether the batch's operations
                 // succeeded.
-                let text = String::from_utf8_lossy(&response.body);
-                let status = text.split("HTTP/1.1 ").nth(1).and_then(|rest| rest.get(..3)?.parse().ok());
+                let status = first_operation_status(&response.body);
                 let invalid = || format!("cannot write to {}: the response has no status", self.display_name);
                 response.status = status.ok_or_else(|| Error::new(Kind::Unavailable, invalid()))?;
             }
@@ -332,13 +335,22 @@ impl AzTable {
                     return rows.iter().map(|row| self.send(slice::from_ref(row), key, action)).sum();
                 }
                 status if is_transient(status) && attempts < MAX_ATTEMPTS => {
-                    thread::sleep(Duration::from_millis(250) * 2u32.pow(attempts));
+                    thread::sleep(BASE_BACKOFF * 2u32.pow(attempts));
                 }
                 400 | 413 => return Err(self.rejection(&message(&response.body))),
                 _ => return Err(self.api.status_error("write entities to", &response)),
             }
         }
     }
+}
+
+/// Returns the status of the first HTTP response that is embedded in the response to a batch.
+fn first_operation_status(body: &[u8]) -> Option<u16> {
+    const STATUS_DIGITS: usize = 3;
+
+    let text = String::from_utf8_lossy(body);
+    let (_, after_version) = text.split_once("HTTP/1.1 ")?;
+    after_version.get(..STATUS_DIGITS)?.parse().ok()
 }
 
 /// Extracts the service's error message.

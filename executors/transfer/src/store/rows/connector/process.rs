@@ -36,6 +36,7 @@ impl Program {
             Program::Bundled(name) => (BINARY.to_owned(), Some(name)),
             Program::External(_) => (self.to_string(), None),
         };
+
         let sibling =
             env::current_exe().ok().map(|own| own.with_file_name(&file)).filter(|path| path.is_file());
         let mut command = Command::new(sibling.unwrap_or_else(|| file.into()));
@@ -69,6 +70,7 @@ impl Process {
         let mut child = command.spawn().map_err(|error| {
             Error::invalid(format!("cannot start {program}: {error}; install it next to berth-transfer"))
         })?;
+
         let pipes = child.stdin.take().zip(child.stdout.take().map(read_frames));
         Ok(Process { program: program.clone(), child, pipes })
     }
@@ -83,8 +85,10 @@ impl Process {
     }
 
     pub(super) fn send(&mut self, frame: &Frame<'_, Request>) -> Result<(), Error> {
-        match self.pipes.as_mut().map(|(input, _)| frame.write(input)) {
-            Some(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+        let Some((input, _)) = &mut self.pipes else { return Ok(()) };
+
+        match frame.write(input) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 Err(Error::new(Kind::Rejected, format!("{error}; `drop` the column with the largest values")))
             }
             // If the connector has exited, `receive` reports why.
@@ -101,6 +105,7 @@ impl Process {
             if shutdown::is_requested() {
                 return Err(Error::stopped());
             }
+
             match output.recv_timeout(POLL_INTERVAL) {
                 Ok(Ok(Frame::Error(error))) => return Err(Error::new(kind_of(error.kind), error.message)),
                 Ok(Ok(frame)) => return Ok(frame),
@@ -111,6 +116,7 @@ impl Process {
                 Ok(Err(_)) | Err(RecvTimeoutError::Disconnected) => break,
             }
         }
+
         let status = self.stop().unwrap_or_else(|| "killed".to_owned());
         let cause = format!("{} ended without a reply ({status}); see its output in the log", self.program);
         Err(Error::new(Kind::Unavailable, cause))

@@ -11,19 +11,31 @@ use crate::table::{self, Deletions, Import, STAGING_TABLE, SqlTable as _, Table,
 
 /// A query that finds another table with a cascading foreign key to this one. It sees only tables that the
 /// account can read.
-const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME) FROM information_schema.REFERENTIAL_CONSTRAINTS \
-                    WHERE UNIQUE_CONSTRAINT_SCHEMA = ? AND REFERENCED_TABLE_NAME = ? AND DELETE_RULE IN ('CASCADE', 'SET NULL', 'SET DEFAULT') \
-                    AND NOT (CONSTRAINT_SCHEMA = UNIQUE_CONSTRAINT_SCHEMA AND TABLE_NAME = REFERENCED_TABLE_NAME) LIMIT 1";
+const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME) \
+                    FROM information_schema.REFERENTIAL_CONSTRAINTS \
+                    WHERE UNIQUE_CONSTRAINT_SCHEMA = ? AND REFERENCED_TABLE_NAME = ? \
+                    AND DELETE_RULE IN ('CASCADE', 'SET NULL', 'SET DEFAULT') \
+                    AND NOT (CONSTRAINT_SCHEMA = UNIQUE_CONSTRAINT_SCHEMA AND TABLE_NAME = REFERENCED_TABLE_NAME) \
+                    LIMIT 1";
 /// A query that returns the table's storage engine if that engine is not transactional.
-pub(super) const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE \
+pub(super) const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE \
+                      FROM information_schema.TABLES t \
+                      JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE \
                       WHERE t.TABLE_SCHEMA = ? AND t.TABLE_NAME = ? AND coalesce(e.TRANSACTIONS, 'NO') <> 'YES'";
 /// A query that finds the table if it is a view.
-pub(super) const VIEW: &str = "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'VIEW'";
+pub(super) const VIEW: &str = "SELECT TABLE_NAME \
+    FROM information_schema.TABLES \
+    WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'VIEW'";
 /// A query for the table's triggers, and the columns whose default or expression may use the local time.
-const ZONE_DEPENDENTS: &str = "SELECT 'column', COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? \
+const ZONE_DEPENDENTS: &str = "SELECT 'column', COLUMN_NAME \
+                    FROM information_schema.COLUMNS \
+                    WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? \
                     AND DATA_TYPE <> 'timestamp' AND lower(concat_ws(' ', COLUMN_DEFAULT, EXTRA, GENERATION_EXPRESSION)) \
                     REGEXP 'time|date|now|hour|day|week|month|quarter|year' \
-                    UNION ALL SELECT 'trigger', TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?";
+                    UNION ALL \
+                    SELECT 'trigger', TRIGGER_NAME \
+                    FROM information_schema.TRIGGERS \
+                    WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?";
 /// Target length of an `INSERT` statement.
 const STATEMENT_SIZE: usize = 1 << 20;
 /// The column of the staging table that numbers the batches.
@@ -173,10 +185,11 @@ fn delete(table: &mut Mysql, Deletions { columns, keys }: &Deletions) -> Result<
 
 /// Appends an opening parenthesis and the values of a row.
 fn write_values(columns: &[Column], row: &Row, text: &mut String) -> Result<(), String> {
-    columns.iter().zip(row).enumerate().try_for_each(|(number, (column, value))| {
+    for (number, (column, value)) in columns.iter().zip(row).enumerate() {
         text.push(if number == 0 { '(' } else { ',' });
-        values::write(column, value.as_deref(), text)
-    })
+        values::write(column, value.as_deref(), text)?;
+    }
+    Ok(())
 }
 
 /// Formats one expression per column, separated by commas. `format` receives the quoted name.
@@ -240,7 +253,9 @@ impl Merge {
             }),
             update: format!("UPDATE {name} AS t JOIN {staged} USING ({key}) SET {set} WHERE {in_batch}"),
             insert: format!(
-                "INSERT INTO {name} ({names}) SELECT {} FROM {staged} LEFT JOIN {name} AS t USING ({key}) \
+                "INSERT INTO {name} ({names}) \
+                 SELECT {} \
+                 FROM {staged} LEFT JOIN {name} AS t USING ({key}) \
                  WHERE {in_batch} AND {is_new}",
                 list(columns, |name| format!("a.{name}"))
             ),
@@ -305,7 +320,7 @@ impl Writer<'_> {
     fn insert_into(&self) -> (String, String) {
         let (batch_column, batch) = match self.merge {
             Some(_) => (format!(", {BATCH_COLUMN}"), format!(",{}", self.batch)),
-            None => Default::default(),
+            None => (String::new(), String::new()),
         };
         (format!("INSERT INTO {} ({}{batch_column})", self.target(), list(&self.columns, |name| name)), batch)
     }
@@ -391,7 +406,9 @@ impl Writer<'_> {
 
     /// Returns the key of the stored row that the database takes for the same as `row`.
     fn existing_key(&mut self, row: &Row) -> Option<String> {
+        // Without a primary key, no rows can collide.
         key_of(&self.columns).next()?;
+
         let mut query =
             format!("SELECT {} FROM {} AS t WHERE TRUE", key_spelling("t", &self.columns), self.target());
         for (column, value) in

@@ -11,40 +11,53 @@ use crate::table::schema::{self, Definition, ForeignKey, Index, IndexColumn, Obj
 /// Queries for the objects of a database.
 const OBJECTS: [&str; 3] = [
     "SELECT TABLE_NAME, if(TABLE_TYPE IN ('VIEW', 'SEQUENCE'), lower(TABLE_TYPE), 'table') \
-     FROM information_schema.TABLES WHERE TABLE_SCHEMA = ?",
+     FROM information_schema.TABLES \
+     WHERE TABLE_SCHEMA = ?",
     "SELECT ROUTINE_NAME, 'routine' FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = ?",
     "SELECT EVENT_NAME, 'event' FROM information_schema.EVENTS WHERE EVENT_SCHEMA = ?",
 ];
 /// A query for each [`IndexPart`] of a table.
 const INDEX_PARTS: &str = "SELECT INDEX_NAME, \
-        CASE WHEN INDEX_TYPE IN ('FULLTEXT', 'SPATIAL', 'VECTOR') THEN INDEX_TYPE WHEN NON_UNIQUE THEN 'INDEX' ELSE 'UNIQUE' END, \
+        CASE WHEN INDEX_TYPE IN ('FULLTEXT', 'SPATIAL', 'VECTOR') THEN INDEX_TYPE \
+             WHEN NON_UNIQUE THEN 'INDEX' ELSE 'UNIQUE' END, \
         COLUMN_NAME, if(INDEX_TYPE = 'SPATIAL', NULL, SUB_PART), COLLATION <=> 'D' \
-    FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND INDEX_NAME <> 'PRIMARY' \
+    FROM information_schema.STATISTICS \
+    WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND INDEX_NAME <> 'PRIMARY' \
     ORDER BY INDEX_NAME, SEQ_IN_INDEX";
 /// A query for each column of a table's foreign keys: the key's name, the column, and the referenced database,
 /// table and column.
-const KEY_PARTS: &str = "SELECT CONSTRAINT_NAME, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME \
-    FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL \
+const KEY_PARTS: &str = "SELECT CONSTRAINT_NAME, COLUMN_NAME, \
+    REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME \
+    FROM information_schema.KEY_COLUMN_USAGE \
+    WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL \
     ORDER BY CONSTRAINT_NAME, ORDINAL_POSITION";
-const KEY_ACTIONS: &str = "SELECT CONSTRAINT_NAME, DELETE_RULE, UPDATE_RULE FROM information_schema.REFERENTIAL_CONSTRAINTS \
+/// A query for each foreign key of a table: its name, and its actions on delete and on update.
+const KEY_ACTIONS: &str = "SELECT CONSTRAINT_NAME, DELETE_RULE, UPDATE_RULE \
+    FROM information_schema.REFERENTIAL_CONSTRAINTS \
     WHERE CONSTRAINT_SCHEMA = ? AND TABLE_NAME = ?";
 /// A query for the tables with foreign keys that start or end in a database.
-const CHILD_TABLES: &str = "SELECT DISTINCT CONSTRAINT_SCHEMA, TABLE_NAME FROM information_schema.REFERENTIAL_CONSTRAINTS \
+const CHILD_TABLES: &str = "SELECT DISTINCT CONSTRAINT_SCHEMA, TABLE_NAME \
+    FROM information_schema.REFERENTIAL_CONSTRAINTS \
     WHERE CONSTRAINT_SCHEMA = ? OR UNIQUE_CONSTRAINT_SCHEMA = ?";
 /// Queries for the parts of a table's definition that are never copied.
 const EXTRAS: [&str; 3] = [
-    "SELECT concat('trigger `', TRIGGER_NAME, '`') FROM information_schema.TRIGGERS \
+    "SELECT concat('trigger `', TRIGGER_NAME, '`') \
+     FROM information_schema.TRIGGERS \
      WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?",
-    "SELECT DISTINCT 'the partitioning' FROM information_schema.PARTITIONS \
+    "SELECT DISTINCT 'the partitioning' \
+     FROM information_schema.PARTITIONS \
      WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND PARTITION_NAME IS NOT NULL",
     "SELECT concat('the defaults or expressions for `', group_concat(COLUMN_NAME ORDER BY ORDINAL_POSITION SEPARATOR '`, `'), '`') \
-     FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND (COLUMN_DEFAULT <> 'NULL' OR EXTRA <> '') \
+     FROM information_schema.COLUMNS \
+     WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND (COLUMN_DEFAULT <> 'NULL' OR EXTRA <> '') \
      HAVING count(*) > 0",
 ];
-const MYSQL_CHECKS: &str = "SELECT concat('check constraint `', CONSTRAINT_NAME, '`') FROM information_schema.TABLE_CONSTRAINTS \
+const MYSQL_CHECKS: &str = "SELECT concat('check constraint `', CONSTRAINT_NAME, '`') \
+    FROM information_schema.TABLE_CONSTRAINTS \
     WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND CONSTRAINT_TYPE = 'CHECK'";
 /// Leaves out the constraints that make a column JSON.
-const MARIADB_CHECKS: &str = "SELECT concat('check constraint `', CONSTRAINT_NAME, '`') FROM information_schema.CHECK_CONSTRAINTS \
+const MARIADB_CHECKS: &str = "SELECT concat('check constraint `', CONSTRAINT_NAME, '`') \
+    FROM information_schema.CHECK_CONSTRAINTS \
     WHERE CONSTRAINT_SCHEMA = ? AND TABLE_NAME = ? AND CHECK_CLAUSE <> concat('json_valid(`', CONSTRAINT_NAME, '`)')";
 /// The error for an index whose key is too long.
 const KEY_TOO_LONG: u16 = 1071;
@@ -109,9 +122,14 @@ impl Mysql {
         let own: Vec<String> = key.columns.iter().map(|name| format!("c.{}", quoted(name))).collect();
         let equal =
             own.iter().zip(&key.parent_columns).map(|(own, name)| format!("p.{} = {own}", quoted(name)));
+
+        // Selects the key of one child row that has no parent. A key that contains NULL needs none.
         let query = format!(
-            "SELECT concat_ws(', ', {}) FROM {child} AS c WHERE {} IS NOT NULL \
-             AND NOT EXISTS (SELECT 1 FROM {parent} AS p WHERE {}) LIMIT 1 LOCK IN SHARE MODE",
+            "SELECT concat_ws(', ', {}) \
+             FROM {child} AS c \
+             WHERE {} IS NOT NULL \
+             AND NOT EXISTS (SELECT 1 FROM {parent} AS p WHERE {}) \
+             LIMIT 1 LOCK IN SHARE MODE",
             own.join(", "),
             own.join(" IS NOT NULL AND "),
             equal.collect::<Vec<_>>().join(" AND ")
@@ -211,7 +229,8 @@ impl Schema for Mysql {
     fn definition(&mut self) -> Result<Definition, Error> {
         self.ensure_readable()?;
         let mut extras = Vec::new();
-        for query in EXTRAS.into_iter().chain([if self.is_mariadb { MARIADB_CHECKS } else { MYSQL_CHECKS }]) {
+        let checks = if self.is_mariadb { MARIADB_CHECKS } else { MYSQL_CHECKS };
+        for query in EXTRAS.into_iter().chain([checks]) {
             extras.extend(self.query_catalog::<String>(query)?);
         }
 

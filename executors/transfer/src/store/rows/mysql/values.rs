@@ -40,11 +40,11 @@ pub(super) fn select_expression(column: &Column, timestamps: Timestamps) -> Stri
         // The server turns a character that it cannot convert into `?`. An invalid byte makes `read` fail instead.
         Kind::Text(_) | Kind::Char(_) if !is_convertible(column) => {
             let converted = format!("convert({expression} USING utf8mb4)");
-            let others = |text: &str| format!("char_length(replace({text}, '?', ''))");
+            let count_other_chars = |text: &str| format!("char_length(replace({text}, '?', ''))");
             format!(
                 "if({} < {}, x'ff', cast({converted} AS binary))",
-                others(&converted),
-                others(&expression)
+                count_other_chars(&converted),
+                count_other_chars(&expression)
             )
         }
         _ => expression,
@@ -94,8 +94,12 @@ pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
     if column.kind == Kind::Bytes {
         return Ok(rows::hex(&bytes));
     }
-    let mut text = String::from_utf8(bytes)
-        .map_err(|_| format!("a value in column `{}` is not valid in its character set; correct it, or cast it to binary in a `query`", column.name))?;
+
+    let mut text = String::from_utf8(bytes).map_err(|_| {
+        let remedy = "correct it, or cast it to binary in a `query`";
+        format!("a value in column `{}` is not valid in its character set; {remedy}", column.name)
+    })?;
+
     match (column.kind, text.as_str()) {
         (Kind::Bool, "1") => return Ok("t".to_owned()),
         (Kind::Bool, "0") => return Ok("f".to_owned()),
@@ -113,6 +117,7 @@ pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
         }
         _ => {}
     }
+
     if matches!(column.kind, Kind::TimestampTz(_)) {
         text.push_str("+00");
     }
@@ -177,10 +182,11 @@ pub(super) fn quote(text: &str, into: &mut String) {
 
 /// Converts a row to the common format.
 pub(super) fn convert_row(columns: &[Column], row: Row) -> Result<rows::Row, String> {
+    let no_backslash_escapes = true;
     let value = |(column, value)| match value {
         Value::Bytes(bytes) => read(column, bytes).map(Some),
         Value::NULL => Ok(None),
-        other => Ok(Some(other.as_sql(true))),
+        other => Ok(Some(other.as_sql(no_backslash_escapes))),
     };
     columns.iter().zip(row.unwrap()).map(value).collect()
 }

@@ -5,56 +5,86 @@ use postgres::{Client, Error, Row};
 use super::types;
 use crate::table::column::{Column, Generated, Restriction};
 
-/// The columns of a table. The columns of an index after the first `indnkeyatts` are `INCLUDE`d, not keys.
+/// The columns of a table: name, type, type modifier, whether it is required, computed or always an identity, and its
+/// position in the primary key. The columns of an index after the first `indnkeyatts` are `INCLUDE`d, not keys.
 const COLUMNS: &str = "SELECT attname::text, atttypid, atttypmod, attnotnull, attgenerated <> '', attidentity = 'a', \
     array_position((indkey::int2[])[0:indnkeyatts - 1], attnum) \
-    FROM pg_attribute LEFT JOIN pg_index ON indrelid = attrelid AND indisprimary \
-    WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
-/// Follows domains and arrays down to a base type, and takes enums for text. Also returns whether the binary form
-/// is that of a built-in type. An array's binary form contains the OID of its element type.
+    FROM pg_attribute \
+    LEFT JOIN pg_index ON indrelid = attrelid AND indisprimary \
+    WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
+    ORDER BY attnum";
+
+/// Follows domains (`typtype` d) and arrays down to a base type. For each type in `$1`, with its modifier in `$2`, the
+/// deepest step of the recursion gives:
+///
+/// 1. The name of the base type. An enum (e) is taken for text.
+/// 2. Whether the binary form is that of a built-in type. An array's binary form contains the OID of its element type.
+/// 3. The OID of a user-defined composite (c), range (r) or multirange (m) type, for [`PARTS`].
+///
+/// OIDs below 10000, PostgreSQL's `FirstGenbkiObjectId`, are assigned by hand and are the same in every database.
 const BASE_TYPES: &str = r"WITH RECURSIVE step (position, type_id, modifier, is_array, depth) AS (
         SELECT position, type_id, modifier, false, 0
         FROM unnest($1::oid[], $2::int4[]) WITH ORDINALITY AS declared (type_id, modifier, position)
     UNION ALL
-        SELECT position, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END,
-            CASE typtype WHEN 'd' THEN typtypmod ELSE modifier END, is_array OR typtype <> 'd', depth + 1
-        FROM step JOIN pg_type ON pg_type.oid = type_id
+        SELECT position,
+            CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END,
+            CASE typtype WHEN 'd' THEN typtypmod ELSE modifier END,
+            is_array OR typtype <> 'd',
+            depth + 1
+        FROM step
+        JOIN pg_type ON pg_type.oid = type_id
         WHERE typtype = 'd' OR typcategory = 'A' AND typname LIKE E'\\_%' AND NOT is_array
     )
     SELECT DISTINCT ON (position)
-        CASE typtype WHEN 'e' THEN 'text' ELSE format_type(type_id, modifier) END || CASE WHEN is_array THEN '[]' ELSE '' END,
-        CASE typtype WHEN 'e' THEN NOT is_array
-            ELSE type_id < 10000 AND typsend::oid <> 0 AND typname NOT LIKE 'reg%' AND (depth = 1 OR NOT is_array) END,
+        CASE typtype WHEN 'e' THEN 'text' ELSE format_type(type_id, modifier) END
+            || CASE WHEN is_array THEN '[]' ELSE '' END,
+        CASE typtype
+            WHEN 'e' THEN NOT is_array
+            ELSE type_id < 10000 AND typsend::oid <> 0 AND typname NOT LIKE 'reg%' AND (depth = 1 OR NOT is_array)
+        END,
         CASE WHEN typtype IN ('c', 'r', 'm') AND type_id >= 10000 THEN type_id END
-    FROM step JOIN pg_type ON pg_type.oid = type_id ORDER BY position, depth DESC";
+    FROM step
+    JOIN pg_type ON pg_type.oid = type_id
+    ORDER BY position, depth DESC";
+
 /// Lists the names and base types of everything that a composite or range type contains, in order. Servers before
 /// version 14 lack the column `rngmultitypid`.
 const PARTS: &str = "WITH RECURSIVE part (position, path, type_id, modifier) AS (
         SELECT '{}'::int2[], '' COLLATE \"C\", $1::oid, -1
     UNION ALL
         SELECT position || number, path || step, inner_id, inner_modifier
-        FROM part JOIN pg_type ON pg_type.oid = type_id, LATERAL (
-            SELECT attnum, '.' || quote_ident(attname), atttypid, atttypmod FROM pg_attribute
+        FROM part
+        JOIN pg_type ON pg_type.oid = type_id, LATERAL (
+            SELECT attnum, '.' || quote_ident(attname), atttypid, atttypmod
+                FROM pg_attribute
                 WHERE attrelid = typrelid AND attnum > 0 AND NOT attisdropped
             UNION ALL SELECT 0::int2, '', typbasetype, typtypmod WHERE typtype = 'd'
             UNION ALL SELECT 0::int2, '[]', typelem, modifier WHERE typtype = 'b' AND typcategory = 'A'
-            UNION ALL SELECT 0::int2, ' ' || typtype::text, rngsubtype, -1 FROM pg_range
+            UNION ALL SELECT 0::int2, ' ' || typtype::text, rngsubtype, -1
+                FROM pg_range
                 WHERE type_id IN (rngtypid, (to_jsonb(pg_range) ->> 'rngmultitypid')::oid)
         ) AS inside (number, step, inner_id, inner_modifier)
     )
     SELECT coalesce(string_agg(path || ' ' || CASE typtype WHEN 'e' THEN 'text' ELSE format_type(type_id, modifier) END,
         ', ' ORDER BY position), '')
-    FROM part JOIN pg_type ON pg_type.oid = type_id WHERE typtype IN ('b', 'e') AND typcategory <> 'A'";
+    FROM part
+    JOIN pg_type ON pg_type.oid = type_id
+    WHERE typtype IN ('b', 'e') AND typcategory <> 'A'";
 
 /// The tables that inherit from a table at any depth, other than partitions, in the order of the fields of [`Child`].
 const CHILDREN: &str = "WITH RECURSIVE tree (id) AS (
-        SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id
+        SELECT to_regclass($1)::oid
+        UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id
     )
-    SELECT id::regclass::text, child.relnamespace <> root.relnamespace,
+    SELECT id::regclass::text,
+        child.relnamespace <> root.relnamespace,
         ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = id AND NOT attisdropped
             EXCEPT SELECT attname::text FROM pg_attribute WHERE attrelid = root.oid ORDER BY 1)
-    FROM tree JOIN pg_class AS child ON child.oid = id JOIN pg_class AS root ON root.oid = to_regclass($1)
-    WHERE id <> root.oid AND NOT child.relispartition ORDER BY 1";
+    FROM tree
+    JOIN pg_class AS child ON child.oid = id
+    JOIN pg_class AS root ON root.oid = to_regclass($1)
+    WHERE id <> root.oid AND NOT child.relispartition
+    ORDER BY 1";
 
 /// A table that inherits from another.
 pub(super) struct Child {
@@ -147,7 +177,8 @@ fn resolve(client: &mut Client, declared: &[Declared<'_>]) -> Result<Description
         columns.push(column);
     }
 
-    Ok(Description { columns, is_portable: rows.iter().all(|row| row.get(1)) })
+    let is_portable = rows.iter().all(|row| row.get(1));
+    Ok(Description { columns, is_portable })
 }
 
 /// Creates a table for Berth's own records, unless it exists. That requires no privilege if it does.

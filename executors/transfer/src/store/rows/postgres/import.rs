@@ -10,17 +10,25 @@ use crate::table::rows::{self, Row, Rows};
 use crate::table::{Deletions, Import, STAGING_TABLE, SqlTable as _, rejected};
 
 /// SQL query for a reason why deleting the rows of a table and its partitions could change other tables.
+/// The values of `confdeltype` stand for `CASCADE`, `SET NULL` and `SET DEFAULT`.
 const REPLACE_HAZARD: &str = "WITH own (id) AS (SELECT to_regclass($1) UNION SELECT relid FROM pg_partition_tree(to_regclass($1))) \
-    SELECT 'a cascading foreign key would delete or modify rows in ' || conrelid::regclass::text FROM pg_constraint \
+    SELECT 'a cascading foreign key would delete or modify rows in ' || conrelid::regclass::text \
+        FROM pg_constraint \
         WHERE contype = 'f' AND confdeltype IN ('c', 'n', 'd') AND confrelid IN (TABLE own) AND conrelid NOT IN (TABLE own) \
     UNION ALL SELECT oid::regclass::text || ' is a view or a foreign table, which hides what else that would delete' \
-        FROM pg_class WHERE relkind IN ('v', 'f') AND oid IN (TABLE own) LIMIT 1";
+        FROM pg_class \
+        WHERE relkind IN ('v', 'f') AND oid IN (TABLE own) \
+    LIMIT 1";
 /// SQL query for the integer columns that take their default from a sequence, with the sequence and whether it
 /// ascends. An identity column owns its sequence, and a `nextval` default depends on it.
-const SEQUENCES: &str = "SELECT attname::text, seqrelid::regclass::text, seqincrement > 0 FROM pg_attribute JOIN pg_sequence ON seqrelid IN ( \
-        SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'i' \
+const SEQUENCES: &str = "SELECT attname::text, seqrelid::regclass::text, seqincrement > 0 \
+    FROM pg_attribute \
+    JOIN pg_sequence ON seqrelid IN ( \
+        SELECT objid FROM pg_depend \
+            WHERE classid = 'pg_class'::regclass AND deptype = 'i' \
             AND refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum \
-        UNION SELECT refobjid FROM pg_depend JOIN pg_attrdef ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid \
+        UNION SELECT refobjid FROM pg_depend \
+            JOIN pg_attrdef ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid \
             WHERE refclassid = 'pg_class'::regclass AND adrelid = attrelid AND adnum = attnum \
             AND pg_get_expr(adbin, adrelid) ~ '^nextval[(][^()]*[)]$') \
     WHERE attrelid = to_regclass($1) AND NOT attisdropped \
@@ -196,9 +204,11 @@ pub(super) fn advance_sequences(table: &mut Postgres) -> Result<(), Error> {
         let sequence: &str = row.get(1);
         let is_ascending: bool = row.get(2);
 
+        // Until `is_called` is set, `last_value` is itself the next value that the sequence returns.
         let (extreme, beyond) = if is_ascending { ("max", ">") } else { ("min", "<") };
         let statement = format!(
-            "SELECT setval({}, used) FROM (SELECT {extreme}({})::bigint AS used FROM {}) AS loaded, {sequence} \
+            "SELECT setval({}, used) \
+             FROM (SELECT {extreme}({})::bigint AS used FROM {}) AS loaded, {sequence} \
              WHERE used {beyond} last_value OR used = last_value AND NOT is_called",
             literal(sequence),
             quoted(column),

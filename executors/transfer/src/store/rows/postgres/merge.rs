@@ -49,36 +49,23 @@ impl Merge {
             ))?;
         }
 
+        // In all statements, `a` is a staged row and `t` is a row of the table.
         let join = format!("FROM {STAGING_TABLE} AS a JOIN {own_rows} AS t USING ({key_list})");
-        // If the source ignores case too, another spelling of a key is the same row.
-        let ignores_case = |column: &Column| {
-            options
-                .columns
-                .iter()
-                .any(|from| from.name == column.name && from.native_type_in(SCHEME) == Some("citext"))
-        };
-        let is_identity = |column: &Column| column.generated == Some(Generated::Identity);
-        let is_ambiguous = key.iter().any(|column| column.kind.is_text() && !ignores_case(column));
-        let mut identity = key.clone();
-        identity.extend(others.iter().filter(|column| is_identity(column)));
-        let may_collide = is_ambiguous || identity.len() > key.len();
-
-        let new = spelling("a", &identity);
-        let old = spelling("t", &identity);
         let staged = spelling("a", &key);
-
-        let updated = columns.iter().filter(|column| !is_identity(column)).map(|column| quoted(&column.name));
-        let set = updated.map(|name| format!("{name} = EXCLUDED.{name}")).collect::<Vec<_>>().join(", ");
-        let action = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") };
+        let action = conflict_action(&columns);
 
         Ok(Merge {
             find_duplicate: format!(
-                "SELECT min({staged}), max({staged}) FROM {STAGING_TABLE} AS a GROUP BY {key_list} HAVING count(*) > 1 LIMIT 1"
+                "SELECT min({staged}), max({staged}) \
+                 FROM {STAGING_TABLE} AS a \
+                 GROUP BY {key_list} \
+                 HAVING count(*) > 1 \
+                 LIMIT 1"
             ),
-            find_collision: may_collide
-                .then(|| format!("SELECT {new}, {old} {join} WHERE {new} <> {old} LIMIT 1")),
+            find_collision: collision_query(&key, &others, &options.columns, &join),
             upsert: format!(
-                "INSERT INTO {name} ({list}) OVERRIDING SYSTEM VALUE SELECT {list} FROM {STAGING_TABLE} \
+                "INSERT INTO {name} ({list}) OVERRIDING SYSTEM VALUE \
+                 SELECT {list} FROM {STAGING_TABLE} \
                  ON CONFLICT ({key_list}) DO {action}"
             ),
             count_present: format!(
@@ -111,6 +98,38 @@ impl Merge {
         }
         Ok(count)
     }
+}
+
+/// Returns the query for [`Merge::find_collision`], or `None` if equal keys always mean the same row. `key` and
+/// `others` are the destination's columns.
+fn collision_query(key: &[&Column], others: &[&Column], source: &[Column], join: &str) -> Option<String> {
+    // If the source ignores case too, another spelling of a key is the same row.
+    let ignores_case = |column: &Column| {
+        source.iter().any(|from| from.name == column.name && from.native_type_in(SCHEME) == Some("citext"))
+    };
+    let is_ambiguous = key.iter().any(|column| column.kind.is_text() && !ignores_case(column));
+
+    // An identity column cannot be updated, so it must match just as the key does.
+    let mut identity = key.to_vec();
+    identity.extend(others.iter().filter(|column| is_identity(column)));
+    if !is_ambiguous && identity.len() == key.len() {
+        return None;
+    }
+
+    let new = spelling("a", &identity);
+    let old = spelling("t", &identity);
+    Some(format!("SELECT {new}, {old} {join} WHERE {new} <> {old} LIMIT 1"))
+}
+
+/// Returns what follows `ON CONFLICT ... DO` in the upsert.
+fn conflict_action(columns: &[Column]) -> String {
+    let updated = columns.iter().filter(|column| !is_identity(column)).map(|column| quoted(&column.name));
+    let set = updated.map(|name| format!("{name} = EXCLUDED.{name}")).collect::<Vec<_>>().join(", ");
+    if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") }
+}
+
+fn is_identity(column: &Column) -> bool {
+    column.generated == Some(Generated::Identity)
 }
 
 fn qualified<'c>(alias: &str, columns: impl IntoIterator<Item = &'c Column>) -> String {

@@ -6,54 +6,107 @@ use super::{Postgres, catalog, import, literal, quoted};
 use crate::error::{Error, Kind};
 use crate::table::schema::{self, Definition, ForeignKey, Index, IndexColumn, Object, Reload, Schema};
 
-/// The objects of a schema. What belongs to an extension or a column is left out, and so are partitions.
+/// The names and kinds of a schema's objects. What belongs to an extension or a column is left out, and so are partitions.
 const OBJECTS: &str = "SELECT name::text, kind FROM ( \
-        SELECT tableoid, oid, relnamespace, relname, CASE relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' \
-            WHEN 'f' THEN 'foreign table' WHEN 'S' THEN 'sequence' ELSE 'table' END \
-        FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND NOT relispartition \
-        UNION ALL SELECT tableoid, oid, pronamespace, proname, 'routine' FROM pg_proc \
-        UNION ALL SELECT tableoid, oid, typnamespace, typname, 'type' FROM pg_type WHERE typtype IN ('e', 'd') \
+        SELECT tableoid, oid, relnamespace, relname, \
+            CASE relkind \
+                WHEN 'v' THEN 'view' \
+                WHEN 'm' THEN 'materialized view' \
+                WHEN 'f' THEN 'foreign table' \
+                WHEN 'S' THEN 'sequence' \
+                ELSE 'table' \
+            END \
+        FROM pg_class \
+        WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND NOT relispartition \
+        UNION ALL SELECT tableoid, oid, pronamespace, proname, 'routine' \
+        FROM pg_proc \
+        UNION ALL SELECT tableoid, oid, typnamespace, typname, 'type' \
+        FROM pg_type \
+        WHERE typtype IN ('e', 'd') \
     ) AS object (catalog, id, namespace, name, kind) \
-    WHERE namespace = to_regnamespace($1) AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id \
-        AND (deptype = 'e' OR kind = 'sequence' AND deptype IN ('a', 'i')))";
+    WHERE namespace = to_regnamespace($1) \
+        AND NOT EXISTS (SELECT FROM pg_depend \
+            WHERE classid = catalog AND objid = id \
+                AND (deptype = 'e' OR kind = 'sequence' AND deptype IN ('a', 'i')))";
+
 /// The indexes of a table: name, uniqueness, SQL, whether it is ordinary, its columns, and which of them descend.
-const INDEXES: &str = "SELECT relname::text, indisunique, \
+const INDEXES: &str = "SELECT relname::text, \
+        indisunique, \
         coalesce(pg_get_constraintdef(k.oid), substr(sql, strpos(sql, ' USING ' || quote_ident(amname) || ' (') + 1)), \
         amname = 'btree' AND indexprs IS NULL AND indpred IS NULL AND NOT indisexclusion \
             AND sql !~ ' NULLS NOT DISTINCT| COLLATE ', \
-        ARRAY(SELECT attname::text FROM unnest(indkey::int2[]) WITH ORDINALITY AS key (number, place) \
-            JOIN pg_attribute ON attrelid = indrelid AND attnum = number WHERE place <= indnkeyatts ORDER BY place), \
+        ARRAY(SELECT attname::text \
+            FROM unnest(indkey::int2[]) WITH ORDINALITY AS key (number, place) \
+            JOIN pg_attribute ON attrelid = indrelid AND attnum = number \
+            WHERE place <= indnkeyatts \
+            ORDER BY place), \
         ARRAY(SELECT flags & 1 = 1 FROM unnest(indoption::int2[]) AS flags) \
-    FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid JOIN pg_am ON pg_am.oid = relam \
-    LEFT JOIN pg_constraint AS k ON conindid = indexrelid AND contype IN ('u', 'x'), pg_get_indexdef(indexrelid) AS sql \
-    WHERE indrelid = to_regclass($1) AND indisvalid AND NOT indisprimary ORDER BY 1";
+    FROM pg_index \
+    JOIN pg_class ON pg_class.oid = indexrelid \
+    JOIN pg_am ON pg_am.oid = relam \
+    LEFT JOIN pg_constraint AS k ON conindid = indexrelid AND contype IN ('u', 'x'), \
+        pg_get_indexdef(indexrelid) AS sql \
+    WHERE indrelid = to_regclass($1) AND indisvalid AND NOT indisprimary \
+    ORDER BY 1";
+
 /// The foreign keys of a table, in the order of the fields of [`ForeignKey`].
 const FOREIGN_KEYS: &str = "SELECT conname::text, \
-        ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey) \
+        ARRAY(SELECT attname::text \
+            FROM pg_attribute \
+            WHERE attrelid = conrelid AND attnum = ANY (conkey) \
             ORDER BY array_position(conkey, attnum)), \
-        CASE WHEN relnamespace <> connamespace THEN relnamespace::regnamespace::text END, relname::text, \
-        ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = confrelid AND attnum = ANY (confkey) \
+        CASE WHEN relnamespace <> connamespace THEN relnamespace::regnamespace::text END, \
+        relname::text, \
+        ARRAY(SELECT attname::text \
+            FROM pg_attribute \
+            WHERE attrelid = confrelid AND attnum = ANY (confkey) \
             ORDER BY array_position(confkey, attnum)), \
         coalesce(substring(sql FROM ' ON DELETE (CASCADE|RESTRICT|SET [A-Z]+(?: [(].*[)])?)'), 'NO ACTION'), \
-        coalesce(substring(sql FROM ' ON UPDATE (CASCADE|RESTRICT|SET [A-Z]+)'), 'NO ACTION'), confmatchtype = 'f', \
-        concat_ws(' ', CASE WHEN condeferrable THEN 'DEFERRABLE' END, CASE WHEN condeferred THEN 'INITIALLY DEFERRED' END, \
+        coalesce(substring(sql FROM ' ON UPDATE (CASCADE|RESTRICT|SET [A-Z]+)'), 'NO ACTION'), \
+        confmatchtype = 'f', \
+        concat_ws(' ', \
+            CASE WHEN condeferrable THEN 'DEFERRABLE' END, \
+            CASE WHEN condeferred THEN 'INITIALLY DEFERRED' END, \
             CASE WHEN NOT convalidated THEN 'NOT VALID' END) \
-    FROM pg_constraint AS k JOIN pg_class ON pg_class.oid = confrelid, pg_get_constraintdef(k.oid) AS sql \
-    WHERE conrelid = to_regclass($1) AND contype = 'f' AND conparentid = 0 ORDER BY 1";
+    FROM pg_constraint AS k \
+    JOIN pg_class ON pg_class.oid = confrelid, \
+        pg_get_constraintdef(k.oid) AS sql \
+    WHERE conrelid = to_regclass($1) AND contype = 'f' AND conparentid = 0 \
+    ORDER BY 1";
+
 /// The parts of a table's definition that are never copied.
 const EXTRAS: &str = "WITH own (id) AS (SELECT to_regclass($1)) \
-    SELECT format('trigger `%s`', tgname) FROM pg_trigger, own WHERE tgrelid = id AND NOT tgisinternal \
-    UNION ALL SELECT format('check constraint `%s`', conname) FROM pg_constraint, own WHERE conrelid = id AND contype = 'c' \
-    UNION ALL SELECT format('policy `%s`', polname) FROM pg_policy, own WHERE polrelid = id \
-    UNION ALL SELECT format('rule `%s`', rulename) FROM pg_rewrite, own WHERE ev_class = id \
-    UNION ALL SELECT 'the partitioning' FROM pg_partitioned_table, own WHERE partrelid = id \
-    UNION ALL SELECT DISTINCT 'the inheritance' FROM pg_inherits, own WHERE inhrelid = id \
+    SELECT format('trigger `%s`', tgname) \
+        FROM pg_trigger, own \
+        WHERE tgrelid = id AND NOT tgisinternal \
+    UNION ALL SELECT format('check constraint `%s`', conname) \
+        FROM pg_constraint, own \
+        WHERE conrelid = id AND contype = 'c' \
+    UNION ALL SELECT format('policy `%s`', polname) \
+        FROM pg_policy, own \
+        WHERE polrelid = id \
+    UNION ALL SELECT format('rule `%s`', rulename) \
+        FROM pg_rewrite, own \
+        WHERE ev_class = id \
+    UNION ALL SELECT 'the partitioning' \
+        FROM pg_partitioned_table, own \
+        WHERE partrelid = id \
+    UNION ALL SELECT DISTINCT 'the inheritance' \
+        FROM pg_inherits, own \
+        WHERE inhrelid = id \
     UNION ALL SELECT 'the defaults or expressions for ' || string_agg(format('`%s`', attname), ', ' ORDER BY attnum) \
-        FROM pg_attribute, own WHERE attrelid = id AND NOT attisdropped AND (atthasdef OR attidentity <> '') HAVING count(*) > 0";
+        FROM pg_attribute, own \
+        WHERE attrelid = id AND NOT attisdropped AND (atthasdef OR attidentity <> '') \
+        HAVING count(*) > 0";
+
 /// The statements that drop and restore each foreign key that references a table.
 const REFERENCES: &str = "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname), \
         format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname, pg_get_constraintdef(oid)) \
-    FROM pg_constraint WHERE confrelid = to_regclass($1) AND contype = 'f' AND conparentid = 0";
+    FROM pg_constraint \
+    WHERE confrelid = to_regclass($1) AND contype = 'f' AND conparentid = 0";
+
+/// Stands for the table in error messages while statements concern the whole schema.
+const ALL_TABLES: &str = "*";
 
 impl Postgres {
     fn query_catalog(&mut self, query: &str, name: &str) -> Result<Vec<Row>, Error> {
@@ -211,7 +264,7 @@ impl Schema for Postgres {
         }
 
         // Restore the foreign keys that `begin_reload` dropped.
-        self.switch_to("*")?;
+        self.switch_to(ALL_TABLES)?;
         for statement in self.after_reload.take().unwrap_or_default() {
             self.execute(&statement)?;
         }

@@ -55,10 +55,14 @@ impl RangeSource for Postgres {
         let table = self.relation();
         let condition = condition(range);
         let query = format!(
-            "SELECT {name}::text FROM (SELECT {name} FROM {table} WHERE {condition} ORDER BY 1 LIMIT 1 OFFSET {offset}) AS bound"
+            "SELECT {name}::text \
+             FROM (SELECT {name} FROM {table} \
+                   WHERE {condition} \
+                   ORDER BY 1 \
+                   LIMIT 1 OFFSET {offset}) AS bound"
         );
-        let row = self.client.query_opt(&query, &[]);
-        row.map(|row| row.map(|row| row.get(0))).map_err(|error| self.failed(&error))
+        let row = self.client.query_opt(&query, &[]).map_err(|error| self.failed(&error))?;
+        Ok(row.map(|row| row.get(0)))
     }
 }
 
@@ -70,6 +74,7 @@ impl Postgres {
         row.map(|row| row.get(0)).map_err(|error| self.failed(&error))
     }
 
+    /// Returns what follows `FROM` in a statement on the records of `table` whose names start with `prefix`.
     fn records_of(&self, table: &str, prefix: &str) -> String {
         let records = self.qualified(CHECKPOINTS_TABLE);
         let table = literal(table);
@@ -88,8 +93,11 @@ impl Staging for Postgres {
     }
 
     fn disconnect_holder(&mut self, name: &str) -> Result<(), Error> {
+        // `pg_locks` marks a 64-bit key with `objsubid = 1`, and shows its halves as `classid` and `objid`.
         let query = format!(
-            "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
+            "SELECT pg_terminate_backend(pid) \
+             FROM pg_locks \
+             WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
              AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
              AND ((classid::int8 << 32) | objid::int8) = {LOCK_KEY}"
         );
@@ -100,6 +108,7 @@ impl Staging for Postgres {
         if !self.can_maintain(&self.qualified(CHECKPOINTS_TABLE))? {
             return Ok(BTreeMap::new());
         }
+
         let query = format!("SELECT name, value FROM {}", self.records_of(table, prefix));
         let record = |row: &postgres::Row| Ok((row.try_get(0)?, row.try_get(1)?));
         let rows = self.client.query(&query, &[]);
@@ -116,7 +125,8 @@ impl Staging for Postgres {
     fn put_record(&mut self, table: &str, name: &str, value: &str) -> Result<(), Error> {
         let records = self.qualified(CHECKPOINTS_TABLE);
         let statement = format!(
-            "INSERT INTO {records} VALUES ($1, $2, $3) ON CONFLICT (destination, name) DO UPDATE SET value = $3"
+            "INSERT INTO {records} VALUES ($1, $2, $3) \
+             ON CONFLICT (destination, name) DO UPDATE SET value = $3"
         );
         self.client
             .execute(&statement, &[&table, &name, &value])

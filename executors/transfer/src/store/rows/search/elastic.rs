@@ -113,13 +113,10 @@ impl Search {
     /// Returns the body of a successful response, or the server's explanation as an error.
     fn parse<T: DeserializeOwned>(&self, operation: &str, response: &Response) -> Result<T, Error> {
         if !response.is_success() {
-            return Err(status_error(
-                &self.service.name,
-                operation,
-                response,
-                &describe(&error_of(response)),
-            ));
+            let explanation = describe(&error_of(response));
+            return Err(status_error(&self.service.name, operation, response, &explanation));
         }
+
         serde_json::from_slice(&response.body).map_err(|error| {
             let cause = format!("unexpected response ({error}); check the connection's endpoint");
             self.error(Kind::Invalid, operation, cause)
@@ -134,8 +131,13 @@ fn encode(name: &str) -> impl Display {
 
 /// Returns the `error` of a failed response, or null.
 fn error_of(response: &Response) -> Value {
-    let body = (!response.is_success()).then(|| serde_json::from_slice::<Value>(&response.body).ok());
-    body.flatten().and_then(|mut body| Some(body.get_mut("error")?.take())).unwrap_or_default()
+    if response.is_success() {
+        return Value::Null;
+    }
+
+    // A proxy may answer with a body that is not JSON.
+    let Ok(mut body) = serde_json::from_slice::<Value>(&response.body) else { return Value::Null };
+    body.get_mut("error").map(Value::take).unwrap_or_default()
 }
 
 fn error_type(response: &Response) -> Option<String> {

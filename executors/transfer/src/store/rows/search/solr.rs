@@ -43,6 +43,7 @@ impl Solr {
             let remedy = "use solr://CONNECTION/COLLECTION, with one collection or core";
             return Err(Error::invalid(format!("invalid location {location}; {remedy}")));
         }
+
         Solr::new(location, &connection, name, &spec.options)
     }
 
@@ -107,6 +108,7 @@ impl Solr {
         if !response.is_success() {
             return Err(status_error(&self.service.name, operation, response, &reason(response)));
         }
+
         serde_json::from_slice(&response.body).map_err(|error| {
             let cause = format!("unexpected response ({error}); check the connection's endpoint");
             self.error(Kind::Invalid, operation, cause)

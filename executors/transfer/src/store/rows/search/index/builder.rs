@@ -12,7 +12,7 @@ use super::spool::{Header, Record, SpoolWriter};
 use crate::error::Error;
 use crate::format::ObjectWriter;
 use crate::spec::TransferSpec;
-use crate::spec::options::{Mode, RowsMode};
+use crate::spec::options::{Mode, Options, RowsMode};
 use crate::store::rows::search::elastic::ID_FIELD;
 use crate::table::column::{self, Column, Kind};
 use crate::table::rows::{self, Row, Rows};
@@ -81,29 +81,8 @@ impl<'a> Builder<'a> {
         self.key = key.into_iter().map(str::to_owned).collect();
         self.unique_key = unique_key.map(str::to_owned);
 
-        let arriving = |column: &Column| {
-            let column = Column { generated: None, ..column.clone() };
-            let Some(cast) = options.cast(&column.name) else {
-                // An inferred type only defines a new field. An existing one may want the cell's text.
-                let is_inferred = column.native_type.is_none() && !column.is_document_field();
-                return if is_inferred { Column { kind: Kind::Text(None), ..column } } else { column };
-            };
-
-            let format = cast.format.as_deref().unwrap_or_default();
-            let format_has_zone = ["%z", "%:z", "%s"].iter().any(|part| format.contains(part));
-            let has_zone =
-                cast.zone.is_some() || matches!(column.kind, Kind::TimestampTz(_)) || format_has_zone;
-            let kind = match field_kind(&column.name).unwrap_or(column.kind) {
-                Kind::DateTime(digits) if has_zone => Kind::TimestampTz(digits),
-                kind => kind,
-            };
-            let element = column.element.map(|element| if kind == Kind::Array { element } else { kind });
-            let kind = if element.is_some() { Kind::Array } else { kind };
-            Column { kind, element, native_type: None, restriction: None, ..column }
-        };
-
         self.declared = wanted.iter().filter(|column| column.name != ID_FIELD).cloned().collect();
-        self.columns = wanted.iter().map(arriving).collect();
+        self.columns = wanted.iter().map(|column| arriving_column(column, options, &field_kind)).collect();
         Ok(self.columns.clone())
     }
 
@@ -133,8 +112,7 @@ impl<'a> Builder<'a> {
             let built = self.document(&mut writer, &self.columns, &row);
             match built.and_then(|mut document| Ok((take_id(scope, &self.key, &mut document)?, document))) {
                 Ok((id, document)) => {
-                    let id =
-                        id.or_else(|| Some(document.get(self.unique_key.as_ref()?)?.scalar()?.to_owned()));
+                    let id = id.or_else(|| self.unique_key_value(&document));
                     shape
                         .add_document(&document)
                         .map_err(|cause| Error::invalid(format!("cannot index {origin}: {cause}")))?;
@@ -144,6 +122,13 @@ impl<'a> Builder<'a> {
             }
         }
         Ok((shape, Documents::new(spool.finish()?, self.id_scope.clone())))
+    }
+
+    /// Returns the document's value for the destination's unique key, if both exist.
+    fn unique_key_value(&self, document: &Json) -> Option<String> {
+        let name = self.unique_key.as_ref()?;
+        let value = document.get(name)?.scalar()?;
+        Some(value.to_owned())
     }
 
     /// Returns the IDs of the documents that a stream has deleted.
@@ -184,6 +169,29 @@ impl<'a> Builder<'a> {
     }
 }
 
+/// Returns `column` with the type in which its values must arrive.
+fn arriving_column(column: &Column, options: &Options, field_kind: &impl Fn(&str) -> Option<Kind>) -> Column {
+    let column = Column { generated: None, ..column.clone() };
+    let Some(cast) = options.cast(&column.name) else {
+        // An inferred type only defines a new field. An existing one may want the cell's text.
+        let is_inferred = column.native_type.is_none() && !column.is_document_field();
+        return if is_inferred { Column { kind: Kind::Text(None), ..column } } else { column };
+    };
+
+    let format = cast.format.as_deref().unwrap_or_default();
+    let format_has_zone = ["%z", "%:z", "%s"].iter().any(|part| format.contains(part));
+    let has_zone = cast.zone.is_some() || matches!(column.kind, Kind::TimestampTz(_)) || format_has_zone;
+    let kind = match field_kind(&column.name).unwrap_or(column.kind) {
+        Kind::DateTime(digits) if has_zone => Kind::TimestampTz(digits),
+        kind => kind,
+    };
+
+    // Any field can hold several values, so for an array the field's type applies to the elements.
+    let element = column.element.map(|element| if kind == Kind::Array { element } else { kind });
+    let kind = if element.is_some() { Kind::Array } else { kind };
+    Column { kind, element, native_type: None, restriction: None, ..column }
+}
+
 /// Converts the values of binary columns to base64, as `binary` fields require.
 fn encode_bytes(document: &mut Json, columns: &[Column]) {
     fn encode(value: &mut Json) {
@@ -204,14 +212,15 @@ fn encode_bytes(document: &mut Json, columns: &[Column]) {
 
 /// Returns the ID that a key gives a document within a `scope`, and removes the field `_id` if it is that key.
 fn take_id(scope: Option<&str>, key: &[String], document: &mut Json) -> Result<Option<String>, String> {
-    let value = |name: &String| {
-        document
-            .get(name)
-            .and_then(Json::scalar)
-            .ok_or_else(|| format!("the ID field `{name}` has no string or number; check `id`"))
-    };
-    let parts = scope.map(Ok).into_iter().chain(key.iter().map(value));
-    let id = match &parts.collect::<Result<Vec<&str>, String>>()?[..] {
+    let mut parts: Vec<&str> = Vec::from_iter(scope);
+    for name in key {
+        let Some(value) = document.get(name).and_then(Json::scalar) else {
+            return Err(format!("the ID field `{name}` has no string or number; check `id`"));
+        };
+        parts.push(value);
+    }
+
+    let id = match parts.as_slice() {
         [] => None,
         [only] => Some((*only).to_owned()),
         // Unlike a separator, quoting keeps `a,b` + `c` apart from `a` + `b,c`.

@@ -20,6 +20,10 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 const MAX_CONCURRENCY: usize = 4;
 /// Maximum number of fields whose losses are counted separately.
 const MAX_LOSSES: usize = 1_000;
+/// The path under which the losses of all further fields are counted.
+const OTHER_FIELDS: &str = "*";
+/// Number of hexadecimal digits in the ID of a row without a key.
+const DERIVED_ID_DIGITS: usize = 32;
 
 /// The fields of a destination.
 pub(super) trait Fit {
@@ -44,7 +48,7 @@ pub(super) struct Losses(BTreeMap<Loss, u64>);
 impl Losses {
     pub(super) fn add(&mut self, mut loss: Loss) {
         if self.0.len() >= MAX_LOSSES && !self.0.contains_key(&loss) {
-            "*".clone_into(&mut loss.path);
+            OTHER_FIELDS.clone_into(&mut loss.path);
         }
         *self.0.entry(loss).or_default() += 1;
     }
@@ -246,7 +250,7 @@ fn id(scope: &str, record: &Record, occurrence: u64) -> String {
     }
 
     let content = format!("{scope}\n{occurrence}\n{}", record.document);
-    blake3::hash(content.as_bytes()).to_hex()[..32].to_owned()
+    blake3::hash(content.as_bytes()).to_hex()[..DERIVED_ID_DIGITS].to_owned()
 }
 
 /// Returns what the destination loses of a record, or why the record is rejected.

@@ -295,8 +295,8 @@ impl<'a> Elastic<'a> {
         if ignores_malformed_values(&target.index) {
             let mut ignored = Losses::default();
             documents.for_each_accepted(&fields, |batch| {
-                let paths =
-                    find(search, &name, &Vec::from_iter(batch))?.into_values().flat_map(|hit| hit.ignored);
+                let hits = find(search, &name, &Vec::from_iter(batch))?;
+                let paths = hits.into_values().flat_map(|hit| hit.ignored);
                 for path in paths.filter(|path| !losses.has_field(path)) {
                     ignored.add(Loss { path, reason: "stored, but ignored as malformed" });
                 }
@@ -316,9 +316,8 @@ impl<'a> Elastic<'a> {
         }
 
         let source = &index.mappings["_source"];
-        let is_filtered = ["includes", "excludes"]
-            .iter()
-            .any(|key| source[key].as_array().is_some_and(|list| !list.is_empty()));
+        let has_patterns = |key: &str| source[key].as_array().is_some_and(|list| !list.is_empty());
+        let is_filtered = has_patterns("includes") || has_patterns("excludes");
         if source["enabled"] == false || is_filtered {
             report.warn(format!("the `_source` mapping of {to} does not store whole documents"));
         }

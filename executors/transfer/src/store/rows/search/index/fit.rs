@@ -21,6 +21,11 @@ use crate::table::value::parse_bool;
 
 /// Digits with which a time since 1970 in milliseconds cannot be mistaken for `20260131`.
 const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
+/// Number of digits of the largest `unsigned_long`.
+const MAX_INTEGER_DIGITS: u16 = 20;
+const MAX_HALF_FLOAT: f64 = 65504.0;
+/// A `half_float` has 11 significant bits, of the 24 that a `float` has.
+const HALF_FLOAT_DROPPED_BITS: u32 = 24 - 11;
 
 /// The result of checking one value: what is lost, or why the value is rejected.
 type Verdict = Result<Option<&'static str>, &'static str>;
@@ -58,7 +63,7 @@ impl Fit for Fields<'_> {
 /// Returns the type that a cast converts to for a field.
 pub(super) fn kind(field: &Value) -> Option<Kind> {
     Some(match Class::of(field) {
-        Class::Integer(_) => Kind::Decimal(Some((20, 0))),
+        Class::Integer(_) => Kind::Decimal(Some((MAX_INTEGER_DIGITS, 0))),
         Class::Float => Kind::Float(if type_of(field) == "float" { 4 } else { 8 }),
         Class::Boolean => Kind::Bool,
         Class::Date => Kind::DateTime(if type_of(field) == "date" { 3 } else { 9 }),
@@ -255,9 +260,9 @@ fn check_float(field: &Value, exact: &Decimal, double: f64) -> Verdict {
 
     let (is_in_range, is_exact) = match type_of(field) {
         "float" => (single.is_finite(), exact.is_kept_by(single) || exact.is_kept_by(f64::from(single))),
-        // It has 11 significant bits, of the 24 that a `float` has.
         "half_float" => {
-            (double.abs() <= 65504.0, f64::from(single) == double && single.to_bits().trailing_zeros() >= 13)
+            let keeps_all_bits = single.to_bits().trailing_zeros() >= HALF_FLOAT_DROPPED_BITS;
+            (double.abs() <= MAX_HALF_FLOAT, f64::from(single) == double && keeps_all_bits)
         }
         "scaled_float" => {
             let factor = field["scaling_factor"].as_f64().unwrap_or(1.0);

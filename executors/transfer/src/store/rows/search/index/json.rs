@@ -31,6 +31,8 @@ impl Json {
         if depth > MAX_DEPTH {
             return Err(serde::de::Error::custom(format!("more than {MAX_DEPTH} levels of nesting")));
         }
+
+        // The text is valid JSON, so its first byte tells its type.
         let text = raw.get();
         Ok(match text.as_bytes().first() {
             Some(b'n') => Json::Null,
@@ -81,7 +83,11 @@ impl Json {
 
     /// Returns the value as a cell of the common row format.
     pub(super) fn to_cell(&self) -> Option<String> {
-        (*self != Json::Null).then(|| self.scalar().map_or_else(|| self.to_string(), str::to_owned))
+        match self {
+            Json::Null => None,
+            Json::Number(text) | Json::String(text) => Some(text.clone()),
+            Json::Bool(_) | Json::Array(_) | Json::Object(_) => Some(self.to_string()),
+        }
     }
 }
 

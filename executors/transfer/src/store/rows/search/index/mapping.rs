@@ -7,6 +7,9 @@ use super::shape::Shape;
 use crate::error::Error;
 use crate::store::rows::search::elastic::{State, Target};
 
+/// Number of hexadecimal digits in the fingerprint of a field's definition.
+const FINGERPRINT_DIGITS: usize = 12;
+
 /// What an object's mapping does with a field that it does not define.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dynamic {
@@ -48,8 +51,8 @@ impl<'a> Wanted<'a> {
     /// `types` has the field types of some top-level fields.
     pub(super) fn new(shape: &'a Shape, types: &'a [(String, String)]) -> Result<Wanted<'a>, Error> {
         let fields = shape.fields();
-        if let Some((name, _)) =
-            types.iter().find(|(name, _)| !fields.is_empty() && !fields.contains_key(name))
+        if !fields.is_empty()
+            && let Some((name, _)) = types.iter().find(|(name, _)| !fields.contains_key(name))
         {
             let cause = "the documents have no top-level field with this name";
             return Err(Error::invalid(format!("cannot apply `types` to `{name}`: {cause}")));
@@ -63,14 +66,14 @@ impl<'a> Wanted<'a> {
 
     /// Returns the definitions from `types` that a mapping lacks or contradicts.
     fn overrides(&self, mappings: &Value) -> Map<String, Value> {
-        let differs = |(name, wanted): &&(String, String)| {
-            mappings["properties"].get(name).map(type_of) != Some(wanted)
-        };
-        self.types
-            .iter()
-            .filter(differs)
-            .map(|(name, wanted)| (name.clone(), json!({ "type": wanted })))
-            .collect()
+        let mut overrides = Map::new();
+        for (name, wanted) in self.types {
+            let existing = mappings["properties"].get(name).map(type_of);
+            if existing != Some(wanted.as_str()) {
+                overrides.insert(name.clone(), json!({ "type": wanted }));
+            }
+        }
+        overrides
     }
 
     /// Returns the definition of a top-level field.
@@ -85,11 +88,14 @@ impl<'a> Wanted<'a> {
         if !mappings.is_object() {
             *mappings = json!({});
         }
-        let is_dynamic = Dynamic::Add.within(mappings) == Dynamic::Add;
+
         let mut properties = mappings["properties"].as_object().cloned().unwrap_or_default();
         properties.extend(self.overrides(mappings));
-        let is_derived = |name: &String, field: &Value| state.derived.get(name) == Some(&fingerprint(field));
-        properties.retain(|name, field| !(is_dynamic && is_derived(name, field)));
+
+        // Only a dynamic mapping gets the removed fields back.
+        if Dynamic::Add.within(mappings) == Dynamic::Add {
+            properties.retain(|name, field| state.derived.get(name) != Some(&fingerprint(field)));
+        }
         mappings["properties"] = Value::Object(properties);
     }
 
@@ -104,7 +110,9 @@ impl<'a> Wanted<'a> {
     /// Returns the state of `before`, updated with the fields that were derived to arrive at `after`.
     pub(super) fn record(&self, before: &Target, after: &Target) -> State {
         let mut state = after.state.clone();
-        for (name, field) in after.index.mappings["properties"].as_object().into_iter().flatten() {
+        let Some(properties) = after.index.mappings["properties"].as_object() else { return state };
+
+        for (name, field) in properties {
             let previous = before.index.mappings["properties"].get(name);
             let is_ours = previous.is_none_or(|old| state.derived.get(name) == Some(&fingerprint(old)));
             if is_ours && self.explicit_type(name).is_none() {
@@ -117,9 +125,10 @@ impl<'a> Wanted<'a> {
 
 /// Returns a short digest of a definition, which shows whether someone has changed it since.
 fn fingerprint(field: &Value) -> String {
-    blake3::hash(field.to_string().as_bytes()).to_hex()[..12].to_owned()
+    blake3::hash(field.to_string().as_bytes()).to_hex()[..FINGERPRINT_DIGITS].to_owned()
 }
 
+/// Returns the definitions of the fields of `shape`, at any depth, that the mapping `object` lacks and allows adding.
 fn missing_fields(shape: &Shape, object: &Value, inherited: Dynamic) -> Map<String, Value> {
     let dynamic = inherited.within(object);
     let missing = |name: &str, shape: &Shape| match object["properties"].get(name) {

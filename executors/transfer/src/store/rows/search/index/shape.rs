@@ -21,6 +21,8 @@ const MAX_NESTED_FIELDS: usize = 200;
 const MAX_DEPTH: usize = 16;
 /// Maximum number of top-level fields.
 const MAX_FIELDS: usize = 5_000;
+const DATE_LEN: usize = "2026-01-31".len();
+const NANOS_PER_MILLI: i32 = 1_000_000;
 
 /// The type of one value, or the narrowest type for several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,8 +102,9 @@ pub(super) struct IsoDate {
 impl IsoDate {
     /// Parses `2026-01-31`, optionally with a time and an offset. Untyped text may have a space for the `T`.
     pub(super) fn parse(text: &str, is_untyped: bool) -> Option<IsoDate> {
+        // `Pieces` also accepts forms that the server does not, such as `20260131` or a zone in brackets.
         let has_date = matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, ..]);
-        let is_strict = match text.as_bytes().get(10..)? {
+        let is_strict = match text.as_bytes().get(DATE_LEN..)? {
             [] | [b'T', _, _, b':', ..] => true,
             [b' ', _, _, b':', ..] => is_untyped,
             _ => false,
@@ -109,13 +112,17 @@ impl IsoDate {
         if !has_date || !is_strict || text.contains(['[', ',', 'z']) {
             return None;
         }
+
         let pieces = Pieces::parse(text).ok()?;
         let time = pieces.time().unwrap_or_default();
         let offset = pieces.to_numeric_offset().unwrap_or(jiff::tz::Offset::UTC);
         let instant = offset.to_timestamp(pieces.date().to_datetime(time)).ok();
+
+        // A `date_nanos` field stores the nanoseconds since 1970 as a 64-bit integer that is not negative.
+        let nanos_range = 0..=i128::from(i64::MAX);
         Some(IsoDate {
-            has_nanos: time.subsec_nanosecond() % 1_000_000 != 0,
-            fits_nanos: instant.is_some_and(|at| (0..=i128::from(i64::MAX)).contains(&at.as_nanosecond())),
+            has_nanos: time.subsec_nanosecond() % NANOS_PER_MILLI != 0,
+            fits_nanos: instant.is_some_and(|at| nanos_range.contains(&at.as_nanosecond())),
             instant,
         })
     }
@@ -158,6 +165,7 @@ impl Shape {
         for (name, value) in members {
             self.add_member(name, value, 0);
         }
+
         if self.fields.len() > MAX_FIELDS {
             return Err(format!("the documents have more than {MAX_FIELDS} different fields"));
         }
@@ -171,10 +179,14 @@ impl Shape {
 
     fn add_member(&mut self, path: &str, value: &Json, depth: usize) {
         // To the server, `a.b` is the field `b` of the object `a`.
-        let (name, rest) = path.split_once('.').map_or((path, None), |(name, rest)| (name, Some(rest)));
+        let (name, rest) = match path.split_once('.') {
+            Some((name, rest)) => (name, Some(rest)),
+            None => (path, None),
+        };
         if !self.fields.contains_key(name) {
             self.size += 1;
         }
+
         let field = self.fields.entry(name.to_owned()).or_default();
         let size_before = field.size;
         match rest {
@@ -193,6 +205,7 @@ impl Shape {
             if self.observed == Some(Type::Opaque) {
                 return;
             }
+
             self.add_member(name, value, depth);
             if self.size > MAX_NESTED_FIELDS {
                 self.observe(Type::Opaque);
@@ -203,6 +216,7 @@ impl Shape {
     fn add_value(&mut self, value: &Json, depth: usize) {
         self.has_numbers |= matches!(value, Json::Number(_));
         self.has_long_text |= value.scalar().is_some_and(exceeds_keyword);
+
         match value {
             Json::Null => {}
             Json::Bool(_) => self.observe(Type::Boolean),
@@ -271,6 +285,7 @@ impl Shape {
     }
 }
 
+/// The server counts UTF-16 code units. Text never has more of those than bytes, so most text needs no counting.
 fn exceeds_keyword(text: &str) -> bool {
     text.len() > MAX_KEYWORD_CHARS && text.encode_utf16().count() > MAX_KEYWORD_CHARS
 }

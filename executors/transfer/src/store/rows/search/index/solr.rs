@@ -174,7 +174,8 @@ fn find(solr: &Solr, schema: &Schema, documents: &[Checked]) -> Result<HashMap<S
 
     let mut by_id = HashMap::new();
     for object in solr.find(&ids)? {
-        let Ok(stored) = Json::parse(&object.to_string()) else { continue };
+        let stored = Json::parse(&object.to_string())
+            .map_err(|cause| solr.error(Kind::Rejected, "parse a document of", cause))?;
         let Some(key) = stored.get(&schema.unique_key) else { continue };
         if let Some(id) = key.to_cell() {
             by_id.insert(id, stored);

@@ -158,11 +158,13 @@ struct CopyField {
 }
 
 impl Definitions {
+    /// Fills in the properties that a field leaves to its type, or to Solr's defaults. Returns it with its name.
     fn resolve(&self, field: &Definition) -> Option<(String, Field)> {
         let of_type = self.field_types.iter().find(|of_type| of_type.name == field.type_name)?;
         let class = Class::of(&of_type.class);
         let has_default_doc_values = of_type.class.ends_with("SortableTextField")
             || (self.version >= DEFAULT_DOC_VALUES_VERSION && !matches!(class, Class::Text | Class::Other));
+
         let resolved = Field {
             type_name: field.type_name.clone(),
             class,
@@ -207,11 +209,13 @@ impl Solr {
     /// Returns an error if the schema cannot be edited or lacks one of the types.
     pub(crate) fn add_fields(&self, fields: &[NewField<'_>]) -> Result<Schema, Error> {
         let response = self.post("/schema", &json!({ "add-field": fields }).to_string())?;
+
         // A request that was repeated after its response was lost fails, so only the outcome counts.
         let schema = self.schema()?;
         let Some(missing) = fields.iter().find(|field| !schema.fields.contains_key(field.name)) else {
             return Ok(schema);
         };
+
         let kind = if matches!(response.status, 401 | 403) { Kind::AccessDenied } else { Kind::Invalid };
         let cause = format!(
             "HTTP {} ({}); define fields such as `{}` in the schema, choose their types with `types`, or omit \
