@@ -353,6 +353,12 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn star_is_a_pattern_except_in_a_web_address() {
+        assert_eq!(split_pattern("httpd/*.log"), ("httpd/", vec!["/*.log".to_owned()]));
+        assert_eq!(split_pattern("https://host/?q=*"), ("https://host/?q=*", Vec::new()));
+    }
+
     fn parse(fields: &Value) -> Result<Wait, Error> {
         Wait::new(serde_json::from_value(fields.clone()).unwrap())
     }

@@ -250,7 +250,7 @@ impl<'a> LaunchContext<'a> {
             tenant_id: self.state.tenant(self.state.job(self.run.job).tenant).id,
             job: self.job.to_owned(),
             run: self.run.id,
-            task: spec.name.clone(),
+            task: self.spec.name.clone(),
             index: self.index,
             number: self.number,
         }
