@@ -118,6 +118,8 @@ pub(crate) enum Error {
         #[source]
         errno: Errno,
     },
+    #[error("cannot start a process; the task may have reached its limit on processes or memory: {0}")]
+    TaskLimit(#[source] Errno),
     #[error("cannot {what}: {errno}")]
     Child {
         what: &'static str,
@@ -134,6 +136,8 @@ impl Error {
     fn at_step(step: Step, errno: Errno, spec: &LaunchSpec) -> Error {
         let what = match step {
             Step::JoinCgroup => "join the cgroup",
+            // This step runs inside the task's cgroup. A tenant at its own limits must not get the node blamed.
+            Step::Fork if matches!(errno, Errno::EAGAIN | Errno::ENOMEM) => return Error::TaskLimit(errno),
             Step::Fork => "fork in the new namespace",
             Step::WorkDir => "enter the working directory",
             Step::Exec => return Error::Exec { program: spec.command[0].clone(), errno },
@@ -161,6 +165,7 @@ impl Error {
             | Error::RunDir(run_dir::Error::Gone(_))
             | Error::VenvBuild(_)
             | Error::Preload(_)
+            | Error::TaskLimit(_)
             | Error::Nul(_) => FailureSource::Task,
             Error::Exec { errno, .. } => match errno {
                 // These errors also occur for a script whose interpreter is missing, and for a binary of
@@ -670,6 +675,17 @@ mod tests {
         drop(failure);
         assert!(!matches!(status, WaitStatus::Signaled(..)), "{status:?}");
         ran.exists()
+    }
+
+    #[test]
+    fn fork_that_exceeds_the_limits_of_the_task_is_not_a_node_failure() {
+        let spec = crate::record::tests::sample_spec();
+        let source = |step, errno| Error::at_step(step, errno, &spec).failure_source();
+
+        assert_eq!(source(Step::Fork, Errno::EAGAIN), FailureSource::Task);
+        assert_eq!(source(Step::Fork, Errno::ENOMEM), FailureSource::Task);
+        assert_eq!(source(Step::Fork, Errno::ENFILE), FailureSource::Node);
+        assert_eq!(source(Step::JoinCgroup, Errno::ENOMEM), FailureSource::Node);
     }
 
     #[test]

@@ -89,30 +89,39 @@ pub fn shipped_offsets(dir: &Path) -> Option<[u64; 2]> {
 
 /// Returns the segments of a stream, oldest first, skipping any that are removed concurrently.
 fn segments(dir: &Path, stream: Stream) -> io::Result<Vec<Segment>> {
-    let entries = match fs::read_dir(dir.join(LOG_DIR)) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
-    };
-
     let mut found = Vec::new();
-    for entry in entries {
-        let name = entry?.file_name();
-        let number = name
-            .to_str()
-            .and_then(|name| name.strip_prefix(stream.as_str())?.strip_prefix('.'))
-            .and_then(|number| number.parse().ok());
-        let Some(number) = number else { continue };
-
+    for number in segment_numbers(dir, stream)? {
         match Segment::read(dir, stream, number) {
             Ok(segment) => found.extend(segment),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
-
-    found.sort_by_key(|segment| segment.number);
     Ok(found)
+}
+
+/// Returns the sequence numbers of a stream's segment files, in ascending order.
+fn segment_numbers(dir: &Path, stream: Stream) -> io::Result<Vec<u64>> {
+    let entries = match fs::read_dir(dir.join(LOG_DIR)) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+
+    let mut numbers: Vec<u64> = Vec::new();
+    for entry in entries {
+        let name = entry?.file_name();
+        let number = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(stream.as_str())?.strip_prefix('.'))
+            .and_then(|number| number.parse().ok());
+        if let Some(number) = number {
+            numbers.push(number);
+        }
+    }
+
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 /// Reads one index entry, or returns `None` past the end.

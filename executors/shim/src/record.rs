@@ -23,7 +23,7 @@ pub(crate) mod preallocated;
 mod run;
 mod sandbox_spec;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 /// The launch spec, written by the agent before anything runs. The shim holds a lock on it while it
 /// supervises the attempt.

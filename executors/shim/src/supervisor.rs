@@ -345,7 +345,7 @@ impl<'a> Supervisor<'a> {
             output.log.flush();
         }
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
-        let [stdout, stderr] = self.outputs.each_ref().map(|output| Some(output.log.offset()));
+        let [stdout, stderr] = self.outputs.each_ref().map(|output| output.log.end());
         let stopped = self.termination.is_stopping();
         let exit = if let Some(Report::Exited { exit, .. }) = self.report { Some(exit) } else { None };
         TaskResult { outcome, exit, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }

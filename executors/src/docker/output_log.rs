@@ -7,6 +7,7 @@
 
 use std::fs;
 use std::future::pending;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -75,11 +76,19 @@ impl OutputLog {
     }
 
     /// Makes the output of a new container follow that of the attempt's earlier ones.
-    pub(super) fn begin_container(mut self) {
+    pub(super) fn begin_container(mut self) -> io::Result<()> {
+        self.find_ends()?;
+
         for stream in &mut self.streams {
             stream.position = Position { time: 0, offset: stream.writer.offset() };
         }
         self.save();
+        Ok(())
+    }
+
+    /// Finds out how much of each stream is on disk. Until then, new output cannot be told from replayed output.
+    fn find_ends(&mut self) -> io::Result<()> {
+        self.streams.iter_mut().try_for_each(|stream| stream.writer.find_end())
     }
 
     /// Masks these secrets in the container's progress reports.
@@ -117,9 +126,9 @@ impl OutputLog {
         }
     }
 
-    /// Returns the end offset of each stream, including lost bytes.
+    /// Returns the end offset of each stream, including lost bytes, if it is known.
     pub(super) fn ends(&self) -> LogEnds {
-        let [stdout, stderr] = self.streams.each_ref().map(|track| Some(track.writer.offset()));
+        let [stdout, stderr] = self.streams.each_ref().map(|track| track.writer.end());
         LogEnds { stdout, stderr }
     }
 
@@ -162,6 +171,12 @@ impl OutputLog {
         follow: bool,
         socket: Option<&UnixDatagram>,
     ) -> Option<()> {
+        if let Err(error) = self.find_ends() {
+            // The output stays in the engine's log until the caller tries again.
+            tracing::debug!(container, %error, "cannot find the end of the attempt's log");
+            return None;
+        }
+
         let client = engine.client().ok()?;
         self.streams.iter_mut().for_each(StreamState::rewind);
 

@@ -83,6 +83,8 @@ impl Error {
                 FailureSource::Task
             }
             Error::Devices(devices::Error::Fractional(_)) | Error::Container(_) => FailureSource::Task,
+            // `MissingProgram` stands for anything that this task needs and a healthy node lacks or refuses.
+            // Another node may provide it.
             Error::Refused(_)
             | Error::Ports(_)
             | Error::HostPorts(_)
@@ -278,7 +280,10 @@ fn create_spec_file(launch: &Launch) -> Result<File, Error> {
 /// Adds the cgroups of the spec's slot, and creates them for its first attempt.
 fn add_cgroups(cgroups: &Cgroups, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), cgroups::Error> {
     spec.shim_cgroups = cgroups.shim_groups();
-    if spec.slot != launch.name {
+
+    // A slot is named after its first attempt.
+    let reuses_slot = spec.slot != launch.name;
+    if reuses_slot {
         spec.cgroups = cgroups.groups(&spec.slot);
         spec.earlier_cpu_us = spec.cgroups.cpu_us();
         return Ok(());

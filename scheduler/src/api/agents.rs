@@ -5,13 +5,11 @@ mod inputs;
 mod locks;
 pub(super) mod masking;
 pub(super) mod routes;
-
-use std::pin::pin;
-use std::time::Duration;
+mod session;
 
 use berth_daemon::tasks::OnFailure;
 use berth_proto::agent::agents_server::Agents;
-use berth_proto::agent::{self, from_agent, inspection_frame, log_frame, to_agent};
+use berth_proto::agent::{self, inspection_frame, log_frame, to_agent};
 use berth_proto::convert::report;
 use berth_proto::v1::ExecInput;
 use berth_state::State;
@@ -33,11 +31,13 @@ use crate::auth::{ConnectionSecurity, Identity, Resource};
 use crate::leader::redirect_to_leader;
 use crate::raft_log::{Log, run_logging};
 use masking::{Masks, ReportMasker};
+use session::SessionReceiver;
 
 /// Maximum number of exec input messages queued for the node.
 const INPUT_QUEUE_MAX: usize = 16;
-/// A session is closed if it has not sent its `Hello` within this time.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
+/// Whether calls from agents may be answered from a stale view. Agents delete files and receive secrets based on
+/// the answers, so all reads are linearizable.
+const ALLOW_STALE: bool = false;
 
 /// An agent with a certificate may act only for the node that the certificate names.
 fn may_act_for(subject: Option<&Identity>, node: &str) -> bool {
@@ -92,7 +92,7 @@ impl Agents for Api {
         request: Request<Streaming<agent::FromAgent>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let presented = presented_certificate(&request).and_then(NodeCredential::of);
-        let (admitted, mut inbound) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let (admitted, inbound) = self.auth.admit(request, |_| Resource::Cluster)?;
         let subject = admitted.certificate().cloned();
         let known = (!admitted.is_anonymous()).then(|| admitted.server.known_agents.clone());
         let Subsystems { log, connections, tasks, .. } = admitted.server;
@@ -113,64 +113,13 @@ impl Agents for Api {
         let connection = connections.open().await;
         let sender = connection.sender();
         let stop = tasks.child_token();
-        let mut revoked = admitted.revoked();
-        let mut masker = ReportMasker::new(log.clone(), admitted.server.vault.clone(), subject.clone());
+        let revoked = admitted.revoked();
+        let masker = ReportMasker::new(log.clone(), admitted.server.vault.clone(), subject.clone());
 
         // Use a root span, because a session outlives the request that opens it.
         let span = tracing::info_span!(parent: None, "agent.session", node = tracing::field::Empty);
-        let mut pending_span = Some(span.clone());
-
-        let receive = async move {
-            // While this guard lives, the node counts as having an authenticated agent.
-            let mut _known = None;
-            let mut stopped = pin!(stop.cancelled());
-            let mut hello_timeout = pin!(tokio::time::sleep(HELLO_TIMEOUT));
-            loop {
-                tokio::select! {
-                    () = &mut stopped => break,
-                    () = &mut revoked => break,
-                    () = &mut hello_timeout, if pending_span.is_some() => break,
-                    masked = masker.next() => {
-                        let Some(message) = masked else { break };
-                        if !sender.send(message).await {
-                            break;
-                        }
-                    }
-                    message = inbound.next() => match message {
-                        Some(Ok(message)) => {
-                            if let Some(from_agent::Message::Hello(hello)) = &message.message {
-                                if !may_act_for(subject.as_ref(), &hello.node) {
-                                    let node = &hello.node;
-                                    tracing::warn!(node, ?subject, "agent presented the certificate of a different node");
-                                    break;
-                                }
-
-                                // Record the node name only for the first `Hello`, because recording it again
-                                // would append a duplicate to the span.
-                                if let Some(span) = pending_span.take() {
-                                    span.record("node", &hello.node);
-                                    tracing::debug!("agent connected");
-                                }
-                                _known = known.as_ref().map(|known| known.register(&hello.node));
-                            }
-
-                            if let Some(message) = masker.filter(message) && !sender.send(message).await {
-                                break;
-                            }
-                        }
-                        // Agents disconnect routinely, so this is not an error.
-                        Some(Err(status)) => {
-                            tracing::debug!(code = ?status.code(), "the agent's stream failed");
-                            break;
-                        }
-                        None => break,
-                    },
-                }
-            }
-
-            tracing::debug!("agent disconnected");
-            sender.close().await;
-        };
+        let receiver = SessionReceiver { inbound, masker, sender, subject, known, span: span.clone() };
+        let receive = receiver.run(stop, revoked);
         tasks.spawn("agent-session", OnFailure::Log, receive.instrument(span.clone()));
 
         let log = log.clone();
@@ -210,7 +159,7 @@ impl Agents for Api {
         let (admitted, log_batch) = self.auth.admit(request, |_| Resource::Cluster)?;
         require_node(admitted.certificate(), &log_batch.node)?;
 
-        let state = admitted.read(false).await?.state.clone();
+        let state = admitted.read(ALLOW_STALE).await?.state.clone();
         let node = state.node_named(&log_batch.node).map(|node| state.node(node));
         if state.is_frozen() || node.is_some_and(|node| node.recovery != RecoveryState::Adopted) {
             return Err(Status::unavailable("the restored cluster has not recovered all its runs yet"));
@@ -229,7 +178,7 @@ impl Agents for Api {
 
         // A server that is cut off from the leader must not hand out secrets by an outdated binding.
         let vault = &admitted.server.vault;
-        let state = &admitted.read(false).await?.state;
+        let state = &admitted.read(ALLOW_STALE).await?.state;
         let step = own_attempt(&admitted, state, AttemptHandle(request.attempt))?;
 
         // Require a certificate, because a token does not identify a node. On the local socket, root and the
@@ -259,7 +208,7 @@ impl Agents for Api {
         request: Request<agent::InputsRequest>,
     ) -> Result<Response<Self::InputsStream>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let view = admitted.read(false).await?;
+        let view = admitted.read(ALLOW_STALE).await?;
         let attempt = AttemptHandle(request.attempt);
         let tenant = view.state.tenant_of_step(own_attempt(&admitted, &view.state, attempt)?);
 
@@ -287,7 +236,7 @@ impl Agents for Api {
         require_node(admitted.certificate(), &request.node)?;
 
         // A server that is still replaying its log must not replace the node's routes with older ones.
-        admitted.read(false).await?;
+        admitted.read(ALLOW_STALE).await?;
 
         let Subsystems { log, tasks, .. } = admitted.server;
         let updates = self.route_feed.subscribe(log, tasks, request.node).take_until(admitted.revoked());
@@ -299,7 +248,7 @@ impl Agents for Api {
         request: Request<agent::RunDirs>,
     ) -> Result<Response<agent::RunDirs>, Status> {
         let (admitted, mut dirs) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let view = admitted.read(false).await?;
+        let view = admitted.read(ALLOW_STALE).await?;
 
         // Until a restored cluster has resumed, do not report any directory as unused, because the cluster
         // may still recover the run that owns it.
@@ -318,7 +267,7 @@ impl Agents for Api {
         let (admitted, part) = self.auth.admit(request, |_| Resource::Cluster)?;
         require_node(admitted.certificate(), &part.node)?;
 
-        let state = &admitted.read(false).await?.state;
+        let state = &admitted.read(ALLOW_STALE).await?.state;
         let node =
             state.node_named(&part.node).filter(|node| state.node(*node).recovery == RecoveryState::Missing);
         let Some((node, restore)) = node.zip(state.restore()) else {
@@ -363,7 +312,7 @@ impl Agents for Api {
         request: Request<agent::RunDirs>,
     ) -> Result<Response<agent::RunDirOwnersReply>, Status> {
         let (admitted, dirs) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let view = admitted.read(false).await?;
+        let view = admitted.read(ALLOW_STALE).await?;
         if view.state.is_frozen() {
             return Err(Status::unavailable("the restored cluster has not recovered all its runs yet"));
         }

@@ -1,7 +1,7 @@
 //! Schedules the cleanup of files that attempts leave behind.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use berth_types::assignment::TenantKey;
 use tokio::time::Instant;
 
 use super::{Driver, Request};
-use crate::cleanup::disk_quota;
+use crate::cleanup::disk_quota::{self, DiskQuotas};
 use crate::cleanup::erasure::FileErasure;
 use crate::disk::quota::LARGE;
 use crate::disk::{TRASH, log_failure, measure, trash};
 use crate::inventory::disk_shortage;
 use crate::staging::uploads;
-use crate::supervisor::Input;
+use crate::supervisor::{DiskUsers, Input};
 
 /// Number of cleanups between size measurements of the directories of attempts that the servers no longer
 /// track.
@@ -26,6 +26,8 @@ const MEASURE_EVERY: u64 = 20;
 const PER_FILE: u64 = 1 << 10;
 /// Minimum delay between cleanups while the disk is full or a tenant is over quota.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The delay before a retry is at least this many times as long as the cleanup took.
+const RETRY_DELAY_FACTOR: u32 = 4;
 
 impl Driver {
     /// Measures attempts, empties the trash and enforces disk quotas in the background.
@@ -45,49 +47,38 @@ impl Driver {
         let users = deps.supervisor.disk_users();
         let started = Instant::now();
         let handle = deps.handle.clone();
-        let stop = deps.tasks.token();
+        let shutdown = deps.tasks.token();
         let stuck = deps.metrics.stuck();
 
         let work = move || {
-            let stop = || stop.is_cancelled();
+            let is_cancelled = || shutdown.is_cancelled();
             let send = |input| tokio::runtime::Handle::current().block_on(handle.input(input));
 
-            send(Input::DiskUsage(measure::attempt_usage(&limited, 0, &stop)));
+            send(Input::DiskUsage(measure::attempt_usage(&limited, 0, &is_cancelled)));
             send(Input::EvictForQuota { attempts: Vec::new(), uploads: uploads::stale(&data_dir) });
             if measures_forgotten {
-                let sizes = users
-                    .forgotten
-                    .iter()
-                    .map(|(attempt, (dir, _))| (*attempt, measure::bytes_in(dir, &stop)));
-                send(Input::Sizes(sizes.collect()));
+                send(measure_forgotten(&users, &is_cancelled));
             }
 
-            // On a full disk, it would be too late to create the directory through which space is freed.
-            let trash_dir = data_dir.join(TRASH);
-            log_failure(trash::create_trash_dir(&trash_dir), "create", &trash_dir);
-            let emptied = trash::empty(&trash_dir, stop);
-            stuck.set(i64::try_from(emptied.stuck).unwrap_or(i64::MAX));
+            stuck.set(empty_trash(&data_dir, &is_cancelled));
 
             let task_dirs = users.forgotten.values().map(|(dir, _)| dir.join(TASK_DIR));
             let is_full = || {
                 disk_shortage(&data_dir).is_some()
                     || quotas.as_ref().is_some_and(|quotas| quotas.missing_bytes() > 0)
             };
-            let has_deleted = free_space(task_dirs, is_full, &stop);
+            let has_deleted = free_space(task_dirs, is_full, &is_cancelled);
 
             let Some(quotas) = quotas.as_mut() else { return };
             if has_deleted {
                 quotas.clear_sizes();
             }
-            let actions = quotas.evaluate(&users, &stop);
-            send(Input::QuotaExceeded { blocked: actions.blocked.clone(), stop: actions.stop.clone() });
-            send(disk_quota::evictions(&actions));
-            quotas.reclaim(&actions, &users, &stop);
 
-            if !actions.is_empty() || quotas.missing_bytes() > 0 {
+            let needs_retry = enforce_quotas(quotas, &users, send, &is_cancelled);
+            if needs_retry {
                 // Wait longer before the next cleanup if this one was slow. The send only fails during
                 // shutdown.
-                let delay = RETRY_INTERVAL.max(4 * started.elapsed());
+                let delay = RETRY_INTERVAL.max(RETRY_DELAY_FACTOR * started.elapsed());
                 let _ = handle.requests.blocking_send(Request::Cleanup(delay));
             }
         };
@@ -122,15 +113,49 @@ impl Driver {
     }
 }
 
+/// Measures the directories of the attempts that the servers no longer track.
+fn measure_forgotten(users: &DiskUsers, is_cancelled: &impl Fn() -> bool) -> Input {
+    let sizes =
+        users.forgotten.iter().map(|(attempt, (dir, _))| (*attempt, measure::bytes_in(dir, is_cancelled)));
+    Input::Sizes(sizes.collect())
+}
+
+/// Empties the trash, and returns the number of entries that could not be deleted.
+fn empty_trash(data_dir: &Path, is_cancelled: &impl Fn() -> bool) -> i64 {
+    // On a full disk, it would be too late to create the directory through which space is freed.
+    let trash_dir = data_dir.join(TRASH);
+    log_failure(trash::create_trash_dir(&trash_dir), "create", &trash_dir);
+
+    let emptied = trash::empty(&trash_dir, is_cancelled);
+    i64::try_from(emptied.stuck).unwrap_or(i64::MAX)
+}
+
+/// Tells the supervisor what to block, stop and evict, and deletes leftovers. Returns true if the quotas should be
+/// checked again soon.
+fn enforce_quotas(
+    quotas: &mut DiskQuotas,
+    users: &DiskUsers,
+    send: impl Fn(Input) -> bool,
+    is_cancelled: &impl Fn() -> bool,
+) -> bool {
+    let actions = quotas.evaluate(users, is_cancelled);
+    send(Input::QuotaExceeded { blocked: actions.blocked.clone(), stop: actions.stop.clone() });
+    send(disk_quota::evictions(&actions));
+    quotas.reclaim(&actions, users, is_cancelled);
+
+    !actions.is_empty() || quotas.missing_bytes() > 0
+}
+
 /// While the disk is full, empties the private directories of finished tasks, largest first, and keeps their
 /// logs. Otherwise one task could block the node for the whole log retention period. Returns true if it
 /// may have deleted anything.
 fn free_space(
     dirs: impl Iterator<Item = PathBuf>,
     is_full: impl Fn() -> bool,
-    stop: &impl Fn() -> bool,
+    is_cancelled: &impl Fn() -> bool,
 ) -> bool {
-    let sizes = dirs.take_while(|_| is_full()).map(|dir| (measure::charged_bytes(&dir, PER_FILE, stop), dir));
+    let sizes =
+        dirs.take_while(|_| is_full()).map(|dir| (measure::charged_bytes(&dir, PER_FILE, is_cancelled), dir));
     let mut large: Vec<(u64, PathBuf)> = sizes.filter(|(bytes, _)| *bytes >= LARGE).collect();
     large.sort();
     let has_large = !large.is_empty();
@@ -140,7 +165,7 @@ fn free_space(
     {
         tracing::warn!(dir = %dir.display(), "the disk is full: deleting the files of a finished task");
         // Delete in place, because a rename into the trash may need free space.
-        trash::empty(&dir, stop);
+        trash::empty(&dir, is_cancelled);
     }
     has_large
 }

@@ -358,8 +358,8 @@ fn set_time(path: &Path, time: &TimeSpec) -> io::Result<()> {
 fn read_user_database(path: &str) -> io::Result<String> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
-        // An image that is built from scratch may have no user database.
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        // An image that is built from scratch may have no user database. A symlink loop leads to none either.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => {
             return Ok(String::new());
         }
         Err(error) => return Err(io::Error::new(error.kind(), format!("cannot read its {path}: {error}"))),

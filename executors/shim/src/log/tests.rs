@@ -39,6 +39,19 @@ fn reads_written_data_and_reports_end() {
 }
 
 #[test]
+fn rotation_skips_a_segment_with_an_unreadable_index() {
+    let dir = attempt();
+    let mut log = writer(dir.path(), 100, 3);
+    log.write(&[b'x'; 200]);
+    let index = Segment::index_path(dir.path(), Stream::Stdout, 1);
+    fs::remove_file(&index).unwrap();
+    fs::create_dir(&index).unwrap();
+
+    log.write(&[b'x'; 500]);
+    assert_eq!(segment_numbers(dir.path(), Stream::Stdout).unwrap(), [0, 1, 5, 6]);
+}
+
+#[test]
 fn reports_write_times() {
     let dir = attempt();
     let mut log = writer(dir.path(), 1000, 5);

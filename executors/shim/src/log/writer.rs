@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::{LOG_DIR, Segment, Stream, encode_entry, segments, shipped_offsets};
+use super::{LOG_DIR, Segment, Stream, encode_entry, segment_numbers, segments, shipped_offsets};
 use crate::clock;
 use crate::launch::secrets::SecretDir;
 use crate::record::LogSizes;
@@ -111,7 +111,30 @@ impl Writer {
         Writer { must_find_end: true, ..Writer::new(dir, stream, sizes) }
     }
 
-    /// Returns the stream offset of the next byte.
+    /// Finds the end of the previous writer's log, unless it is already known.
+    ///
+    /// # Errors
+    /// Returns an error if the existing segments cannot be read. The call can be repeated.
+    pub fn find_end(&mut self) -> io::Result<()> {
+        if !self.must_find_end {
+            return Ok(());
+        }
+
+        if let Some(last) = segments(&self.dir, self.stream)?.pop() {
+            self.next = last.number + 1;
+            self.offset += last.end();
+        }
+        self.must_find_end = false;
+        Ok(())
+    }
+
+    /// Returns the length of the stream, or `None` while the end of a previous writer's log is unknown.
+    pub fn end(&self) -> Option<u64> {
+        if self.must_find_end { None } else { Some(self.offset) }
+    }
+
+    /// Returns the stream offset of the next byte. After [`Writer::resume_later`], it is valid only once
+    /// [`Writer::find_end`] has succeeded.
     pub fn offset(&self) -> u64 {
         self.offset
     }
@@ -242,11 +265,15 @@ impl Writer {
         let stream_index = usize::from(self.stream == Stream::Stderr);
         let shipped = shipped_offsets(&self.dir).unwrap_or_default()[stream_index];
 
-        for segment in segments(&self.dir, self.stream).unwrap_or_default() {
-            if expired.contains(&segment.number)
-                && fs::remove_file(Segment::path(&self.dir, self.stream, segment.number)).is_ok()
-            {
-                let _ = fs::remove_file(Segment::index_path(&self.dir, self.stream, segment.number));
+        for number in segment_numbers(&self.dir, self.stream).unwrap_or_default() {
+            if !expired.contains(&number) {
+                continue;
+            }
+
+            // One unreadable segment must not keep the others on disk.
+            let Ok(Some(segment)) = Segment::read(&self.dir, self.stream, number) else { continue };
+            if fs::remove_file(Segment::path(&self.dir, self.stream, number)).is_ok() {
+                let _ = fs::remove_file(Segment::index_path(&self.dir, self.stream, number));
                 self.lost += segment.end().saturating_sub(shipped.max(segment.base));
             }
         }
@@ -255,14 +282,7 @@ impl Writer {
     /// Opens the next segment. The index is created first, so that any reader that finds the segment can find
     /// its base offset.
     fn open(&mut self, now: Now) -> io::Result<OpenSegment> {
-        if self.must_find_end {
-            if let Some(last) = segments(&self.dir, self.stream)?.pop() {
-                self.next = last.number + 1;
-                self.offset += last.end();
-            }
-            self.must_find_end = false;
-        }
-
+        self.find_end()?;
         self.rotate();
 
         let number = self.next;

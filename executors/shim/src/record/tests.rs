@@ -4,7 +4,7 @@ use super::*;
 use crate::cgroup::CgroupSet;
 use crate::process::Process;
 
-fn sample_spec() -> LaunchSpec {
+pub(crate) fn sample_spec() -> LaunchSpec {
     LaunchSpec {
         attempt: 7,
         name: "run.step.0.1".into(),

@@ -251,7 +251,7 @@ impl Attempt {
         }
 
         if self.launch.restarts > 0 {
-            OutputLog::resume(&self.launch.dir, config.log).begin_container();
+            OutputLog::resume(&self.launch.dir, config.log).begin_container().map_err(Error::ResumeLog)?;
         }
         engine.create(&self.container, body).await?;
         self.start_created(endpoint).await

@@ -19,6 +19,8 @@ pub(super) enum Error {
     Container(#[from] container::Error),
     #[error("cannot write the container record: {0}")]
     ContainerRecord(#[source] io::Error),
+    #[error("cannot read the log of the attempt's earlier containers: {0}")]
+    ResumeLog(#[source] io::Error),
     #[error("{0}")]
     Image(#[from] images::Error),
     #[error(
@@ -105,7 +107,7 @@ impl Error {
             Error::Secrets(missing) => missing.failure_source(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
             Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
-            Error::ContainerRecord(_) | Error::Place(_) => FailureSource::Node,
+            Error::ContainerRecord(_) | Error::ResumeLog(_) | Error::Place(_) => FailureSource::Node,
             Error::AttachEndpoint(_) | Error::Firewall(_) => FailureSource::Node,
             Error::PlanEndpoint(_) => FailureSource::Task,
             Error::Engine(error) => error.failure_source(),

@@ -46,6 +46,27 @@ fn replayed_log_is_written_once() {
 }
 
 #[test]
+fn log_that_was_unreadable_at_first_continues_at_its_end() {
+    let home = tempfile::tempdir().unwrap();
+    log(home.path()).append(stdout_message(1, "a\n"));
+    let index = home.path().join(LOG_DIR).join("stdout.0.idx");
+    let moved = home.path().join("index");
+    fs::rename(&index, &moved).unwrap();
+    fs::create_dir(&index).unwrap();
+
+    let mut resumed = log(home.path());
+    assert_eq!(resumed.ends().stdout, None);
+    assert!(log(home.path()).begin_container().is_err());
+
+    fs::remove_dir(&index).unwrap();
+    fs::rename(&moved, &index).unwrap();
+    resumed.find_ends().unwrap();
+    messages().into_iter().for_each(|message| resumed.append(message));
+    assert_eq!(fs::read_to_string(home.path().join(LOG_DIR).join("stdout.1")).unwrap(), "bc\nd\n");
+    assert_eq!(resumed.ends().stdout, Some(7));
+}
+
+#[test]
 fn replayed_progress_is_counted_once() {
     let home = tempfile::tempdir().unwrap();
     let mut first = log(home.path());

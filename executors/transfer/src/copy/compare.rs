@@ -69,7 +69,10 @@ impl Transfer<'_> {
             if may_be_write_only && let Some(Err(error)) = entries.peek() {
                 found.is_write_only = error.kind == Kind::AccessDenied && concerns_one_entry(error);
             }
-            Box::new(entries.take(if found.is_write_only { 0 } else { usize::MAX }))
+            if found.is_write_only {
+                return Box::new(std::iter::empty());
+            }
+            Box::new(entries)
         })?;
 
         while let Some(pair) = pairs.next()? {
@@ -87,6 +90,7 @@ impl Transfer<'_> {
         Ok(())
     }
 
+    /// Skips or rejects an entry of the source, or passes it on as a directory or a file.
     fn compare_entry(
         &self,
         pass: &Pass<'_>,
@@ -96,24 +100,17 @@ impl Transfer<'_> {
     ) -> Result<(), Error> {
         let FileJob { source, existing } = &job;
         let is_own = self.is_in_shard(source);
-        found.has_files |= !source.is_dir() && self.filter.matches_path(&source.path);
-        let has_existing_file = existing.as_ref().is_some_and(|entry| !entry.is_dir());
-        found.surplus.total += u64::from(is_own && has_existing_file);
+        self.record_listed(found, &job)?;
 
-        if source.is_dir()
-            && self.endpoints.sink.capabilities().directories
-            && !self.filter.prune().skips(&source.path)
-        {
-            found.directories.push(source)?;
-        }
-
-        match self.admit(source, has_children) {
-            // Any existing copy is left in place.
-            Ok(false) => return Ok(()),
-            Ok(true) => {}
+        let belongs_at_destination = match self.admit(source, has_children) {
+            Ok(belongs) => belongs,
             // Every shard fails for what is unreadable, because none of them may delete what it hides.
             Err(error) if is_own || is_unreadable(source) => return pass.work.reject(source, &error),
             Err(_) => return Ok(()),
+        };
+        if !belongs_at_destination {
+            // Any existing copy is left in place.
+            return Ok(());
         }
 
         if let Some(existing) = existing
@@ -129,17 +126,20 @@ impl Transfer<'_> {
             return self.create_directory(pass, &job);
         }
 
+        self.compare_file(pass, found, job)
+    }
+
+    /// Queues a selected file or symlink, unless it is left to another shard or its copy is up to date.
+    fn compare_file(&self, pass: &Pass<'_>, found: &mut Findings, job: FileJob) -> Result<(), Error> {
+        let source = &job.source;
+
         // Another shard's file concerns this one only if its parts are divided among all shards.
-        if !is_own && self.shard_of(source).1.is_none() {
+        let (is_own, own_parts) = self.shard_of(source);
+        if !is_own && own_parts.is_none() {
             return Ok(());
         }
 
-        let share = self.share_of(source);
-        found.files += share.files;
-        found.bytes += share.bytes;
-        // Include new files in the destination's total, so that a dry run and every pass compute the same
-        // percentage of files to delete.
-        found.surplus.total += u64::from(is_own && existing.is_none());
+        self.count_selected(found, &job);
 
         // An exact transfer fails for a lost property even if an earlier transfer copied the file, and only a
         // worker can fetch all properties.
@@ -149,6 +149,35 @@ impl Transfer<'_> {
             return Ok(());
         }
         pass.work.add(job)
+    }
+
+    /// Records an entry of the source's listing, whether or not it will be copied.
+    fn record_listed(&self, found: &mut Findings, job: &FileJob) -> Result<(), Error> {
+        let FileJob { source, existing } = job;
+        found.has_files |= !source.is_dir() && self.filter.matches_path(&source.path);
+        let has_existing_file = existing.as_ref().is_some_and(|entry| !entry.is_dir());
+        found.surplus.total += u64::from(self.is_in_shard(source) && has_existing_file);
+
+        if source.is_dir()
+            && self.endpoints.sink.capabilities().directories
+            && !self.filter.prune().skips(&source.path)
+        {
+            found.directories.push(source)?;
+        }
+        Ok(())
+    }
+
+    /// Adds this shard's share of a selected file to the totals.
+    fn count_selected(&self, found: &mut Findings, job: &FileJob) {
+        let share = self.share_of(&job.source);
+        found.files += share.files;
+        found.bytes += share.bytes;
+
+        // Include new files in the destination's total, so that a dry run and every pass compute the same
+        // percentage of files to delete.
+        if job.existing.is_none() {
+            found.surplus.total += share.files;
+        }
     }
 
     /// Counts a file that has left the source since the first listing, or reports it if it was not copied in time.

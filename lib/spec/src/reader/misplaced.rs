@@ -52,6 +52,9 @@ const IN_JOB: &Synonyms = &[
     ("after.join", &["join"]),
 ];
 
+/// The fields of a job that are often put in a task by mistake.
+const JOB_WIDE_FIELDS: [&str; 7] = ["schedule", "params", "priority", "notify", "owner", "labels", "tenant"];
+
 /// The maps that can hold a task's fields.
 const TASKS: [&str; 4] = [
     TaskFields::LAYOUT.title,
@@ -91,35 +94,47 @@ pub(super) fn is_executor(path: &str) -> bool {
 pub(super) fn hint(key: &str, map: &CheckedMap<'_>, map_path: &str, layout: &Layout) -> Option<String> {
     let is_job = layout.title == JobFields::LAYOUT.title;
     if let Some(path) = path_in_task(key, map, layout) {
-        let (prefix, fields) = match outermost(map_path) {
-            _ if is_job => ("tasks.".to_owned(), TaskFields::LAYOUT),
-            list @ ("tasks" | "on_failure" | "finally") => (format!("{list}."), TaskFields::LAYOUT),
-            "defaults" => ("defaults.".to_owned(), DefaultsFields::LAYOUT),
-            "services" => ("services.".to_owned(), entry_layout()),
-            _ => (String::new(), document_layout()),
-        };
-        fields.field(outermost(&path))?;
-
-        let suggestion = if prefix.is_empty() && path == key {
-            format!("move {} to the top level", quote(key))
-        } else {
-            did_you_mean(&format!("{prefix}{path}"))
-        };
-        let remark = if path == ATTEMPTS { " It also counts the first attempt" } else { "" };
-        return Some(format!("{suggestion}{remark}"));
+        // A task's field at the top level of a job belongs in one of its tasks.
+        let section = if is_job { "tasks" } else { outermost(map_path) };
+        return task_field_hint(key, &path, section);
     }
 
     if is_job {
         return look_up(IN_JOB, key).map(did_you_mean);
     }
 
-    let is_job_field = layout.title == TaskFields::LAYOUT.title
-        && ["schedule", "params", "priority", "notify", "owner", "labels", "tenant"].contains(&key);
+    let is_job_field = layout.title == TaskFields::LAYOUT.title && JOB_WIDE_FIELDS.contains(&key);
     is_job_field.then(|| format!("{} applies to the whole job; move it to the top level", quote(key)))
 }
 
+/// Suggests the task's field at `path` in place of `key`, if the document's top-level `section` accepts that field.
+fn task_field_hint(key: &str, path: &str, section: &str) -> Option<String> {
+    let (prefix, fields) = match section {
+        "tasks" | "on_failure" | "finally" => (format!("{section}."), TaskFields::LAYOUT),
+        "defaults" => ("defaults.".to_owned(), DefaultsFields::LAYOUT),
+        "services" => ("services.".to_owned(), entry_layout()),
+        // A service's own document has these fields at its top level.
+        _ => (String::new(), document_layout()),
+    };
+    let is_accepted = fields.field(outermost(path)).is_some();
+    if !is_accepted {
+        return None;
+    }
+
+    let suggestion = if prefix.is_empty() && path == key {
+        format!("move {} to the top level", quote(key))
+    } else {
+        did_you_mean(&format!("{prefix}{path}"))
+    };
+    let remark = if path == ATTEMPTS { " It also counts the first attempt" } else { "" };
+    Some(format!("{suggestion}{remark}"))
+}
+
+/// Returns the path within a task of the field that an unknown `key` of `map` means.
 fn path_in_task(key: &str, map: &CheckedMap<'_>, layout: &Layout) -> Option<String> {
     let is_task = TASKS.contains(&layout.title);
+
+    // A synonym of one of the map's own fields is the better guess.
     if !is_task && layout.synonym(key).is_some() {
         return None;
     }
@@ -135,6 +150,11 @@ fn path_in_task(key: &str, map: &CheckedMap<'_>, layout: &Layout) -> Option<Stri
         return None;
     }
 
+    fit_to_executor(path, key, map)
+}
+
+/// Adapts a suggested `path` to the executor that `map` already has.
+fn fit_to_executor(path: &str, key: &str, map: &CheckedMap<'_>) -> Option<String> {
     let has = |field: &str| map.get(field).is_some();
     match path {
         COMMAND if has("container") => Some(CONTAINER_COMMAND.to_owned()),

@@ -32,21 +32,42 @@ pub(crate) fn read_resuming(client: Client, call: &Call) -> Lines {
 /// Tracks the offset of the lines from `open`, and opens the log there again after an overload or a server error. The
 /// error itself is still passed on.
 fn resuming(query: LogQuery, open: impl Fn(LogQuery) -> Lines + Send + 'static) -> Lines {
-    let can_resume = query.follow && query.stream.is_some();
-    let lines =
-        stream::unfold((open(query.clone()), query, open), move |(mut lines, mut query, open)| async move {
-            let line = lines.next().await?;
-            match &line {
-                Ok(line) => query.from = line["next_offset"].as_u64().map_or(query.from, LogFrom::Offset),
-                Err(error) if can_resume && error.status >= StatusCode::TOO_MANY_REQUESTS => {
-                    let reopened = open(query.clone());
-                    lines = sleep(RETRY_AFTER).map(|()| reopened).flatten_stream().boxed();
-                }
-                Err(_) => {}
-            }
-            Some((line, (lines, query, open)))
-        });
+    let reader = ResumingReader { lines: open(query.clone()), query, open: Box::new(open) };
+    let lines = stream::unfold(reader, |mut reader| async move {
+        let line = reader.lines.next().await?;
+        match &line {
+            Ok(line) => reader.advance_past(line),
+            Err(error) => reader.reopen_if_transient(error),
+        }
+        Some((line, reader))
+    });
     lines.boxed()
+}
+
+/// An open log, with what is needed to open it again.
+struct ResumingReader {
+    lines: Lines,
+    /// Asks for the part of the log that has not been read yet.
+    query: LogQuery,
+    open: Box<dyn Fn(LogQuery) -> Lines + Send>,
+}
+
+impl ResumingReader {
+    fn advance_past(&mut self, line: &Value) {
+        if let Some(offset) = line["next_offset"].as_u64() {
+            self.query.from = LogFrom::Offset(offset);
+        }
+    }
+
+    fn reopen_if_transient(&mut self, error: &ApiError) {
+        // One offset cannot describe a position in both stdout and stderr.
+        let can_resume = self.query.follow && self.query.stream.is_some();
+        let is_transient = error.status >= StatusCode::TOO_MANY_REQUESTS;
+        if can_resume && is_transient {
+            let reopened = (self.open)(self.query.clone());
+            self.lines = sleep(RETRY_AFTER).map(|()| reopened).flatten_stream().boxed();
+        }
+    }
 }
 
 fn open(client: &Client, query: LogQuery) -> Lines {
@@ -88,20 +109,13 @@ fn query(call: &Call) -> LogQuery {
 /// A disconnected client resumes from the `next_offset` field.
 fn lines(item: &LogItem, decoder: &mut LogDecoder) -> impl Iterator<Item = Value> + use<> {
     let text = decoder.text(item);
-    let (text_end, written_ms, marker) = match *item {
+    let (text_end, written_ms) = match *item {
         LogItem::Data { stream, offset, ref bytes, written_ms, .. } => {
+            // The decoder holds back an incomplete character, which a resuming client must read again.
             let end = offset.saturating_add(bytes.len() as u64);
-            (end.saturating_sub(decoder.pending(stream) as u64), written_ms, None)
+            (end.saturating_sub(decoder.pending(stream) as u64), written_ms)
         }
-        LogItem::Gap { stream, offset, bytes } => {
-            let next = offset.saturating_add(bytes);
-            let gap =
-                json!({ "stream": name(stream), "offset": offset, "gap_bytes": bytes, "next_offset": next });
-            (offset, None, Some(gap))
-        }
-        LogItem::End { stream, offset, complete } => {
-            (offset, None, Some(json!({ "stream": name(stream), "complete": complete })))
-        }
+        LogItem::Gap { offset, .. } | LogItem::End { offset, .. } => (offset, None),
     };
 
     let text = text.map(|text| {
@@ -113,7 +127,21 @@ fn lines(item: &LogItem, decoder: &mut LogDecoder) -> impl Iterator<Item = Value
             "next_offset": text_end,
         })
     });
-    text.into_iter().chain(marker)
+    text.into_iter().chain(marker(item))
+}
+
+/// Returns the line that announces a gap or the end of a stream.
+fn marker(item: &LogItem) -> Option<Value> {
+    match *item {
+        LogItem::Data { .. } => None,
+        LogItem::Gap { stream, offset, bytes } => {
+            let next = offset.saturating_add(bytes);
+            Some(json!({ "stream": name(stream), "offset": offset, "gap_bytes": bytes, "next_offset": next }))
+        }
+        LogItem::End { stream, complete, .. } => {
+            Some(json!({ "stream": name(stream), "complete": complete }))
+        }
+    }
 }
 
 fn name(stream: LogStream) -> &'static str {

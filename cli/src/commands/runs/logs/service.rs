@@ -19,6 +19,8 @@ use crate::session::Session;
 
 /// The interval at which new attempts are looked for.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// An attempt number that no attempt exceeds. It marks all attempts of a run as not wanted.
+const ALL_ATTEMPTS: u32 = u32::MAX;
 
 /// Prints all output of a service until it is stopped.
 pub(crate) async fn follow_service(
@@ -75,7 +77,7 @@ async fn follow(
 
     let ServiceView { tenant, name, .. } = selection.service.clone();
     // For each run, the last attempt that has been opened or that is not wanted.
-    let finished = selection.service.history.iter().map(|instance| (instance.run.clone(), u32::MAX));
+    let finished = selection.service.history.iter().map(|instance| (instance.run.clone(), ALL_ATTEMPTS));
     let earlier = selection
         .instances()
         .map(|instance| (instance.run.clone(), instance.attempt.unwrap_or(1).saturating_sub(1)));

@@ -103,13 +103,6 @@ impl Sftp {
         Ok(format!("{}{}", self.dir, entry.path.trim_end_matches('/')))
     }
 
-    /// Returns the remote path of a file that is about to be written, and creates its parent directory.
-    fn resolve(&self, source: &Entry) -> Result<String, Error> {
-        let path = self.remote_path(source)?;
-        self.create_dir_all(parent(&path), None)?;
-        Ok(path)
-    }
-
     /// Returns the path that the user named.
     fn base(&self) -> String {
         format!("{}{}", self.dir, self.only.as_deref().unwrap_or_default())
@@ -127,7 +120,8 @@ impl Sftp {
         }
 
         // A destination may not exist yet, and some servers do not resolve paths.
-        let resolved = self.server.run(|session| session.real_path(&base))?.unwrap_or(base);
+        let reply = self.server.run(|session| session.real_path(&base))?;
+        let resolved = reply.unwrap_or(base);
         let separator = if self.only.is_none() { "/" } else { "" };
         self.real_path.get_or_init(|| format!("{}{separator}", resolved.trim_end_matches('/')));
         Ok(())
@@ -161,15 +155,19 @@ impl Sftp {
 
         let symlinks = if is_user_specified { Symlinks::Follow } else { Symlinks::NoFollow };
         let stat = || self.server.run(|session| session.stat(dir, symlinks));
+
+        // Each `?` returns a failure of the connection. What remains is the server's reply, which may be a refusal.
         let found = match stat()? {
             Err(status) if status.is_not_found() => {
                 if is_user_specified {
                     self.create_dir_all(parent(dir), None)?;
                 }
-                match self.server.run(|session| session.create_dir(dir, mode))? {
-                    Ok(()) => stat()?,
-                    // Another writer may have created it concurrently.
-                    Err(status) => stat()?.map_err(|_| status),
+
+                let created = self.server.run(|session| session.create_dir(dir, mode))?;
+                // A refusal does not matter if another writer has created the directory concurrently.
+                match (created, stat()?) {
+                    (Err(refusal), Err(_)) => Err(refusal),
+                    (_, found) => found,
                 }
             }
             found => found,
@@ -332,7 +330,9 @@ impl Sink for Sftp {
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
-        let path = self.resolve(source)?;
+        let path = self.remote_path(source)?;
+        self.create_dir_all(parent(&path), None)?;
+
         let partial = hidden_sibling(&path, &source.fingerprint(), PARTIAL_SUFFIX);
 
         let written = self.server.run(|session| {
@@ -356,7 +356,9 @@ impl Sink for Sftp {
     }
 
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
-        let path = self.resolve(source)?;
+        let path = self.remote_path(source)?;
+        self.create_dir_all(parent(&path), None)?;
+
         Ok(Box::new(PartialFile::begin(self, path, source, part)?))
     }
 

@@ -5,9 +5,9 @@ use berth_types::model::{Cost, Window};
 
 use super::record::delete_page;
 use super::wake_readers_later;
-use crate::cluster;
 use crate::lineage::{ALL_WINDOWS, tables};
 use crate::store::Change;
+use crate::{State, cluster};
 
 /// The name of an erased dataset. It sorts before all job names.
 const ERASED: &str = "(erased)";
@@ -15,9 +15,9 @@ const ERASED: &str = "(erased)";
 /// Removes one lineage record of a tenant that has no jobs. Returns false if all its datasets are erased.
 pub(crate) fn erase_dataset_record(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
     let state = &*cx.state;
-    let next = state.index.dataset_names().get_next(&(tenant, ERASED.to_owned(), DatasetHandle(u32::MAX)));
-    let Some(&(.., dataset)) = next.filter(|(owner, ..)| *owner == tenant) else { return false };
+    let Some(dataset) = first_unerased_dataset(state, tenant) else { return false };
 
+    // Each call removes only the first record that it finds, so that its work is bounded.
     let page = state.tables.materializations().range((dataset, 0)..=(dataset, u32::MAX)).next();
     if let Some((&(_, page), _)) = page {
         delete_page(cx, dataset, page);
@@ -27,7 +27,8 @@ pub(crate) fn erase_dataset_record(cx: &mut Change<'_>, tenant: TenantHandle) ->
     let stale = state.stale_in(dataset, ALL_WINDOWS).next();
     if let Some(window) = stale {
         tables::stale::remove(cx.state, &window);
-        wake_readers_later(cx, window, false);
+        let starts_new_windows = false;
+        wake_readers_later(cx, window, starts_new_windows);
         return true;
     }
 
@@ -38,7 +39,7 @@ pub(crate) fn erase_dataset_record(cx: &mut Change<'_>, tenant: TenantHandle) ->
         return true;
     }
 
-    // Revision 0 has no inputs or outputs.
+    // The dataset falls back to revision 0, which can stay because it has no inputs or outputs.
     let revision = state.tables.dataset_revisions().range((dataset, 1)..=(dataset, u16::MAX)).next();
     if let Some((&key, _)) = revision {
         tables::datasets::update(cx.state, &dataset, |record| record.revision = 0);
@@ -46,11 +47,19 @@ pub(crate) fn erase_dataset_record(cx: &mut Change<'_>, tenant: TenantHandle) ->
         return true;
     }
 
+    // Only the dataset's own record is left. Once it is renamed, the next call moves on to another dataset.
     tables::datasets::update(cx.state, &dataset, |record| {
         record.name = ERASED.into();
         record.cost = Cost::default();
     });
     true
+}
+
+fn first_unerased_dataset(state: &State, tenant: TenantHandle) -> Option<DatasetHandle> {
+    // The index is ordered by tenant, name and handle, so this key follows all of the tenant's erased datasets.
+    let after_erased = (tenant, ERASED.to_owned(), DatasetHandle(u32::MAX));
+    let &(owner, _, dataset) = state.index.dataset_names().get_next(&after_erased)?;
+    (owner == tenant).then_some(dataset)
 }
 
 /// Removes one of a deleted tenant's storage locations. Returns false if it has none.

@@ -76,20 +76,34 @@ fn is_stuck(state: &State, step: &Step, task: &Task) -> bool {
 pub(super) fn only_allowed_failures_are_tolerated(state: &State) -> Check {
     for (_, step) in state.tables.steps().iter().filter(|(_, step)| has_details(state, step.run)) {
         let run = state.run(step.run);
-        let holds = if step.tolerated {
-            // A retry can move the run to a version with another limit.
-            let allowed = state.task_spec(step).flow.allow_failure;
-            step.state == StepState::Failed
-                && (run.retries.is_some()
-                    || allowed.is_some_and(|allowed| allowed.covers(step.failed, step.size)))
-        } else {
-            step.state != StepState::Failed
-                || state.is_tolerated(step)
-                || !matches!(&run.state, RunState::Ended { reason, .. } if reason.is_success())
-        };
-        ensure("a run tolerates only the failures that its spec allows", holds, || {
+        let is_valid =
+            if step.tolerated { may_be_tolerated(state, step) } else { !is_ignored_failure(state, step) };
+        ensure("a run tolerates only the failures that its spec allows", is_valid, || {
             format!("{step:?} of {run:?}")
         })?;
     }
     Ok(())
+}
+
+/// Returns true if a step has failed within what its `allow_failure` permits.
+fn may_be_tolerated(state: &State, step: &Step) -> bool {
+    if step.state != StepState::Failed {
+        return false;
+    }
+
+    // A retry can move the run to a version with another limit.
+    if state.run(step.run).retries.is_some() {
+        return true;
+    }
+
+    let allowed = state.task_spec(step).flow.allow_failure;
+    allowed.is_some_and(|allowed| allowed.covers(step.failed, step.size))
+}
+
+/// Returns true if a step's run has succeeded, although the step failed and nothing tolerates that.
+fn is_ignored_failure(state: &State, step: &Step) -> bool {
+    if step.state != StepState::Failed || state.is_tolerated(step) {
+        return false;
+    }
+    matches!(&state.run(step.run).state, RunState::Ended { reason, .. } if reason.is_success())
 }
