@@ -61,7 +61,7 @@ fn unfenced_report_loses_a_result() {
     assert_detected(Case {
         bug: Some(Bug::UncheckedFence),
         scenario: Scenario::AgentChurn,
-        seed: 5,
+        seed: 8,
         symptom: "is still live in the state",
     });
 }
