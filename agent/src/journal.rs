@@ -13,6 +13,16 @@
 //! A record with a bad checksum is treated as missing if a crash could have torn it. The agent refuses to start
 //! if one is corrupt although it was fsynced before anything depended on it, or if an intact one has a
 //! format that this release does not support.
+//!
+//! An *assignment* is the leader's instruction to run an attempt, which is one execution of a task. Tasks
+//! outlive the agent, so a restarted agent replays the log to adopt them and to avoid starting any twice. An
+//! attempt's records follow this order:
+//!
+//! 1. `Accepted`, before it starts.
+//! 2. `Progressed`, when it starts, restarts or is told to stop.
+//! 3. `Ended`, with its result.
+//! 4. `Forgotten`, when the servers no longer track it. Its directory stays, so that its logs can be read.
+//! 5. `Removed`, when the directory is deleted. The next compaction rewrites the log without the attempt.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -165,8 +175,13 @@ impl<D: Disk> Journal<D> {
         let contents = read_log(&disk)?;
         let dirs = list_attempts(&disk)?;
         let mut entries = read_entries(&disk, &contents, &dirs)?;
-        // Without a reboot, a missing directory has been removed, even if a full disk kept that out of the log.
+        // Only a power failure can lose a directory. If one from the current boot is missing, the agent
+        // removed it on purpose, although a full disk may have prevented the `Removed` record. Drop such
+        // attempts.
         entries.retain(|entry| entry.boot_id != boot_id || dirs.contains(&entry.assignment.name));
+
+        // A directory without an assignment is normally left from a crash in `persist_assignments`. Rule out
+        // corruption before changing anything on the disk.
         let mut names: BTreeSet<String> = entries.iter().map(|entry| entry.assignment.name.clone()).collect();
         let unassigned: Vec<String> = dirs.difference(&names).cloned().collect();
         for name in &unassigned {
@@ -258,6 +273,8 @@ impl<D: Disk> Journal<D> {
             Change::Accepted { name, boot_id: self.boot_id.clone(), assignment }.encode_into(&mut lines);
         }
 
+        // Create the directories and files first, so that a durable record never refers to an incomplete
+        // file.
         self.disk.create_empty(&empty_dirs).map_err(|source| write_error(ATTEMPTS, source))?;
         if !dirs_with_file.is_empty() {
             self.disk
@@ -440,7 +457,9 @@ impl<D: Disk> Journal<D> {
         let lines = contents.encode();
         self.bytes_until_compaction = lines.len().max(GROWTH_BYTES_MIN);
 
-        // A removed directory that came back after a power failure, without its records, would look like corruption.
+        // Make the removals of directories durable before dropping their records. Otherwise a power failure
+        // could bring back a directory that has no assignment, which `check_discardable` would take for
+        // corruption.
         self.disk.sync_dir(ATTEMPTS)?;
         self.disk.write(LOG, &lines, Durability::Synced)?;
         self.is_purged = true;
@@ -591,7 +610,9 @@ fn check_discardable(disk: &impl Disk, contents: &Contents, name: &str) -> Resul
         return Ok(());
     }
 
-    // An assignment is durable before an executor sees it, so an executor's file proves that it was once intact.
+    // An assignment is fsynced before an executor sees it. Any file other than the journal's own therefore
+    // proves that the attempt was started, and that its assignment was damaged later instead of torn by a
+    // crash.
     let dir = attempt_dir(name);
     for file in disk.list(&dir).map_err(|source| read_error(&dir, source))? {
         if ![ASSIGNMENT, RESULT].contains(&file.trim_end_matches(".new")) {

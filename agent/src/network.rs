@@ -5,8 +5,14 @@
 //!                        ├──> ServiceNetwork ───┼──> the proxy process
 //!   executors ── tasks ──┘                      └──> the firewall, and links to containers
 //! ```
-//! The proxy runs only while there are routes, and knows only the tasks of tenants that have some. Other tasks are
-//! merely recorded, in case their tenant creates a service while they run.
+//! A task reaches a service in three steps. Its `/etc/hosts` maps the service's name to a virtual IP address,
+//! the firewall redirects that address to the node's proxy, and the proxy forwards the connection to an
+//! instance. The servers send a *route* for each service, with its addresses and instances. `sync` applies
+//! the routes to all three parts whenever they change, and once a second.
+//!
+//! The proxy runs only while there are routes. A task is *announced* to it only if the task's tenant has
+//! some. Other tasks are merely recorded, and are announced later if their tenant creates a service while
+//! they run.
 
 mod checks;
 mod error;
@@ -94,7 +100,7 @@ pub struct ServiceNetwork {
     client: Client,
     /// The servers' latest routes, or `None` until they have sent any.
     received: watch::Sender<Option<Arc<Routes>>>,
-    /// Held during slow changes, which it puts in order. Locked before `state`.
+    /// Held during slow calls to the proxy, so that changes reach it in order. Locked before `state`.
     proxy: Mutex<ProxyProcess>,
     /// Never locked together with `state`.
     hosts: Mutex<HostsFiles>,
@@ -194,7 +200,8 @@ impl ServiceNetwork {
         self.received.send_replace(Some(Arc::new(routes)));
     }
 
-    /// Passes the verdict on a process of the attempt `name` to the proxy.
+    /// Passes the result of the health checks of the attempt `name` to the proxy. `restarts` identifies the
+    /// checked process, so that a late result does not apply to its replacement.
     pub(crate) fn set_ready(&self, name: &str, restarts: u32, is_ready: bool) {
         if let Some(task) = lock(&self.state).tasks.get_mut(name).filter(|task| task.restarts == restarts) {
             task.health =
@@ -217,7 +224,8 @@ impl ServiceNetwork {
         let peer_address = proxy.peer_address();
         drop(proxy);
 
-        // A name appears only once the proxy can route it.
+        // Update the hosts files after the proxy, so that tasks do not resolve a name that it cannot route
+        // yet.
         let written = lock(&self.hosts).update(routes.clone());
         let error = proxied.and(written).err().map(|error| error.to_string());
         if error.is_some() && error != last_error {
@@ -293,13 +301,16 @@ impl ServiceNetwork {
 
     /// Returns true if the routes are recent enough to contain the names that an attempt expects.
     pub(crate) fn has_names_for(&self, launch: &Launch) -> bool {
-        // The first process has waited for them, and the servers may be down by now.
+        // A restart of a crashed service never waits. Its first process has already waited for the routes,
+        // and the restart must work even if the servers are down.
         if launch.restarts > 0 {
             return true;
         }
 
         let Some(discovery) = &launch.params.discovery else { return true };
         let scope = Scope::of(launch);
+
+        // A task that has a name of its own also needs the route that leads to itself.
         let own = discovery.name.as_ref().map(|_| launch.attempt);
         lock(&self.state).routes.as_ref().is_some_and(|routes| routes.covers(&scope, own))
     }
@@ -344,6 +355,8 @@ impl ServiceNetwork {
                 }
             }
 
+            // If no other instance can take the traffic, the service is unavailable during the drain, so the
+            // default limit is shorter.
             let has_alternative =
                 lock(&self.state).routes.as_ref().is_none_or(|routes| routes.has_alternative(attempt));
             let limit: Duration = service.drain_limit(has_alternative).into();
@@ -483,7 +496,8 @@ impl State {
 
 impl Task {
     fn for_proxy(&self) -> Option<berth_proxy::Task> {
-        // The proxy looks for a task without an address on the host's loopback interface.
+        // The proxy assumes that a task without an address listens on the host's loopback interface. A
+        // container that has no address yet must be left out, or its traffic would go to the host's ports.
         let is_reachable = self.address.is_some() || self.endpoint.network == TaskNetwork::Host;
         if !self.is_announced || !is_reachable {
             return None;

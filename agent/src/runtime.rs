@@ -223,6 +223,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         .map(|disk| DiskQuotas::open(disk, data_dir.clone(), run_dirs.clone(), own_run_dirs, &deps.registry));
     let over_quota = quotas.as_ref().map(DiskQuotas::previously_blocked).unwrap_or_default();
 
+    // Read the journal, which lists the attempts that the previous agent process had accepted.
     let recovery = Recovery::open(
         supervisor::Config {
             node: config.node.clone(),
@@ -242,6 +243,8 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     )?;
     add_disabled_executors(&mut deps, &offered, &recovery);
 
+    // Wrap the executors in the stager, which fetches inputs before a start and stores outputs after an exit.
+    // This precedes recovery, because an attempt that ended while no agent ran may have outputs to store.
     let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let handle = AgentHandle { requests };
     let upload_channel = log_upload::start(config.node.clone(), handle.clone(), tasks);
@@ -256,6 +259,8 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     });
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
 
+    // Adopt the surviving tasks. The network starts afterward, because it removes whatever no known task
+    // uses.
     let (found, inspectors) = recover_attempts(&mut deps.executors, &recovery);
     let erasers = deps.executors.iter().filter_map(|executor| executor.eraser()).collect();
     let monitors = Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
@@ -267,6 +272,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     let stats = supervisor.stats();
     tracing::info!(node = config.node, attempts = stats.live, "agent started");
 
+    // Start the threads: the forwarder of executor events, the effect thread, and finally the driver.
     driver::forward_events(deps.events, stager, handle.clone(), tasks).map_err(Error::Thread)?;
 
     let (batch_sender, batches) = sync_channel(1);

@@ -1,7 +1,15 @@
-//! Fetches an attempt's upload and inputs before its executor starts it, and stores its outputs before the supervisor learns its
-//! result (`docs/adr/0111`). It also holds a start back until the names of services and the tokens of node identities
-//! have arrived, and a stop until traffic has drained (`docs/adr/0121`). A container's image is pinned and pulled last, because its name can be an
-//! input. Other attempts pass straight through.
+//! Staging: the work that needs the network before an attempt starts and after it ends (`docs/adr/0111`).
+//!
+//! The supervisor, which is the agent's state machine, only knows how to start and stop attempts.
+//! `StagedExecutor` wraps each executor, and delays three things in the background:
+//!
+//! - A start waits for the routes of the services that the task expects, its *upload* (the directory
+//!   submitted with the job), its inputs, and the tokens of node identities. A container's image is pinned to
+//!   a digest and pulled last, because its name can come from an input.
+//! - A stop waits until the traffic to a service instance has drained (`docs/adr/0121`).
+//! - A result is withheld from the supervisor until output files and large outputs are stored on the servers.
+//!
+//! An attempt that needs none of this passes straight through.
 //!
 //! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
 //! requests apply. After a crash, the executor reports its result again and the outputs are stored again.
@@ -141,7 +149,8 @@ impl Stager {
         }
     }
 
-    /// Nothing reads the outputs of a service, and storing them would make its restart wait for the servers.
+    /// Returns true if outputs must be stored before this result is reported. Services are exempt: nothing
+    /// reads their outputs, and storing them would make a restart wait for the servers.
     fn has_outputs(&self, attempt: AttemptHandle, end: &AttemptResult) -> bool {
         outputs::need_storing(end)
             && !lock(&self.attempts).get(&attempt).is_some_and(|attempt| attempt.is_service)
@@ -163,6 +172,8 @@ impl Stager {
         (tracked.stop.clone(), tracked.span.clone())
     }
 
+    /// Prepares an attempt and passes it to the executor. If it fails or is stopped before that, the executor
+    /// never hears of it, so this function reports the result itself.
     async fn prepare_and_start(
         self: Arc<Self>,
         mut launch: Launch,
@@ -178,7 +189,9 @@ impl Stager {
         let start = move || {
             let _entered = span.enter();
 
-            // A stop request is either seen under this lock, or reaches the executor after the start.
+            // `stop` cancels the token and then locks the executor. Checking the token under that lock means
+            // that a concurrent stop is never lost: it is either seen here, or reaches the executor after the
+            // start.
             let mut executor = lock(&executor);
             let prepared = if stop.is_cancelled() { None } else { prepared };
             let (reason, source) = match prepared {
@@ -237,6 +250,9 @@ impl Stager {
         }
 
         let _slot = slots.acquire().await;
+
+        // A successful fetch returns the complete launch parameters, which replace the partial ones and end
+        // the loop.
         let mut tries = 0;
         while launch.params.needs_inputs {
             tries += 1;
@@ -265,7 +281,8 @@ impl Stager {
                     None => end.stopped = true,
                 }
             } else {
-                // The task's files were never synced, so they may be incomplete.
+                // The host has rebooted since the task ran. Its output files were never fsynced and may be
+                // incomplete, so its success cannot be reported.
                 end.reason = EndReason::NodeLost;
             }
 

@@ -10,6 +10,12 @@
 //!
 //! The supervisor never blocks, and depends on the journal only through the order of effects. A slow disk
 //! therefore delays starts and stops, but never lease renewal.
+//!
+//! Its job is to run the *attempts* (executions of tasks) that the cluster's leader assigns to this node, and
+//! to send *reports* of their starts and results. It does so over a *session*, a connection that the leader
+//! has accepted, whose heartbeats renew the node's lease. It also advertises the node's *facts*: capacity,
+//! attributes and health. An attempt is *forgotten* once the servers no longer track it; only its files
+//! remain.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -80,6 +86,7 @@ pub struct Supervisor {
     reports: Reports,
     readiness: Readiness,
     session: Session,
+    /// False if `config.facts` has changed since it was last sent to the leader.
     facts_sent: bool,
     stopping: bool,
     /// True from the start of a shutdown until the leader has answered it with the node's last assignments.
@@ -106,7 +113,9 @@ impl Supervisor {
     /// Handles an input and returns the outputs to execute, in order.
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Output> {
         let mut out = std::mem::take(&mut self.startup_outputs);
-        // This comes first, because the input may renew the contact, which must not revive an attempt.
+        // Apply disconnect timeouts before the input. A message from the leader may advance the time of the
+        // last contact, which would hide that a timeout had already expired. The servers may have replaced
+        // such an attempt, so it must not simply continue.
         self.expire_attempts(now.boot, &mut out);
 
         match input {
@@ -228,7 +237,8 @@ impl Supervisor {
         self.reports.is_empty()
     }
 
-    /// True once [`Input::StopAll`] has left no attempt for which the servers would wait.
+    /// Returns true once the agent can exit after [`Input::StopAll`]: all attempts have ended, their results
+    /// are acknowledged, and no more assignments can arrive that the agent would have to hand back.
     pub fn has_shut_down(&self) -> bool {
         let may_get_assignments = self.awaits_last_assignments && self.session.open_id().is_some();
         self.stopping && self.is_idle() && self.all_reported() && !may_get_assignments

@@ -135,7 +135,8 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     Ok(StartedServer { clients, metrics, promotion })
 }
 
-/// Returns the failure of a background task, if there is one, in place of a later step's failure that it has caused.
+/// Returns the failure of a background task if there is one, and otherwise `failure`. A crashed server or
+/// agent makes later steps fail too, and their errors would hide the cause.
 pub(crate) fn first_cause(tasks: &Tasks, failure: Failure) -> Failure {
     tasks.failure().map_or(failure, |cause| Failure::other(cause.to_string()))
 }
@@ -153,6 +154,8 @@ fn data_dir_in_use(data_dir: &Path) -> Option<Failure> {
     }
 }
 
+/// Decides how the server finds its cluster: by joining an existing one, by founding one with the configured
+/// members, or by running alone. `joined` is set if it has joined with a token, now or at an earlier start.
 fn bootstrap_mode(config: &config::Server, joined: Option<JoinedServer>) -> Result<Bootstrap, Failure> {
     if let Some(JoinedServer { cluster_id, id, members: saved }) = joined {
         // The list that was saved when this server joined is outdated if the servers have moved since.
@@ -296,6 +299,8 @@ fn network_config(
     lifetime: TaskLifetime,
     capacity: &Capacity,
 ) -> Result<network::Config, Failure> {
+    // The service proxy authenticates other nodes with certificates. Without one, it listens for them only on
+    // the loopback interface, unless the operator has set `insecure`.
     let interface = |is_public| if is_public { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
     let may_be_public = keys.is_some() || config.insecure;
     let is_dev = lifetime == TaskLifetime::StopWithAgent;

@@ -154,8 +154,11 @@ impl Failure {
         self
     }
 
-    /// Adapts the failure of a command that was given `--idempotency-key`, and may therefore repeat a request
-    /// that was applied. This also covers the reads that precede the write.
+    /// Adapts the failure of a command that was given `--idempotency-key`.
+    ///
+    /// Such a command may be the retry of a write that was in fact applied. If no leader has answered, the
+    /// error must say that the outcome is unknown, even if this invocation failed on a read before it sent
+    /// the write.
     #[must_use]
     pub(crate) fn with_supplied_key(self, key: IdempotencyKey) -> Failure {
         if self.unanswered {
@@ -165,7 +168,8 @@ impl Failure {
         }
     }
 
-    /// Adapts a failure to reach the cluster that came after the command's write was applied.
+    /// Adapts the failure of a request that followed a successful write. If no leader has answered, `message`
+    /// replaces the usual text and advice, which would suggest that the write had failed.
     #[must_use]
     pub(crate) fn after_write(self, message: impl Into<String>) -> Failure {
         if self.unanswered {

@@ -1,4 +1,16 @@
 //! Joins a new server or agent to a cluster, using a token from `berth operator join-token`.
+//!
+//! Both daemons call this module on every start, before they serve anything. A join token lists the servers'
+//! addresses and holds a bearer token, which may include the fingerprint of the cluster's certificate
+//! authority (CA). A new host creates a key pair, exchanges the token for a certificate, and stores both. On
+//! later starts, the stored credentials are enough.
+//!
+//! A server also needs its Raft membership and the keys that the servers share, so it joins in three steps:
+//!
+//! 1. It presents the token, and receives a certificate and its member ID.
+//! 2. It presents that certificate, and receives the shared keys.
+//! 3. It stores the membership, and then the credentials. A membership without credentials therefore marks an
+//!    interrupted join, which the next start repeats under the same member ID.
 
 use std::fs;
 use std::io;
@@ -34,7 +46,9 @@ impl JoinToken {
             return true;
         }
 
-        // The CA may have been rotated while this host was off. The servers' chain then leads to the old one.
+        // The token names a CA that this host does not know. It may be the same cluster nevertheless, if the
+        // CA was rotated while the host was off. In that case, the servers' certificate chain leads back to
+        // the old CA, so test whether a TLS handshake succeeds while trusting only that one.
         let Ok(dialer) = berth_tls::dialer(keys.fingerprint(), None) else { return false };
         for server in &self.servers {
             if let Ok(Ok(_)) = tokio::time::timeout(CONNECT_RETRY_TIMEOUT, dialer.connect(server)).await {
@@ -108,6 +122,8 @@ async fn check_cluster(dir: &Path, join: Option<&str>, keys: &Credentials) -> Re
 
 /// Loads an agent's credentials. Joins the cluster if the agent has none, if its certificate has expired or is
 /// for another name, or if `join` is a token that it has not used yet.
+///
+/// Returns `None` if there are neither credentials nor a token. The agent then connects without TLS.
 pub(crate) async fn agent(
     dir: &Path,
     node: &str,
@@ -138,7 +154,8 @@ pub(crate) async fn agent(
         return Ok(Some(keys));
     }
 
-    // The certificate may well be valid, and the node's tasks need their agent, so start in any case.
+    // A failed join must not keep the agent from starting: the current certificate may be valid, and the
+    // tasks that are running on this node need their agent.
     match join_as_node(dir, node, &join_token, Some(Arc::clone(&keys))).await {
         Ok(joined) => Ok(joined),
         Err(failure) => {
@@ -151,7 +168,10 @@ pub(crate) async fn agent(
     }
 }
 
-/// Joins with a token, also presenting the node's `current` credentials. Returns those if they are still valid.
+/// Requests a certificate for the node, and returns the credentials to use from now on.
+///
+/// The node also presents its `current` certificate, if any. If the server finds it valid, it issues no new
+/// one, and `current` is returned.
 async fn join_as_node(
     dir: &Path,
     node: &str,
@@ -179,6 +199,8 @@ async fn join_as_node(
 /// Loads a server's cluster membership. On first start, joins the cluster using the `join` token. `address`
 /// is the server's peer address. A server that was already a member before the cluster enabled TLS passes
 /// `existing_id`, and only obtains credentials.
+///
+/// Returns `None` if the server did not get its membership through a join.
 pub(crate) async fn server(
     data_dir: &Path,
     address: &str,
@@ -224,6 +246,8 @@ pub(crate) async fn server(
         })
         .await?;
 
+    // `was_member` identifies a server from before TLS: it has an ID, but not from an earlier join. Only a
+    // cluster that was restored from a backup sends a signed epoch.
     let was_member = existing_id.is_some() && saved.is_none();
     if was_member && credentials.signed_epoch.is_some() {
         return Err(Failure::new(
@@ -252,6 +276,7 @@ pub(crate) async fn server(
     fs::remove_dir_all(&staging)?;
 
     if was_member {
+        // The cluster is switching to TLS, so the other servers may not have certificates yet.
         keys.set_mixed(true).map_err(credentials_error)?;
         return Ok(None);
     }
@@ -282,6 +307,7 @@ fn read_member(dir: &Path) -> Result<Option<JoinedServer>, Failure> {
     Ok(Some(member))
 }
 
+/// Formats the `MEMBER` file: a line `MEMBER_ID CLUSTER_ID`, and then a line `ID ADDRESS` for each member.
 fn format_member(member: &JoinedServer) -> String {
     let mut text = format!("{} {}\n", member.id, member.cluster_id);
     for (id, address) in &member.members {

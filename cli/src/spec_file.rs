@@ -1,4 +1,13 @@
 //! Loads specs from YAML, JSON and Python files and from stdin, together with the directories to upload.
+//!
+//! A spec is the definition of a job. Its upload is a copy of a local directory, which tasks find at
+//! `Upload::MOUNT_PATH` on any node. This module only reads the upload, and records its name in the spec; the
+//! caller sends both to the cluster.
+//!
+//! A YAML or JSON file defines one job. It has an upload if `--upload` is given, or if a `python` task refers
+//! to files next to the spec. `${spec.dir}` is replaced before parsing: by a path in the mounted upload if
+//! there is one, and otherwise by the file's local directory. A Python file is executed, may define several
+//! jobs, and is always uploaded with its project.
 
 mod pins;
 mod python;
@@ -148,6 +157,8 @@ impl Loader {
             return Err(Failure::spec(berth_spec::too_long(name, length)));
         }
 
+        // Only the parsed spec shows whether it needs an upload anyway. If it does, it is parsed again below,
+        // because `${spec.dir}` then has another value.
         if !self.upload.is_enabled() {
             let parsed = parse(&with_spec_dir(text.clone(), &dir)?, name)?;
             if !parsed.job.needs_upload() {
@@ -168,8 +179,10 @@ impl Loader {
         Ok(spec.with_upload(&root, upload, &text))
     }
 
-    /// Removes the specs from a service's upload, unless the service names them. Any change to the upload replaces all
-    /// instances, which a new `replicas` or an edit to another job must not do.
+    /// Removes spec files from a service's upload, except those whose names appear in the service's spec.
+    ///
+    /// Any change to the upload replaces all instances of the service. If spec files were part of it, merely
+    /// changing `replicas`, or editing another job in the same directory, would restart the service.
     fn leave_out_specs(&self, service: &JobSpec, root: &Path, upload: &mut Upload) -> Result<(), Failure> {
         let definition = berth_spec::to_yaml(service);
         let words =
@@ -282,6 +295,7 @@ impl Loader {
 impl Spec {
     /// Adds the upload of `root`, and warns of the files that `text`, the spec, names but the upload leaves out.
     fn with_upload(mut self, root: &Path, upload: Arc<Upload>, text: &[u8]) -> Spec {
+        // This is a heuristic: every word of the spec is tried as a path relative to the upload's root.
         let text = String::from_utf8_lossy(text);
         let words = text.split(|c: char| !c.is_alphanumeric() && !"._-/".contains(c)).map(Path::new);
         let paths = words

@@ -212,6 +212,8 @@ fn supervise(supervision: &Supervision) -> ! {
                 kill(stop_target, stop_signal);
             }
             SIGCHLD => {
+                // One SIGCHLD can stand for several exits. `reap` returns 0 once all remaining children are
+                // running, and `ECHILD` once none remain.
                 let has_children = loop {
                     match reap() {
                         (pid, code) if pid == task => exit_code = Some(code),
@@ -292,7 +294,8 @@ unsafe fn run(arguments: *mut Text, environment: *mut Text) -> ! {
                 let error = syscall(number::EXECVE, path as usize, command as usize, environment as usize, 0);
                 is_missing &= error == ENOENT || error == ENOTDIR;
                 if error == ENOEXEC {
-                    // The file is a script without a `#!` line. The shell takes the directory's place before the command.
+                    // The file is a script without a `#!` line, so run it with the shell. There is no
+                    // allocator, so `DIR PROGRAM ARGS...` is rewritten in place to `/bin/sh PATH ARGS...`.
                     *arguments = c"/bin/sh".as_ptr().cast();
                     *command = path.cast_const();
                     syscall(number::EXECVE, *arguments as usize, arguments as usize, environment as usize, 0);
@@ -368,6 +371,7 @@ unsafe fn load_secret_env(environment: *mut Text) {
         let file = syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0);
         // A read from a tmpfs returns the whole file.
         let length = syscall(number::READ, file as usize, entries as usize, SECRET_ENV_MAX, 0) as usize;
+        // This also catches a failed open or read, whose negative result is huge as a `usize`.
         if length >= SECRET_ENV_MAX {
             fail("berth: cannot read the environment variables that contain secrets\n", EXIT_NOT_EXECUTABLE);
         }

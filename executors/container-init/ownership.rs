@@ -1,4 +1,10 @@
 //! The `own` form of the init, which is like `chown -R --reference`.
+//!
+//! A container can leave files that belong to other users, which an agent that is not root can neither read
+//! nor delete. The agent therefore runs this code in a container, to make the files its own again. Symlinks
+//! are never followed, and errors on single files are ignored.
+//!
+//! The program has no C library and no allocator, so it makes raw system calls with buffers on the stack.
 
 use core::mem::MaybeUninit;
 
@@ -53,6 +59,7 @@ fn owner_of(dir: usize, name: Text) -> Option<Owner> {
     }
 }
 
+/// Changes the owner of the entry `name` in the open directory `parent`, and of everything below it.
 fn change_tree(parent: usize, name: Text, to: Owner, only_from_root: bool, depth: usize) {
     let mut buffer = MaybeUninit::<[u64; 128]>::uninit();
     let capacity = size_of_val(&buffer);
@@ -73,6 +80,8 @@ fn change_tree(parent: usize, name: Text, to: Owner, only_from_root: bool, depth
         if depth == DEPTH_MAX {
             return;
         }
+
+        // The open fails for anything but a directory, which ends the recursion.
         let dir @ 0.. = syscall(number::OPENAT, parent, name as usize, OPEN_REAL_DIR, 0) else { return };
 
         while let length @ 1.. = syscall(number::GETDENTS64, dir as usize, entries as usize, capacity, 0) {

@@ -5,6 +5,9 @@
 //!
 //! With cgroup v2, a task has one cgroup. With v1, it has one per controller hierarchy. Hybrid hosts add one
 //! in the v2 hierarchy, which is used to list the task's processes and kill them atomically.
+//!
+//! A slot is the set of cgroups and the sandbox in which the tasks of one run follow each other. A shim is
+//! the process that supervises a slot's tasks.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -193,6 +196,9 @@ impl Cgroups {
     /// Returns the paths of a slot's cgroup, which need not exist.
     pub fn groups(&self, name: &str) -> CgroupSet {
         let mut groups = join_all(&self.roots, &Path::new(TASKS).join(name));
+
+        // Only the hierarchy with the `pids` controller has a level for tenants. There, the path is
+        // `attempts/@TENANT/NAME` instead of `attempts/NAME`.
         if let Some(tenant) = self.tenants.find(name) {
             let paths = groups.unified.iter_mut().chain(groups.v1.values_mut());
             for path in paths.filter(|path| path.parent() == Some(self.tenants.parent())) {

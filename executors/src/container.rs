@@ -75,6 +75,8 @@ impl Command {
     pub(crate) fn new(launch: &Launch, image: &ImageConfig, has_project: bool) -> Result<Command, Error> {
         let params = &launch.params;
         let arguments = task_command(launch);
+        // The task's command replaces the image's `CMD`. An entrypoint in the task discards both the image's
+        // `ENTRYPOINT` and its `CMD`.
         let words = match &params.container.entrypoint {
             Some(entrypoint) => [entrypoint, arguments].concat(),
             None if arguments.is_empty() => [image.entrypoint.as_slice(), &image.command].concat(),
@@ -84,6 +86,8 @@ impl Command {
             return Err(Error::NoCommand);
         }
 
+        // The task's working directory takes precedence over the image's. If neither sets one, start where
+        // the task's files are: in the uploaded project, or in the attempt's own directory.
         let image_dir = Some(image.work_dir.as_str()).filter(|dir| !matches!(*dir, "" | "/"));
         let chosen_dir =
             params.container.work_dir.as_deref().or(image_dir).map(|dir| Path::new("/").join(dir));
@@ -118,6 +122,9 @@ fn task_command(launch: &Launch) -> &[String] {
 }
 
 /// Returns the mounts that take the task's files from `own_dir`, where they are written, to their paths.
+///
+/// A relative path is resolved in `work_dir`. If that is `None`, the task starts in the directory that holds
+/// the file, so no mount is needed.
 fn file_mounts(launch: &Launch, own_dir: &Path, work_dir: Option<&Path>) -> Vec<FileMount> {
     let mut mounts = Vec::new();
     for (number, file) in launch.params.files.iter().enumerate() {
@@ -127,7 +134,7 @@ fn file_mounts(launch: &Launch, own_dir: &Path, work_dir: Option<&Path>) -> Vec<
             None => continue,
         };
 
-        // A file with secrets is in the tmpfs that all tenants share.
+        // A file with secrets is stored in a tmpfs that all tenants share, so the task must not write to it.
         let read_only = matches!(file.source, FileSource::SecretText(_));
         mounts.push(FileMount {
             source: own_dir.join(staging::stored_path(number, file)),

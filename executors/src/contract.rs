@@ -2,6 +2,10 @@
 //!
 //! A test file implements [`Harness`] for its executor and calls [`contract_suite!`](crate::contract_suite),
 //! which generates one test per rule.
+//!
+//! An executor runs attempts, which are single executions of a task, for example as processes or containers,
+//! and reports them with `Started` and `Ended` events. Tests describe tasks abstractly as `Work`. A rule
+//! passes trivially if the harness does not support the work that it needs.
 
 use std::fs;
 use std::path::PathBuf;

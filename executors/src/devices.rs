@@ -2,6 +2,10 @@
 //!
 //! Each allocation is a lock file that names its owner, so it is visible to all executors and survives an
 //! agent restart.
+//!
+//! For example, the file `gpu.2` with the text `exec 17` means that attempt 17 of the `exec` executor has the
+//! third GPU. An attempt is one execution of a task. Lock files are created with link(2), which fails if the
+//! name exists, so concurrent allocations cannot take the same device.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -9,6 +9,10 @@
 //! The disk and the kernel are the source of truth for an attempt: `order.rec` and its lock, `run.rec`,
 //! `exit.rec` and the cgroup. In-memory state is only an index. This crate runs no code between fork and
 //! exec, so spawning a shim is fast regardless of the agent's size.
+//!
+//! An attempt is one execution of a task. A shim is a supervisor process that outlives the agent. It holds a
+//! lock on the launch spec `order.rec`, and records the start in `run.rec` and the result in `exit.rec`. A
+//! slot is the cgroups, network, shim and sandbox in which the attempts of one run follow each other.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -74,7 +78,8 @@ const SELF_TEST: &str = "trial";
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time to wait for the idle slots to end when the agent stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The starts in progress per launcher and tenant. A short task counts until its result is on disk.
+/// How many starts a tenant may have in progress, per launcher thread. The start of a short task is in
+/// progress until its result is on disk.
 const STARTS_PER_LAUNCHER: usize = 4;
 
 /// The reason why the host has failed its self-test.
@@ -461,7 +466,8 @@ impl Executor for ExecExecutor {
             return Vec::new();
         }
 
-        // A slot that is created from now on has the name of a known attempt.
+        // A launcher may create a slot between this snapshot and the listing below. A slot is named after its
+        // first attempt, so adding the attempts' names keeps it from being taken for an orphan.
         let mut known = self.host.slots.names();
         known.extend(self.known.values().cloned());
 

@@ -7,6 +7,11 @@
 //! carried a packet (`docs/adr/0022`). Interfaces and routes are set up through netlink, and firewall rules with
 //! `iptables`, so that they are where administrators expect them.
 //!
+//! Each namespace has a number that is unique on the host, and that determines its address and its
+//! interface's name (7 above). It also has a *name*, a symlink in `/run/netns` to the agent's file
+//! descriptor, which reserves that number. A namespace is acquired for a *slot*, a sandbox in which tasks run
+//! one after another, and released when the slot ends.
+//!
 //! A task cannot reach the host's loopback, other tasks, the cloud's host endpoints (which expose the
 //! node's credentials), or Berth's servers and agents. The container bridge is named so that the same rules
 //! match it. The [`Firewall`] keeps those rules in place.
@@ -89,7 +94,8 @@ struct State {
     released: VecDeque<Network>,
     /// Namespaces in use, by slot name.
     used: HashMap<String, Network>,
-    /// The names left by a previous agent process. Their links are stale and must not be followed.
+    /// The names left by a previous agent process. They link to file descriptors of that process, and must
+    /// not be followed.
     inherited: BTreeSet<String>,
     /// The inherited names that reserve the addresses of running tasks, by slot name.
     recovered: HashMap<String, String>,
@@ -132,12 +138,15 @@ impl Network {
         self.tenant.as_deref() == Some(tenant)
     }
 
-    /// Packets leave state behind, such as ports in `TIME_WAIT` and the host's connection tracking entries.
+    /// Returns true if the namespace has had traffic, or cannot be checked. Traffic prevents reuse, because
+    /// it leaves state behind, such as ports in `TIME_WAIT` and the host's connection tracking entries.
     fn has_carried_packets(&self) -> bool {
         inside(&self.path(), || Ok(has_carried_packets(Path::new(NET_DIR)))).unwrap_or(true)
     }
 
-    /// A task could have passed a socket to another, which could use it to reach the next task's loopback interface.
+    /// Returns true if a socket of the namespace is still open, or that cannot be checked. The last task
+    /// could have passed a socket to another task, which could use it to reach the next task's loopback
+    /// interface.
     fn has_sockets(&self) -> bool {
         let counted = inside(&self.path(), || fs::read_to_string(Path::new(NET_DIR).join("sockstat")));
         !counted.is_ok_and(|text| text.lines().next() == Some("sockets: used 0"))
@@ -170,7 +179,10 @@ impl Networks {
         })
     }
 
-    /// Returns the file that tasks should see as `/etc/resolv.conf`, or `None` for the host's. A namespace must be in use.
+    /// Returns the file that tasks should see as `/etc/resolv.conf`, or `None` for the host's.
+    ///
+    /// Call this only while a namespace is in use. It may start the DNS relay, which binds to the gateway
+    /// address, and only the veth interfaces have that address.
     pub(crate) fn name_servers(&self) -> Option<PathBuf> {
         self.name_servers.lock().unwrap_or_else(PoisonError::into_inner).resolv_conf(&self.firewall)
     }
@@ -240,7 +252,7 @@ impl Networks {
     /// Takes a namespace that was never used, and creates a batch if there is none.
     fn take_fresh(&self) -> Result<Network, Error> {
         let _creation_guard = self.creation_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        // Something else may have removed a name.
+        // Discard the namespaces whose links another program has removed from `/run/netns`.
         self.state().fresh.retain(|network| network.path().is_symlink());
         if let Some(network) = self.state().fresh.pop_front() {
             return Ok(network);
@@ -283,7 +295,7 @@ impl Networks {
         let mut state = self.state();
         let mut unused = std::mem::take(&mut state.inherited);
         for (slot, path) in used {
-            // Names do not survive a reboot, although records do.
+            // After a reboot, a slot's record on disk can refer to a name that no longer exists.
             if let Some(name) = path.file_name().and_then(|name| unused.take(name.to_str()?)) {
                 state.recovered.insert(slot, name);
             }
@@ -372,6 +384,9 @@ fn free_numbers() -> impl Iterator<Item = u32> {
 
 /// Returns up to `count` free numbers, after deleting the tracked connections of their addresses. The caller must hold the
 /// [`lock`] until it has named their namespaces.
+///
+/// A leftover connection tracking entry would deliver packets for an address's previous task to its next one.
+/// If the entries cannot be deleted, numbers are reused as late as possible instead.
 fn allocate_numbers(count: usize) -> Vec<u32> {
     static WARNING: Once = Once::new();
 

@@ -5,6 +5,10 @@
 //! container ──> resolver: choose, pull ─┬─^
 //!                                       └─> the Docker engine (module `docker`)
 //! ```
+//!
+//! For a container, the agent first calls the resolver, which remembers the runtime that it has chosen.
+//! `start` picks up that choice, and later calls for the attempt go to the same runtime. After an agent
+//! restart, the files in an attempt's directory show which runtime has it.
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
@@ -43,6 +47,7 @@ pub struct Runtimes {
     sandbox: ExecExecutor,
     /// `None` if the node neither accepts containers nor has ever used an engine.
     engine: Option<DockerExecutor>,
+    /// `None` if the node does not accept containers.
     resolver: Option<Resolver>,
     /// The attempts that were passed to `engine`, until they are removed.
     on_engine: HashSet<AttemptHandle>,
@@ -101,6 +106,7 @@ impl Executor for Runtimes {
     }
 
     fn health(&self) -> Health {
+        // The health of containers decides if they cannot run, or if the node accepts nothing else.
         let containers = self.resolver.as_ref().map(|resolver| resolver.health(self.sandbox.health()));
         match containers {
             Some(health @ Health::Unavailable { .. }) => health,
@@ -161,6 +167,7 @@ impl Executor for Runtimes {
         if launch.params.service.is_some() {
             self.services.insert(launch.attempt);
         }
+        // A service restarts within the same attempt, so its previous process must be cleaned up first.
         if launch.restarts > 0 {
             self.remove_process(launch.attempt);
         }
@@ -206,6 +213,7 @@ impl Executor for Runtimes {
     }
 }
 
+/// Forwards requests to inspect an attempt to the runtime that runs it.
 #[derive(Debug)]
 struct Inspectors {
     sandbox: Arc<dyn Inspector>,

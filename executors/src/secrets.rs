@@ -1,5 +1,13 @@
 //! Delivers secrets to attempts. The agent fetches the values from the servers when an attempt starts, and
 //! stores them in tmpfs until it finishes. A service's values are also saved there, for restarts without the servers.
+//!
+//! ```text
+//! KIND.NAME/      the secrets of a running attempt, by its executor's kind and its name
+//! saved.HANDLE/   the second copy for a service, which is kept between its restarts
+//! ```
+//!
+//! All tenants use the same tmpfs. So that one cannot fill it, each directory has a `Charge` that counts
+//! toward its tenant's share of the space.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
@@ -79,7 +87,8 @@ struct Store {
     /// Mount point of the tmpfs.
     dir: PathBuf,
     source: Option<Arc<dyn SecretSource>>,
-    /// `None` until the tmpfs is first used. The lock also serializes mounting it.
+    /// The space that each tenant uses, or `None` until the tmpfs is first used. The lock also serializes
+    /// mounting it.
     shares: Mutex<Option<Shares>>,
 }
 
@@ -139,6 +148,8 @@ impl Secrets {
             return source.fetch(attempt).map(SecretValues);
         };
 
+        // A restarting service prefers current values, but does not wait for the servers: it asks once, and
+        // falls back to its saved copy. A refusal by the servers is still an error.
         match source.fetch_once(attempt) {
             Err(SecretError::Unreachable(_)) => Ok(saved),
             fetched => fetched.map(SecretValues),

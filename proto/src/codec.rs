@@ -3,6 +3,11 @@
 //! A limit on the encoded size is not enough. An empty element of a repeated field takes two bytes on the wire
 //! but a whole struct in memory, so a request of 4 MiB can decode to gigabytes. Each request is therefore scanned
 //! against its descriptor first (<https://protobuf.dev/programming-guides/encoding/>).
+//!
+//! The scan walks the encoded fields without decoding them, and adds up an estimate for each list element.
+//! For example, a million empty messages of a type with ten fields take 2 MB on the wire but are estimated at
+//! 320 MB, so the request is rejected. A server can also *charge* each estimate to the caller's memory
+//! budget, by running the request's handler inside `charged`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -80,6 +85,7 @@ fn qualified_name<M: Name>() -> String {
 #[derive(Debug, Default)]
 struct Schema {
     messages: BTreeMap<String, BTreeMap<u32, Field>>,
+    /// The message types that are the input of some RPC.
     requests: BTreeSet<String>,
 }
 
@@ -158,6 +164,7 @@ impl Schema {
                 FIELD_BYTES * field_count.max(1)
             }
             Type::String | Type::Bytes => FIELD_BYTES,
+            // A packed list of numbers is a single occurrence. At worst, each of its bytes is one number.
             _ => NUMBER_BYTES * encoded.len(),
         }
     }

@@ -5,6 +5,11 @@
 //! ```
 //! The replicated state says which blobs exist, and each member makes its disk match it in the background. Blobs are
 //! immutable and verifiable, so any member can coordinate a write and any copy can serve a read.
+//!
+//! A *blob* is a file named by its SHA-256 digest, and a *member* is a server. Reserving creates the blob's
+//! record, without which members would delete its file as garbage. Committing makes it readable, once a
+//! majority of the Raft voters has confirmed a durable copy. The API proposes those two commands; this module
+//! moves the contents.
 
 mod disk;
 mod maintenance;
@@ -123,6 +128,9 @@ impl BlobStore {
     pub(crate) fn complete_index(&self) -> u64 {
         let view = self.log.latest();
         let Some((index, hash)) = *self.reconciled.borrow() else { return 0 };
+
+        // If the blob records have not changed since the disk last matched them, it matches the latest state
+        // too.
         if hash == view.state.tables().blobs().hash() { view.applied.index } else { index }
     }
 
@@ -151,8 +159,10 @@ impl BlobStore {
         self.ask_majority(&self.voters(), request, items).await.map(drop)
     }
 
-    /// Returns the blobs that no majority of the voters has stored durably. The others stay on those disks for as
-    /// long as the records that they have at the log index `min_index` exist.
+    /// Returns the blobs that no majority of the voters has stored durably.
+    ///
+    /// Each voter first applies the log up to `min_index`, so it knows the blobs' records. It keeps a copy
+    /// that it has confirmed for as long as that record exists.
     pub(crate) async fn missing(
         &self,
         tenant: TenantHandle,
@@ -165,6 +175,9 @@ impl BlobStore {
     }
 
     /// Returns true if `member` is running and may have a blob that no majority of the other voters confirms.
+    ///
+    /// The removal of a server is refused while this holds. A dead member yields false, because nothing can
+    /// be copied from it and it must remain removable.
     pub(crate) async fn depends_on(&self, member: MemberId) -> bool {
         let others: Vec<MemberId> = self.voters().into_iter().filter(|voter| *voter != member).collect();
         let stored = by_tenant(self.log.latest().state.stored_blobs());
@@ -338,6 +351,7 @@ impl BlobStore {
             }
         }
 
+        // A blob is lost only if every member has denied having it. A silent member may still have a copy.
         let error =
             |range: &BlobRange| if all_responded { Error::Lost(range.digest) } else { Error::Unavailable };
         contents.into_iter().zip(ranges).map(|(content, range)| content.ok_or_else(|| error(range))).collect()
@@ -374,9 +388,13 @@ impl BlobStore {
                 Err(error) => refusals.push(error),
             }
 
+            // An item is decided once a majority has it, or the outstanding replies can no longer make a
+            // majority.
             let is_decided = |count: &usize| *count >= majority || count + pending.len() < majority;
             if responses >= majority && copies.iter().all(is_decided) {
-                // Wait as long again for the others. That usually spares them a repair, and a dead one costs little.
+                // The result is known, but returning would cancel the slower voters' requests, and they would
+                // have to fetch the blobs later. Give them as much time again as has passed, so a dead voter
+                // at most doubles the latency.
                 deadline = deadline.min(Instant::now() + started.elapsed());
             }
         }

@@ -13,6 +13,11 @@
 //!
 //! *Cluster time* measures backoffs and timeouts. It equals the reading, but never goes back. While the reading
 //! is earlier, it advances with the boot clock.
+//!
+//! The boot clock is monotonic, so it tells how much time has really passed. Suppose that a single server's
+//! wall clock is stepped at 12:00. After a step to 15:00, the reading continues from 12:00 and reports
+//! `Jumped`, so no schedule fires early. After a step to 11:00, the reading follows, but cluster time
+//! continues from 12:00 at 99% speed, so timeouts still expire while the wall clock catches up.
 
 #[cfg(test)]
 mod tests;
@@ -64,7 +69,8 @@ impl Now {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StateTime {
     pub time: Timestamp,
-    /// See [`berth_types::model::ClockHistory::rewound`].
+    /// The total by which operators have set cluster time back. Log entries carry cluster time plus this
+    /// value, so that an entry in flight during a reset does not undo the reset.
     pub rewound: Millis,
 }
 
@@ -154,6 +160,9 @@ struct PeerMedian {
 }
 
 impl Calibration {
+    /// Returns the best estimate of the time at `now`. That is the wall clock if the peers agree with it, and
+    /// normally the peers' time if they do not. Without peer samples, it is the wall clock less any forward
+    /// jump.
     pub fn read(&self, now: Now) -> Reading {
         let steady = self.steady_wall(now);
         let jump = (steady != now.wall).then(|| ClockSkew::Jumped { by: now.wall.since(steady) });
@@ -171,6 +180,8 @@ impl Calibration {
         if ahead > SKEW_MAX {
             Reading { time: later, skew: jump.or(Some(ClockSkew::Ahead { by: ahead })) }
         } else if behind > SKEW_MAX {
+            // A single peer may itself be wrong, and cluster time cannot go back once it has moved forward.
+            // Adopt the later time only if a second source confirms it.
             let time = if peers.confirmed { earlier } else { steady };
             Reading { time, skew: Some(ClockSkew::Behind { by: behind }) }
         } else {
@@ -179,8 +190,11 @@ impl Calibration {
         }
     }
 
-    /// Returns the wall clock without any forward jump. Peers compare their clocks with this one, so that a jump
-    /// of all clocks at once does not confirm itself.
+    /// Returns the wall clock, or the time predicted by the boot clock if the wall clock has jumped ahead of
+    /// that.
+    ///
+    /// Servers report this value to each other. If they reported the raw wall clock, a bad time source that
+    /// stepped all of them at once would make them confirm each other's jumps.
     pub fn steady_wall(&self, now: Now) -> Timestamp {
         let expected = self.basis.extrapolate(now.boot).max(self.entry_floor(now.boot) - self.rewound);
         if now.wall.since(expected) > JUMP_THRESHOLD { expected } else { now.wall }
@@ -234,6 +248,8 @@ impl Clock {
         let remembered = if was_ahead { next.peers } else { None };
         next.peers = self.peers_at(now, state.time).or(remembered);
 
+        // Extrapolate from the latest log entry only if that raises the floor. An idle log must not hold it
+        // back.
         if state.time + state.rewound > next.entry_floor(now.boot) {
             next.entry = Now { wall: state.time + state.rewound, ..now };
         }
@@ -250,6 +266,8 @@ impl Clock {
         next
     }
 
+    /// Advances the peers' samples to `now`, and returns their lower and upper median, or `None` without
+    /// samples.
     fn peers_at(&self, now: Now, state_time: Timestamp) -> Option<PeerMedian> {
         let mut walls: Vec<Timestamp> = self.peers.values().map(|peer| peer.extrapolate(now.boot)).collect();
         walls.sort_unstable();

@@ -8,6 +8,12 @@
 //! ```
 //! A [`Leader`] is created when the first entry of its term is applied, and dropped when the term ends. It has no clock,
 //! thread or socket, so the server ([`runner`]) and the simulation run the same code.
+//!
+//! A *view* is an immutable copy of the replicated state, with the events that led to it. The effect of a
+//! proposal arrives twice, in either order: as its *outcome*, and in a later view. An agent is therefore
+//! *welcomed* only once a view includes its registration. It then gets its *desired state* (the attempts that
+//! its node should run), first in full and then as changes. Its messages renew the node's *lease*; if that
+//! expires, the node is declared lost.
 
 mod assignments;
 mod calendar;
@@ -184,6 +190,8 @@ impl Leader {
 
     /// Handles an input received at `now`. Returns the actions to perform, in order.
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Output> {
+        // While this process was paused or overloaded, it could not receive heartbeats. Extend the deadlines
+        // by that time, or healthy nodes would be declared lost.
         if self.was_stalled(now) {
             let gap = Millis(now.monotonic.0 - self.last_input.0);
             tracing::warn!(gap_ms = gap.0, "the leader was stalled; extending node leases");
@@ -526,6 +534,8 @@ impl Leader {
         }
     }
 
+    /// Records that a node has deleted the files of all erased tenants up to the erasure number `through`.
+    /// Ignores a number that is already confirmed or has not been assigned yet.
     fn confirm_erasures(&mut self, node: NodeHandle, through: u64) {
         let state = &self.view.state;
         let Some(record) = state.tables().nodes().get(node) else { return };
@@ -553,6 +563,8 @@ impl Leader {
         self.perform(connection, full_state);
     }
 
+    /// Queues a message for an agent. Once the node is registered, the message carries a fence, by which the
+    /// agent rejects messages from a deposed leader, from before a restore, or for an earlier registration.
     fn send(&mut self, connection: ConnectionId, message: agent::to_agent::Message) {
         let epoch = self.sessions.get(&connection).and_then(Session::served).map(|(_, epoch)| epoch);
         let fence = epoch.map(|epoch| agent::Fence {

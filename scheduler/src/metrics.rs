@@ -206,6 +206,9 @@ fn shortage_level(space: DiskSpace) -> u64 {
 
 fn failed_notifications(state: &State, now: Timestamp) -> u64 {
     let at = Timestamp(now.0.saturating_sub(ABANDONED_WINDOW_MS));
+
+    // The index sorts delivered notifications first, then abandoned ones by time, then waiting ones. This
+    // range thus has the recently abandoned ones and all that are waiting.
     let undelivered = state
         .index()
         .notification_states()

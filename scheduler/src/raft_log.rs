@@ -6,6 +6,13 @@
 //!      └── on a follower: peer_requests, retry ──> the leader
 //! ```
 //! This module depends on no other subsystem of the server, except for [`crate::clock`].
+//!
+//! Clients' commands enter through `write`, which finds the leader, retries where that is safe, and applies
+//! the admission checks and rate limits. The leader's own commands and agents' reports go straight to
+//! `propose`. Reads return a *view*, which is an immutable copy of the state.
+//!
+//! A leader is *fenced* if the standby site has been silent for longer than `fence_after`. That site may have
+//! taken over, so the leader then accepts only membership changes.
 
 pub(crate) mod admission;
 pub mod audit;
@@ -145,7 +152,8 @@ pub struct Log {
     disk_space: watch::Receiver<DiskSpace>,
     /// Per-tenant rate limits. Writes are counted only on the leader.
     rate_limiter: Arc<RateLimiter>,
-    /// This member has applied everything that was committed before this time. It is the start of a linearizable read.
+    /// When the latest successful linearizable read began, or `None` before the first. This member has
+    /// applied everything that was committed before that time.
     confirmed: watch::Sender<Option<BootTime>>,
 }
 
@@ -355,7 +363,10 @@ impl Log {
         let envelope = {
             let state = &self.latest().state;
             let envelope = request.into_envelope(state, term, self.clocks.cluster_time(state));
-            // The state machine would reject the command, and its sender would propose it again at once.
+
+            // After an operator has skipped an entry that crashed the servers, the state machine rejects
+            // repetitions of it for a while. The leader or agent would propose the command again after each
+            // rejection and flood the log, so refuse it here with a retry delay.
             if matches!(envelope.origin, Origin::Leader | Origin::Agent)
                 && poison::check(state, &envelope).is_err()
             {
@@ -429,7 +440,8 @@ impl Log {
             return Err(rejection);
         }
 
-        // A view keeps alive everything that later entries replace.
+        // Release the view before waiting. It would keep old versions of all records in memory as they are
+        // replaced.
         drop(view);
 
         let timed_out = |_| {
@@ -478,6 +490,8 @@ impl Log {
         }
     }
 
+    /// Charges a write to its rate limits. Returns the error if one is exceeded, and `None` if the write may
+    /// proceed.
     fn check_rate_limit(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
         if let Command::WriteKv { attempt, write, .. } = &request.command {
             let job = state.service_of_attempt(*attempt)?;
@@ -486,7 +500,9 @@ impl Log {
         }
 
         let payer = state.payer(request.origin, &request.command);
-        // No flood of writes may keep an operator from acting.
+
+        // The payer is the tenant whose limit the write uses. Writes of operators and of the cluster itself
+        // that have no payer are not limited, so that an operator can still act during a flood.
         if payer.is_none() && request.origin != Origin::Client {
             return None;
         }

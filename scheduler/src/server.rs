@@ -1,5 +1,10 @@
 //! Server startup and shutdown. The code in this file is laid out in the order in which components start and
 //! then stop.
+//!
+//! `Server::start` locks the data directory, loads the keys, binds the ports and starts the Raft node. It
+//! wraps the node in a `Log`, through which all subsystems read and change the replicated state, spawns their
+//! background tasks, and serves the API last. In this file, "node" and "member" mean this server's Raft
+//! participant, not a host that runs tasks.
 
 mod keys;
 mod peer_handler;
@@ -426,6 +431,9 @@ fn node_config(
         Bootstrap::Standalone { cluster } => {
             let only_member: MemberId = 1;
             let members = vec![(only_member, peer_address.to_string())];
+
+            // The cluster ID is derived from the name and the members. The random suffix keeps two standalone
+            // servers with the same configuration from getting the same ID.
             let name = format!("{cluster}/{:032x}", random()?);
             (bootstrap(&name, only_member, &members)?, Vec::new(), peer_address.to_string())
         }
@@ -464,6 +472,8 @@ fn join(cluster: ClusterId, id: MemberId) -> Result<recovery::StartMode, StartEr
     Ok(recovery::StartMode::Join { identity: identity(cluster, id)? })
 }
 
+/// Creates the identity for an empty data directory; an existing directory keeps its stored one. The random
+/// incarnation lets peers notice if this member ID later returns with a different directory.
 fn identity(cluster: ClusterId, id: MemberId) -> Result<Identity, StartError> {
     Ok(Identity { cluster, member: id, incarnation: random_u64()? })
 }

@@ -1,9 +1,17 @@
-//! A rate limit that a tenant shares with its descendants, none of which can starve the others (`docs/adr/0134`).
+//! A rate limit that a tenant shares with its descendants, none of which can starve the others
+//! (`docs/adr/0134`).
 //!
-//! The total follows the generic cell rate algorithm (GCRA; ITU-T I.371, Annex A). Within it, a descendant may take only as
-//! much as keeps its own recent usage below a multiple of the burst that remains, which is the dynamic threshold that also
-//! divides the state's memory. A lone descendant gets the whole rate, busy ones get equal parts, and some of the burst is
-//! always left for those that are quiet.
+//! The total follows the generic cell rate algorithm (GCRA; ITU-T I.371, Annex A), a token bucket that
+//! measures work in time. At 100 units per second, each unit moves `paid_until` forward by 10 ms. Work is
+//! admitted if that leaves `paid_until` at most one *window* ahead of the clock. A burst of 400 units makes
+//! the window 4 s.
+//!
+//! With only that rule, one busy descendant would keep the bucket empty. Each descendant must therefore leave
+//! a part of the burst unused, equal to a third of its recent usage. In the example, a child that takes 300
+//! units at once has to wait, and the other 100 remain for its siblings. Recent usage decays exponentially,
+//! so over time a lone descendant gets the whole rate, and several busy ones get equal parts.
+//!
+//! `SharedRate` is one such limit. `WorkShares` builds on it for work whose cost is known only afterwards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,6 +41,7 @@ impl RateLimit {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
+    /// Returns the time in which an empty bucket refills to the whole burst.
     fn window(self) -> Duration {
         self.time_for(self.burst.max(1).into())
     }
@@ -57,16 +66,24 @@ impl SharedRate {
         units: u64,
         now: Duration,
     ) -> Duration {
-        // Each level counts half as much as the one above it, so a subtree gains nothing by spreading its work.
+        // Add up the recent usage along the path: that of the limit owner's child in full, half of the
+        // grandchild's, and so on. A tenant's usage includes its subtree, so spreading work over many
+        // children gains it nothing.
         let recent =
             user.iter().fold(Duration::ZERO, |below, tenant| below / 2 + self.recent(limit, *tenant, now));
         let reserved = recent.div_f64(DESCENDANT_FACTOR);
         let needed = limit.time_for(units);
-        // The reserve must not rule out a request that fits the burst.
+
+        // `reserved` is what this user must leave for the others. Cap it, so that a full bucket admits any
+        // request that fits the burst.
         let reserved = reserved.min(limit.window().saturating_sub(needed));
+
+        // Earlier work, this request and the reserved part must fit in the window. The excess is the time to
+        // wait.
         (self.paid_until.saturating_sub(now) + needed + reserved).saturating_sub(limit.window())
     }
 
+    /// Records that `user` has used some units, even if that exceeds the limit.
     pub(crate) fn charge(&mut self, limit: RateLimit, user: &[TenantHandle], units: u64, now: Duration) {
         let used = limit.time_for(units);
         self.paid_until = self.paid_until.max(now) + used;
@@ -113,6 +130,8 @@ impl Tree {
         self.rate.recent(limit, tenant, now) + self.reserve.recent(limit, tenant, now)
     }
 
+    /// Returns whether `user` has done so little lately that it may use the reserve. The top-level tenant
+    /// never may.
     fn is_quiet(&self, limit: RateLimit, user: &[TenantHandle], now: Duration) -> bool {
         user.first()
             .is_some_and(|tenant| self.recent(limit, *tenant, now) < limit.window().mul_f64(QUIET_PART))

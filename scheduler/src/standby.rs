@@ -1,8 +1,12 @@
 //! Measures how far the standbys lag behind the active site (ADR 126).
 //!
-//! A standby repeats a linearizable read. When one completes, the standby has everything that was committed before the
-//! read began, so the time since then bounds its lag. Every server polls the standbys and lets their last reports age,
-//! so both sites know the lag during a partition.
+//! A *standby* is a non-voting server at a second site, and its lag is what a failover would lose. It repeats
+//! a linearizable read. When one completes, the standby has everything that was committed before the read
+//! began, so the time since then bounds its lag. Blobs (uploads and large outputs) are copied outside the
+//! Raft log, and have a separate lag.
+//!
+//! Every server polls the standbys and adds the age of their last reports, so both sites know the lag during
+//! a partition. A standby that reported a lag of 1 s and has been silent for 30 s is shown with 31 s.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -76,7 +80,9 @@ impl LagMonitor {
         let view = self.log.latest();
         let age = |time: Option<BootTime>| time.map(|time| now.boot.since(time).0);
 
-        // The timestamp of the last entry gives a bound after a restart, and when reads time out behind a backlog.
+        // After a restart, or while working off a backlog, no recent read has completed. The age of the last
+        // applied entry is a second bound on the lag. That entry was dated by the leader's clock, so add the
+        // tolerated skew.
         let last_entry = view.state.time();
         let is_usable = last_entry.0 > 0 && last_entry <= now.wall;
         let last_entry_age = is_usable.then(|| (now.wall.since(last_entry) + SKEW_MAX).0);
@@ -137,7 +143,8 @@ impl LagMonitor {
 
     /// Keeps `synced` up to date while this member is a standby. A failed read only lets the lag grow.
     async fn measure(&self) {
-        // The start and the index of a completed read whose blobs have not all arrived.
+        // The start time and the log index of a completed read whose blobs have not all arrived. Later reads
+        // do not replace it, or a steady flow of uploads could keep the target out of reach forever.
         let mut awaiting_blobs: Option<(BootTime, u64)> = None;
         loop {
             sleep(READ_INTERVAL).await;

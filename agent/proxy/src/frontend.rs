@@ -1,4 +1,15 @@
-//! Connections from tasks and on published ports: who is calling, and which name.
+//! The service proxy's entry point for clients: identifies the caller and the service that it wants.
+//!
+//! The listeners pass in two kinds of accepted connections:
+//!
+//! - Redirected: a task on this node has dialed a virtual IP address, which is what the name of a service
+//!   resolves to, and the firewall has diverted the connection here. The source address identifies the task,
+//!   and with it the tenant whose routes apply.
+//! - Published: any client has dialed a port of the host that a service has published.
+//!
+//! A connection to a service's address or a published port is *balanced* over the service's instances. One to
+//! the address of a single instance is *direct*. Each connection needs a permit from the tenant's connection
+//! limits, and is refused with a TCP reset.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -35,6 +46,7 @@ pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: Soc
     };
     proxy.memory.charge(SocketId::of(&stream), &task.tenant);
 
+    // The built-in service, which is the lock API, is served by this process and needs no route.
     if let Some(builtin) = &proxy.builtin
         && builtin.address() == to
     {
@@ -71,7 +83,11 @@ pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: Soc
     });
 }
 
-/// Looks for `to` among the names of the task's run, then of its tenant. Returns the stream if there is none.
+/// Hands the connection to the service or instance with the address `to`. Services that are private to the
+/// task's run take precedence over those of its tenant.
+///
+/// If no route matches, gives the stream back as the error, so that the caller can retry. `Ok` includes the
+/// case that the connection was reset for exceeding a limit.
 fn dispatch(
     proxy: &Arc<Proxy>,
     stream: TcpStream,
@@ -81,6 +97,8 @@ fn dispatch(
 ) -> Result<(), TcpStream> {
     let routes = proxy.routes.load();
     let server = to.into();
+
+    // A caller that is a service instance is presented to the destination under its own virtual IP address.
     let source = match task.virtual_ip {
         Some(address) => Source::Instance(Addresses { client: (address, from.port()).into(), server }),
         None => Source::Client(Addresses { client: from, server }),
@@ -114,6 +132,7 @@ fn accept_balanced(proxy: &Arc<Proxy>, stream: TcpStream, destination: Destinati
     let Some(route) = proxy.routes.load().route(&destination) else { return socket::reset(stream) };
     let traffic = Arc::clone(&route.traffic);
     let origin = match destination {
+        // `accept_redirected` has already charged this socket's memory to the tenant.
         Destination::Virtual(..) => Origin::Task,
         Destination::Published(_) => {
             proxy.memory.charge(SocketId::of(&stream), &traffic.service.scope.tenant);

@@ -1,6 +1,14 @@
 //! Balances HTTP/1 requests, as a gateway in the sense of RFC 9110, section 7.6. Bodies are streamed.
 //!
-//! A request goes to another instance only if none of it was written, or once if it has a safe method and no body.
+//! The frontend calls `serve` for each client connection to a service port that speaks HTTP. Each request is
+//! balanced separately: `send` picks an instance of the service and gets a connection to it (a `Checkout`),
+//! which the response body then holds.
+//!
+//! A failed request is retried only if that cannot repeat a side effect: either none of it was written, or it
+//! has a safe method such as GET and no body. In the second case it is retried only once.
+//!
+//! When a new proxy process takes over, this one winds down in two stages. Once it is `replaced`, responses
+//! carry `Connection: close`. Once it is `retired`, idle connections are closed too.
 
 mod body;
 mod checkout;
@@ -108,6 +116,8 @@ pub(crate) async fn serve(caller: Caller, stream: TcpStream) {
         return;
     }
 
+    // Every response was complete, so cancel the reset that `forward` may have armed to signal a truncated
+    // one.
     if served.is_ok() {
         session.client.set_reset_on_close(false);
     }
@@ -183,13 +193,16 @@ async fn forward(session: &Session, mut request: Request<Incoming>) -> Result<Re
         return Ok(response.map(|_| Either::Right(Full::default())));
     }
 
-    // Without chunks, closing marks the end of the body, so only a reset can show that it is incomplete.
+    // HTTP/1.0 has no chunked encoding, so a body of unknown length ends when the connection closes. If the
+    // instance failed midway, a normal close would make the truncated body look complete. The socket is
+    // therefore set to send a TCP reset, until `serve` knows that the response was sent in full.
     let ends_by_closing = is_http_10 && response.body().size_hint().exact().is_none();
     if ends_by_closing {
         client.set_reset_on_close(true);
     }
 
-    // Unlike closing an idle connection of a replaced proxy, this cannot cross the client's next request.
+    // Tell the client if this is the connection's last response. A replaced proxy sheds its clients this way,
+    // because closing an idle connection could race with the client's next request and make that fail.
     if ends_by_closing || rejects_body || caller.proxy.replaced.is_cancelled() {
         // hyper would otherwise announce keep-alive to an HTTP/1.0 client that has asked for it.
         if is_http_10 {
@@ -236,7 +249,9 @@ async fn send(
             continue;
         }
 
-        // An instance may take a half-close to mean that the request is cancelled.
+        // The instance may have seen the request, so only a repeatable one has a copy to send. Do not send it
+        // if the client has shut down its sending side: the instance may have taken that for a cancellation,
+        // and dropped the request on purpose.
         match copy.take() {
             Some(repeated) if !checkout.is_half_closed() => request = repeated,
             Some(_) | None => return Err(Error::Instance(error.into_error())),
@@ -244,6 +259,7 @@ async fn send(
     }
 }
 
+/// Copies bytes in both directions after a `101 Switching Protocols`. A failure aborts both connections.
 async fn relay_upgraded(client: OnUpgrade, instance: OnUpgrade, mut checkout: Checkout, _active: GaugeGuard) {
     let Ok(mut instance) = checkout.drive_until(instance).await.map(TokioIo::new) else { return };
     let Ok(mut client) = client.await.map(TokioIo::new) else { return };
@@ -278,7 +294,8 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
     }
 }
 
-/// Writes a single field, because many servers read only the first, which a client could forge.
+/// Adds the client's address to `X-Forwarded-For`, and merges all such fields into one. Many servers read
+/// only the first field, so with a separate one they would see only what the client itself has claimed.
 fn append_forwarded_for(headers: &mut HeaderMap, from: &HeaderValue) {
     let mut value = from.clone();
     if headers.contains_key(&FORWARDED_FOR) {

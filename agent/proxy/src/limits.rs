@@ -1,7 +1,16 @@
-//! Counts what is in progress, and limits each tenant's connections. A connection over the limit is reset.
+//! Admission control for the service proxy, whose file descriptors and memory all tenants on a node share.
 //!
-//! Within a tenant's limit, a port or a client may hold a multiple of what remains free (ADR 149). One that is alone gets
-//! most of the limit, as a load balancer needs, but never all of it.
+//! Each connection needs a `Permit`, and is refused without one. The limits are dynamic thresholds: what a
+//! user may hold depends on what remains free, so the heaviest user is refused first (ADR 149).
+//!
+//! 1. A tenant may not hold more of the proxy's connections than remain free, so a lone tenant gets at most
+//!    half. It also has a fixed limit for each `Origin`. Tenants such as `shop` and `shop--acme` form a
+//!    group, which counts as one tenant here.
+//! 2. Within the tenant's limit, a port or a client may hold a multiple of what the tenant has left.
+//!
+//! For example, with a limit of 1,000, one client on one port (factor 3) is refused at 750 connections, when
+//! 250 are left. All clients of that port (factor 7) are refused at 875. A single client such as an external
+//! load balancer thus gets most of the limit, but never all of it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
@@ -15,9 +24,11 @@ use crate::source::Source;
 use crate::table::AttemptId;
 use crate::target::{Destination, TargetPort};
 
-/// A connection has two descriptors and three origins are relayed, so this leaves other tenants about half of them.
+/// Divides the open file limit to cap a tenant's connections per origin. A relayed connection has two
+/// descriptors and three origins are relayed, so one tenant can use at most 2 * 3 / 12, or half, of them.
 const OPEN_FILES_PER_CONNECTION: u64 = 12;
-/// All connections together leave a third of the descriptors to listeners, idle pools and calls to the servers.
+/// Divides the open file limit to cap all connections together. At two descriptors each, this leaves a third
+/// to listeners, idle pools and calls to the servers.
 const OPEN_FILES_PER_SHARED_CONNECTION: u64 = 3;
 /// The size of a connection's two buffers in the proxy.
 const BYTES_PER_CONNECTION: u64 = 32 << 10;
@@ -73,7 +84,9 @@ impl Share {
     fn factor(&self) -> u64 {
         match self {
             Share::Port(_) | Share::Client(_) => 7,
-            // This is lower, so that a flood through a load balancer leaves it room on the other ports.
+            // All traffic through an external load balancer looks like one client. With this lower factor, a
+            // flood on one port stops before it has used up that client's share, so its other ports keep
+            // working.
             Share::ClientOnPort(..) => 3,
         }
     }
@@ -157,7 +170,7 @@ impl Limits {
         permit
     }
 
-    /// A tenant may not hold more connections than remain free, so the heaviest users are refused first.
+    /// Returns a permit if the tenant has room for another connection and none of `shares` is full.
     fn admit_within(&self, tenant: &str, origin: Origin, shares: Vec<Share>) -> Option<Permit> {
         let tenant = berth_shares::name_in(tenant);
         // The built-in service is exempt from suspension: a leader that cannot renew its lock there is killed, and
@@ -170,6 +183,7 @@ impl Limits {
         let in_use: u64 = open.values().map(|usage| usage.all.get()).sum();
         let free = self.total.saturating_sub(in_use);
 
+        // As many connections must stay free as the tenant's group holds, plus a reserve for other origins.
         let all = &*open;
         let counts = move |origin: Origin| {
             let of_origin = all.iter().filter(move |((_, other), _)| *other == origin);
@@ -184,7 +198,9 @@ impl Limits {
             Origin::Builtin => held(origin),
         };
 
-        // Each further connection both takes a free one and adds one to those that must stay free.
+        // Each further connection both takes a free one and adds one to those that must stay free, so only
+        // half of the difference is usable. `room` is what the tenant may add under both this rule and its
+        // fixed limit.
         let shared_room = free.saturating_sub(must_stay_free).div_ceil(2);
         let room = berth_shares::room(tenant, counts(origin), |held| {
             shared_room.min(self.per_tenant.saturating_sub(held))
@@ -202,6 +218,7 @@ impl Limits {
         Some(Permit { _holds: holds.chain([usage.all.hold()]).collect() })
     }
 
+    /// Returns the published ports that have recently refused a connection.
     pub(crate) fn saturated_ports(&self) -> BTreeSet<u16> {
         lock(&self.refused_at).keys().copied().collect()
     }

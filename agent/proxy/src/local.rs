@@ -1,4 +1,13 @@
 //! The tasks on this node. Every connection to one, from this node or another, passes [`LocalTasks::connect`].
+//!
+//! The agent tells the proxy which tasks exist and which private IP address each one has. This table answers
+//! two questions: whose task is calling from an address, and whether a task may receive a connection.
+//! Addresses are reused, possibly by another tenant, so removing a task also cancels the connections that are
+//! still being opened to it.
+//!
+//! Before the agent stops a service instance, it *drains* it: the instance gets no new load-balanced
+//! connections, and the agent waits for the open ones to end. Direct connections, which name this particular
+//! instance, are neither refused nor waited for.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
@@ -81,7 +90,8 @@ impl LocalTasks {
         if let Some(old) = index.by_attempt.get(&task.attempt)
             && old.task.restarts == task.restarts
         {
-            // A restarted agent does not know the earlier verdicts.
+            // The restart count is unchanged, so this is the same process. Keep its known health, because an
+            // agent that has restarted sends the task without the results of earlier health checks.
             task.health.is_ready = task.health.is_ready.or(old.task.health.is_ready);
             task.health.was_ready |= old.task.health.was_ready;
             if task.is_unready() != old.task.is_unready() {
@@ -118,7 +128,8 @@ impl LocalTasks {
         }
     }
 
-    /// Wakes the links, which watch the set of draining tasks.
+    /// Makes this proxy send its tasks' state to other nodes at once. The heartbeat loops watch the set of
+    /// draining tasks, so marking that set as modified wakes them.
     fn request_heartbeat(&self) {
         self.draining.send_modify(|_| ());
     }
@@ -153,7 +164,7 @@ impl LocalTasks {
         index.by_attempt.values().for_each(|entry| entry.address_released.cancel());
     }
 
-    /// Returns the number of load-balanced connections that remain.
+    /// Starts draining a task, and returns the number of load-balanced connections that remain. Idempotent.
     pub(crate) fn drain(&self, attempt: AttemptId) -> u64 {
         let index = self.write();
         let Some(entry) = index.by_attempt.get(&attempt) else { return 0 };
@@ -233,6 +244,7 @@ impl LocalTasks {
         }
     }
 
+    /// Decides whether `target` may be connected to, and how. `source` is the caller's virtual IP address.
     fn admit(&self, target: &Target, source: Option<Ipv4Addr>) -> Result<Admission, Refusal> {
         let index = self.read();
         let entry = index.by_attempt.get(&target.attempt).ok_or(Refusal::Unknown)?;
@@ -240,12 +252,17 @@ impl LocalTasks {
         if task.tenant != target.tenant || target.run.is_some_and(|run| run != task.run) {
             return Err(Refusal::Unknown);
         }
+
+        // A target with a term asks for the leader of a service. Leadership belongs to one process, so it
+        // does not carry over if the task has been restarted since.
         if target.term.as_ref().is_some_and(|term| term.restarts != task.restarts) {
             return Err(Refusal::Deposed);
         }
 
         let (port, hold) = match &target.port {
             TargetPort::Balanced(_) if self.is_draining(task.attempt) => return Err(Refusal::Draining),
+            // A process gets no balanced traffic until it has been ready once, unless it is called as the
+            // leader.
             TargetPort::Balanced(_) if !task.health.was_ready && target.term.is_none() => {
                 return Err(Refusal::Starting);
             }
@@ -254,7 +271,8 @@ impl LocalTasks {
                 entry.connections_total.fetch_add(1, Ordering::Relaxed);
                 (*port, Some(entry.connections.hold()))
             }
-            // On the host's network, the other ports belong to someone else.
+            // A task with an address of its own is reachable on any port. One without shares the host's
+            // network, where ports that it has not declared belong to other programs.
             TargetPort::Direct(port)
                 if task.address.is_some() || task.ports.values().any(|own| own == port) =>
             {

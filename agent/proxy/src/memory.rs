@@ -1,8 +1,15 @@
 //! Each tenant's share of the kernel memory that the proxy's sockets hold (`docs/adr/0134`).
 //!
-//! Data queues up in a socket whenever the other end of its connection does not read. Small fixed buffers would bound that,
-//! but would also make every distant client slow. So the queues are measured instead, through proc_net(5), and a tenant that
-//! holds more than remains free loses the connections with the longest ones.
+//! Data queues up in a socket whenever the other end of its connection does not read. Small fixed buffers
+//! would bound that, but would also make every distant client slow. So `enforce` periodically measures the
+//! queues instead, through proc_net(5).
+//!
+//! No tenant may hold more than remains free. With a capacity of 120 MiB, a lone tenant may hold 60 MiB, and
+//! two equally busy ones 40 MiB each. Tenants such as `shop` and `shop--acme` form a *group* with one share.
+//!
+//! A tenant over its share has its connections reset, longest queue first. Sockets that the proxy has already
+//! closed cannot be reset, but may still hold data. If those alone exceed the share, the tenant is
+//! *suspended*: it gets no new connections until a later measurement finds it within its share.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -44,13 +51,15 @@ impl SocketId {
 
     /// Resets the connection and frees its queues, unless it has been closed. Its owner then gets an error.
     fn abort(self) -> io::Result<()> {
+        // Another async task owns the descriptor and may close it at any time, so work on a duplicate.
         let process = pidfd_open(getpid(), PidfdFlags::empty())?;
         let socket = match pidfd_getfd(process, self.descriptor, PidfdGetfdFlags::empty()) {
             Err(rustix::io::Errno::BADF) => return Ok(()),
             socket => socket?,
         };
 
-        // The descriptor may have been reused.
+        // The descriptor may have been reused for another socket. If not, connecting to `AF_UNSPEC` makes the
+        // kernel drop the connection; see connect(2).
         if fstat(&socket)?.st_ino == self.inode {
             connect_unspec(&socket)?;
         }
@@ -208,6 +217,8 @@ struct Excess {
 /// Takes the longest queue from the largest member of the largest group of tenants, until no group holds more than
 /// remains free.
 fn find_excess(mut queues: BTreeMap<String, Vec<Queue>>, capacity: u64) -> Excess {
+    // All sockets count toward the usage, but only open ones can be reset. Sort those with the longest queue
+    // last.
     let mut usage = Usage::default();
     let mut open: BTreeMap<&str, &mut Vec<Queue>> = BTreeMap::new();
     let mut total = 0;
@@ -236,7 +247,10 @@ fn find_excess(mut queues: BTreeMap<String, Vec<Queue>>, capacity: u64) -> Exces
             usage.subtract(tenant, freed);
             total -= freed;
         } else {
-            // What its group holds beyond its share must not cost other tenants their connections.
+            // The tenant has no open socket left to reset, so suspend it and remove it from the candidates.
+            // Its memory stays allocated, but count at most half of the capacity per group in `total`.
+            // Otherwise its excess would shrink the free memory further, and cost other tenants their
+            // connections.
             let share = unused_shares.entry(berth_shares::holder(tenant)).or_insert(capacity / 2);
             total -= held.saturating_sub(*share);
             *share = share.saturating_sub(held);

@@ -2,6 +2,11 @@
 //!
 //! - A tunnel. The reply is a `Result<(), Refusal>`, after which the connection carries the task's bytes.
 //! - A [link](crate::link). The receiver sends a [`Heartbeat`] every second, and whenever one of its tasks starts to drain or changes its health.
+//!
+//! Each node has its own service proxy, and the *peers* are those of the other nodes. A proxy opens a tunnel
+//! to reach a task on a peer's node. It keeps a link open to learn which of those tasks can take traffic,
+//! without depending on the servers. The routing table lists the peers, with the oldest valid certificate of
+//! each and the tenants that it may call.
 
 pub(crate) mod client;
 
@@ -76,6 +81,8 @@ impl Remote {
         Ok(remote)
     }
 
+    /// Checks that the routing table lists this node as a peer, and that its certificate is not revoked. Open
+    /// connections repeat the check, so that removing a node also cuts them.
     fn check(&self, proxy: &Proxy) -> io::Result<()> {
         if self.node != proxy.config.node
             && let Some(peer) = proxy.routes.load().table.peers.get(&self.node)
@@ -87,6 +94,7 @@ impl Remote {
         Err(io::Error::other(format!("node {:?} is unknown or its certificate is revoked", self.node)))
     }
 
+    /// Returns true if this peer may open tunnels to the tasks of the target's tenant.
     fn may_call(&self, proxy: &Proxy, target: &Target) -> bool {
         let routes = proxy.routes.load();
         let Some(peer) = routes.table.peers.get(&self.node) else { return false };
@@ -114,7 +122,7 @@ async fn dial(proxy: &Proxy, node: &str, purpose: Purpose) -> io::Result<(Stream
     Ok((stream, remote))
 }
 
-/// Serves a connection to the peer port.
+/// Serves a connection to the peer port. `connection` is its place in the listener's connection limiter.
 pub(crate) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, connection: Connection) {
     let socket = SocketId::of(&stream);
     let (stream, remote, purpose) = match connection.run(Box::pin(greet(&proxy, stream))).await {
@@ -166,7 +174,7 @@ async fn serve_tunnel(
         if !remote.may_call(proxy, target) {
             return Err(Refusal::Unknown);
         }
-        // The caller's table may be stale.
+        // The caller's routing table may be stale, and name a service leader that has since been replaced.
         if proxy.routes.load().is_deposed(target) {
             return Err(Refusal::Deposed);
         }
@@ -183,6 +191,8 @@ async fn serve_tunnel(
     let Ok((_permit, (task, _hold))) = opened else { return Ok(()) };
 
     proxy.memory.charge(SocketId::of(&task), &target.tenant);
+
+    // Cut the tunnel if the peer is revoked, or if the task was called as a leader and no longer is one.
     let revoked = proxy.wait_for_routes(|routes| remote.check(proxy).is_err() || routes.is_deposed(target));
     socket::relay(stream, Either::Left(task), revoked).await;
     Ok(())

@@ -1,4 +1,13 @@
 //! Measures each tenant's disk usage in the data directory, and carries out the decisions of [`quota::enforce`].
+//!
+//! Quotas are enforced after the fact. Each periodic cleanup calls `evaluate`, which measures the directories
+//! and returns what to delete, which tasks to stop, and which tenants to *block* from storing more files. The
+//! cleanup passes that to the supervisor, and then calls `reclaim` to delete the *leftovers*, the files that
+//! no running task needs. These include the files of *forgotten* attempts, which the servers no longer track.
+//!
+//! A task can fill the disk between two measurements, with data that the agent must not delete. For that case
+//! the agent preallocates a *reserve* of space and inodes. It releases the reserve once the culprits are
+//! blocked, so that other tenants can keep working, and allocates it again when there is room.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -123,6 +132,7 @@ impl DiskQuotas {
         self.size.set(space.bytes.try_into().unwrap_or(i64::MAX));
         self.free.set(space.free.try_into().unwrap_or(i64::MAX));
 
+        // Clear the flag now, so that an early return below also ends a series of overcommitted checks.
         let was_overcommitted = std::mem::take(&mut self.was_overcommitted);
         let pressure =
             Pressure { space, missing: self.missing_bytes(), has_blocked_tenants: !users.blocked.is_empty() };
@@ -140,6 +150,8 @@ impl DiskQuotas {
             return Actions::default();
         }
 
+        // Attribute all files to tenants. The result is incomplete if the servers cannot be asked for the
+        // owners.
         let mut tenants = self.volumes_and_attempts(users, per_file, stop);
         self.add_forgotten(&mut tenants, users, per_file, stop);
         let volumes_confirmed = self.confirm_volumes(&mut tenants);
@@ -186,6 +198,8 @@ impl DiskQuotas {
         trash::empty(&self.data_dir.join(TRASH), stop);
 
         // Unless they are blocked, the tenants that filled the disk would use up whatever is released.
+        // `users` is the supervisor's state from before this cleanup, so a new block counts as in effect only
+        // in a later one.
         let blocks_in_effect =
             !users.blocked_still_writing && actions.blocked.keys().eq(users.blocked.keys());
         if blocks_in_effect
@@ -195,6 +209,8 @@ impl DiskQuotas {
             self.inode_reserve.release();
         }
 
+        // The reserve records who was blocked when it was released, so this runs again only if that has
+        // changed.
         if blocks_in_effect && self.missing_bytes() > 0 && self.reserve.blocked() != actions.blocked {
             match self.reserve.release(&actions.blocked) {
                 Ok(()) => {
@@ -231,6 +247,7 @@ impl DiskQuotas {
             }
             Leftover::Venv(name) => _ = self.evict(&self.data_dir.join(VENVS).join(name), Duration::ZERO),
             Leftover::Layer(entry) => _ = self.evict(entry, Duration::ZERO),
+            // The supervisor deletes these; see `evictions`.
             Leftover::Logs(_) | Leftover::Upload(_) => {}
         }
     }
@@ -378,6 +395,9 @@ impl DiskQuotas {
         let dirs = tenants.values().flat_map(|usage| &usage.unknown_volumes).map(|(_, dir)| dir.clone());
         let Some(reply) = self.run_dirs.owners(&dirs.collect::<Vec<_>>()) else { return false };
 
+        // Every directory starts out in `unknown_volumes`. Those of existing volumes move to `volumes`, and
+        // ownerless ones to `Owner::UnknownRuns`, which has no quota. The rest stay charged to the tenant in
+        // their name.
         let mut ownerless = Vec::new();
         for usage in tenants.values_mut() {
             ownerless.extend(
@@ -443,6 +463,8 @@ impl DiskQuotas {
         if self.can_reserve { size } else { 0 }
     }
 
+    /// Creates, resizes or restores the reserve file, provided that twice the minimum free space remains
+    /// afterward.
     fn allocate_reserve(&mut self) {
         let Some(space) = Space::of(&self.data_dir) else { return };
         let size = self.reserve_size(space);
@@ -482,6 +504,8 @@ pub(crate) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
     loop {
         let dir = data_dir.clone();
         if let Ok(Some(now)) = spawn_blocking(move || Space::of(&dir)).await {
+            // Compare with the most free space since the last call of `on_drop`, so that a slow decline adds
+            // up.
             let peak = before.get_or_insert(now);
             if now.has_dropped_since(*peak) {
                 *peak = now;

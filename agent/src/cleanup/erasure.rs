@@ -1,7 +1,12 @@
 //! Deletes the files of erased tenants (`docs/adr/0193`).
 //!
-//! The name of each directory has its owner's [`TenantKey`]. It keeps that name until it is gone, even in a trash,
-//! so an erasure can be interrupted anywhere and repeated.
+//! When a tenant is erased, every node must delete its data and confirm that to the servers. The supervisor
+//! first removes the tenant's attempts. `FileErasure::run` then deletes the rest: caches, volumes, run
+//! directories and whatever the executors keep. Most entries are renamed into a trash directory, which is
+//! emptied at the end. If any step fails, the node does not confirm, and the whole erasure is repeated later.
+//!
+//! No progress is recorded. The name of each directory contains its owner's [`TenantKey`], even in the trash,
+//! so a repetition finds whatever an interrupted erasure has left.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -115,7 +120,8 @@ impl FileErasure {
         for_each_name(dir, |name| {
             let entry = dir.join(name);
             if release_cache_entry(&entry, &self.tenants)? {
-                // Another tenant may have just found a public layer.
+                // Layers of public images are shared, so another tenant may have just started to use this
+                // one. Fail in that case, and let the next try decide again.
                 let _lock = lock_unused(&entry).ok_or(io::ErrorKind::ResourceBusy)?;
                 self.discard(&entry)?;
             }
@@ -123,7 +129,9 @@ impl FileErasure {
         })
     }
 
-    /// Uses another thread, because a call to a shared file system may never return.
+    /// Deletes the tenants' run directories on another thread, because a call to a shared file system may
+    /// never return. Fails with `Unfinished` after a timeout, or if the thread of an earlier try is still
+    /// running.
     fn erase_run_dirs(&self) -> Result<(), Error> {
         let unfinished = || Error::Unfinished(self.run_dirs.clone());
         let lock = Arc::clone(&self.run_dirs_lock).try_lock_owned().map_err(|_| unfinished())?;
@@ -158,7 +166,8 @@ impl FileErasure {
             Ok(())
         });
 
-        // Only the agents that own the shared trash can fill it, and they empty it before they confirm.
+        // Skip a shared trash that belongs to another Unix user. Only agents that run as that user can have
+        // put anything there, and they empty it before they confirm the erasure.
         let shared_trash = dir.join(run_dirs::TRASH);
         if shared_trash.try_exists()? && shared_trash.symlink_metadata()?.uid() == geteuid().as_raw() {
             with_trash(dir, |opened| self.empty_trash(opened))??;
@@ -201,8 +210,11 @@ impl FileErasure {
         File::open(dir)?.sync_all()
     }
 
-    /// The servers withdraw routes on a separate stream, and the proxy saves its table in the background. A table that
-    /// is unusable, or that no proxy maintains, is deleted.
+    /// Checks that the service proxy's saved routing table no longer mentions the tenants.
+    ///
+    /// The servers withdraw routes on a separate stream, and the proxy saves its table in the background, so
+    /// this just fails until both have happened. A table that is unreadable, or that no proxy maintains, is
+    /// deleted.
     fn erase_routes(&self) -> Result<(), Error> {
         let dir = self.data_dir.join(PROXY_DIR);
         if self.has_proxy

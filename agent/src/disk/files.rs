@@ -1,4 +1,8 @@
 //! [`Disk`] backed by the real file system.
+//!
+//! The agent's journal does its I/O through that trait, so that tests can substitute a simulated disk. A
+//! `Buffered` write must survive a crash of the agent, and a `Synced` one also a power failure. The latter
+//! takes an fsync of the file, and of each directory that has gained an entry on the path to it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -183,6 +187,8 @@ impl Disk for FsDisk {
         }
 
         let length = file.metadata()?.len();
+
+        // After a failure, restore the old length, so that the next append does not follow a partial record.
         let written = file.write_all(bytes).and_then(|()| match durability {
             Durability::Synced => file.sync_data(),
             Durability::Buffered => Ok(()),
@@ -205,6 +211,8 @@ impl Disk for FsDisk {
             DirBuilder::new().recursive(true).mode(0o700).create(self.root.join(dir))?;
         }
 
+        // On some file systems, a later fsync of a new file also persists the new directories above it. Only
+        // the others need an fsync of the parent now.
         let parent = File::open(parent)?;
         if fsync::persists_new_entries(&parent) { Ok(()) } else { parent.sync_all() }
     }

@@ -1,5 +1,10 @@
 //! Measures the disk usage of tasks. A task can create an arbitrarily large directory tree, so memory use
 //! must not grow with the size of the tree.
+//!
+//! The agent's periodic cleanup uses these sizes to enforce tasks' disk limits and tenants' quotas. Tasks are
+//! untrusted, so the measurements also cover ways to hide usage: files that are deleted but still open, trees
+//! too deep to walk, and masses of empty files. A walk ends early, with a partial result, once `stop` returns
+//! true.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -38,7 +43,9 @@ pub(crate) fn attempt_usage(
 /// logs and records.
 pub(crate) fn log_usage(dir: &Path, per_file: u64, stop: &impl Fn() -> bool) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    // A shim that was killed has left its container's layer, which is then deleted with the logs.
+    // While a container runs, `attempt_usage` counts its writable layer. A layer that still exists after the
+    // exit was left by a killed shim (the task's supervising process). It is deleted with the logs, so it
+    // counts here.
     let is_live_layer =
         |entry: &fs::DirEntry| entry.file_name() == WRITABLE_LAYER_DIR && !dir.join(EXIT_FILE).exists();
     let own = entries.filter(|entry| entry.file_name() != TASK_DIR && !is_live_layer(entry));
@@ -91,7 +98,8 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
     let is_deleted =
         |open: &PathBuf| fs::read_link(open).is_ok_and(|to| to.to_string_lossy().ends_with(" (deleted)"));
 
-    // A container's process can change its root directory, but not its mount namespace.
+    // First pass: map mount namespaces to attempts. A container's process can hide its `/tmp` by changing its
+    // root directory, but cannot leave its namespace, so one recognized process identifies all the others.
     let mut namespaces = BTreeMap::new();
     let mut processes = Vec::new();
     for process in list(Path::new("/proc")) {
@@ -106,6 +114,8 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
         processes.push((process, namespace));
     }
 
+    // Second pass: collect each process's deleted files on the attempt's own devices. Keying them by inode
+    // counts a file once, however many descriptors refer to it.
     let mut files = BTreeMap::new();
     for (process, namespace) in processes {
         let Some((attempt, devices)) = namespaces.get(&namespace) else { continue };
@@ -137,6 +147,7 @@ impl WalkErrors {
             // These errors are expected, because a task may delete its own directories or make them
             // unreadable.
             Ok(_) | Err(ErrorKind::NotFound | ErrorKind::PermissionDenied) => {}
+            // This is `ENAMETOOLONG`: the path has grown beyond `PATH_MAX`.
             Err(ErrorKind::InvalidFilename) => self.too_deep = true,
             Err(_) => self.unreadable = true,
         }

@@ -3,6 +3,17 @@
 //! The least disruptive sufficient action is chosen: delete what finished work has left behind, stop tasks with
 //! large working files, or block the tenant from storing more files. Volumes and the directories of active
 //! runs are never deleted. A tenant and those that are named after it have one quota (`docs/adr/0194`).
+//!
+//! Such tenants, for example `shop` and `shop--acme`, are the *members* of a *group*. This module does no
+//! I/O: the periodic cleanup measures the usage and carries out the returned `Actions`. With a quota of 10
+//! GiB:
+//!
+//! ```text
+//! volumes  running tasks  leftovers   action
+//! 4 GiB    3 GiB          5 GiB       delete the largest leftovers until at most 3 GiB remain
+//! 4 GiB    1 + 7 GiB      none        stop the task with 7 GiB
+//! 12 GiB   none           none        block the tenant
+//! ```
 
 #[cfg(test)]
 mod tests;
@@ -126,7 +137,8 @@ impl Pressure {
 }
 
 impl Quota {
-    /// Returns the bytes that a group may keep.
+    /// Returns the bytes that a group may keep. A configured quota applies as it is. Under the default quota,
+    /// a group gives up only what the disk needs to recover, and is never cut below the quota.
     fn limit(self, group: &Group<'_>) -> u64 {
         let Some(Shortage { needed, desired }) = self.shortage else { return self.bytes };
         let finished = group.total(|usage| sum(&usage.finished));
@@ -231,7 +243,8 @@ impl Group<'_> {
         self.total(TenantUsage::bytes)
     }
 
-    /// Reduces the members that exceed their fair part of `limit`, largest first, until the group is within it.
+    /// Reduces the members that exceed their fair part of `limit`, largest first, until the group is within
+    /// it. `problem` is the phrase that follows a tenant's name in the reason for a block.
     fn reduce_to(&self, limit: u64, problem: &str) -> Actions {
         let name = self.name.unwrap_or_default();
         let sizes: Usage<'_> =
@@ -248,13 +261,18 @@ impl Group<'_> {
         let mut excess = self.bytes().saturating_sub(limit);
         for (tenant, part) in over {
             let (owner, usage) = self.members[tenant];
+
+            // Take no more than the group's remaining excess, and never push a member below its fair part.
             let member_limit = part.max(usage.bytes().saturating_sub(excess));
             let cut = usage.reduce_to(member_limit, owner, &problem);
             excess = excess.saturating_sub(usage.freed_by(&cut));
             actions.add(cut);
         }
 
-        // Blocking frees nothing, so each new member could otherwise add a fair part of its own.
+        // A blocked member keeps its volumes, so a group could grow without bound by creating new members
+        // that each fill a fair part. Block the whole group once its undeletable files are well over the
+        // limit. A member counts with at most `limit`, so that a single one cannot get all the others
+        // blocked.
         let overdraft = self.total(|usage| usage.persistent().min(limit)).saturating_sub(limit);
         if overdraft > limit / OVERDRAFT_DIVISOR || actions.blocked.len() > BLOCKED_MEMBERS_MAX {
             let remedy =
@@ -293,6 +311,7 @@ impl TenantUsage {
         sum(&self.volumes).saturating_add(sum(&self.unknown_volumes)).saturating_add(sum(&self.active))
     }
 
+    /// Returns the mildest actions that bring one owner within `limit` bytes, or block it if nothing can.
     fn reduce_to(&self, limit: u64, owner: &Owner, problem: &str) -> Actions {
         // If the files in use fit, deleting leftovers is enough.
         if let Some(capacity) = limit.checked_sub(self.in_use()) {
@@ -300,12 +319,14 @@ impl TenantUsage {
             return Actions { delete, ..Actions::default() };
         }
 
+        // Otherwise, stop the largest attempts until the rest fit next to the persistent files.
         let Owner::Tenant(tenant) = owner else { return Actions::default() };
         let stop = evict_largest(&self.attempts, limit.saturating_sub(self.persistent()));
         let stop: Vec<_> = stop.filter(|(bytes, _)| *bytes >= LARGE).collect();
 
-        // Tasks that still run keep leaving files behind. Retries may need run directories, and a few small logs
-        // are worth more than the space.
+        // Delete leftovers too, because the remaining tasks keep producing them. Spare the directories of
+        // finished runs, which a retry may need, and keep up to `LARGE` bytes in any case, so that small logs
+        // survive.
         let still_in_use = self.in_use().saturating_sub(sum(&stop));
         let capacity = limit.saturating_sub(still_in_use).max(LARGE);
         let mut leftovers = self.finished.clone();

@@ -1,4 +1,8 @@
 //! An in-memory disk with deterministic, seeded fault injection.
+//!
+//! Tests and the cluster simulation run the agent's journal on it to check crash recovery. Writes are visible
+//! at once, like those in a page cache. Until a file is synced, the disk also remembers its last durable
+//! contents, so that `power_loss` can keep the write, roll it back, or *tear* it, which leaves only a prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,6 +23,7 @@ pub struct SimulatedDisk {
     /// The directories that were created empty, and whether each is durable.
     dirs: BTreeMap<String, bool>,
     writes: u64,
+    /// The disk has failed once `writes` exceeds this number.
     fails_at: Option<u64>,
     skips_fsync: bool,
     full: bool,
@@ -147,6 +152,8 @@ impl SimulatedDisk {
             || self.files.keys().any(|file| file.starts_with(&dir))
     }
 
+    /// Replaces a file. Unless the write is synced, remembers the contents from before the first unsynced
+    /// write.
     fn put(&mut self, path: String, bytes: Vec<u8>, durability: Durability) {
         let old = self.files.insert(path.clone(), bytes);
         if durability == Durability::Synced && !self.skips_fsync {
@@ -258,6 +265,7 @@ impl Disk for SimulatedDisk {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
 
+        // Removals succeed during these shortages, for which `count_write` would return an error.
         if !self.full && !self.no_descriptors {
             self.count_write()?;
         }

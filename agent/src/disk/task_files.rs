@@ -223,6 +223,8 @@ impl Root {
                     return Ok(());
                 }
 
+                // A listing silently stops descending at an overlong path. A download descends anyway, and so
+                // fails instead of omitting files.
                 let is_too_long = relative.len() >= PATH_BYTES_MAX && !request.data;
                 if metadata.is_dir() && request.recursive && !is_too_long {
                     if pending.len() >= PENDING_MAX {

@@ -3,6 +3,10 @@
 //! A tree left by a task can have any size and depth, and permissions that prevent deletion.
 //! Latency-sensitive code therefore only calls [`discard`], which renames. [`empty`] deletes in the
 //! background and resumes after a restart.
+//!
+//! An entry is named `ORIGIN~SUFFIX`, where `ORIGIN` is the name of the discarded directory and the suffix
+//! makes the name unique. Subdirectories that move to the top level inherit the origin, so the erasure of a
+//! tenant can tell whether any of its files remain.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -41,7 +45,8 @@ pub fn discard(dir: &Path, trash: &Path) -> io::Result<()> {
     };
     create_trash_dir(trash)?;
 
-    // Restarted services discard many directories of the same name.
+    // Restarted services discard many directories of the same name. With the inode number in the new name,
+    // the first candidate is almost always free.
     move_to_free_name(dir, |number| trash.join(format!("{name}{SEPARATOR}{inode}.{number}")))
 }
 

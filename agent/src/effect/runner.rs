@@ -2,6 +2,11 @@
 //!
 //! It may block on a disk, a container engine or an executor's full queue, but nothing blocks on it. While it
 //! is busy, the driver accumulates effects into the next batch.
+//!
+//! An *effect* is a request from the supervisor, the agent's I/O-free state machine, such as "start these
+//! attempts". The *journal* is the agent's crash-safe record. Two things must be durable in it before an
+//! attempt starts: the newest fencing token, so that a restarted agent still rejects a deposed leader, and
+//! the attempt's assignment, so that a restarted agent does not start it again.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -93,6 +98,7 @@ impl<D: Disk> EffectRunner<D> {
             match effect {
                 // Skip the write: the attempt's result is in this batch and already includes the start time.
                 Effect::RecordState { name, state } if state.stop.is_none() && ended.contains(&name) => {}
+                // `persist_fence` has handled this above.
                 Effect::PersistFence(_) => {}
                 Effect::SetHome(home) => {
                     self.executors.iter_mut().for_each(|executor| executor.on_registered(home));
@@ -185,7 +191,8 @@ impl<D: Disk> EffectRunner<D> {
         Ok(EffectResult::JournalPurged(result))
     }
 
-    /// Persists the newest fencing token in the batch.
+    /// Persists the newest fencing token in the batch, or else retries one that an earlier batch could not
+    /// write.
     fn persist_fence(&mut self, effects: &[Effect]) -> Result<(), journal::Error> {
         let newest = effects.iter().rev().find_map(|effect| match effect {
             Effect::PersistFence(fence) => Some(*fence),

@@ -1,5 +1,11 @@
 //! Requests and responses of Consul's KV and session endpoints; see <https://developer.hashicorp.com/consul/api-docs>.
 //! A parameter or field that Berth cannot honor is an error.
+//!
+//! Berth offers this subset so that software such as Patroni can elect a leader without a Consul cluster. A
+//! client creates a *session* with a TTL, keeps renewing it, and locks a key with
+//! `PUT /v1/kv/KEY?acquire=ID`. This file only translates: `Call::parse` turns an HTTP request into a call
+//! for Berth's servers, and `entries`, `outcome`, `session` and `error` turn the answers into Consul's
+//! responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,6 +89,8 @@ fn get(key: String, query: &mut Query) -> Result<Call, Error> {
     let wait_ms = query.0.remove("wait").map(|wait| parse_millis(&wait)).transpose()?;
     let wait_ms = wait_ms.filter(|wait| *wait > 0).unwrap_or(DEFAULT_WAIT_MS).min(WAIT_MAX.0);
 
+    // `attempt` and `restarts` identify the caller, and are filled in by `Instance::read`. A nonzero `index`
+    // makes this a blocking query, which waits up to `wait_ms` for a change.
     let request = KvReadRequest { attempt: 0, restarts: 0, key, recurse, index, wait_ms };
     Ok(Call::Read { request, raw: !recurse && query.flag("raw")? })
 }
@@ -209,6 +217,7 @@ fn parse_id(text: &str) -> Result<u64, Error> {
     }
 }
 
+/// Formats a 64-bit session ID as the UUID that Consul's clients expect, with the upper half zero.
 fn format_id(id: u64) -> String {
     format!("00000000-0000-0000-{:04x}-{:012x}", id >> 48, id & 0xffff_ffff_ffff)
 }
@@ -246,6 +255,7 @@ fn entry(entry: &KvEntry) -> Value {
     fields
 }
 
+/// Answers a write with the ID of the session that it created, or else with whether it was applied.
 pub(super) fn outcome(written: &KvWriteReply) -> Reply {
     json_response(&match written.session {
         0 => json!(written.outcome() == KvOutcome::Applied),

@@ -1,4 +1,12 @@
-//! Makes calls for one instance, and performs the steps of [`super::leader_fence`] before it returns a reply.
+//! Forwards the lock API calls of one service instance to the servers, and keeps its fence up to date.
+//!
+//! An instance becomes its service's leader by acquiring the leader lock with a session, which expires unless
+//! it is renewed. A leader that is cut off must be gone before another one gets the lock. Its *fence* ensures
+//! that: a deadline at which a watchdog on this node kills the instance, and which each renewal extends.
+//!
+//! An instance must never learn that it leads before its fence is armed. Every reply is therefore held back
+//! while `drive` performs the steps that the state machine in [`super::leader_fence`] asks for. Two different
+//! locks are involved: the leader lock on the servers, and a local lock that serializes changes to the fence.
 
 use std::io;
 use std::path::PathBuf;
@@ -84,7 +92,8 @@ impl Instance {
             _ => WriteKind::Other,
         };
 
-        // An instance must not get a lock for which it cannot be fenced.
+        // A tenant may have only so many watchdogs on a node. Check that first, because an instance must not
+        // get a lock if its deadline could not be enforced.
         if matches!(kind, WriteKind::Acquire(_)) {
             let fence = self.fence().await?.clone();
             blocking(move || fence.check_share()).await?;
@@ -168,7 +177,8 @@ impl Instance {
         Ok(())
     }
 
-    /// Locks the fence. Returns `None` if the instance has never been the leader, and so needs no watchdog.
+    /// Takes the fence's local lock. `holder` is the instance's session that holds the leader lock, if any.
+    /// Returns `None` if the instance has never been the leader, and so needs no watchdog.
     async fn lock_for(
         &self,
         servers: &Connections<'_>,
@@ -188,7 +198,7 @@ impl Instance {
         }
     }
 
-    /// Polls for the lock, because waiting for it would let tenants occupy threads.
+    /// Polls for the fence's local lock. A blocking wait would let a tenant tie up one thread per request.
     async fn lock(&self) -> io::Result<FenceGuard> {
         loop {
             let fence = self.fence().await?.clone();

@@ -1,5 +1,10 @@
-//! The proxy's connections to the servers. Reads and renewals are hedged (Dean and Barroso, "The Tail at Scale"),
-//! because waiting for a frozen server to time out could cost a leader its lock.
+//! The gRPC client through which the service proxy forwards tasks' calls for keys, sessions and locks.
+//!
+//! A service's leader loses its lock, and is killed, unless it renews its session in time. It cannot wait for
+//! a frozen server to time out, so reads and renewals are *hedged* (Dean and Barroso, "The Tail at Scale"):
+//! the server that answered last is asked at once, the second after 250 ms, the third after 500 ms, and the
+//! first answer wins. A write must not be applied twice, so a hedged read first finds a working server, and
+//! the write goes only to that one.
 //!
 //! Each tenant has connections of its own. HTTP/2 implementations close a connection on which many streams are reset
 //! (CVE-2023-44487), and a task can cause that by abandoning its requests.
@@ -40,12 +45,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The preferred server is forgotten after this many reloads, because it may be a distant standby.
 const RELOADS_PER_PREFERENCE: u64 = 60;
-/// Further calls to a server wait their turn. Together with [`WATCHES_MAX`], this stays within its limit for one node.
+/// The maximum number of concurrent calls to one server; further ones wait. Together with [`WATCHES_MAX`],
+/// this stays within what a server accepts from one node.
 const CALLS_MAX: usize = 256;
-/// Further blocking reads return after [`DEGRADED_WAIT`], which Consul's clients must expect anyway.
+/// The maximum number of concurrent blocking reads (long polls). Further ones return the current value after
+/// at most [`DEGRADED_WAIT`]. Consul's clients must expect such early returns anyway.
 const WATCHES_MAX: usize = 512;
 const DEGRADED_WAIT: Duration = Duration::from_secs(1);
-/// Any key would do, but one that does not exist is cheapest.
+/// The key that `find_server` reads to test a server. One that does not exist is cheapest.
 const PROBE_KEY: &str = ".probe";
 
 #[derive(Debug, Clone)]
@@ -205,6 +212,7 @@ impl Connections<'_> {
     }
 
     pub(super) async fn read(&self, request: KvReadRequest) -> Result<KvReadReply, Error> {
+        // A nonzero index asks to wait for a change after that index.
         if request.index > 0
             && let Some(reply) = self.watch(request.clone()).await
         {
@@ -235,7 +243,8 @@ impl Connections<'_> {
     /// Sends a write once, unless it is idempotent.
     pub(super) async fn write(&self, request: KvWriteRequest) -> Result<KvWriteReply, Error> {
         if let Some(Write::DestroySession(_)) = request.write {
-            // Only the reply disarms the fence, so losing it would kill a leader that has stepped down.
+            // The node cancels a leader's kill deadline (its fence) only when it sees the reply. A lost reply
+            // would thus kill a leader that has stepped down properly, so try once more.
             return match self.write_once(request.clone()).await {
                 Err(Error::OutcomeUnknown(cause)) => {
                     self.write_once(request).await.map_err(|_| Error::OutcomeUnknown(cause))
@@ -253,6 +262,8 @@ impl Connections<'_> {
 
         match timeout(CALL_TIMEOUT, client.locks.write(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
+            // A status with one of Berth's error codes is a server's answer. Any other may come from the
+            // transport, after the write was applied.
             Ok(Err(status)) if is_final(&status) || error_code(&status).is_some() => {
                 Err(Error::Rejected(status))
             }
@@ -268,7 +279,8 @@ impl Connections<'_> {
                 KvReadRequest { attempt, restarts, key: PROBE_KEY.to_owned(), ..KvReadRequest::default() };
             match client.locks.read(probe).await {
                 Err(status) if error_code(&status) != Some(ErrorCode::Overloaded) => Err(status),
-                // The rate limit for reads must not block writes.
+                // `Overloaded` also shows that the server responds, and the rate limit for reads must not
+                // block writes.
                 Ok(_) | Err(_) => Ok(client),
             }
         })

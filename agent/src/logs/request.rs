@@ -1,4 +1,10 @@
 //! The state of one log request: its streams, credit and offsets.
+//!
+//! The log server keeps an `OpenRequest` for each reader of a task's stdout and stderr, and calls `step`
+//! repeatedly to get the next frame. *Credit* is the flow control: the reader grants a number of bytes, each
+//! data frame uses some up, and at zero the request pauses until more is granted or it times out. A request
+//! with `follow` waits for new output until the attempt has finished. Any other ends at the current end of
+//! the log.
 
 use std::collections::VecDeque;
 use std::io;
@@ -155,7 +161,7 @@ pub(super) fn streams(open: &LogOpen) -> Option<&'static [Stream]> {
         LogStream::Unspecified => return None,
         LogStream::Stdout => &[Stream::Stdout],
         LogStream::Stderr => &[Stream::Stderr],
-        // Each stream has its own offsets.
+        // Each stream has its own offsets, so one nonzero offset cannot apply to both.
         LogStream::Both if matches!(open.from, Some(From::Offset(1..))) => return None,
         LogStream::Both => &[Stream::Stdout, Stream::Stderr],
     };

@@ -1,5 +1,10 @@
 //! Checks the node's network setup periodically, and repairs it (`docs/adr/0133`). The checks use no tenant's input, so a
 //! failure that persists makes the node unhealthy.
+//!
+//! Tasks reach services through firewall rules and a kernel route that lead to the node's proxy, and other
+//! programs on the host may remove those. Each check restores the firewall rules, asks the proxy for its
+//! status, and uses a *probe* to connect to it the way a task would. The agent reports the resulting
+//! `Findings` to the servers, as the node's health and attributes.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -15,7 +20,8 @@ use super::{ServiceNetwork, lock};
 
 /// The minimum time between two checks.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
-/// The pause after a check that passed is also this many times as long as that took, on hosts with very many rules.
+/// After a successful check, the pause is this many times the check's duration, within the bounds. This
+/// limits the CPU usage on hosts with very many firewall rules.
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The node is unhealthy after this many failed checks in a row. One may fail while the proxy is restarting.

@@ -2,6 +2,17 @@
 //!
 //! They are bind mounts, so they must be changed in place. A resolver may be reading one at any time, so a line
 //! never moves: it is overwritten with empty lines when it is removed, and a new one goes into the first gap.
+//!
+//! For example, with `.` for a line feed, removing `bbbb` and adding `dd` leaves `cc` at its offset:
+//!
+//! ```text
+//! before: aa.bbbb.cc.
+//! after:  aa.dd...cc.
+//! ```
+//!
+//! The files map the names of services to virtual IP addresses. Which names a task sees is its *scope*: those
+//! of its tenant, plus those of its run if the run has services. Sandboxed tasks with the same scope share
+//! one file, whereas each container of an engine such as Docker has its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -123,7 +134,8 @@ impl HostsFiles {
     fn forget_unused(&mut self) {
         let used: BTreeSet<&PathBuf> = self.users.values().collect();
         for (path, scope) in self.files.iter().filter(|(path, _)| !used.contains(path)) {
-            // A tenant's file stays, because replacing it would invalidate the sandboxes of the tenant's slots.
+            // Delete only the agent's per-run files. A tenant's file may still be mounted in idle sandboxes
+            // that are kept for reuse, and a new file at the same path would invalidate those.
             if scope.run.is_some() && path.starts_with(&self.dir) {
                 log_failure(fs::remove_file(path), "remove", path);
             }
@@ -142,6 +154,8 @@ impl HostsFiles {
             self.outdated.extend(self.files.keys().cloned());
         }
 
+        // Each update from the servers is a new `Arc`, so equal pointers mean that nothing has changed.
+        // Otherwise, a scope is affected if the tenant-wide names (run `None`) or those of its run differ.
         if self.routes.as_ref().map(Arc::as_ptr) != routes.as_ref().map(Arc::as_ptr) {
             let mut changed: BTreeSet<&Scope> = self.files.values().collect();
             changed.retain(|Scope { tenant, run }| match self.routes.as_ref().zip(routes.as_ref()) {
@@ -182,8 +196,9 @@ impl HostsFiles {
         result
     }
 
-    /// Returns the number of names that it has written, or `None` if a task holds a lease on the file (fcntl(2)). Waiting for
-    /// that would hold up every tenant.
+    /// Rewrites a file, and returns the number of names in it. Returns `None` without writing if a task holds
+    /// a lease on the file (`F_SETLEASE` in fcntl(2)), because waiting for the lease would hold up every
+    /// tenant.
     fn write(&self, path: &Path, scope: &Scope) -> Result<Option<usize>, Error> {
         match self.rewrite_in_place(path, scope) {
             Ok(names) => Ok(Some(names)),

@@ -1,4 +1,11 @@
 //! Starts, adopts and configures the proxy process. Every call blocks.
+//!
+//! The service proxy is a separate process, so that connections survive a restart of the agent. A new agent
+//! *adopts* the running proxy if its release and settings are the wanted ones. Otherwise it starts another,
+//! which takes over the old one's listeners.
+//!
+//! `ServiceNetwork` calls `ensure_running` and the `set_` methods about once a second. `Running` remembers
+//! what the proxy has been told, so unchanged data is not sent again, and a new proxy receives everything.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
@@ -95,7 +102,8 @@ impl ProxyProcess {
             Err(_) => {}
         }
 
-        // The agents on a host may compete for the default port, and the loser then picks another.
+        // Try twice. Two agents on one host may both find the default port free, and only one proxy can bind
+        // it. The loser's second try sees that the port is taken, and picks another.
         let started = self.adopt_or_start().or_else(|_| self.adopt_or_start());
         self.running = started.map_err(|error| NotRunning::StartFailed(Arc::new(error)));
         self.running().map(drop)
@@ -110,7 +118,8 @@ impl ProxyProcess {
         let wanted = self.proxy_config(found.as_ref());
         let status = match found {
             Some(status) if status.config == wanted => status,
-            // The old proxy is still routing, so it must keep learning who owns which address.
+            // If the replacement fails, adopt the old proxy. It still forwards traffic and identifies callers
+            // by their addresses, so it must keep learning which task has which address.
             Some(old) => self.spawn(&wanted).unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot replace the service proxy; it keeps its old release and settings");
                 old
@@ -243,7 +252,8 @@ impl ProxyProcess {
         Ok(())
     }
 
-    /// Ensures that the proxy no longer attributes an address to this attempt, if need be by killing the proxy.
+    /// Makes the proxy forget an attempt, and kills the proxy if that fails. Otherwise the next task with the
+    /// same IP address could be taken for this attempt, and reach its tenant's services.
     pub(super) fn remove_task(&mut self, attempt: AttemptId) {
         let removed = self.call(|client| client.remove_task(attempt));
         let Ok(running) = &mut self.running else { return };

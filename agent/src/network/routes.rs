@@ -1,4 +1,8 @@
 //! The routes that the servers have sent, as names for hosts files and as a table for the proxy.
+//!
+//! A *route* describes one service: its ports, the attempts that serve it (its *targets*), and its virtual IP
+//! addresses. A service can have one address that is load-balanced, one for each instance, and, if it elects
+//! a leader, one for the leader and one for the other instances. A *peer* is the proxy of another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -61,6 +65,7 @@ impl Routes {
         self.routes.values().map(|route| route.tenant.clone()).collect()
     }
 
+    /// Returns the routes that are private to `run`, or the tenant-wide ones if that is `None`.
     fn owned_by(&self, tenant: &str, run: Option<u64>) -> impl Iterator<Item = &Route> {
         // A route's key starts with its tenant's name.
         let name = berth_shares::name_in(tenant);
@@ -74,8 +79,9 @@ impl Routes {
             .any(|route| attempt.is_none_or(|attempt| leads_to(route, attempt)))
     }
 
-    /// Returns true if another instance of the attempt's service can take its traffic now. None can take a
-    /// leader's, because the lock is released only after the stop signal.
+    /// Returns true if another ready instance of the attempt's service can take its traffic during a drain.
+    /// That is never so for a leader: it gives up its lock only after the stop signal, which follows the
+    /// drain.
     pub(super) fn has_alternative(&self, attempt: AttemptHandle) -> bool {
         let own = self.routes.values().filter(|route| leads_to(route, attempt));
         let own = own.filter(|route| route.leader.is_none_or(|leader| leader.holder != Some(attempt.0)));
@@ -108,6 +114,7 @@ impl Routes {
             }
         }
 
+        // A scope with services also gets the name of the lock API, which the proxy itself serves.
         if !names.is_empty() {
             names.insert(locks::HOSTNAME.to_owned(), VirtualIp::PROXY.address());
         }
@@ -195,6 +202,8 @@ fn port(port: &RoutePort, publish: Option<u32>) -> Option<Port> {
         port: port.port.try_into().ok()?,
         protocol: if port.http { Protocol::Http } else { Protocol::Tcp },
         publish: publish.and_then(|port| port.try_into().ok()),
+        // Attempts of other versions of the service may name the port differently. An empty name means that
+        // the attempt lacks the port.
         other_names: port
             .other_names
             .iter()

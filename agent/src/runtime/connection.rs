@@ -1,5 +1,11 @@
 //! A connection to a server and its session stream. The submodules implement the other RPCs on the
 //! connection.
+//!
+//! The *session* is a bidirectional gRPC stream, on which the agent sends heartbeats and reports, and the
+//! leader sends assignments. This module only moves messages: the supervisor decides which server to dial and
+//! when to give up, and receives each event as an `Input` with the session's ID. The other RPCs, such as
+//! those for logs and routes, start once the leader has *welcomed* (accepted) the node, and end with the
+//! connection.
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -212,6 +218,8 @@ async fn run_other_rpcs(
     closed: CancellationToken,
 ) {
     let Ok(fence) = welcome.await else { return };
+
+    // A later epoch means that the cluster has been restored, so its state may lack attempts that ran here.
     if fence.cluster_epoch > FIRST_EPOCH {
         restore::send_recovered_attempts(server.clone(), &context).await;
     }

@@ -1,5 +1,10 @@
 //! The event loop that owns the supervisor, feeds it inputs and executes its outputs. It never blocks: slow
 //! work goes to the effect thread, one batch at a time.
+//!
+//! The *supervisor* is the agent's state machine, and does no I/O. Connections, executors and background
+//! tasks all reach it through one queue of `Request`s. *Effects* are those of its outputs that may block,
+//! such as writing the journal or starting a task. They accumulate here until the effect thread reports the
+//! previous batch as done, which keeps them in order and lets many starts share one fsync.
 
 use std::io;
 use std::sync::Arc;
@@ -130,6 +135,7 @@ impl Driver {
         self.handle(Input::StopAll { grace_max: limits.grace_max });
         self.serve_until(Supervisor::is_idle, limits.kill_after, requests).await;
 
+        // Kill whatever is still running.
         self.handle(Input::StopAll { grace_max: Millis(0) });
         self.serve_until(Supervisor::has_shut_down, FINAL_ACK_TIMEOUT, requests).await;
 
@@ -198,6 +204,7 @@ impl Driver {
         self.handle(Input::Tick);
     }
 
+    /// Passes an input to the supervisor and executes the outputs, including those of any follow-up inputs.
     fn handle(&mut self, input: Input) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {

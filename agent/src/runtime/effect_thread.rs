@@ -1,5 +1,10 @@
 //! The thread that runs effects and inspects the host. It may block on a disk or a container engine, and no
 //! other thread waits for it.
+//!
+//! *Effects* are the journal writes and executor calls that the supervisor asks for. The driver, which is the
+//! agent's event loop, sends them in batches. This thread owns the executors, so between batches it also
+//! *probes* the node's capacity and health, and *sweeps* for orphans: processes and containers that belong to
+//! no known attempt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -108,6 +113,7 @@ impl EffectThread {
             .filter(|executor| executor.kinds().iter().any(|kind| self.enabled.contains(kind)))
     }
 
+    /// Returns the kinds of task that the enabled executors can run, each with its current health.
     fn offers(&mut self) -> Vec<(ExecutorKind, Health)> {
         self.executors().flat_map(|executor| executor.offered_kinds()).collect()
     }

@@ -1,5 +1,10 @@
 //! Turns the outcomes of checks into readiness. Each change costs a log entry and new routes on every node, so an
 //! attempt that flaps is held unready for exponentially longer, much as in route flap damping (RFC 2439).
+//!
+//! Each running service instance has a `Verdict`. Its monitor runs a health check, passes the outcome to
+//! `record`, and sleeps for `pause`. An instance becomes unready after `threshold` consecutive failures. It
+//! becomes ready at the first success after its *hold time*, which is 0, 1, 2, 4 and up to 30 seconds for
+//! successive losses of readiness.
 
 use berth_types::job_spec::{Health, HealthCheck};
 use berth_types::time::Millis;
@@ -23,9 +28,13 @@ pub(super) struct Verdict {
     started: BootTime,
     /// The number of consecutive failed checks.
     failures: u32,
+    /// Ready, or else the reason why not. `None` until the first verdict.
     current: Option<Result<(), String>>,
+    /// When `current` last changed.
     changed: BootTime,
+    /// True once the instance has been ready.
     was_ready: bool,
+    /// Successful checks do not make the instance ready before this time.
     held_until: BootTime,
     next_hold: Millis,
 }
@@ -65,7 +74,9 @@ impl Verdict {
         self.failures = if outcome.is_ok() { 0 } else { self.failures.saturating_add(1) };
         let is_due = match (&self.current, &outcome) {
             (_, Ok(())) => now >= self.held_until,
-            // Only the reason changes, as it often does during startup.
+            // The instance stays unready, and at most the reason changes, as it often does during startup.
+            // Publish a new reason only when the instance's age has doubled since the last change, or after
+            // `HOLD_MAX`.
             (Some(Err(_)), Err(_)) => now.since(self.changed) >= self.age(self.changed).min(HOLD_MAX),
             (None | Some(Ok(())), Err(_)) => self.failures >= self.threshold,
         };

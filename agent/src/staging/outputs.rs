@@ -1,4 +1,13 @@
 //! Turns a task's output file into a report, by moving its files and long lists to the blob store.
+//!
+//! A task writes `KEY=VALUE` lines to the file `BERTH_OUTPUT`. Repeating a key makes a list, and `KEY<PATH`
+//! outputs a file. The agent's *report* of the result goes into the Raft log, so it has room for only
+//! `OUTPUT_BYTES_MAX` bytes of outputs. After a task has succeeded, `store` makes them fit:
+//!
+//! 1. It uploads each file as a *blob*, which the servers store by its digest, and replaces the path with
+//!    that digest.
+//! 2. While the rest is too large, it splits the longest list into *pages*, which become blobs too. The
+//!    report keeps only the digest and the number of values of each page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -27,8 +36,11 @@ const VALUE_BYTES_MAX: usize = OutputPage::BYTES_MAX / 2;
 /// The keys that the state machine reads for lineage, and that must therefore stay inline.
 const LINEAGE_KEYS: [&str; 4] = ["read", "wrote", "version", "data_version"];
 
-/// Returns whether a result must not be reported as it is. The servers trust the references in a report, so this
-/// includes every result whose references they would accept.
+/// Returns true if a result must pass through `store`, because its output is too large or has `KEY<...`
+/// lines.
+///
+/// The servers trust such lines in a report as references to blobs. A task must not be able to forge one, so
+/// no output in which the servers would find a reference may be reported as the task wrote it.
 pub(super) fn need_storing(end: &AttemptResult) -> bool {
     let has_reference = || {
         OutputLine::parse_all(&end.output)
@@ -157,6 +169,7 @@ struct List {
 }
 
 impl List {
+    /// Returns the size of the list as `KEY=VALUE` lines.
     fn inline_bytes(&self, key: &str) -> usize {
         self.text.len() + self.count * (key.len() + "=".len())
     }
@@ -223,7 +236,7 @@ fn group_by_key<'a>(
         list.text.extend([value, "\n"]);
         list.count += 1;
 
-        // A file's text form can be much longer than its path.
+        // Check the size again, because the digest that replaces a path can be much longer than the path.
         bytes += value.len() + 1;
         check_size(bytes)?;
         if lists.len() > KEYS_MAX || key.len() > OUTPUT_BYTES_MAX {

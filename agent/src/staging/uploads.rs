@@ -6,6 +6,11 @@
 //! ```
 //! The files are not synced, so a copy is valid only until the host restarts. Files that a recent upload of the same
 //! tenant also has are hard links to those, so a small change causes a small download.
+//!
+//! An *upload* is a directory that a user submitted with a job. Its *manifest* lists the path and digest of
+//! each file, and `NAME` consists of the tenant and the manifest's digest. Before an attempt starts, `fetch`
+//! downloads the manifest and the missing files from the servers, and verifies them. A lock per upload makes
+//! concurrent attempts share one download.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -130,6 +135,9 @@ async fn read_manifest(
     verify: bool,
 ) -> Result<Option<Manifest>, Error> {
     let mut encoded = Vec::<u8>::new();
+
+    // The manifest's size is unknown, so request the ranges of the largest possible one until a read is
+    // short.
     let largest = Blob { digest, size: MANIFEST_BYTES_MAX };
     for range in largest.ranges() {
         let data = client.read_upload(attempt, &[range], verify).await?.pop().unwrap_or_default();
@@ -151,7 +159,11 @@ async fn read_manifest(
     .await
 }
 
-/// An incomplete copy of an upload. Each blocking step owns it, so the lock outlasts a cancelled attempt's last step.
+/// A download in progress.
+///
+/// Each step runs on a blocking thread, which continues even if the attempt is cancelled. The steps take this
+/// value, and with it the upload's lock, so that no other download can start while one of them is still
+/// writing.
 struct Download {
     layout: Layout,
     name: String,

@@ -1,4 +1,14 @@
 //! The in-memory table of attempts, with indexes for timers and retention.
+//!
+//! An attempt is one execution of a task on this node. The supervisor moves it through three stages:
+//!
+//! 1. *Live*: it has no result yet. A live attempt is also *expired* if the node has been out of contact with
+//!    the servers for longer than its disconnect timeout. It is then frozen or stopped.
+//! 2. *Ended*: it has a result, but the servers still track it.
+//! 3. *Forgotten*: the servers no longer track it. Its directory remains until retention evicts it.
+//!
+//! The timer indexes and counters are derived from the attempts' fields. To keep them consistent, every
+//! change removes the attempt from the indexes, modifies it, and adds it again; see `Attempts::update`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +104,9 @@ impl Attempt {
         attempt_span(handle, self.launch.as_ref().map(|launch| &launch.labels))
     }
 
-    /// Returns when the attempt's backoff ends. A stop ends it at once, because there is no process to wait for.
+    /// Returns when a crashed service is due to restart, or `None` if it is not waiting for that. After a
+    /// stop request this is time 0, which is always due, because no process exists whose exit would finish
+    /// the attempt.
     fn backoff_end(&self) -> Option<BootTime> {
         let restart = self.state.restart?;
         if !restart.crashes.in_backoff {
@@ -110,8 +122,8 @@ impl Attempt {
         self.state.started.map(|(_, boot)| boot + timeout)
     }
 
-    /// Returns true if the attempt is frozen when its disconnect timeout expires. One that has not started has no work
-    /// to lose, and must not start later.
+    /// Returns true if the attempt should be frozen, instead of stopped, when its disconnect timeout expires.
+    /// One without a process is stopped: it has no work to lose, and must not start after the timeout.
     pub(super) fn is_freezable(&self) -> bool {
         self.state.has_process() && self.launch.as_ref().is_some_and(|launch| launch.freeze_limit.is_some())
     }
@@ -276,6 +288,7 @@ impl Attempts {
         self.expired.get(&handle).copied()
     }
 
+    /// Records when an attempt's disconnect timeout expired, which suspends its timers. `None` resumes them.
     pub(super) fn set_expired(&mut self, handle: AttemptHandle, at: Option<BootTime>) {
         let Some(attempt) = self.tracked.remove(&handle) else { return };
         self.remove_from_indexes(handle, &attempt);

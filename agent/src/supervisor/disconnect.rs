@@ -7,6 +7,12 @@
 //! ```
 //! Shims do the freezing and thawing, because the agent may be down. They follow the contact file, which this module
 //! writes. An attempt that its shim has not frozen in time is stopped.
+//!
+//! The servers eventually give up on a silent node and run its tasks elsewhere. So that two copies never run
+//! at once, an attempt *expires* when the node has had no contact for its disconnect timeout. Freezing
+//! suspends its processes, which preserves their work in case the servers turn out not to have replaced it. A
+//! *shim* is the process that supervises one task, and the *contact file* holds the time of the last contact
+//! and the expired attempts.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +61,8 @@ impl Supervisor {
         }
 
         if self.contact.is_none() {
-            // Those that are not frozen run until the deadlines that their shims remember, which is no reason to stop them.
+            // These expiries were only assumed. A shim whose own deadline has not passed rightly leaves its
+            // task running, so do not stop tasks for not being frozen.
             self.freeze_checks.clear();
         }
     }
@@ -112,10 +119,11 @@ impl Supervisor {
         self.stop(handle, grace, StopCause::Disconnected, out);
     }
 
-    /// Lets the expired attempts continue that the leader still counts as live.
+    /// Thaws the expired attempts that the leader still wants to run.
     ///
-    /// Contact alone proves nothing, because the servers may have abandoned an attempt before it. Once the session has
-    /// delivered the full desired state, reconciliation is stopping all such attempts.
+    /// Renewed contact is not enough, because the servers may have given up on an attempt during the outage.
+    /// So wait for the leader's full list of this node's attempts. Reconciliation marks every attempt that is
+    /// not wanted as `stopping`, which leaves the confirmed ones.
     pub(super) fn confirm_attempts(&mut self, now: BootTime, out: &mut Vec<Output>) {
         if !self.session.has_desired_state() && !is_injected(Bug::UnconfirmedThaw) {
             return;
@@ -124,7 +132,8 @@ impl Supervisor {
         let expired: Vec<_> = self.attempts.expired().collect();
         for (handle, since) in expired {
             let Some(attempt) = self.attempts.get(handle) else { continue };
-            // The leader's messages may have waited for this process for longer than the timeout.
+            // If the agent itself was stalled, the list that it has just read may be older than the timeout,
+            // and then confirms nothing.
             let is_recent =
                 attempt.disconnect_timeout().is_some_and(|timeout| now < self.session.contact() + timeout);
             if is_recent && attempt.is_freezable() && !attempt.stopping {

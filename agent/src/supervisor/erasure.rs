@@ -5,6 +5,11 @@
 //! ```
 //! Nothing about an erasure is persisted. The leader repeats its request until it is confirmed, which also resumes
 //! the work after a crash, a failure, or the exit of the last attempt.
+//!
+//! To *erase* a deleted tenant is to remove every trace of it from the node. The supervisor does no I/O, so
+//! the steps are a chain of callbacks: `erase` asks for the journal to be rewritten without the tenants'
+//! attempts, `on_journal_purged` asks for their files to be deleted, and `on_files_erased` confirms. The
+//! servers number their erasures, and one confirmation covers all of them up to a number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +51,8 @@ struct Erasure {
     tenants: BTreeSet<TenantKey>,
     /// The number up to which the request covers all erasures, which the confirmation repeats.
     through: u64,
-    /// After a restore, `through` stands for other erasures, and the tenants may exist again.
+    /// The cluster's epoch at the time of the request. A restore from a backup changes the epoch and voids
+    /// the request, because the numbers may then stand for other erasures, and the tenants may exist again.
     cluster_epoch: u64,
     started: BootTime,
     /// Why the request cannot be confirmed, even if the files of `tenants` are deleted.
@@ -87,7 +93,8 @@ impl Supervisor {
         self.erasures.current = Some(Erasure { tenants, through, cluster_epoch, started: now.boot, error });
     }
 
-    /// Deletes the files even if the journal could not be purged, because that may need their space.
+    /// Requests the deletion of the files. It does so even if the purge has failed, because on a full disk
+    /// the next purge may need the space that the deletion frees.
     pub(super) fn on_journal_purged(&mut self, result: Result<(), String>, out: &mut Vec<Output>) {
         let Some(mut erasure) = self.take_erasure() else { return };
         out.push(Output::EraseFiles(erasure.tenants.clone()));
@@ -142,7 +149,8 @@ impl Supervisor {
         for (attempt, tracked) in self.attempts.iter() {
             let Some(launch) = &tracked.launch else { continue };
             if tracked.is_live() {
-                // An instance of a template uses the upload of the template's tenant.
+                // An attempt can also use another tenant's files: a job that was instantiated from a template
+                // runs the directory that the template's tenant uploaded.
                 let upload_owner = launch.upload.as_deref().and_then(TenantKey::of_entry);
                 for owner in upload_owner.into_iter().chain([launch.labels.tenant_key()]) {
                     if tenants.contains(&owner) {

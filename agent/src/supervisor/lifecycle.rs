@@ -1,4 +1,12 @@
 //! The attempt lifecycle: applies the actions from reconciliation and handles executor events.
+//!
+//! ```text
+//! start ──> on_started ──> (stop) ──> on_finished ──> forget
+//! ```
+//! Reconciliation compares the leader's assignments with this node's attempts, and yields `Action`s. The
+//! methods here update the table of attempts, queue reports for the leader, and append effects (journal
+//! writes and executor calls) to `out`, which are executed later and in order. An attempt that the node
+//! refuses gets a result at once, from `finish_unstarted`, and never enters the journal.
 
 use std::path::{Component, Path};
 
@@ -60,7 +68,8 @@ impl Supervisor {
         self.stop(handle, grace, StopCause::Requested, out);
     }
 
-    /// Accepts and starts attempts. A node that is shutting down hands them back.
+    /// Accepts and starts attempts. A node that is shutting down reports them as preempted instead, so that
+    /// the servers place them again.
     fn start(&mut self, assignments: Vec<Assignment>, now: Now, out: &mut Vec<Output>) {
         if self.stopping {
             for Assignment { attempt, name, intent } in assignments {
@@ -172,8 +181,10 @@ impl Supervisor {
     ) {
         let Some(attempt) = self.attempts.get_live(handle) else { return };
 
-        // A frozen attempt must not run again, not even to clean up, because its successor may be running.
-        // One that is stopped for being disconnected may be on a node that cannot freeze, so its executor decides.
+        // An attempt is frozen once the node has been out of contact for its disconnect timeout. It gets no
+        // grace period, because a replacement may be running elsewhere, and even cleanup code could interfere
+        // with that. A stop for `Disconnected` is exempt: the freeze may have failed, so the executor decides
+        // about the grace.
         let is_frozen = cause != StopCause::Disconnected
             && attempt.is_freezable()
             && self.attempts.expired_at(handle).is_some();
@@ -333,7 +344,8 @@ impl Supervisor {
         now: Now,
         out: &mut Vec<Output>,
     ) {
-        // After a failed restart, the directory with the log remains.
+        // A first start that failed has left nothing in the journal. After a failed restart, the directory
+        // with the earlier log remains and must be cleaned up later, so the attempt stays `journaled`.
         self.attempts.update(attempt, |attempt| {
             if attempt.state.restart.is_none() {
                 attempt.journaled = false;

@@ -1,4 +1,12 @@
 //! Handles the leader's messages, and builds the agent's `Hello`.
+//!
+//! A session begins with `Hello`, which a server either rejects or answers with `Welcome`. The leader then
+//! sends the *desired state*, the attempts that this node should run: first in full, and later as changes.
+//! Each version of it has a *generation* number.
+//!
+//! Every message from a leader carries a fencing token (`Fence`), with the cluster's epoch, the Raft term and
+//! the node's epoch. The agent remembers the highest token and closes a session that presents an older one,
+//! so a deposed leader cannot start or stop anything.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +82,8 @@ impl Supervisor {
             }
         };
 
-        // A restore from a backup rewinds the log, whose positions number the generations.
+        // Generations are positions in the Raft log, which a restore from a backup rewinds. Forget the last
+        // applied one, or the restored cluster's desired state would be ignored as stale.
         if highest.cluster_epoch != self.fence.cluster_epoch {
             self.session.reset_generation();
         }
@@ -144,6 +153,8 @@ impl Supervisor {
 
     fn on_desired_state(&mut self, mut desired: Desired, now: Now, out: &mut Vec<Output>) {
         if desired.full {
+            // When a node announces its shutdown, the leader answers with the full state, which the agent
+            // waits for.
             self.awaits_last_assignments = false;
             let volumes = std::mem::take(&mut desired.volumes);
             out.push(Output::Effect(Effect::RetainVolumes(volumes)));

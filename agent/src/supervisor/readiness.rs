@@ -85,7 +85,8 @@ impl Supervisor {
         }
     }
 
-    /// Reports an attempt's crashes without waiting for a verdict, because its locks depend on them.
+    /// Queues a status with a service's crash count from the journal, without waiting for a health check. The
+    /// servers need the count promptly, because locks belong to one process and must not outlast its crash.
     pub(super) fn report_journaled_crashes(&mut self, handle: AttemptHandle) {
         let Some(restart) = self.attempts.get(handle).and_then(|attempt| attempt.state.restart) else {
             return;

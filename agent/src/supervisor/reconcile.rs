@@ -1,4 +1,16 @@
 //! Reconciliation: a pure function from the desired and the observed attempts to actions.
+//!
+//! The leader sends the *desired state*, in which each *assignment* asks this node to start or stop one
+//! attempt. The supervisor calls `reconcile` for each update, and applies the actions:
+//!
+//! ```text
+//! on this node   told to start        told to stop         no longer listed
+//! unknown        Start, RejectStart   ReportNeverStarted   -
+//! live           -                    Stop                 Abandon
+//! finished       ResendResult*        ResendResult*        Forget
+//!
+//! * only for a full update, and only if the result has already been acknowledged
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +97,7 @@ fn release(attempt: AttemptHandle, tracked: &Attempt) -> Option<Action> {
 fn stop_live(attempt: &Attempt, assignment: &Assignment) -> Option<Action> {
     match &assignment.intent {
         Intent::Start(_) => None,
-        // A stop without a grace period cuts short the grace period of an earlier one.
+        // Ignore a repeated stop, unless it turns a graceful stop into an immediate kill.
         Intent::Stop { grace, .. } if attempt.killing || (attempt.stopping && *grace > Millis(0)) => None,
         Intent::Stop { grace, reason } => {
             let cause = match reason {

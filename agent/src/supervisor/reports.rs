@@ -1,5 +1,9 @@
 //! The queue of attempt status reports for the leader. A report is assigned a sequence number when it is
 //! first sent, and is kept until acknowledged. At most one batch is in flight.
+//!
+//! A report says that an attempt has started or ended. It moves from `waiting` to `sent`, and acknowledgments
+//! are cumulative. For example, if the session breaks while reports 5 to 7 are in flight, and the next leader
+//! has everything up to 6, the next batch repeats 7 and continues with 8.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -82,6 +86,8 @@ impl Reports {
             return;
         };
 
+        // Normally the servers have every report before the oldest unacknowledged one, so the numbers have no
+        // gap.
         let first = self.sent.first().map_or(next, |report| report.sequence);
         if reported + 1 >= first {
             return self.acknowledge(reported);

@@ -5,6 +5,11 @@
 //!                        └── stop, disconnect timeout ──> finished
 //! ```
 //! The attempt stays live throughout. The servers learn of its crashes from its health reports.
+//!
+//! One attempt of a service can thus span many processes. When one exits without having been told to stop,
+//! `on_exit` counts a crash and begins a *backoff*, a delay that depends on the number of consecutive
+//! crashes. The supervisor's timer calls `end_backoffs`, which starts the next process. Each step is recorded
+//! in the journal, so a restarted agent continues where this one left off.
 
 use berth_executors::executor::{AttemptResult, attempt_span};
 use berth_types::id::AttemptHandle;
@@ -41,7 +46,8 @@ impl Supervisor {
             return self.on_finished(handle, end, now, out);
         }
 
-        // A failed start is normally reported, so that the servers can move the service. Without them, the node retries.
+        // A restart that fails to start normally finishes the attempt, so that the servers can place the
+        // service again. Without a session they cannot do that, so the node keeps trying instead.
         if let Some(crashes) = attempt.state.crashes()
             && matches!(end.reason, EndReason::StartFailed(_))
             && self.session.open_id().is_none()
@@ -52,11 +58,13 @@ impl Supervisor {
             return self.begin_backoff(handle, crashes, now.boot + START_RETRY_DELAY, out);
         }
 
+        // Only services are restarted, and only if their process has actually exited.
         let Some((service, exit)) = attempt.service().zip(ProcessExit::of(&end.reason)) else {
             return self.on_finished(handle, end, now, out);
         };
 
-        // An executor reports the last exit again after an agent restart.
+        // After an agent restart, an executor reports the last exit again. That crash has been counted
+        // already.
         if attempt.state.is_in_backoff() {
             return;
         }
@@ -86,6 +94,8 @@ impl Supervisor {
         now: Now,
         out: &mut Vec<Output>,
     ) {
+        // If the previous agent process ended during a backoff, or while it was starting the next process,
+        // the service has not crashed again. Resume the recorded backoff without counting another crash.
         let was_start_interrupted = end.fault == FailureSource::Restart;
         match self.attempts.get(handle).and_then(|attempt| attempt.state.restart) {
             Some(RestartState { crashes, due, .. }) if crashes.in_backoff || was_start_interrupted => {
@@ -121,7 +131,9 @@ impl Supervisor {
         }
     }
 
-    /// Returns the result of an attempt in backoff that must not run again.
+    /// Returns the result with which to finish an attempt in backoff, or `None` if it may restart. It must
+    /// not restart if it was told to stop, its disconnect timeout has expired, or the node would now reject
+    /// it.
     fn result_instead_of_restart(&self, handle: AttemptHandle, now: Now) -> Option<AttemptResult> {
         let attempt = self.attempts.get(handle)?;
         let launch = attempt.launch.as_ref()?;
@@ -183,7 +195,8 @@ impl Supervisor {
     }
 }
 
-/// Returns an attempt's crashes, none of which is consecutive if it has been ready for long enough.
+/// Returns an attempt's crash counts. The count of consecutive crashes, which determines the backoff, is
+/// reset once the process has stayed ready for `Restart::RESET_AFTER`.
 fn crashes_at(restart: RestartState, now: BootTime) -> Crashes {
     let has_recovered = restart.ready_since.is_some_and(|since| since + Restart::RESET_AFTER <= now);
     if has_recovered { Crashes { consecutive: 0, ..restart.crashes } } else { restart.crashes }

@@ -4,6 +4,14 @@
 //! Waiting --> Dialing --> Handshaking --welcome--> Open
 //!    ^___________|____________|____________________|   rejected, closed or timed out
 //! ```
+//!
+//! It does no I/O: the supervisor reports events through the `on_` methods, and performs the steps that
+//! `poll` returns. Heartbeats renew the node's *lease*, the time for which the servers consider it alive. Two
+//! values outlast a connection:
+//!
+//! - The time of the last *contact* with the servers, from which attempts' disconnect timeouts are measured.
+//! - The last applied *generation* (version) of the desired state, which is the set of attempts that this
+//!   node should run. A large generation arrives in several parts, which `receive_part` joins.
 
 use berth_types::id::EntryId;
 use berth_types::time::Millis;
@@ -39,6 +47,8 @@ const HEARTBEAT_MIN: Millis = Millis(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
+/// The stage of the connection. In `Open`, `full` is true once the full desired state has arrived, and `idle`
+/// is true while `extend_idle` has postponed the next heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
     Waiting { until: BootTime },
@@ -287,7 +297,8 @@ impl Session {
         self.dialing.update(servers);
     }
 
-    /// Forgets which generation of the desired state was last applied. Called after the node registers again.
+    /// Forgets which generation of the desired state was last applied. Called when the cluster's epoch
+    /// changes, because a restored cluster may continue from an earlier generation.
     pub fn reset_generation(&mut self) {
         self.applied = EntryId::default();
     }
@@ -309,6 +320,8 @@ impl Session {
     /// Records what a rejection says about the servers. Returns the delay before the next connection.
     fn on_rejection(&mut self, rejection: &Rejection) -> Millis {
         if let State::Handshaking { address, since } = &self.state {
+            // While the cluster has no leader, nobody can declare this node lost, so that time counts as
+            // contact.
             if let Some(leaderless_at) = self.election.observe(rejection.election, *since) {
                 self.contact = self.contact.max(leaderless_at);
             }
@@ -362,6 +375,7 @@ impl Session {
                 *idle = false;
                 Some(Step::Heartbeat { session: self.id })
             }
+            // A wakeup that is due for any other reason is a timeout.
             State::Dialing { .. } | State::Handshaking { .. } | State::Open { .. } => {
                 let session = self.id;
                 self.on_closed(session, None, now);

@@ -27,6 +27,7 @@ fn all_command_lines_parse() {
     });
 
     assert_all_pass(100, lines, |words| match Cli::try_parse_from(&words) {
+        // Clap also returns `--help` and `--version` as errors, but those go to stdout.
         Err(error) if error.use_stderr() => Err(format!("{}: {error}", words.join(" "))),
         _ => Ok(()),
     });
@@ -130,6 +131,8 @@ fn commands(line: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
+/// Checks every case, and reports all failures with their pages. Requires `at_least` cases, so that the test
+/// cannot pass because the extraction has stopped finding any.
 fn assert_all_pass<T>(
     at_least: usize,
     cases: impl Iterator<Item = (&'static str, T)>,

@@ -1,4 +1,8 @@
 //! Generates the command reference from the `--help` texts.
+//!
+//! It walks clap's command tree and writes one Markdown section per command. Arguments that many commands
+//! describe identically are *shared*: they appear in one table at the top, and each command only lists their
+//! names.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +52,8 @@ fn find_shared(berth: &Command) -> Shared {
     }
 
     let mut frequent: Vec<_> = uses.into_iter().filter(|(_, count)| *count >= SHARED_USES_MIN).collect();
-    // Of several rows with one label, the map keeps the last.
+    // One label can have several descriptions. The map keeps the last one inserted, so put the most frequent
+    // last.
     frequent.sort_by_key(|(_, count)| *count);
     frequent.into_iter().map(|(row, _)| (row.label, row.description)).collect()
 }

@@ -1,4 +1,9 @@
-//! Health checks. Each is a pure function of the survey.
+//! The checks of `berth operator doctor`.
+//!
+//! Each is a pure function of the `Survey`, the status that was collected from the cluster beforehand. A
+//! check yields `Finding`s, each with a name, a description and a remedy. A *problem* makes the command fail,
+//! whereas a *note* is only advice. Objects with the same cause share one finding, which keeps the output
+//! short.
 
 mod certificates;
 mod servers;
@@ -203,6 +208,8 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
         return;
     }
 
+    // `match_index` is the last Raft log entry that a member is known to have. Measure lag against the
+    // highest.
     let last = survey.members.iter().filter_map(|member| member.match_index).max().unwrap_or(0);
     for member in &survey.members {
         let id = member.id;
@@ -266,6 +273,7 @@ fn releases(survey: &Survey, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Reports the nodes that take no new tasks because they are lost, revoked, draining or drained.
 fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Finding>) {
     let nodes_where = |predicate: &dyn Fn(&NodeView) -> bool| {
         format_names("node", nodes.iter().filter(|node| predicate(node)).map(|node| &node.name))
@@ -343,7 +351,10 @@ fn disk_quotas(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     }
 }
 
-/// Reports the nodes that service proxies cannot reach, and the published ports that they cannot open.
+/// Reports the nodes that service proxies cannot reach, and the published ports that are overloaded or taken.
+///
+/// Each node lists what its own proxy has found in node attributes. `reported` inverts such a list, to map
+/// each peer or port to the nodes that complain about it.
 fn proxies(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     let ready = || nodes.iter().filter(|node| is_ready(node));
     let reported = |attribute: &'static str| {

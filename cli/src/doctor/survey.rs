@@ -1,4 +1,8 @@
 //! Collects the cluster's status. Works without a leader and with some servers down.
+//!
+//! The `Survey` is the input of the checks of `berth operator doctor`. Without a leader it uses *stale
+//! reads*, which any server answers from its own copy of the state. Most failed requests are recorded in
+//! `errors` instead of ending the survey, so that the doctor can say what it could not check.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -88,6 +92,7 @@ impl Survey {
             Err(error) => survey.record_error("the servers", &error, CollectError::Failed),
         }
 
+        // Ask the configured addresses first, and then the members that were not among them.
         survey.query_servers(client.config(), config.endpoints.clone()).await;
         let others = survey.other_addresses(&config.endpoints);
         survey.query_servers(client.config(), others).await;

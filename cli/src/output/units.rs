@@ -1,4 +1,7 @@
 //! Human-readable amounts and times.
+//!
+//! The API counts memory in bytes and every other resource in thousandths, so a `cpu` amount of 500 is shown
+//! as `0.5`. Timestamps are milliseconds since the Unix epoch.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

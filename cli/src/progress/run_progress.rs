@@ -1,4 +1,8 @@
 //! Shows a run's progress on stderr: as a redrawn table on a terminal, and as plain lines otherwise.
+//!
+//! A run is one execution of a job. It has a step for each entry in the spec's `tasks`, and a step has one
+//! task or an array of them. Two sources feed the display: a stream of views of the run, with each step's
+//! task counts, and a poll of the progress that the tasks themselves report, such as the bytes copied.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -133,6 +137,7 @@ impl Renderer {
     }
 
     fn show(&mut self, run: &RunView, now_ms: u64) {
+        // Progress is polled less often than views arrive, so drop it for steps that are no longer running.
         let is_running =
             |task: &TaskUsage| run.steps.iter().any(|step| step.name == task.task && step.live > 0);
         self.task_progress.retain(is_running);
@@ -177,6 +182,8 @@ fn screen(
         view::elapsed(run, now_ms)
     );
 
+    // Progress bars get at most a third of the screen. The steps get the rest, less four lines: the heading,
+    // the table's header, the line that counts the shown steps, and one to spare.
     let task_progress = bars::lines(task_progress, MAX_BARS.min(height / 3));
     let steps_max = STEPS_MAX.min(height.saturating_sub(4 + task_progress.len())).max(1);
     let first = first_shown(&run.steps, steps_max);

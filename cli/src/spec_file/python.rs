@@ -1,4 +1,11 @@
 //! Evaluates Python job files and resolves dependencies with the SDK, whose sources are embedded in the binary (ADR 114).
+//!
+//! The CLI unpacks the SDK into a temporary directory, and calls it as `python -m berth._cli FUNCTION DIR`.
+//! The function reads `DIR/request.json`, and writes its result or error message to `DIR/reply.json`, so
+//! whatever the user's code prints cannot corrupt the reply.
+//!
+//! Each job comes back as a JSON spec, which the ordinary spec parser validates. So that errors point at the
+//! user's Python code instead of that JSON, the SDK also reports each value's origin: the place that set it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -68,7 +75,15 @@ impl ExportedJob {
     }
 }
 
-/// Appends a pointer for each line of a pretty-printed value.
+/// Appends, for each line that `value` takes as pretty-printed JSON, the pointer to the value on that line.
+///
+/// ```text
+/// {               (empty pointer)
+///   "args": [     /args
+///     "-v"        /args/0
+///   ]             /args
+/// }               (empty pointer)
+/// ```
 fn push_line_pointers(value: &Value, pointer: &str, pointers: &mut Vec<String>) {
     pointers.push(pointer.to_owned());
     let opened = pointers.len();

@@ -1,4 +1,8 @@
 //! Renders the plans, progress and reports of backfills and repairs.
+//!
+//! Both are batches of runs. A backfill runs one job for a range of scheduled dates. A repair rebuilds some
+//! time windows of a job's data, such as single hours or days, and everything downstream of them, so it can
+//! span jobs and tenants. A batch in the `Planned` state is only a preview.
 
 use berth_client::api::{BatchKind, BatchState, BatchView, DateState, RepairedJob};
 use berth_client::time;

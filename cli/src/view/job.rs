@@ -1,4 +1,7 @@
 //! Renders jobs, with their versions, instances and schedules.
+//!
+//! A template is a job with `for_each_tenant`. It does not run itself; each child tenant runs a copy of it,
+//! which is called an instance.
 
 use berth_client::api::{JobInstanceView, JobVersionView, JobView, RunView};
 use berth_client::time;
@@ -84,6 +87,9 @@ fn last(run: &RunView, now_ms: u64) -> String {
 }
 
 /// Describes the limit that applies to a job's runs, even if its spec sets none.
+///
+/// `overlap` is the policy of the job's schedule, if it has one. With neither a limit nor a schedule, the
+/// result is empty, which omits the line.
 fn concurrency(job: &JobView, overlap: Option<Overlap>) -> String {
     let Some(limit) = job.concurrency_limit else {
         return if overlap.is_some() { "unlimited".to_owned() } else { String::new() };

@@ -1,4 +1,10 @@
 //! Renders datasets and the lineage of their time windows, as text and in Graphviz DOT format.
+//!
+//! A dataset is a job's output, partitioned into windows such as hours or days. One run materializes (writes)
+//! one window, which becomes stale if an input later changes or is marked bad.
+//!
+//! In a lineage, `depth` is the distance from the windows that the user asked about: 0 for those, negative
+//! for the upstream windows that they were built from, and positive for the downstream ones.
 
 use berth_client::api::{DatasetView, TraceReply, WindowRange, WindowState, WindowView};
 use berth_client::time;
@@ -84,6 +90,7 @@ fn window_row(group: &[WindowView]) -> [String; 8] {
     };
 
     let (window, run, data_version) = match (group.len(), first.run.as_str()) {
+        // No run wrote this window: it was marked as materialized by an `Accept` request.
         (1, "") if first.materialized_at.is_some() => {
             (name(first).to_owned(), "accepted".to_owned(), String::new())
         }

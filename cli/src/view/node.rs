@@ -1,4 +1,8 @@
 //! Renders nodes, with their resources, executors and bindings.
+//!
+//! A node is a host that runs tasks. Its `facts` are its capacity, attributes and executors, which are the
+//! mechanisms that run tasks, such as containers. A binding is the pool, attributes and tenants that an
+//! operator has set for a node. It overrides what the node's agent reports.
 
 use berth_client::api::{CertificateView, NodeBinding, NodeFacts, NodeState, NodeView};
 use berth_client::time;

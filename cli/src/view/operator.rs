@@ -1,4 +1,7 @@
 //! Renders cluster members and server status.
+//!
+//! A member is a server that stores the Raft log. A standby is a member at a second site that does not vote.
+//! It replicates both the log and the blobs (uploaded files and large outputs), so it has a lag for each.
 
 use berth_client::Error;
 use berth_client::api::{MemberView, StandbysReply, StatusReply};
@@ -14,6 +17,8 @@ pub(crate) fn members(members: &[MemberView]) -> String {
         Table::new(["ID", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "LOG", "HEALTH"]).right([0, 4]);
     for member in members {
         let client = if member.client_address.is_empty() { "-" } else { &member.client_address };
+        // Only the leader reports these two fields. A stalled member responds, but its log is behind and is
+        // not advancing.
         let health = match (member.reachable, member.healthy) {
             (None, _) => "-",
             (Some(false), _) => "unreachable",

@@ -70,8 +70,9 @@ pub(crate) fn details(progress: &Progress) -> String {
     }
 
     if let Some(rate) = progress.per_1000_s.filter(|rate| *rate > 0) {
-        // The rate counts units per 1,000 seconds. Below about one unit per second, it is shown per hour, and below
-        // ten, with one decimal.
+        // `rate` is in units per 1,000 seconds, so 500 is shown as `1800/h`, 2,540 as `2.5/s`, and 12,600 as
+        // `13/s`. Adding 50 or 500 rounds to the nearest shown digit. The thresholds are the lowest rates
+        // that round to 1.0 and to 10.0 per second.
         parts.push(match rate {
             0..950 => format!("{}/h", amount(rate * 36 / 10)),
             950..9_950 if progress.unit != BYTES => {
@@ -104,7 +105,8 @@ const REPORT_INTERVAL_MS: u64 = 60_000;
 /// Reports task progress as append-only lines.
 #[derive(Debug, Default)]
 pub(crate) struct Milestones {
-    /// For each task, the last reported progress in tenths, and when it was reported.
+    /// For each task name and index, the last reported progress in tenths of the total (`None` if the total
+    /// was unknown), and the time of that report in milliseconds.
     last_reported: BTreeMap<(String, u32), (Option<u64>, u64)>,
 }
 

@@ -1,4 +1,11 @@
 //! Renders runs and their steps.
+//!
+//! A run is one execution of a job. It has a step for each entry in the spec's `tasks`, and a step has one
+//! task or an array of them. Users never read the word "step", so the tables label steps as TASK.
+//!
+//! A step is `Waiting` for its upstream steps at first, and then `Open` until it finishes. It counts its
+//! unfinished tasks as `ready` (waiting for a node), `live` (on a node) or in `backoff` (waiting for a
+//! retry).
 
 use berth_client::api::{
     RunCause, RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason,

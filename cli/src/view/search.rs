@@ -1,4 +1,5 @@
-//! Renders search results.
+//! Renders the results of `berth search`: the matching lines (hits), groups of errors that share a pattern,
+//! and a summary with a histogram of the matches over time.
 
 use berth_client::api::{ErrorGroup, FindReply, Hit, LogStream};
 use berth_client::time;
@@ -91,7 +92,8 @@ fn histogram(found: &FindReply) -> Option<String> {
     let from = time::timestamp_ms(first.start_time);
     let until = time::timestamp_ms(last.start_time) + time::duration_ms(found.bucket);
 
-    // Each column covers as many whole buckets as it takes to fit the width.
+    // The server counts matches in buckets of equal duration. A column covers `step` milliseconds: the fewest
+    // whole buckets with which the histogram fits. For example, 150 buckets become 50 columns of 3.
     let bucket_ms = time::duration_ms(found.bucket).max(1);
     let step = bucket_ms * (until - from).div_ceil(bucket_ms * WIDTH_MAX);
     let lines_of = |column| {

@@ -1,4 +1,8 @@
 //! Renders services, their instances and the progress of an update.
+//!
+//! A service is a job that keeps a number of instances running, each of which is a run. An update replaces
+//! them with instances of a new version. It may start with a few of them, the canaries, and wait for the user
+//! to promote it.
 
 use std::collections::BTreeMap;
 
@@ -162,6 +166,10 @@ pub(crate) fn instance(instance: &ServiceInstanceView) -> String {
     )
 }
 
+/// Returns the text of an instance's WHY column.
+///
+/// `message` says why the instance is not ready. `replaced` says why it was or will be replaced, such as
+/// `update` or `drain`. Each is empty if it does not apply, and `message` takes precedence.
 fn explanation(instance: &ServiceInstanceView) -> String {
     let ServiceInstanceView { message, replaced, .. } = instance;
     match instance.state() {
@@ -209,7 +217,10 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Instances that are ready in the first view are left out, unless their replacement is held up.
+    /// Returns a line for each instance whose state or message has changed since the previous call.
+    ///
+    /// The first call has nothing to compare with, so it reports the instances that are not ready or have a
+    /// message.
     pub(crate) fn lines(&mut self, service: &ServiceView) -> Vec<String> {
         let mut current = BTreeMap::new();
         let mut lines = Vec::new();

@@ -1,4 +1,6 @@
 //! Renders tasks and their attempts.
+//!
+//! An attempt is one execution of a task on a node, so a task that was retried has several, oldest first.
 
 use berth_client::api::{AttemptView, ContainerRuntime, PreemptionCause, TaskState, TaskView};
 use berth_client::time;

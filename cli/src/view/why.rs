@@ -1,4 +1,9 @@
 //! Renders wait reasons, the queue and run plans.
+//!
+//! A `WhyReply` explains why steps (the entries of a spec's `tasks`) are waiting. It also lists preemptions,
+//! which stop tasks to make room for others, and the usage of quotas. A plan is a dry run: it lists the tasks
+//! that would start now, and its field `then` is the `WhyReply` for the situation after that. Both therefore
+//! share the functions below, and differ in wording.
 
 use berth_client::api::{PlanReply, QueuedStep, WaitingStep, WhyReply};
 use berth_client::time;
@@ -73,6 +78,8 @@ fn steps(why: &WhyReply, verb: &str) -> Vec<String> {
     paragraphs
 }
 
+/// Renders what keeps a step's tasks from being placed. Empty if none is `ready`, that is, waiting for a
+/// node.
 fn details(step: &WaitingStep) -> String {
     if step.ready == 0 {
         return String::new();
@@ -117,6 +124,7 @@ fn details(step: &WaitingStep) -> String {
     text
 }
 
+/// Renders a table of the preempted tasks, or returns `None` if there are none.
 fn preemptions(why: &WhyReply, is_plan: bool) -> Option<String> {
     if why.preempted == 0 {
         return None;
@@ -160,6 +168,8 @@ fn preemptions(why: &WhyReply, is_plan: bool) -> Option<String> {
     Some(table.render() + &more(omitted))
 }
 
+/// Renders each tenant's usage under the heading `used`, next to its limit and its guarantee, which is the
+/// capacity that it always gets on demand.
 fn quota(why: &WhyReply, used: &str) -> String {
     let mut table = Table::new(["TENANT", "RESOURCE", used, "GUARANTEE", "LIMIT"]).right([2, 3, 4]);
     for line in &why.quota {

@@ -1,4 +1,13 @@
 //! Apache Cassandra, through ScyllaDB's driver (ADR 93).
+//!
+//! `berth-transfer` copies rows between stores. It runs this connector as a child process, and each of its
+//! requests calls one method of `Connector`. Values travel as text.
+//!
+//! - To read a table, it calls `describe` for the columns, and then `read`. `plan` divides the table into
+//!   splits, which are ranges of partition tokens that several processes can read in parallel.
+//! - To write one, it calls `map` to learn in which types the columns would be stored, and then `write`.
+//! - To verify a load, it reads the table back with `Selection::mapped` set. Cassandra reorders sets and
+//!   maps, so both that read and `normalize`, which converts the source's rows, sort them the same way.
 
 mod checkpoints;
 mod client;
@@ -83,6 +92,8 @@ impl Cassandra {
         let result = select.get_current_result_set_col_specs();
         let specs = result.get();
 
+        // Find the table that the result comes from. It is ignored if it is in another keyspace, or if the
+        // result lacks a part of its primary key.
         let origin = specs.iter().next().map(|spec| spec.table_spec());
         let table = origin.filter(|origin| origin.ks_name() == self.client.keyspace);
         let table = table.and_then(|origin| Table::find(&self.client, origin.table_name()));
@@ -186,6 +197,8 @@ impl Connector for Cassandra {
         let select = self.select(split.as_deref())?;
         let current = self.columns(&select)?;
 
+        // An ordinary read requires exactly the columns and types that `describe` returned. A read that
+        // verifies a load matches by name only, and ignores other columns.
         let find = |wanted: &Column| {
             current
                 .iter()
@@ -228,7 +241,8 @@ impl Connector for Cassandra {
             };
             let stored = types::column(&source.name, &cql_type)?;
 
-            // Text can hold JSON, and arrays must arrive in that form.
+            // JSON that is stored in a text column keeps the type JSON, so that the transfer sends arrays in
+            // JSON syntax.
             let kind =
                 if (source.kind, stored.kind) == (Type::Json, Type::Text) { Type::Json } else { stored.kind };
             let key = table.as_ref().map_or(source.key, |table| table.key_position(&source.name));
@@ -276,7 +290,9 @@ fn token_condition(table: &Table, split: &str) -> Result<String> {
     Ok(format!(" WHERE {token} > {start} AND {token} <= {end}"))
 }
 
-/// Applies [`Since`] to the rows that were read, because CQL cannot select those in which a column is NULL.
+/// The filter of an incremental read: it admits the rows in which a column is NULL or at least `bound`.
+///
+/// CQL cannot select the rows in which a column is NULL, so all rows are read, and filtered here.
 struct LowerBound {
     index: usize,
     kind: Type,

@@ -1,4 +1,12 @@
 //! MongoDB, through its official driver. A collection is a table whose columns are the top-level fields.
+//!
+//! `berth-transfer` copies rows between stores. It runs this connector as a child process, and each of its
+//! requests calls one method of `Connector`. Values travel as text, and nested ones as Extended JSON.
+//!
+//! A collection has no schema, so a copy scans it twice: `describe` infers the columns, and `read` converts
+//! the documents. `read` fails if a document no longer fits. The exception is a read with
+//! `Selection::mapped`, which reads a destination back to verify a load: it ignores other fields, and returns
+//! a value of the wrong type in a form that shows up as a difference.
 
 mod catalog;
 mod changes;
@@ -33,7 +41,7 @@ pub(crate) struct Mongo {
     collection: Collection<RawDocumentBuf>,
     /// The aggregation stages that select the documents to read.
     pipeline: Vec<Document>,
-    /// The documents go to another collection.
+    /// True if the transfer's destination is MongoDB too.
     same_kind: bool,
     /// The fields whose values the transfer interprets.
     interpreted: Vec<String>,
@@ -55,7 +63,8 @@ impl Mongo {
         })
     }
 
-    /// Returns `true` if a field must keep all its BSON types, and stay apart from null where it is missing.
+    /// Returns `true` if a field must be copied without loss: each value keeps its BSON type, and a missing
+    /// field does not become null.
     fn is_exact(&self, field: &str) -> bool {
         self.same_kind && self.interpreted.iter().all(|name| name != field)
     }
@@ -117,7 +126,8 @@ impl Connector for Mongo {
         };
         let mut found: Vec<Omission> = self.ambiguous_fields.borrow().iter().map(ambiguity).collect();
 
-        // The definitions do not apply to the results of an aggregation.
+        // Also report the parts of the collection's definition that a copy lacks, such as indexes. They are
+        // irrelevant if the query does more than filter documents and select fields.
         if self.pipeline.iter().all(changes::preserves_id) {
             found.extend(empty_if_denied(catalog::definitions(&self.databases.own, self.collection.name()))?);
         }
@@ -266,7 +276,10 @@ fn lower_bound(Since { column, value }: &Since) -> Result<Bson> {
     number.ok().or_else(|| value::floor_date(value)).ok_or_else(incomparable)
 }
 
-/// Unlike `$gte`, this also matches null, a missing field and values of other types, and it still uses an index.
+/// Returns the filter of an incremental read: "not less than the bound".
+///
+/// Unlike `$gte`, it also matches null, a missing field and values of other types, and it can use an index
+/// just as well.
 fn since_filter(since: &Since) -> Result<Document> {
     Ok(doc! { &since.column: { "$not": { "$lt": lower_bound(since)? } } })
 }

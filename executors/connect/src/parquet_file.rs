@@ -1,6 +1,10 @@
 //! Apache Parquet files, through the Arrow project's library: <https://parquet.apache.org/docs/file-format/>.
 //!
 //! The table is a local file, or for reading a directory of files. `berth-transfer` moves them from and to stores.
+//!
+//! A file's columns have three origins: its schema, Hive-style directories in its path such as `country=DE/`,
+//! and a pandas range index in its metadata. The files of a directory may differ. The table has the union of
+//! their columns, each with a type wide enough for all files, and a column is NULL in a file that lacks it.
 
 mod decode;
 mod encode;
@@ -105,7 +109,8 @@ enum Origin {
 #[derive(Clone)]
 struct Found {
     column: Column,
-    /// Without values, the type is only the writer's guess.
+    /// False if the column has only NULLs. Its type is then merely the writer's guess, and yields to the type
+    /// in a file that has values.
     has_values: bool,
 }
 
@@ -215,7 +220,10 @@ impl Connector for Parquet {
     }
 }
 
-/// The types come from the Parquet schema, whichever library wrote the file. Only durations are not part of it.
+/// Opens a file for reading.
+///
+/// The Arrow schema that some writers embed is ignored, so that the types do not depend on which library
+/// wrote the file. Only durations are restored, because the Parquet schema cannot express them.
 fn open(file: File) -> parquet::errors::Result<Reader> {
     let mut metadata =
         ArrowReaderMetadata::load(&file, ArrowReaderOptions::new().with_skip_arrow_metadata(true))?;

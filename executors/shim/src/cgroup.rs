@@ -188,6 +188,7 @@ impl CgroupSet {
         read_counter(&self.file("memory", "memory.events", "memory.oom_control"), "oom_kill")
     }
 
+    /// Returns the path of a control file. Without a cgroup, the path is empty, so its counter reads as zero.
     fn file(&self, controller: &str, v2_name: &str, v1_name: &str) -> PathBuf {
         let name = if self.v1.is_empty() { v2_name } else { v1_name };
         self.controller_dir(controller).map(|dir| dir.join(name)).unwrap_or_default()

@@ -9,6 +9,11 @@
 //!
 //! A task with a freeze limit is frozen when its timeout expires, and thawed once the file gives it a new deadline
 //! (`docs/adr/0176`).
+//!
+//! The timeout exists because the servers eventually start a disconnected node's tasks elsewhere, and two
+//! copies must not run at once. For example, with the last contact at 100 s, a timeout of 60 s and 1 s of
+//! slack, the deadline is 161 s. Without a freeze limit, the task is stopped then. With a limit of an hour,
+//! it is frozen then, and killed at 3,761 s unless it has been thawed.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -33,6 +38,9 @@ const THAW_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DisconnectSpec {
     /// Returns the time until which the task may run, in milliseconds since boot.
+    ///
+    /// An attempt that is listed as expired keeps its old deadline even after contact resumes, because the
+    /// servers may have replaced it. The agent takes it off the list once they confirm that it should run.
     pub fn deadline_ms(&self, contact: &Contact) -> u64 {
         contact.expired.get(&self.attempt).copied().unwrap_or_else(|| self.deadline_after(contact.at_ms))
     }
@@ -117,6 +125,8 @@ impl DisconnectTimeout {
 
     /// Returns the delay until the next check, or `None` if the task must be stopped.
     fn enforce_at(&mut self, now_ms: u64) -> Option<Duration> {
+        // The deadline is more than a whole timeout away only if the contact time is in the future. Only then
+        // can it move backward, so otherwise the file need not be read before the deadline.
         let is_in_maintenance = self.deadline_ms > self.spec.deadline_after(now_ms);
         if self.deadline_ms <= now_ms || is_in_maintenance {
             match read_deadline(&self.spec, &self.boot_id) {
@@ -137,6 +147,8 @@ impl DisconnectTimeout {
             return Some(Duration::from_millis(self.deadline_ms - now_ms).min(SLEEP_MAX));
         }
 
+        // The deadline has passed. The task must stop if it has no freeze limit, cannot be frozen, or has
+        // reached that limit.
         let freeze_limit_ms = self.spec.freeze_limit_ms?;
         self.set_frozen(true).ok()?;
         (now_ms - self.deadline_ms < freeze_limit_ms).then_some(THAW_CHECK_INTERVAL)

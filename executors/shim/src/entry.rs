@@ -1,4 +1,8 @@
 //! Entry point: dispatches on the arguments to the shim or one of the agent's other helper processes.
+//!
+//! The agent starts all of them by running its own binary as `berth __shim ...`. If the next argument is a
+//! flag, it selects a helper. Otherwise, it is the directory of an attempt (one execution of a task), and the
+//! process becomes the shim, which starts and supervises that task and can outlive the agent.
 
 use std::ffi::OsString;
 use std::io::{self, Write};

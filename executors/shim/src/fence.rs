@@ -1,8 +1,13 @@
 //! Kills the holder of a service's leader lock before its session can expire (ADR 124).
 //!
-//! The service proxy records a deadline on the boot clock, and extends it with each renewal. A watchdog process and a
-//! thread of the proxy both enforce it, so either can fail. They kill the task's init, which makes the kernel kill its
-//! PID namespace (pid_namespaces(7)). That involves neither the agent, nor the shim, nor the container engine.
+//! A task holds the lock through a session, which must be renewed with the servers. If renewals stop, as in a
+//! network partition, the servers give the lock to another instance. The old leader must be dead by then, or
+//! the service would have two. A fence is the deadline at which its own node kills it.
+//!
+//! The node's service proxy records the deadline on the boot clock, and extends it with each renewal, through
+//! `Fence::try_lock` and `FenceGuard::set`. A watchdog process and a thread of the proxy both poll the
+//! record, so either can fail. They kill the task's init, which makes the kernel kill its PID namespace
+//! (pid_namespaces(7)). That involves neither the agent, nor the shim, nor the container engine.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
@@ -214,7 +219,8 @@ impl FenceRecord {
         let dir = self.fence.dir();
         let mut deadline = self.deadline;
         while !init.exits_within(POLL_INTERVAL) {
-            // Reading the clock first keeps a pause from comparing an old deadline with a new time.
+            // Read the clock before the record. In the other order, a long pause between the two reads could
+            // kill the task for a deadline that was extended during the pause.
             let now_ms = clock::boot_ms();
             // If the record cannot be read, the last known deadline still applies.
             if let Ok(record) = FenceRecord::load(&dir) {
@@ -238,7 +244,10 @@ pub fn was_fenced(attempt_dir: &Path) -> bool {
     fallback_marker(attempt_dir).exists() || attempt_dir.join(FENCED_FILE).exists()
 }
 
-/// Without this mark, the agent would take the kill for a crash, and restart the task.
+/// Creates the marker that `was_fenced` finds. Without it, the agent would take the kill for a crash, and
+/// restart the task.
+///
+/// Another thread creates the file, so that a hung disk cannot hold up the kill.
 fn mark_as_fenced(attempt_dir: &Path) {
     let marker = attempt_dir.join(FENCED_FILE);
     let (done, is_done) = sync_channel(1);

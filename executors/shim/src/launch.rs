@@ -3,6 +3,16 @@
 //!
 //! The submodules provide the task's inputs: its executable (`program`), inline [`files`], HTTP downloads
 //! (`download`), [`secrets`], and its run's directory ([`run_dir`]).
+//!
+//! The shim, which is the process that supervises a task, calls `launch`. That clones a child into the task's
+//! cgroups and namespaces, and the child takes one of three roles:
+//!
+//! - Without namespaces, it execs the task's program.
+//! - With namespaces, it stays as their init (PID 1), and starts the task when the shim asks it to.
+//! - For a container, it mounts the image, and execs the separate init program for containers.
+//!
+//! The child reports errors on a close-on-exec pipe: the failed step, the errno, and sometimes a message. If
+//! the pipe is closed without any data, the child has succeeded.
 
 pub(crate) mod download;
 pub mod files;
@@ -72,7 +82,7 @@ pub(crate) struct Task {
     pub(crate) stderr: File,
     /// `None` if the task has no namespaces, or is a container with an init of its own.
     pub(crate) init: Option<Init>,
-    /// Set if the task runs an image.
+    /// Holds the host user IDs and the image layers of a container. `None` for other tasks.
     pub(crate) reservation: Option<Reservation>,
 }
 
@@ -136,7 +146,8 @@ impl Error {
     fn at_step(step: Step, errno: Errno, spec: &LaunchSpec) -> Error {
         let what = match step {
             Step::JoinCgroup => "join the cgroup",
-            // This step runs inside the task's cgroup. A tenant at its own limits must not get the node blamed.
+            // This fork happens inside the task's cgroup, so these errors point to the task's own limits.
+            // They must not be reported as a fault of the node.
             Step::Fork if matches!(errno, Errno::EAGAIN | Errno::ENOMEM) => return Error::TaskLimit(errno),
             Step::Fork => "fork in the new namespace",
             Step::WorkDir => "enter the working directory",
@@ -153,6 +164,8 @@ impl Error {
         Error::Child { what, errno }
     }
 
+    /// Returns what to blame: `Task` if it would fail on any node, `Node` if this node may be unable to run
+    /// any task, and `MissingProgram` if this node lacks anything that another may have.
     pub(crate) fn failure_source(&self) -> FailureSource {
         match self {
             Error::NotInPath { .. }
@@ -458,7 +471,8 @@ impl Prepared<'_> {
             return Ok(EXIT_SHIM_GONE);
         }
 
-        // PID 1 would discard a request to stop that arrives before the init waits for it.
+        // The kernel discards a signal for which PID 1 has no handler, unless it is blocked. Block all
+        // signals, so that an early request to stop stays pending until the init waits for it.
         SigSet::all().thread_block().map_err(|errno| (Step::Session, errno))?;
         Err((Step::Exec, args.exec()))
     }
@@ -548,7 +562,8 @@ fn wait_for_files(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) ->
         return None;
     }
 
-    // A task that has not started has no work to lose, so it is not frozen.
+    // A task that has not started has no work to preserve by freezing. Passing no cgroups makes an expired
+    // timeout stop it instead.
     let mut timeout = spec
         .disconnect_timeout
         .clone()

@@ -3,6 +3,10 @@
 //! A task reports progress either on the socket named by `BERTH_SOCK`, as JSON lines or sd_notify(3)
 //! datagrams, or by printing a marker line: `::berth progress 42/100 cleaning::`. The latest state is stored
 //! in [`PROGRESS_FILE`].
+//!
+//! Each report is parsed into an `Update`. The process that supervises the task merges these in a `Tracker`,
+//! which masks secrets, bounds all lengths, computes the rate over about the last minute, and saves the
+//! result once a second. The agent reads it with `Progress::load`.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -241,6 +245,7 @@ pub struct Tracker {
     samples: VecDeque<(u64, u64)>,
     /// True if there are changes since the last write.
     dirty: bool,
+    /// What the task has reported about its health with `READY=1` and `WATCHDOG=1`.
     notified: Notified,
     /// The value of `notified` at the last write.
     notified_saved: Notified,

@@ -5,6 +5,11 @@
 //!
 //! The comparison runs as root, and another task may still hold a descriptor of the working directory and replace its
 //! entries with symlinks. It therefore reaches each entry through the descriptor of its directory (openat(2)).
+//!
+//! No file contents are compared. Each copy gets a distinctive modification time (`copy_time`), and is
+//! untouched if it has kept that and its size. Differences become a warning for the user, and untouched
+//! copies are deleted. A task can also publish a file, with a line `KEY<PATH` in its output file. Such a file
+//! is neither reported as new nor deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -206,8 +211,11 @@ impl Project {
     }
 }
 
-/// Returns the modification time of an untouched copy. It is in the past, so that a write shows however soon it follows.
-/// Its fraction of a second depends on the path, so that `mv` or `cp -p` from another copy shows too.
+/// Returns the modification time that a copy is given, and by which it is later recognized as untouched.
+///
+/// The time is in the second before the original's, so even a write in the same clock tick as the copying
+/// changes it. Its fraction is a hash of the path, so overwriting the file with another of the project's
+/// files changes it too, even with `mv` or `cp -p`, which preserve times.
 fn copy_time(path: &Path, original: &Metadata) -> SystemTime {
     // Some file systems store only whole seconds.
     let has_fractions = original.ctime_nsec() != 0;
@@ -281,7 +289,8 @@ impl Comparison {
             File::from(file).metadata().ok().map(|metadata| metadata.ino())
         };
 
-        // A path through a symlink or `..` depends on other entries than the file itself.
+        // A path through a symlink or `..` could stop resolving if other entries were deleted, so all copies
+        // must stay in that case.
         let is_direct = inode(OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_some()
             && path.components().all(|part| part != Component::ParentDir);
         self.needs_copies |= path.is_relative() && !is_direct;

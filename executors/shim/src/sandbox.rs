@@ -5,6 +5,13 @@
 //! from the host, with volumes from `idmap`. `container` builds it from an `overlay` of an image's layers
 //! instead, with users from `ids`. `init` is PID 1, and `seccomp` has the deny
 //! list. `probe` detects which of these features the host supports.
+//!
+//! For an ordinary task, privileges are dropped in stages:
+//!
+//! 1. The cloned child enters the network and the root file system (`enter_root`).
+//! 2. It becomes the init, installs the seccomp filter, and keeps only the capabilities that it needs to run
+//!    tasks (`confine_init`).
+//! 3. Each task that it forks switches to the task's user before exec (`enter_as_user`).
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -286,8 +293,10 @@ impl SecurityContext {
     fn confine_init(&self) -> Result<(), (Step, Errno)> {
         self.confine()?;
 
-        // A rootless shim could not enter the namespaces of an init that is not dumpable. The capabilities keep tasks out
-        // of its memory too; see "Ptrace access mode checking" in ptrace(2).
+        // Being non-dumpable protects the init's memory from tasks. Without root, however, the supervising
+        // shim could then not enter the init's namespaces, so that init stays dumpable. Tasks cannot trace it
+        // even so, because it has capabilities that they lack; see "Ptrace access mode checking" in
+        // ptrace(2).
         set_dumpable(self.user.is_none()).map_err(|error| (Step::User, error))?;
 
         let retained = [self.capabilities.as_slice(), &INIT_CAPABILITIES].concat();

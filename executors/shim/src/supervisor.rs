@@ -2,6 +2,17 @@
 //!
 //! [`fork_server`] starts shims. `lifecycle` takes a shim from its launch spec to its exit record.
 //! [`control`] is the socket for the agent's requests, `termination` stops the task, and [`shutdown`] detects the host's shutdown.
+//!
+//! The loop runs in the shim, a process that outlives the agent, and ends in one of two ways:
+//!
+//! - The sandbox's init (PID 1) reports a clean exit: the task has left nothing behind. The init stays alive,
+//!   so that the next task can reuse the sandbox and its cgroups, which together are called a slot.
+//! - The shim's child exits, which is the init or, without namespaces, the task itself. All remaining
+//!   processes are then killed.
+//!
+//! The loop also enforces the disconnect timeout, which freezes or stops a task whose node has been out of
+//! contact with the servers for too long. If the task's Python environment has to be built first, the same
+//! loop supervises that build, called the preparation, and then continues with the task.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -184,8 +195,10 @@ impl<'a> Supervisor<'a> {
         self.has_finished()
     }
 
-    /// Returns true once the child has exited, unless the grace period continues for other processes, or once the task
-    /// has left an init with no other process.
+    /// Returns true if the init has reported a clean exit, or the shim's child has exited.
+    ///
+    /// In the second case, a task that is being stopped is unfinished while its other processes are using the
+    /// grace period.
     fn has_finished(&self) -> bool {
         self.is_clean() || (self.exit_status.is_some() && !self.termination.awaits_other_processes())
     }
@@ -277,7 +290,8 @@ impl<'a> Supervisor<'a> {
 
     fn enforce_disconnect_timeout(&mut self) {
         let Some(timeout) = &mut self.timeout else { return };
-        // A frozen task cannot use the grace period of another stop request.
+        // If a frozen task is being stopped for another reason, kill it now, because it cannot react to the
+        // stop signal. `grace` is zero while it is frozen.
         let must_stop = timeout.enforce() || (timeout.is_frozen() && self.termination.is_stopping());
         let grace = timeout.grace();
 
@@ -314,7 +328,8 @@ impl<'a> Supervisor<'a> {
 
         if self.frozen_since.is_some() && !self.termination.is_stopping() {
             if self.spec.cgroups.is_frozen() {
-                // A frozen task cannot fail by itself.
+                // A frozen task cannot exit by itself, so it was killed from outside. Report the
+                // disconnection instead of a failure of the task.
                 self.disconnected = true;
             } else {
                 // The watchdog has thawed the task, which has finished before this thread's next check.
@@ -536,7 +551,9 @@ impl<'a> Supervisor<'a> {
     /// Kills the task's remaining processes. Returns false if some may have survived. A task that has a PID
     /// namespace but no cgroup needs no killing, because the namespace is empty once its init has died.
     fn kill_remaining(&mut self) -> bool {
-        // After a write to `cgroup.kill`, some kernels also kill processes that are later cloned into the cgroup.
+        // The task will start in the same cgroup as its preparation. After a write to `cgroup.kill`, some
+        // kernels also kill processes that are later cloned into the cgroup. So rely on the end of the PID
+        // namespace to kill the preparation's processes.
         if self.is_preparing && self.spec.namespaces && self.frozen_since.is_none() {
             return true;
         }

@@ -2,6 +2,9 @@
 //!
 //! Each controller is constructed directly on the cgroup's directory. The library's `Cgroup` would read `mountinfo` for
 //! every task, and its `apply` discards errors.
+//!
+//! CPU amounts are in millicores. A request of 500 becomes a v2 weight of 50, or 512 v1 shares, which matter
+//! only under contention. A hard limit of 500 becomes a quota of 50 ms in each period of 100 ms.
 
 use std::error::Error as _;
 use std::ops::RangeInclusive;

@@ -8,6 +8,10 @@
 //! ```
 //! Only the hierarchy with the `pids` controller has this level. With cgroup v2, that hierarchy also divides CPU
 //! time and I/O, so a tenant's weight is kept at the sum of its tasks' weights.
+//!
+//! The limit keeps one tenant from exhausting the host's PIDs with many tasks. The weight keeps the extra
+//! level from changing the division of CPU time: a tenant with three one-core tasks has the weight 300, so
+//! each gets as much as the single one-core task of another tenant.
 
 use std::collections::HashMap;
 use std::fs;
@@ -66,6 +70,8 @@ impl TenantGroups {
         let mut group = self.parent.clone();
         for (level, pids_max) in berth_shares::fixed_limits(tenant, self.pids_max) {
             group.push(format!("{PREFIX}{level}"));
+            // An existing cgroup may be left from an interrupted setup. Only one that has members is known to
+            // have its limit.
             let is_configured = match create_dir(&group) {
                 Ok(()) => false,
                 Err(Error::Exists { .. }) => members.values().any(|member| member.group.starts_with(&group)),

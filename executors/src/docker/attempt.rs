@@ -1,5 +1,13 @@
 //! The lifecycle of one attempt, from the image pull to the exit record. `start` creates and starts the container, `record`
 //! prevents a second start, and `usage` samples its resource usage.
+//!
+//! An attempt is one execution of a task, here as a Docker container. Once that has started, or a restarted
+//! agent has recovered it, `watch` copies its output, carries out stop requests, and waits for its exit. It
+//! then writes the result to disk, and only afterward reports it to the agent.
+//!
+//! The engine can hang or restart at any time, so signals are repeated until it confirms them, and only an
+//! inspection decides whether the container has exited. A container that went down with the engine ends as
+//! `Disconnected`, which does not use up one of the task's retries.
 
 pub(super) mod record;
 mod start;
@@ -203,7 +211,8 @@ impl Attempt {
 
         let outcome = signal(&self.shared, &self.container, STOP_REQUEST).await;
         if outcome == SignalOutcome::NotRunning && is_first {
-            // The container finished before any request reached it, so its exit code counts.
+            // The container finished before any request reached it, so its exit code is the task's real
+            // result.
             self.stopped = false;
         }
         outcome
@@ -251,6 +260,10 @@ impl Shared {
 
 /// Returns `true` if the engine, rather than the task, ended a container that the agent did not stop. An
 /// engine that shuts down or restarts asks its containers to stop, so even exit code 0 may be a loss.
+///
+/// `ending` comes from the markers that the container's init (PID 1) leaves when it is stopped from outside
+/// and when it exits. Without either, the init was killed. Unless that was an OOM kill, the engine is blamed
+/// if it did not observe the exit, or if the kill coincided with an outage.
 fn is_lost_with_engine(exit: &Exit, ending: Ending, missed_engine: bool) -> bool {
     match ending {
         Ending::Stopped => true,

@@ -2,6 +2,11 @@
 //!
 //! The submodules prepare its mounts (`volumes`, `populate`), its user (`permissions`), its `init` and its
 //! `ports`, and check it against the files of its image (`image_files`, `mount_points`, `program`).
+//!
+//! The result is the body of Docker's "create container" request for an attempt, which is one execution of a
+//! task. The entry point is always Berth's own init, which runs the task's command. Labels let the agent find
+//! its containers again after a restart. Unless the node's policy trusts the tenant with the engine, the user
+//! is restricted: the image's `USER` and Docker's default capabilities do not apply.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -154,7 +159,8 @@ pub(super) fn body(
         env: Some(env),
         user: Some(user_name),
         entrypoint: Some(init::entrypoint(launch, command, writable)),
-        // Nothing uses the result, and the engine would keep running commands outside the init.
+        // Disable the image's `HEALTHCHECK`. Berth ignores its result, and the engine would keep running its
+        // command outside the init's control.
         healthcheck: Some(HealthConfig { test: Some(vec!["NONE".to_owned()]), ..Default::default() }),
         stop_signal: Some(init::STOP_REQUEST.to_owned()),
         host_config: Some(host_config(config, launch, user, mounts)),

@@ -1,5 +1,10 @@
 //! Docker Engine API client. It negotiates the API version on each connection and applies a timeout to each
 //! call.
+//!
+//! It has two halves. `Connection` reconnects on each periodic health check, sets up the containers' parent
+//! cgroup and firewall, and publishes the client on a watch channel. `Engine` is the cloneable handle that
+//! makes calls with the latest client. If the last check could not connect, its calls fail at once with
+//! `Error::Unreachable`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
@@ -78,6 +83,10 @@ impl Error {
         }
     }
 
+    /// Returns what to blame if this error prevents a start.
+    ///
+    /// Two variants are used for their effects: `MissingProgram` lets another node try, and `AgentRestart`
+    /// blames neither the task nor the node.
     pub(super) fn failure_source(&self) -> FailureSource {
         match self {
             _ if self.is_permanent() => FailureSource::Task,

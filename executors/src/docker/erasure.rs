@@ -1,4 +1,9 @@
 //! Removes the containers of erased tenants from the engine, and the images that no other tenant has pulled.
+//!
+//! Erasure is the removal of a deleted tenant's data from every node. Containers name their tenant in a
+//! label. Docker's images are shared, so the agent keeps a record for each name that it has pulled, with the
+//! tenants that use it. An image is removed if only erased tenants use it under any name, unless it was on
+//! the node before the agent pulled it. Otherwise, the erased tenants are only dropped from its records.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -83,8 +88,10 @@ async fn remove_images(shared: &Shared, erased: &BTreeSet<String>) -> Result<(),
     result
 }
 
-/// Returns false if the image stays, because somebody else's container or image depends on it. For an erased tenant's
-/// private image, that is an error.
+/// Removes a pulled image. Returns true if the engine no longer has it under this name.
+///
+/// Returns false if the engine refuses, because another container or image depends on it. For an erased
+/// tenant's private image, that is an error instead.
 async fn remove_image(shared: &Shared, name: &str, pulled: &PulledImage) -> Result<bool, Error> {
     // The operator may have given the name to another image.
     let current_id = shared.engine.image(name).await?.and_then(|image| image.id);
@@ -100,6 +107,8 @@ async fn remove_image(shared: &Shared, name: &str, pulled: &PulledImage) -> Resu
     }
 }
 
+/// Drops the erased tenants from an image's record, or deletes the record if the image `is_gone` and no other
+/// tenant is listed.
 fn update_record(shared: &Shared, name: &str, erased: &BTreeSet<String>, is_gone: bool) -> io::Result<()> {
     let images = &shared.config.images;
     let _records = shared.pulls.records.lock();

@@ -7,6 +7,10 @@
 //! - The tenant has pulled it.
 //!
 //! A run's first attempt always pulls, which downloads no layer that the engine already has.
+//!
+//! That pull (`Lookup::resolve`) turns the tag into a digest, which is then pinned for the whole run, so that
+//! all its tasks use the same image even if the tag moves. `Lookup::find` fetches the image by that digest.
+//! Docker does not know who pulled what, so the agent keeps a `PulledImage` record for each name.
 
 use std::io;
 use std::path::Path;
@@ -70,7 +74,8 @@ pub(super) struct Lookup<'a> {
 impl Lookup<'_> {
     /// Returns the digest that a name has at its registry, or the ID of a local image.
     pub(super) async fn resolve(&self, reference: &Reference) -> Result<Resolution, Error> {
-        // A tag that is being pulled looks like a local build until the pull is recorded.
+        // An image without a record of a pull may be taken for a local build. So wait until any concurrent
+        // pull of this name by the tenant has written its record.
         let _same_name = self.shared.pulls.limits.acquire(self.tenant(), &reference.to_string(), 1).await;
         if let Some(id) = self.local(reference).await?.and_then(|image| image.id) {
             return Ok(Resolution::from_engine(id, reference));
@@ -118,8 +123,10 @@ impl Lookup<'_> {
         Ok(image)
     }
 
-    /// Returns the image that was built or loaded on the node under this name, if the tenant may run it. Once the run
-    /// has an ID, that image is returned instead.
+    /// Returns the image that was built or loaded on the node under this name, if the tenant may run it.
+    ///
+    /// If the run has pinned an image ID, and the name has since moved to another build, returns the pinned
+    /// image.
     pub(super) async fn local(&self, reference: &Reference) -> Result<Option<ImageInspect>, Error> {
         let Shared { config, engine, .. } = self.shared;
         let Some(image) = self.inspect(reference).await? else { return Ok(None) };
@@ -263,14 +270,17 @@ impl Lookup<'_> {
             return own;
         }
 
-        // A registry that the tenant chose can redirect the engine anywhere, and the message quotes the response.
+        // The engine's message quotes the response. A registry that the tenant chose could redirect the
+        // engine to an internal address, and the tenant would read that response in the error. So hide the
+        // message.
         if !access.is_listed && !reference.registry.is_docker_hub() {
             failure.message = "the registry did not provide it (the agent's log has the details)".to_owned();
         }
         failure
     }
 
-    /// Keeps a later outage of the registry from bringing back an image that it has denied.
+    /// Revokes the tenant's right to an earlier pull, after the registry has denied access. Otherwise,
+    /// `resolve` would fall back to that pull during the registry's next outage.
     fn forget(&self, reference: &Reference, access: &Access) {
         let images = &self.shared.config.images;
         let _records = self.shared.pulls.records.lock();

@@ -157,7 +157,8 @@ async fn run_exec(
 async fn finish_exec(engine: &Engine, exec: &str) -> Result<i32, Error> {
     let mut state = engine.inspect_exec(exec).await?;
     for _ in 0..MAX_POLLS {
-        // The client may disconnect while the command is still starting.
+        // If the client disconnected while the command was starting, there is no PID to kill yet. Wait until
+        // the command has one, or has exited.
         if state.exit_code.is_some() || state.pid.is_some_and(|pid| pid > 0) {
             break;
         }

@@ -1,4 +1,11 @@
 //! The Docker monitor: a thread that owns the engine connection, runs the async tasks of all attempts, and lists containers by label.
+//!
+//! An attempt is one execution of a task, here as a container. The executor queues a `Request` for each call
+//! from the agent, and wakes this thread. Calls to the engine run in spawned tasks that return a
+//! `TaskOutcome`, so a hung engine does not block the loop. Only recovery waits for it, briefly.
+//!
+//! Two timers also drive the loop. A probe checks the engine's health. A sweep lists the containers, and
+//! removes orphans: those that have belonged to no known attempt in several consecutive listings.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError};
@@ -70,6 +77,7 @@ pub(super) struct Monitor {
     wake: Arc<Notify>,
     health: watch::Sender<Health>,
     tasks: JoinSet<TaskOutcome>,
+    /// The channel on which each unfinished attempt receives stop requests, as `Some(grace period)`.
     attempts: HashMap<AttemptHandle, watch::Sender<Option<Millis>>>,
     /// Container names of attempts that are started but not yet acknowledged, by attempt name.
     containers: BTreeMap<String, String>,
@@ -170,7 +178,8 @@ impl Monitor {
     fn handle_outcome(&mut self, done: TaskOutcome) {
         match done {
             TaskOutcome::Attempt(attempt) => {
-                // The entry may already belong to a restart.
+                // A restarted service keeps its attempt handle, so the entry may already belong to the new
+                // async task. Remove it only if its receiver is gone.
                 if self.attempts.get(&attempt).is_some_and(watch::Sender::is_closed) {
                     self.attempts.remove(&attempt);
                 }

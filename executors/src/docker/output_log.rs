@@ -4,6 +4,10 @@
 //! offset for each stream, and the segments show how much has been written. After any interruption, this
 //! identifies the bytes that were already copied. If the engine has since rotated that message out of its own
 //! log, readers see a gap.
+//!
+//! For example, the cursor says that the message of time T starts at offset 1,000, and the segments end at
+//! 1,250. The replay drops the messages before T, counts offsets from 1,000, and skips 250 bytes before it
+//! writes again. The cursor may thus lag behind the segments, and is saved only every few seconds.
 
 use std::fs;
 use std::future::pending;
@@ -307,6 +311,9 @@ impl StreamState {
     fn append<'a>(&mut self, message: &'a [u8]) -> &'a [u8] {
         let (time, bytes) = split(message);
         let time = time.unwrap_or(self.position.time);
+
+        // Find the message's offset in the stream. At the start of a replay, that is unknown until the
+        // message at the saved position arrives. Older messages have been copied already.
         let at = match self.at {
             Some(at) => at,
             None if time < self.position.time => return &[],

@@ -1,5 +1,9 @@
-//! Tells the agent's registry where tasks are on the network. The launch spec records all of that, so a restarted
-//! agent derives the same endpoints.
+//! Tells the agent's service registry where tasks are on the network.
+//!
+//! A task's *endpoint* is its network (a private address, or the host's) and the numbers of its named service
+//! ports. The launcher calls `attach` just before a task starts. The endpoint is always derived from the
+//! *launch spec*, the on-disk description of how to run the task, so a restarted agent finds the same
+//! endpoints in `recover` without storing anything else.
 
 use std::collections::HashMap;
 
@@ -13,6 +17,8 @@ use crate::networks;
 
 /// Registers a task that is about to start, and adds its ports, its hostname and its hosts file to `spec`.
 pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), Error> {
+    // On a node without network namespaces, all tasks use the host's network, where their declared ports
+    // could collide. They get unused ports instead, unless they have explicitly asked for the host's network.
     let shares_ports =
         host.isolation.networks.is_none() && launch.params.runtime.network != Some(Network::Host);
     let ports = if shares_ports { launch.unused_ports()? } else { launch.declared_ports() };
@@ -77,6 +83,8 @@ pub(super) fn recover(host: &Host, running: &[(&Launch, LaunchSpec)]) {
     }
 }
 
+/// Derives a task's endpoint from its launch spec, whose environment variables hold the port numbers. Returns
+/// `None` if the task has neither a private address nor service ports.
 fn endpoint(launch: &Launch, spec: &LaunchSpec) -> Option<Endpoint> {
     let network = match spec.sandbox.as_ref().and_then(|sandbox| sandbox.network.as_deref()) {
         Some(namespace) => TaskNetwork::Private(networks::address_of(namespace)?),

@@ -1,5 +1,8 @@
 //! Node identities: gives tokens of the node's cloud identity to the tasks of the tenants that its policy names.
 //!
+//! A *node identity* is a cloud identity of the host itself. A tenant uses it through a *connection* (its
+//! named settings for a store) that has `auth=node` instead of a secret.
+//!
 //! Tasks cannot reach the cloud's metadata service. The agent runs `berth-transfer --fetch-token` outside the
 //! sandbox, gives the task the token as a secret file, and replaces that file before the token expires. The
 //! list of an attempt's tokens is stored with its secrets, so a restarted agent continues to renew them.
@@ -59,7 +62,7 @@ const GRANTS_FILE: &str = "grants";
 /// Holds a program's cloud connections and their tokens. It is outside the working directory, which tasks may archive.
 const CONNECTIONS_DIR: &str = "../connections";
 
-/// A token that an attempt holds.
+/// Records that an attempt holds a token of a node identity, with all that is needed to renew the token.
 #[derive(Debug, Serialize, Deserialize)]
 struct TokenGrant {
     tenant: String,
@@ -122,6 +125,7 @@ struct Cache {
 }
 
 impl Cache {
+    /// Returns the cached token if it has not expired, and otherwise the reason why there is none.
     fn current(&self) -> Result<String, TokenError> {
         if let Some(token) = &self.token
             && !remaining(token).is_zero()
@@ -135,6 +139,8 @@ impl Cache {
         }
     }
 
+    /// Records the result of a fetch and schedules the next one. After a success, that is halfway through the
+    /// token's remaining lifetime, which leaves time for retries before it expires.
     fn update(&mut self, fetched: Result<String, TokenError>) {
         let interval = match &fetched {
             Ok(token) => (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL),
@@ -154,6 +160,7 @@ impl Cache {
 pub(super) struct Identities {
     program: Option<PathBuf>,
     by_name: BTreeMap<String, (Identity, Arc<Mutex<Cache>>)>,
+    /// Limits each tenant's concurrent requests to the servers in `look_up_grants`.
     lookups: TenantLimits,
 }
 
@@ -218,7 +225,7 @@ impl Identities {
 
         let dir = spec.attempt_dir(&launch.dir).join(WORK_DIR).join(CONNECTIONS_DIR).display().to_string();
         spec.command.splice(..0, [program.display().to_string(), "--with-connections".to_owned(), dir]);
-        // The interpreter is no longer the first process.
+        // A preloader forks tasks from a running Python interpreter, which would bypass the wrapper.
         spec.preloader = None;
         if let Some(sandbox) = &mut spec.sandbox {
             sandbox.read_only_paths.push(program.clone());
@@ -249,7 +256,8 @@ impl Identities {
                 .map_err(|source| Error::Token { connection: connection.to_owned(), source })?;
             tokens::register(dir, &token, grants.len() + 1).map_err(Error::Store)?;
 
-            // A tenant's secrets cannot have a colon in their names.
+            // The token is delivered as an extra secret. Its name cannot collide with those of the tenant's
+            // own secrets, which cannot contain a colon.
             let secret = format!("token:{connection}");
             issued.push((secret.clone(), token));
             spec.files.push(FileSpec {
@@ -366,8 +374,10 @@ impl Identities {
     }
 }
 
-/// Fails if a connection uses a node identity. The others work without `berth-transfer`, because their secrets are in
-/// variables.
+/// Checks the connections of a task that cannot be started through `berth-transfer`, for the given `reason`.
+///
+/// Fails if one of them uses a node identity. Other connections remain usable, because the task gets their
+/// secrets in environment variables.
 fn reject_node_identities(connections: &[(&str, Settings)], reason: &'static str) -> Result<(), Error> {
     match connections.iter().find(|(_, settings)| uses_node_identity(settings)) {
         Some((name, _)) => Err(Error::Unsupported { connection: (*name).to_owned(), reason }),
@@ -375,8 +385,11 @@ fn reject_node_identities(connections: &[(&str, Settings)], reason: &'static str
     }
 }
 
-/// Returns the name and the settings of each connection to a cloud whose credentials a task has asked for. A program
-/// asks through the password, which `connections` includes; it may also name just a field such as the user.
+/// Returns the name and the settings of each cloud connection whose credentials a task has asked for.
+///
+/// A transfer needs the credentials of all its connections. Any other program has asked for them only if the
+/// connection's password is among its secrets, as it is for everything in the task's `connections`. Referring
+/// to some other field, such as the user name, is not enough.
 fn cloud_connections<'a>(
     launch: &'a Launch,
     values: &'a SecretValues,

@@ -1,4 +1,12 @@
 //! Detects the isolation that this host and user support.
+//!
+//! The `exec` executor calls `Isolation::probe` once, when it is created. The probe looks for writable
+//! cgroups, and then runs the shim (the binary that supervises tasks) in a mode that tests the kernel's
+//! features and reports them in its exit code. A root agent also sets up per-task networks.
+//!
+//! A missing feature usually just weakens the isolation. The host is *unusable* if the shim cannot run or the
+//! kernel is too old, or if a root agent lacks cgroups, the sandbox or task networks and has not been
+//! configured to do without them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -29,6 +37,7 @@ pub(super) enum Error {
 #[derive(Debug)]
 pub(super) struct Isolation {
     pub(super) cgroups: Option<Cgroups>,
+    /// Each task has its own PID namespace.
     pub(super) namespaces: bool,
     /// Each task has its own root file system and user.
     pub(super) sandbox: bool,
@@ -140,7 +149,7 @@ impl Isolation {
         let user = if geteuid().is_root() { "" } else { " (not root)" };
         let namespaces = probe.as_ref().is_ok_and(|probe| probe.namespaces);
         let sandbox = probe.as_ref().is_ok_and(|probe| probe.sandbox);
-        // If the probe could not run, nothing speaks against the cgroups that were found.
+        // Discard the detected cgroups only if the probe ran and failed to start a process in one.
         let can_spawn_in_cgroup = !matches!(probe, Ok(Probe { clone_into_cgroup: false, .. }));
 
         let (cgroup_detail, cgroups) = match found {

@@ -1,5 +1,15 @@
-//! The attempts that wait for a launcher. Tenants take turns, and each has only a few starts in progress, so that a burst of
-//! short tasks runs through a few slots instead of creating one for each.
+//! The queue of attempts that wait for a launcher thread to start them.
+//!
+//! Tenants are served round-robin, and each may have only a few starts in progress. A start lasts from `next`
+//! until the task is running or has ended (`finish_start`). The limit lets a burst of short tasks reuse a few
+//! *slots* (sandboxes with their cgroups and network) instead of creating one for each task.
+//!
+//! A start that hangs must not block its tenant, so after 10 seconds it is *slow*, and only a second, higher
+//! limit applies to it. With `starts_per_tenant` at 4, for example, a tenant can have 4 recent starts, and 32
+//! including the slow ones.
+//!
+//! A tenant such as `shop` forms a *group* with those named after it, such as `shop--acme`. A group shares
+//! its limits and its turn, so creating more tenants gains nothing.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -15,7 +25,8 @@ use super::request::QueuedLaunch;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Including the slow ones, a tenant may have this many times its usual number of starts.
 const SLOW_STARTS_FACTOR: usize = 8;
-/// A start that downloads files can take long without loading the node, so it counts only for this time.
+/// A start that downloads files can take long without loading the node, so after this time it no longer
+/// counts toward either limit.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A queue whose `push` never blocks, so that a burst of starts cannot delay a stop. Its length is bounded by the number of
@@ -31,6 +42,7 @@ pub(super) struct LaunchQueue {
 struct State {
     /// The tenants that have launches, in the order of their turns.
     waiting: VecDeque<(String, VecDeque<QueuedLaunch>)>,
+    /// The starts in progress, which count toward their tenants' limits.
     starting: HashMap<AttemptHandle, Start>,
     /// The launches that were stopped while they waited. They only need to be reported.
     stopped: Vec<QueuedLaunch>,
@@ -73,7 +85,8 @@ impl LaunchQueue {
                 return Some(queued);
             }
 
-            // Starts also make room by timing out, which nothing signals.
+            // A tenant also gets room when one of its starts times out. Nothing notifies the condition
+            // variable then, so poll while launches are waiting.
             state = if state.waiting.is_empty() {
                 self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
             } else {
@@ -83,7 +96,8 @@ impl LaunchQueue {
         None
     }
 
-    /// Lets an attempt that is still waiting end without its turn.
+    /// Cancels an attempt that is still waiting. The next free launcher reports it as stopped, regardless of
+    /// its tenant's turn and limits.
     pub(super) fn stop(&self, attempt: AttemptHandle) {
         let mut state = self.lock();
         let found = state.waiting.iter_mut().find_map(|(_, launches)| {
@@ -127,6 +141,8 @@ impl LaunchQueue {
 }
 
 impl State {
+    /// Takes the oldest launch of the first tenant that is below its limits, and records it as starting.
+    /// Returns `None` if no such tenant is waiting.
     fn take(&mut self, starts_per_tenant: usize) -> Option<QueuedLaunch> {
         self.starting.retain(|_, start| !start.has_downloads || start.since.elapsed() < DOWNLOAD_TIMEOUT);
 

@@ -1,4 +1,12 @@
 //! Launches attempts: finds or creates a slot, writes the launch spec and passes it to the shim.
+//!
+//! The *shim* is the process that builds a task's sandbox and supervises the task, and the *launch spec* is
+//! the file that tells it what to run. A *slot* is a shim with its cgroups and network, which consecutive
+//! tasks of a run can reuse.
+//!
+//! Launching can block, for example while secrets are fetched, so it happens on dedicated threads. Each takes
+//! attempts from the launch queue, and hands either the shim or the error to the watcher thread, which
+//! follows the attempt from then on.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -73,6 +81,7 @@ enum Error {
 }
 
 impl Error {
+    /// `what` starts the sentence and includes its verb, as in "uploaded files require".
     fn no_sandbox(what: &str) -> Error {
         Error::Refused(format!("{what} a sandbox, which this node's agent cannot create"))
     }
@@ -131,6 +140,7 @@ impl Launcher {
         }
     }
 
+    /// Turns the result of a launch into a message for the watcher.
     fn outcome(&self, launch: &Launch, launched: Result<Spawned, Error>) -> Request {
         let attempt = launch.attempt;
         match launched {
@@ -146,7 +156,10 @@ impl Launcher {
         }
     }
 
-    /// After an error, the watcher empties and ends the slot, because a shim may already have started the task.
+    /// Prepares everything that an attempt needs, and hands it to a shim.
+    ///
+    /// This does not clean up after an error, because a shim may already have started the task. The watcher
+    /// kills whatever runs in the slot, and then removes the slot.
     fn launch(&self, launch: &Launch, image: Option<UnpackedImage>) -> Result<Spawned, Error> {
         // An existing file means that the attempt was already started. The lock belongs to the open file
         // description, which the shim inherits, so it is held until the shim has finished the attempt.
@@ -162,6 +175,8 @@ impl Launcher {
             self.host.slots.hold(&launch.name, HeldSlot::of(&spec));
         }
 
+        // Only the complete spec shows whether another task may follow this one in the slot. If not, the shim
+        // exits with the task, and a preloader (a Python fork server for later tasks) would be of no use.
         spec.may_reuse_slot = key.is_some() && slots::can_reuse_slot(launch, &spec);
         if !spec.may_reuse_slot {
             key = None;
@@ -173,7 +188,10 @@ impl Launcher {
         self.spawn(launch, file, key, idle).map_err(Error::Spawn)
     }
 
-    /// Skips the idle slots in which the host's OOM killer has struck, because the next task would be blamed for that.
+    /// Takes an idle slot that matches `key`, or returns `None` if the attempt needs a new one.
+    ///
+    /// Slots whose cgroups have recorded an OOM kill are discarded, because the next task in them would be
+    /// reported as OOM-killed.
     fn acquire_slot(&self, launch: &Launch, key: Option<&SlotKey>) -> Option<IdleSlot> {
         loop {
             let idle = self.host.slots.acquire(launch, key)?;
@@ -216,9 +234,12 @@ impl Launcher {
         Ok(spec)
     }
 
-    /// Spawns the shim. This process runs no code between fork and exec, so spawning is fast regardless of
-    /// the agent's memory size. The shim gets an empty environment; the task's environment is in the launch
-    /// spec. The `idle` shim takes the task if it is still alive. If `key` is set, a new shim may take further tasks.
+    /// Hands the locked launch spec `file` to a shim, using the first of these that is available:
+    ///
+    /// 1. The shim of the `idle` slot, if it is still alive.
+    /// 2. A new shim from the fork server. If `key` is set, that shim may take further tasks.
+    /// 3. A new child process with an empty environment; the task's environment is in the launch spec. No
+    ///    code runs between fork and exec, so spawning is fast regardless of the agent's memory size.
     fn spawn(
         &self,
         launch: &Launch,

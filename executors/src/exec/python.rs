@@ -2,6 +2,11 @@
 //!
 //! This module computes the cache key and describes the build. The shim runs `python/build.py` on a cache miss. The
 //! launcher runs as root and outside the task's limits, so it parses none of the project's files.
+//!
+//! The *upload* is the directory of project files that the client sent with the job. It may include *pins*, a
+//! file with the exact package versions that the client has resolved. With pins, the cache key normally does
+//! not depend on the rest of the upload, so editing the code keeps the environment. Without them, the
+//! *builder* (`build.py`) resolves the dependencies, and every new upload needs a new build.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -227,7 +232,10 @@ impl PythonTasks {
         PythonTasks { config, uv: OnceLock::new() }
     }
 
-    /// Completes a launch spec whose command is [`INTERPRETER`] and the task's arguments. `upload` is a host path.
+    /// Adds the script or module to run, the virtual environment and the preloader to a launch spec.
+    ///
+    /// On entry, the spec's command is [`INTERPRETER`] followed by the task's arguments. `upload` is a host
+    /// path.
     pub(super) fn prepare(
         &self,
         launch: &Launch,
@@ -276,6 +284,8 @@ impl PythonTasks {
     ) -> Result<(), Error> {
         let Some(source) = Source::find(python, upload)? else { return Ok(()) };
 
+        // Find the path at which the builder sees the project: a fixed one in a sandbox, and otherwise its
+        // own copy or the upload itself.
         let builder_root = upload.map(|dir| match (&spec.sandbox, &spec.project) {
             (Some(_), _) => PathBuf::from(UPLOAD_DIR),
             (None, Some(_)) => spec.work_dir(&launch.dir.join(BUILDER_DIR)),
@@ -314,14 +324,17 @@ impl PythonTasks {
         let config = &self.config;
         let uv = self.uv().ok_or(Error::NoUv)?;
 
-        // The node's other sources would take precedence over the index that the task asks for.
+        // If the task names its own index, leave out all of the node's package sources. The node's extra
+        // indexes would otherwise take precedence over it.
         let uses_defaults = !variables.contains_key(INDEX_VARIABLE);
         let settings: Vec<String> =
             variables.iter().map(|(name, parts)| format!("{name}={parts:?}")).collect();
 
         let has_fixed_root = root.as_deref() == Some(Path::new(UPLOAD_DIR));
         let (pins, uses_upload) = match source {
-            // An editable package only refers to the project, whereas the others are copied from it.
+            // The upload is part of the cache key only if its files end up in the environment. With a fixed
+            // root, local packages are installed as editable, which records just their path. Otherwise they
+            // are copied.
             Source::Pinned { path, has_local_packages, .. } => {
                 (Some(path.as_str()), *has_local_packages && !has_fixed_root)
             }
@@ -405,7 +418,8 @@ impl PythonTasks {
     }
 }
 
-/// Returns the command line of a task's preloader, if it has one.
+/// Returns the command line of the fork server that imports the task's `preload` modules, or `None` if the
+/// task lists none.
 fn preloader_arguments(python: &Python, interpreter: &str, work_dir: &Path) -> Option<Vec<String>> {
     if python.preload.is_empty() {
         return None;
@@ -423,7 +437,8 @@ fn preloader_arguments(python: &Python, interpreter: &str, work_dir: &Path) -> O
 pub(super) fn preload_warning(launch: &Launch, spec: &LaunchSpec) -> Option<String> {
     let Program::Python { python, .. } = &launch.params.program else { return None };
 
-    // The SDK lists these packages without being asked, as `preload.py` also assumes.
+    // The SDK adds these packages to `preload` by itself, so they deserve no warning. Keep them in sync with
+    // `DEFAULT_PACKAGES` in `preload.py`.
     let is_default =
         |module: &String| matches!(module.split('.').next(), Some("berth" | "numpy" | "pandas" | "pyarrow"));
     if spec.preloader.is_some() || python.preload.iter().all(is_default) {

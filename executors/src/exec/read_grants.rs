@@ -75,6 +75,8 @@ pub(super) fn apply(
     let mounts = fs::read_to_string("/proc/self/mountinfo").map_err(Error::MountTable)?;
     let mounts = MountTable::parse(&mounts);
 
+    // Collect the directories that no grant may expose: the agent's data directory, and the parent of all run
+    // directories.
     let data_dir = sandbox.root.parent().unwrap_or(&sandbox.root);
     // The operator may have moved a subdirectory, such as the volumes, and left a symlink.
     let children = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|child| child.path());
@@ -106,6 +108,8 @@ fn replaceable_component(path: &Path) -> Option<&Path> {
     path.ancestors().find(|component| is_replaceable(component))
 }
 
+/// Returns true if the last component of this path is a symlink or `..`, or if a user other than root could
+/// rename it. A path that cannot be inspected is treated as replaceable.
 fn is_replaceable(component: &Path) -> bool {
     const WRITABLE_BY_OTHERS: u32 = 0o022;
     const STICKY: u32 = 0o1000;
@@ -152,6 +156,9 @@ impl MountTable {
     }
 
     /// Returns whether some file is below both canonical paths, also through bind mounts.
+    ///
+    /// Comparing the paths is not enough. If `/var/lib` is also mounted at `/backup/lib`, then `/backup`
+    /// overlaps `/var/lib/berth`. So both paths are first translated to locations within their file systems.
     fn overlap(&self, one: &Path, other: &Path) -> bool {
         let others = self.subtrees(other);
         self.subtrees(one).iter().any(|(device, path)| {
@@ -162,10 +169,13 @@ impl MountTable {
 
     /// Returns the device and the path on that device of every subtree that is visible below `path`.
     fn subtrees(&self, path: &Path) -> Vec<(&str, PathBuf)> {
+        // `path` itself lies in the deepest mount above it. Of several mounts at the same point, the last one
+        // hides the others, and `max_by_key` returns the last of equal elements.
         let above =
             self.0.iter().filter_map(|mount| Some((mount, path.strip_prefix(&mount.mount_point).ok()?)));
         let own = above.max_by_key(|(mount, _)| mount.mount_point.components().count());
         let own = own.map(|(mount, rest)| (mount.device.as_str(), mount.root.join(rest)));
+
         let below = self.0.iter().filter(|mount| mount.mount_point.starts_with(path));
         own.into_iter().chain(below.map(|mount| (mount.device.as_str(), mount.root.clone()))).collect()
     }

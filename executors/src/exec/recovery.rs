@@ -1,5 +1,13 @@
 //! Recovers `exec` attempts after an agent restart.
 //!
+//! Tasks survive a restart because each is supervised by a separate process, its *shim*. For every attempt in
+//! its journal, the new agent works out what has happened from three files in the attempt's directory:
+//!
+//! - `order.rec`, the launch spec, is written before the shim gets the attempt. The shim holds a file lock on
+//!   it until the attempt has finished, so the lock shows whether a shim is still in charge.
+//! - `run.rec` identifies the shim of a task that has started.
+//! - `exit.rec` holds the result.
+//!
 //! | state on disk and in the kernel | outcome |
 //! |---|---|
 //! | no `order.rec`, this boot | never started; not counted as a failure |
@@ -11,7 +19,9 @@
 //! | lock free, `run.rec` | cgroup is killed; failed(signal 9), because a task dies with its shim |
 //! | lock free, no `run.rec` | never started; not counted as a failure |
 //!
-//! A finished attempt is reported as running until its slot is empty, unless another attempt holds that by now.
+//! An attempt runs in a *slot*, a set of cgroups and a network that later attempts may reuse. A finished
+//! attempt is reported as running until no process is left in its slot, unless another attempt has taken the
+//! slot over.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -110,7 +120,8 @@ pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) 
         thread::sleep(POLL_INTERVAL);
     }
 
-    // These shims are alive but have not described themselves in time, so the watcher polls them.
+    // These shims may be alive, but their state is still unknown at the deadline. Report their attempts as
+    // running, and let the watcher poll their directories.
     for launch in waiting {
         let Launch { attempt, name, dir, .. } = launch;
         watcher.send(Request::AdoptUnknown { attempt, name, dir });
@@ -123,7 +134,10 @@ pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) 
     found
 }
 
-/// Restores which network and slot each attempt holds. Those of a finished attempt may belong to another one by now.
+/// Restores which network and slot each attempt holds.
+///
+/// Slots are reused, so several launch specs can name the same one. Attempts that may still have processes
+/// therefore claim theirs first.
 fn reclaim_resources(host: &Host, known: &[Launch]) {
     let running: Vec<(&Launch, LaunchSpec)> = known
         .iter()
@@ -154,6 +168,7 @@ fn reclaim_resources(host: &Host, known: &[Launch]) {
 /// The result of one try to recover an attempt.
 enum Recovery<T> {
     Found(T),
+    /// Nothing on disk tells what happened, so the attempt is left out of the results.
     NoRecord,
     /// The attempt must be polled again.
     Pending,

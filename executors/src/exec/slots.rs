@@ -1,5 +1,9 @@
 //! The node's slots (`docs/adr/0168`). A slot has cgroups, a network and a shim, and runs one attempt at a time.
 //!
+//! Setting those up is expensive compared with a short task. So when a task finishes, its shim (the
+//! supervisor process) can wait a few seconds for another task with the same `SlotKey`. This module only does
+//! the bookkeeping: launcher threads acquire slots, and the watcher thread makes them idle or ends them.
+//!
 //! ```text
 //! new ──> held by an attempt <──> idle
 //!                 └──> ending <────┘      until its cgroups are empty and removed
@@ -23,7 +27,8 @@ use crate::executor::{Launch, Limits, Program};
 
 /// How long a slot waits for another task.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A tenant's new slot replaces its oldest idle one if it has this many. Interleaved runs need several.
+/// If a tenant has this many idle slots and needs a new one, its oldest idle slot ends. The limit is above
+/// one because each of a tenant's concurrent runs needs its own slots.
 const SPARE_SLOTS_PER_TENANT: usize = 4;
 /// All idle slots end while less than this part of the host's memory is available, in percent.
 const AVAILABLE_MEMORY_MIN: u64 = 10;
@@ -36,12 +41,14 @@ pub(super) struct SlotKey {
     user: Option<u32>,
     limits: Limits,
     network: Option<Network>,
-    /// A task with other modules would make the shim discard its preloader.
+    /// The Python modules that the slot's fork server has imported. A task with other modules would make the
+    /// shim discard that server.
     preload: Vec<String>,
 }
 
 impl SlotKey {
-    /// Returns `None` for a container, and for an instance of a service, whose address is its own.
+    /// Returns `None` for tasks that never share a slot: containers, and instances of services, whose network
+    /// address must not pass to another task.
     pub(super) fn of(launch: &Launch) -> Option<SlotKey> {
         let params = &launch.params;
         if params.service.is_some() || launch.instance_name().is_some() {
@@ -64,7 +71,8 @@ impl SlotKey {
     }
 }
 
-/// Returns true if a task can neither change its sandbox, nor holds anything in it that must end with the task.
+/// Returns true if other tasks may run in the same sandbox as this one. That rules out privileges with which
+/// the task could alter the sandbox, and devices and volumes, to which access must end with the task.
 pub(super) fn can_reuse_slot(launch: &Launch, spec: &LaunchSpec) -> bool {
     let Some(sandbox) = &spec.sandbox else { return false };
     // Only a new sandbox downloads files.
@@ -119,6 +127,7 @@ struct State {
     held: HashMap<String, HeldSlot>,
     /// From the oldest to the newest.
     idle: VecDeque<IdleSlot>,
+    /// The names of the slots whose cgroups and network have yet to be removed.
     ending: HashSet<String>,
 }
 
@@ -147,8 +156,11 @@ impl State {
 }
 
 impl Slots {
-    /// Gives an attempt the newest idle slot that fits, so that surplus ones time out, and returns it. If there is none, the
-    /// attempt holds a slot of its own name, which the caller creates.
+    /// Assigns a slot to an attempt, and returns it if an idle one matches `key`. The most recently used
+    /// match is taken, so that surplus slots stay idle and time out.
+    ///
+    /// `None` means that the caller must create a new slot, which is already recorded under the attempt's
+    /// name.
     pub(super) fn acquire(&self, launch: &Launch, key: Option<&SlotKey>) -> Option<IdleSlot> {
         let mut state = self.state();
         let position = state.idle.iter().rposition(|slot| Some(&slot.reusable.key) == key);
@@ -160,7 +172,8 @@ impl Slots {
         // Idle slots count toward no quota, so they must not accumulate.
         state.end_surplus_idle(&launch.params.labels.tenant);
 
-        // A restarted service takes over whatever is left of its previous slot.
+        // A service restarts under the same attempt name, so its previous slot may still be awaiting removal.
+        // Cancel that removal, which would now hit the new slot.
         state.ending.remove(&launch.name);
         state.held.insert(launch.name.clone(), HeldSlot::named(&launch.name));
         None

@@ -1,5 +1,17 @@
 //! The watcher thread: an epoll loop that monitors all shims, owns the state of their attempts and sends
 //! every event.
+//!
+//! A *shim* is the process that supervises a task. Launcher threads and recovery pass shims to the watcher as
+//! `Request`s, and the watcher tells the agent when each attempt has `Started` and `Ended`. It learns that in
+//! one of three ways:
+//!
+//! - A single-use shim reports the start on a status pipe. Its exit, seen through a pidfd, marks the end.
+//! - A reusable shim outlives its task, and sends `Running` and `Idle` on a channel. Its *slot* (the shim
+//!   with its cgroups and network) can then take another task.
+//! - If there is no file descriptor to wait on, the watcher polls the attempt's directory.
+//!
+//! In each case, the result is read from the attempt's directory. It is held back as a *straggler* while the
+//! attempt has processes left, so that the servers do not retry the task alongside them.
 
 use std::collections::HashMap;
 use std::os::fd::AsFd;
@@ -148,6 +160,8 @@ impl Watcher {
             Request::Spawned { attempt, spawned } => self.watch_spawned(attempt, spawned),
             Request::NotStarted { attempt, reason, fault } => {
                 let end = exit::not_started(reason, fault);
+                // A launch that failed after acquiring a slot may have left processes and resources behind,
+                // so it is cleaned up like a finished attempt.
                 if let Some(watched) = self.attempts.remove(&attempt)
                     && self.host.slots.held_by(&watched.name).is_some()
                 {
@@ -202,7 +216,7 @@ impl Watcher {
             watched.reusable = reusable;
             watched.phase = Phase::Supervised { shim, status: Some(status) };
         } else {
-            // Its channel is dropped, so the shim exits after this task.
+            // Dropping the channel to a reusable shim makes it exit after this task.
             watched.reusable = None;
             watched.phase = Phase::Polled;
         }
@@ -237,6 +251,7 @@ impl Watcher {
             Some(ShimMessage::Closed) | None => false,
         };
 
+        // The shim has either finished the task (`is_free`) or is exiting, so stop watching its channel.
         self.sources.remove(&token);
         let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };
         let Some(reusable) = watched.reusable.take() else { return Ok(()) };
@@ -244,10 +259,12 @@ impl Watcher {
 
         let mut idle = None;
         match std::mem::replace(&mut watched.phase, Phase::Polled) {
-            // A stop may have ended with a kill of the cgroup, which must then not be used again.
+            // Keep the slot for another task, unless a stop was in progress. The stop may have escalated to
+            // killing the cgroup, which must then not be used again.
             Phase::Supervised { shim, .. } if is_free => {
                 idle = watched.escalation.is_none().then_some((shim, reusable))
             }
+            // The shim has closed its channel. Wait for its exit, as for a single-use shim.
             Phase::Supervised { shim, status } => {
                 let is_watched = self.watch(&shim, Source::Shim(attempt));
                 if is_watched {
@@ -265,6 +282,8 @@ impl Watcher {
             return Ok(());
         }
         let Some(straggler) = self.read_end(attempt) else { return Ok(()) };
+        // An idle shim has confirmed that the task's processes are gone, so a slot that is kept needs no
+        // check for stragglers.
         if idle.is_some() { self.report_end(straggler, idle) } else { self.finish(straggler) }
     }
 
@@ -343,6 +362,8 @@ impl Watcher {
         self.emit(Event::Ended { attempt, end })
     }
 
+    /// Sends an event to the agent. Either event means that the attempt is no longer starting, which lets the
+    /// launch queue admit another one.
     fn emit(&self, event: Event) -> Result<(), SinkClosed> {
         let (Event::Started { attempt, .. } | Event::Ended { attempt, .. }) = &event;
         self.host.launches.finish_start(*attempt);

@@ -1,4 +1,8 @@
 //! Converts the exit record of an attempt to its result.
+//!
+//! The *exit record* is the file in an attempt's directory that says how its process ended. Because it is on
+//! disk, a restarted agent can still report the result. Other files in that directory refine it: the task's
+//! output (`BERTH_OUTPUT`), its last progress report, and markers that can override the exit status.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -40,6 +44,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
 
     let has_failed = record.oom || record.outcome != Outcome::Exited(0);
     let mut reason = match record.outcome {
+        // A service's leader is killed ("fenced") when its lock is about to expire. That is not a crash.
         _ if has_failed && was_fenced(dir) => EndReason::Fenced,
         // Report an OOM kill regardless of the exit code. In `a | b`, the shell succeeds even if `a` was
         // OOM-killed, but the output is incomplete.
@@ -59,6 +64,9 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Vec::new()
     });
 
+    // The exit code can mislead in two ways. A task of the Python SDK can exit with 0 although its function
+    // never returned. And a failure can come from the `berth-transfer` wrapper, which could not start the
+    // program.
     if reason.is_success()
         && let Some(cause) = function::failure(dir)
     {
@@ -110,6 +118,7 @@ pub(crate) fn convert_failure_source(fault: record::FailureSource) -> FailureSou
 fn output(dir: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if let Some(file) = fsync::open_output(dir)? {
+        // Read one byte more than the limit, so that an oversized output can be recognized later.
         file.take(OUTPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     }
 

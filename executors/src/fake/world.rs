@@ -1,4 +1,14 @@
 //! The simulated host of the fake executor.
+//!
+//! A `World` stands in for the kernel and for the shims, the processes that supervise real tasks. Nothing is
+//! executed: an attempt is just a finish time and a predetermined result. The world outlives the executor
+//! that is attached to it, so a test can restart an agent and have it recover its attempts.
+//!
+//! The world also models disconnect timeouts. The agent records its last contact with the servers in the
+//! *contact file*. An attempt with a freeze limit is *frozen* (paused) when that contact is too old, and is
+//! killed if it stays frozen for the whole limit. For example, an attempt that would complete at 100 s, but
+//! is frozen at 30 s and thawed at 50 s, completes at 120 s. With a freeze limit of 10 s, it ends as
+//! `NodeLost` at 40 s.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -46,6 +56,8 @@ struct Inner {
     ends: BTreeSet<(Timestamp, AttemptHandle)>,
     /// All executions, if history is enabled.
     history: Option<Vec<Execution>>,
+    /// The number of executors attached so far. Each is identified by its number, so that one that has been
+    /// replaced cannot take its successor's events or detach it.
     generations: u64,
     /// The executor that currently receives events.
     attached: Option<AttachedExecutor>,
@@ -59,6 +71,8 @@ struct Inner {
 struct AttachedExecutor {
     generation: u64,
     sink: EventSink,
+    /// True if a thread of the executor collects the events. Otherwise, the world sends them to `sink`
+    /// itself.
     threaded: bool,
 }
 
@@ -70,7 +84,7 @@ struct Work {
     completes: Timestamp,
     /// Set if the attempt is frozen when its disconnect timeout expires. Only the agent enforces other timeouts.
     disconnect: Option<DisconnectSpec>,
-    /// When the attempt is or was frozen, unless the contact file changes.
+    /// When the attempt was frozen, or will be unless the contact file changes. `Timestamp::MAX` means never.
     freezes: Timestamp,
     exit_code: i32,
     output: String,
@@ -229,6 +243,7 @@ impl World {
         let attempt = launch.attempt;
         let now = inner.time();
         let restarts = launch.restarts;
+        // An attempt may start again only after it has ended, and with a higher restart count.
         let is_duplicate =
             inner.works.get(&attempt).is_some_and(|work| work.end.is_none() || work.restarts >= restarts);
 
@@ -347,7 +362,8 @@ impl Inner {
         self.now.unwrap_or_else(|| Timestamp(clock::wall_ms()))
     }
 
-    /// Gives an unfinished attempt the deadline that the contact file has for it, which may thaw it.
+    /// Recomputes from the contact file when an unfinished attempt freezes. If it is frozen and the new
+    /// deadline is in the future, it thaws, and completes later by the time that it has spent frozen.
     fn follow_contact(&mut self, attempt: AttemptHandle) {
         let now = self.time();
         let Some(work) = self.works.get_mut(&attempt) else { return };

@@ -1,4 +1,9 @@
 //! Decides whether and how a tenant may make this node contact a registry (`docs/adr/0087`).
+//!
+//! Images are pulled from the host's network, outside the firewall rules for tasks. Without these checks, a
+//! tenant could use an image name such as `169.254.169.254/x` to send requests to addresses that its tasks
+//! cannot reach (server-side request forgery). Such addresses are therefore denied, except for the registries
+//! that the node's policy *lists* for the tenant.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,7 +42,8 @@ pub(crate) struct Access {
     pub(crate) credentials: Option<Credentials>,
     /// True if the policy lists the registry for the tenant.
     pub(crate) is_listed: bool,
-    /// True if every tenant could make the same requests.
+    /// True if every tenant could make the same requests, so that what they return may be shared in the
+    /// cache.
     pub(crate) is_public: bool,
     plain_http: bool,
     rules: AddressRules,
@@ -71,7 +77,8 @@ impl Access {
             None
         };
 
-        // Any registry could redirect to one that is listed for only some tenants.
+        // `is_public` considers all registries that are listed for the tenant, not just this one: any
+        // registry could redirect the pull to one that only some tenants may reach.
         let listed = || policy.registries.iter().filter(|grant| grant.tenants.includes(tenant));
         Ok(Access {
             is_public: credentials.is_none() && listed().all(|grant| grant.tenants.is_all()),

@@ -8,6 +8,10 @@
 //! ```
 //!
 //! A tenant finds only its own entries and the public ones, so knowing a digest gives it nothing.
+//!
+//! An entry is *public* if every tenant could have pulled it. It stays under the name of the tenant that
+//! pulled it, its *owner*, and the files in `used-by/` are called *claims*. When a deleted tenant's files are
+//! erased, its claims are removed, and an entry is kept only if another tenant claims it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -38,7 +42,11 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// Returns the key of each layer. Those of local images are distinct from all that a registry's manifest can name.
+    /// Returns the cache key of each layer, from the lowest to the highest.
+    ///
+    /// The keys form a hash chain, because a layer is unpacked on top of those below it. The chain of a local
+    /// image has a different seed, so that a registry's manifest cannot obtain its layers by naming their
+    /// digests.
     pub(super) fn layer_keys(&self) -> Vec<String> {
         let mut key = if self.is_local { "local" } else { "registry" }.to_owned();
         let mut keys = Vec::new();
@@ -78,7 +86,8 @@ impl Cache {
         let lease = Lease::acquire(&self.own_entry(&key))?;
         let file = lease.entry.join(IMAGE_FILE);
 
-        // Unlike a layer, a tag's entry changes, and its new image may be private.
+        // A tag that was public may now point to a private image. Stop sharing the entry before writing the
+        // new description into it.
         if !is_public && self.public_entry(&key).as_ref() == Some(&lease.entry) {
             berth_durable::remove_file(&self.public_link(&key))?;
         }
@@ -93,7 +102,8 @@ impl Cache {
         if is_public { self.publish(&key) } else { Ok(()) }
     }
 
-    /// Forgets an image that the registry has denied to this tenant, or else to the public.
+    /// Forgets an image to which the registry has denied access. `is_public` means that any tenant could have
+    /// made the denied request, so the public link is removed too.
     pub(super) fn remove_description(&self, reference: &Reference, is_public: bool) -> io::Result<()> {
         let key = hash(&reference.to_string());
         if is_public {
@@ -150,6 +160,7 @@ impl Cache {
         File::create(dir.join(&self.tenant)).map(drop)
     }
 
+    /// Makes the tenant's own entry available to all tenants.
     fn publish(&self, key: &str) -> io::Result<()> {
         self.record_use(&self.own_entry(key))?;
 
@@ -272,7 +283,8 @@ pub fn release_cache_entry(entry: &Path, erased: &BTreeSet<TenantKey>) -> io::Re
         Err(error) => return Err(error),
     };
 
-    // The last claims go with the entry, so that an interrupted erasure finds it again.
+    // If no claim would remain, leave the files for the caller to delete with the entry. Were they removed
+    // first, an interrupted erasure could no longer tell that the entry belongs to an erased tenant.
     let (withdrawn, remaining): (Vec<PathBuf>, Vec<PathBuf>) =
         claims.into_iter().partition(|claim| is_erased(claim));
     if remaining.is_empty() {

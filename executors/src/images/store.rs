@@ -1,5 +1,9 @@
 //! Resolves and pulls the sandbox's images.
 //!
+//! *Resolving* turns a name into a digest, and caches the image's *description*: its configuration and list
+//! of layers. *Pulling* then fetches the missing layers, from the lowest up. Helper processes do the actual
+//! work: for each layer, one downloads it into a pipe, and another unpacks from that pipe.
+//!
 //! A layer is unpacked in the directory of the attempt that needs it, where it counts toward the tenant's disk
 //! quota, and enters the cache by a rename once it is verified and durable. So a pull can be killed at any time.
 
@@ -41,6 +45,7 @@ pub(crate) struct Store {
     pub(crate) dir: PathBuf,
     /// The size of the cache, and thus of the largest image.
     pub(crate) bytes_max: u64,
+    /// Per-tenant semaphores, by name. Those with a limit of 1 serve as locks.
     pub(crate) limits: TenantLimits,
 }
 
@@ -141,6 +146,8 @@ impl Store {
         let description = description.ok_or_else(|| io::Error::other("the image has no description"))?;
         let digest = description.image.digest.clone();
 
+        // Save the description under its digest, where the pull looks for it, and under the requested name,
+        // for the next lookup.
         let names = [reference.with_digest(&digest)?, reference.clone()];
         let is_public = access.is_public;
         let _one_writer = self.limits.acquire(&cache.tenant, "describe", 1).await;
@@ -151,7 +158,8 @@ impl Store {
         Ok(Resolution::confirmed(digest))
     }
 
-    /// Reads the local image at `path`, and returns its ID. `id` replaces that for an image from an engine.
+    /// Caches the description of the local image at `path`, and returns the image's ID. That is its digest,
+    /// unless the caller passes the `id` of an image that it has exported from the Docker engine.
     pub(crate) async fn resolve_local(
         &self,
         launch: &Launch,
@@ -270,6 +278,8 @@ impl Store {
         progress: &mut Progress,
     ) -> Result<UnpackedLayer, Failure> {
         for delay in RETRY_DELAYS {
+            // A layer can be too large for the cache's size limit or for the free disk space. Evicting other
+            // layers helps only in the second case.
             let allowed_bytes = self.bytes_max.saturating_sub(below.info.bytes);
             let is_limited_by_disk = self.usable_disk_bytes()? < allowed_bytes;
             match self.unpack(source, layer, below, dir, progress).await {
@@ -317,7 +327,8 @@ impl Store {
                 .report(bytes)),
         );
 
-        // If either helper fails, so does the other. Report the cause.
+        // A failure of one helper breaks the pipe, and thus the other. The download's error is the root
+        // cause, unless it is `Abandoned`, which only says that the unpacker stopped reading.
         match results {
             (Ok(()), unpacked) => unpacked,
             (Err(Failure { kind: FailureKind::Abandoned, .. }), Err(failure)) | (Err(failure), _) => {

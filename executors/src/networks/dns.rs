@@ -1,7 +1,11 @@
 //! Name resolution for tasks on a host whose name server listens on the loopback interface (`docs/adr/0165`).
 //!
-//! Their resolv.conf(5) names the gateway instead, and the firewall redirects its port 53 to a relay in the agent. The relay
-//! copies messages over UDP and TCP (RFC 1035, section 4.2) without parsing them.
+//! A task in its own network namespace has its own loopback interface, so it cannot reach such a server. It
+//! can reach the host only at the *gateway* address.
+//!
+//! The task's resolv.conf(5) therefore names the gateway, and the firewall redirects the gateway's port 53 to
+//! a relay in the agent. The relay copies messages over UDP and TCP (RFC 1035, section 4.2) without parsing
+//! them. One UDP query or one TCP connection is called an *exchange*.
 
 use std::collections::HashMap;
 use std::fs::{self, Permissions};
@@ -75,7 +79,8 @@ impl NameServers {
         };
         let Some(server) = host_conf.lines().find_map(local_server) else { return Ok(None) };
 
-        // Tasks that query these servers directly keep working while the agent is down.
+        // systemd-resolved lists its upstream servers in a second file. Prefer that file to the relay if
+        // tasks can reach all of those servers, because names then resolve even while the agent is down.
         let is_reachable = |conf: String| conf.lines().all(|line| local_server(line).is_none());
         if server == RESOLVED_STUB && fs::read_to_string(RESOLVED_CONF).is_ok_and(is_reachable) {
             return Ok(Some(RESOLVED_CONF.into()));

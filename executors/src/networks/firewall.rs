@@ -2,6 +2,14 @@
 //!
 //! Other software removes rules, for example when an operator reloads the host's firewall. The agent therefore compares the
 //! host's rules with those that it wants, periodically and before a task starts, and replaces them if they differ.
+//!
+//! The `iptables` rules form three sets, each of which has a tag and is replaced as a whole:
+//!
+//! - `host_rules` are shared by all agents on the host. They give tasks outbound access through NAT, and keep
+//!   them from each other, from the cloud's metadata services and from Berth's default ports.
+//! - `agent_rules` block this agent's configured addresses, allow the cloud endpoints that its policy grants,
+//!   and redirect DNS queries to its relay.
+//! - `proxy_rules` redirect connections to the virtual IP addresses of services to the node's service proxy.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -205,7 +213,8 @@ impl Firewall {
     }
 
     fn reconcile_all(&self, state: &mut State, repair: Repair) -> Result<(), Error> {
-        // Each layer is repaired even if the other cannot be.
+        // Routing rules and `iptables` rules are separate defenses. A routing error is returned only at the
+        // end, so that it does not prevent the repair of the others.
         let routed = routing::reconcile_host(&self.endpoints_of_all());
         if Path::new("/proc/net/if_inet6").exists()
             && let Err(error) = replace_if_different("ip6tables", |_| vec![ipv6_rules()], repair)
@@ -221,6 +230,7 @@ impl Firewall {
         self.reconcile_ipv4(state, repair).and(routed)
     }
 
+    /// Returns the cloud's host endpoints that the policy grants to every tenant.
     fn endpoints_of_all(&self) -> BTreeSet<Ipv4Addr> {
         self.cloud_endpoints.iter().filter(|grant| grant.tenants.is_all()).map(|grant| grant.value).collect()
     }
@@ -245,7 +255,9 @@ impl Firewall {
     fn check_engine_rules(&self, installed: &Installed) {
         let has_engine_rules =
             installed.has_rule_ending_with(&format!("! -o {CONTAINER_BRIDGE} -j MASQUERADE"));
-        // An engine can be configured to have no rules. The bridge's alias tells the next agent process that this one had some.
+        // Missing rules alone prove nothing, because Docker can be configured to install none. So the bridge
+        // is marked once its rules have been seen. The mark is the interface's alias, which survives an agent
+        // restart.
         let alias = Path::new("/sys/class/net").join(CONTAINER_BRIDGE).join("ifalias");
         let has_bridge = Path::new("/proc/sys/net/ipv4/conf").join(CONTAINER_BRIDGE).exists();
         let had_engine_rules =
@@ -277,7 +289,9 @@ impl Firewall {
 
         for Grant { value: address, tenants } in &self.cloud_endpoints {
             let (first, last) = routing::ENDPOINT_PORTS;
-            // The routing rules in a task's namespace deny these ports unless its tenant is granted the address.
+            // These rules cannot tell tenants apart. For a grant to only some tenants, they open a range of
+            // ports to all of the agent's tasks, and routing rules in the other tenants' namespaces deny that
+            // range.
             let selector = format!("-i {} -p tcp --dport {first}:{last} ", self.interfaces());
             let selector = if tenants.is_all() { "" } else { &selector };
             rules.add("filter", CHAIN, First, &format!("{selector}-d {address} -j RETURN"));
@@ -397,6 +411,7 @@ pub(super) fn remove(owner: &str) {
 fn uninstall(tags: &[String]) {
     let Ok(installed) = Installed::read("iptables") else { return };
     for tag in tags {
+        // Installing an empty set removes the rules that have its tag.
         if let Err(error) = Ruleset::new(tag.clone()).install(&installed) {
             tracing::warn!(%error, "cannot remove firewall rules");
         }

@@ -1,4 +1,7 @@
 //! The parts of the node policy that grant images, registries and host ports (`docs/adr/0087`).
+//!
+//! The node policy is the section of an agent's configuration in which the operator says what tasks may use
+//! on this host. Each entry is a *grant*: a value, and the tenants that may use it.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -90,6 +93,9 @@ fn covers(pattern: &str, spelling: &str) -> bool {
 
 impl Policy {
     /// Looks up an image in `images`, given all `spellings` of its name.
+    ///
+    /// One image can be written in several ways, such as with or without its default registry, and an entry
+    /// applies if it matches any of them.
     pub(crate) fn image_access(&self, spellings: &[String], tenant: &str) -> ImageAccess {
         let is_match =
             |grant: &&Grant<String>| spellings.iter().any(|spelling| covers(&grant.value, spelling));
@@ -120,6 +126,8 @@ impl Policy {
     }
 
     /// Returns the entries of `static_ports` or `publish_ports`, split around Berth's own ports.
+    ///
+    /// For example, `7000-7075` becomes `7000-7069` and `7075-7075`.
     pub fn without_berth_ports(&self, grants: &[Grant<PortRange>]) -> Vec<Grant<PortRange>> {
         let mut split = Vec::new();
         for Grant { value, tenants } in grants {

@@ -1,4 +1,9 @@
-//! The entries of `host_paths` and `writable_paths`, each for all tenants or for some.
+//! The host paths that a node's policy mounts into tasks: `host_paths` read-only, and `writable_paths`
+//! writable.
+//!
+//! An entry is for all tenants or for some, and may contain `${tenant}`: `/data/${tenant}` gives the tenant
+//! `shop` the directory `/data/shop`. This module resolves the entries when a task is launched, and validates
+//! that their nesting does not let one tenant read or redirect the path of another.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -26,7 +31,8 @@ impl HostPath {
             return Some(self.value.clone());
         }
 
-        // The name comes from a server, which must not be able to widen the policy.
+        // The name comes from a server, which must not be able to escape the granted path with one like
+        // `../etc`.
         if !NameKind::Object.is_valid(tenant) {
             return None;
         }
@@ -42,6 +48,9 @@ impl HostPath {
     }
 
     /// Returns true if this path can be strictly below `outer` for some tenants.
+    ///
+    /// The check is conservative: a component with `${tenant}` is taken to match any name, so
+    /// `/data/${tenant}/in` can be below `/data/shop`.
     fn can_be_below(&self, outer: &HostPath) -> bool {
         let is_variable = |name: Component<'_>| name.as_os_str().to_string_lossy().contains(TENANT);
         let mut names = self.value.components();
@@ -101,6 +110,7 @@ impl Policy {
             if path.replace(TENANT, "").contains("${") {
                 return Some(format!("{path} has an unknown variable; only {TENANT} is supported"));
             }
+            // Component 0 is the root, so this rejects a placeholder in the top-level directory.
             if entry.value.iter().nth(1).is_some_and(|name| name.to_string_lossy().contains(TENANT)) {
                 return Some(format!("{path} would give a tenant named `etc` or `root` that directory; add a parent"));
             }

@@ -1,4 +1,12 @@
 //! Chooses the runtime of a container, and gets its image ready for that runtime.
+//!
+//! The runtime is either Berth's own *sandbox* or the Docker *engine*. An *obstacle* is the reason, in words
+//! for the user, why one of them cannot be used. A container goes through three steps:
+//!
+//! 1. `resolve` chooses the runtime, and turns the image's name into a digest. The servers then agree on one
+//!    digest for the run.
+//! 2. `pull` unpacks the image with that digest, if the runtime is the sandbox.
+//! 3. `take` hands the choice and the image to the executor, which starts the attempt.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -128,7 +136,9 @@ impl Resolver {
             }
             (None, Health::Unavailable { .. }, engine) => engine,
             (Some(obstacle), _, Health::Ready { detail, mut missing }) => {
-                // The tenants without a grant get the restricted engine, on which many images fail.
+                // Without a sandbox, tenants that lack the `docker_engine` grant run on the engine with
+                // restrictions under which many images fail. Report the sandbox as missing if there can be
+                // such tenants.
                 if !self.policy.docker_engine.tenants.is_all() {
                     missing.insert(Isolation::Sandbox);
                 }
@@ -261,12 +271,15 @@ impl Resolver {
         }
     }
 
+    /// Finds the source of an image: the node's `image_dir`, then the engine's local images, then its
+    /// registry.
     async fn origin(&self, launch: &Launch, reference: &Reference) -> Result<Origin, Error> {
         if let Some(path) = self.find_in_image_dir(launch, reference).await? {
             return Ok(Origin::ImageDir(path));
         }
 
-        // While an engine is down, a registry's image must not stand in for a local one of the same name.
+        // If the engine may have the image but cannot be asked, fail. Falling back to the registry could run
+        // a different image that has the same name.
         let tenant = &launch.params.labels.tenant;
         let may_be_local = self.policy.docker_engine.tenants.includes(tenant)
             || self.policy.image_access(&reference.spellings(), tenant) == ImageAccess::Offered;
@@ -295,7 +308,8 @@ impl Resolver {
     }
 }
 
-/// Names a privilege that the task requests, and that would have no effect in a user namespace.
+/// Names a requested privilege that rules out the sandbox, because it would have no effect in the sandbox's
+/// user namespace.
 fn host_privilege(launch: &Launch) -> Option<String> {
     let security = &launch.params.security;
     if security.privileged {

@@ -58,6 +58,7 @@ impl Access {
         let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
         tracing::debug!(?store, provider = auth.name(), "selected the credential provider");
 
+        // An ambient provider takes its credentials from the host rather than from the connection.
         if auth.is_ambient() && is_task() {
             let message = format!(
                 "cannot use `auth={}` in a task: a node's identity belongs to no tenant; have it listed in \
@@ -96,7 +97,8 @@ impl Access {
         }
     }
 
-    /// If the credential is a SAS that has expired, says when, and what to do.
+    /// Returns a message for the user if the credential is an Azure shared access signature (SAS) that has
+    /// expired.
     pub(crate) fn explain_expiry(&self) -> Option<String> {
         let Credentials::Fixed(credential) = &self.credentials else { return None };
         let text = credential.sas_field("se")?;

@@ -9,6 +9,10 @@
 //! what is already done. The comparison also runs after the last file: a transfer is complete when a pass
 //! finds nothing to do. Paths that appear in the source after its first listing are left to the next transfer.
 //!
+//! A transfer can be divided among the tasks of an array, its *shards*. Each shard lists everything, but
+//! copies only its own files, and its own parts of files that all shards upload together. With the `mirror`
+//! option, the entries that exist only at the destination (the *surplus*) are deleted at the end.
+//!
 //! An entry that cannot be copied does not stop the others. One that the destination cannot hold, such as a
 //! symlink in an object store, is reported as skipped. Any other fails the transfer at its end.
 
@@ -142,7 +146,9 @@ pub struct Transfer<'a> {
     counts: &'a Counts,
     part_size: u64,
     rate_limiter: RateLimiter,
+    /// Waits for the parts that other shards have yet to upload.
     other_shards: OtherShards,
+    /// The copies that are known to be up to date, so that later passes need not ask the destination again.
     confirmed: Confirmed,
     /// The source's first listing, which determines the paths to copy and to verify.
     first_listing: OnceLock<SortedListing>,
@@ -215,15 +221,20 @@ impl<'a> Transfer<'a> {
                 continue;
             }
 
-            // A listing can miss a file that is being renamed under both names. Its old copy is only deleted
-            // after another listing has had the chance to find the new name.
+            // If a file is renamed while the source is being listed, the listing can lack both its old and
+            // its new name, and mirroring would delete its only copy. So the first time that there is
+            // something to delete, run an extra pass, which can find and copy the new name.
             if found.surplus.files > 0 && !self.has_surplus.swap(true, Relaxed) && tally.failures.is_empty() {
                 continue;
             }
 
+            // The repetitions above do not count toward the limit. A destination that cannot be listed gets
+            // only one pass, because a second one could not see what has been copied.
             passes += 1;
             let is_last = passes == MAX_PASSES || found.is_write_only;
             if !tally.failures.is_empty() {
+                // A write fails if, say, a surplus file has the name of a new directory. A mirror deletes
+                // such obstacles now, so that the next pass can succeed.
                 let obstacles = self.remove_obstacles(&mut found, &tally.failures)?;
                 summary.deleted += obstacles.files;
 
@@ -236,11 +247,14 @@ impl<'a> Transfer<'a> {
                 return Err(self.failure(&tally));
             }
 
+            // What this pass has written is "unsettled" until a later pass finds it up to date. Without
+            // verification, that confirming pass is skipped.
             let is_settled = tally.unsettled.is_empty() || self.options.verify == Verify::None;
             if tally.changed == 0 && is_settled {
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);
+                // Make the copies durable even if the deletion fails, and only then return its error.
                 let deleted = self.mirror(&mut found);
                 self.finish(found)?;
                 summary.deleted += deleted?;

@@ -1,4 +1,11 @@
 //! HTTP client for stores. Transient failures are retried with backoff, honoring `Retry-After`.
+//!
+//! A store creates a `Service`, which its worker threads share, and passes it closures that build requests.
+//! Each try waits for a permit from the concurrency limiter, which lowers its limit while failures are
+//! frequent, and is then built, authorized and sent.
+//!
+//! A permanent error status, such as 404, is returned as an `Ok` response, because only the store knows what
+//! it means. `Service::response_error` converts it if it is unexpected.
 
 mod error_codes;
 mod error_response;
@@ -123,7 +130,8 @@ impl Service {
         self.send(build, Response::is_transient, |_| None)
     }
 
-    /// Like [`Service::request`], but returns a repeated internal server error, for a caller that has a fallback.
+    /// Like [`Service::request`], but gives up after a few responses with status 500 and returns the last
+    /// one. This is for callers that have another way to do the work.
     pub(crate) fn try_request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
         let mut internal_errors = 0;
         let should_retry = |response: &Response| {
@@ -159,7 +167,10 @@ impl Service {
         Ok((response, unread))
     }
 
-    /// Sends a request with retries. If `read_body` returns `None`, the body is read into the response.
+    /// Sends a request, and repeats it while there is no response or `should_retry` returns `true`.
+    ///
+    /// `read_body` is offered the body of a successful response. It returns `Some` if it has consumed the
+    /// body, or `None` to have it stored in the returned `Response`.
     fn send<'a>(
         &self,
         build: impl Fn() -> PreparedRequest<'a>,
@@ -202,6 +213,7 @@ impl Service {
                     let pause = self.limiter.record_failure(&mut backoff, retry_after, &message);
                     shutdown::sleep(pause.map_err(|error| error.with_origin(origin))?)?;
                 }
+                // A permanent error is no sign of overload, so the limiter takes it as a success too.
                 result => {
                     self.limiter.record_success();
                     return result;
@@ -238,7 +250,8 @@ impl Service {
     /// Converts an unexpected response to an error. `operation` completes the phrase "cannot ... NAME".
     pub(crate) fn response_error(&self, operation: &str, name: &str, response: &Response) -> Error {
         let mut failure = ErrorResponse::of(response);
-        // Azure has no code for an expired SAS.
+        // Azure has no error code for an expired shared access signature (SAS), so check the token's own
+        // expiry.
         if response.status == 403
             && let Some(remedy) = self.access.as_ref().and_then(Access::explain_expiry)
         {
@@ -274,7 +287,8 @@ impl Service {
         };
 
         let (mut head, mut body) = response.into_parts();
-        // This header names the resource that a redirect has led to (RFC 9110, section 8.7).
+        // Tell the caller where a redirect has led, by adding the standard header for that (RFC 9110, section
+        // 8.7).
         if let Some(target) = target.and_then(|target| target.try_into().ok()) {
             head.headers.insert("content-location", target);
         }

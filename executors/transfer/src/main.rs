@@ -1,4 +1,12 @@
 //! `berth-transfer DIR`: runs the transfer, wait, SQL statements or remote job specified in `DIR`.
+//!
+//! The agent starts this program for a task, and `berth cp` starts it for an interactive copy. `DIR` holds a
+//! JSON document that describes the work, and the connections that it uses. Results go to stderr and, as
+//! `key=value` lines, to the file that `BERTH_OUTPUT` names. The exit code of a failure is its error's
+//! `Kind`.
+//!
+//! Three flags select helper modes for cloud credentials instead: `--fetch-token`, `--with-connections` and
+//! `--serve-tokens`.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
@@ -57,7 +65,8 @@ impl Drop for DirGuard<'_> {
 }
 
 fn main() -> ExitCode {
-    // These two modes come first, because a task's command would inherit the signal mask that the others set.
+    // Handle these two modes before the signal handler is installed. That changes the signal mask, which the
+    // task's command would inherit.
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let failure = match arguments.as_slice() {
         [flag, dir, command @ ..] if flag == WITH_CONNECTIONS_FLAG => sdks::exec(dir.as_ref(), command).err(),

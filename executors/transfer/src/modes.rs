@@ -1,5 +1,12 @@
 //! Selects and runs the mode that a transfer spec requests. A plain file transfer is [`crate::copy`]; each
 //! other mode is a submodule.
+//!
+//! Two values decide what runs. `Work` is the kind of transfer, which follows from the two locations and the
+//! options: files, rows, a backup and so on. `Mode` is what to do with it: copy, make a dry run, verify or
+//! list.
+//!
+//! Before that, the source may be replaced. A restore reads from a generation of a backup, and the output of
+//! a command or the documents of a search index are first *staged* in a temporary file.
 
 pub mod archive;
 pub mod backup;
@@ -48,6 +55,8 @@ pub enum Outcome {
 pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     let plan = rules::resolve(&spec.from, &spec.to, &spec.options)?;
 
+    // With `count`, several tasks (an array) each get a shard of the transfer. If the work cannot be divided,
+    // the first task drops its shard and does everything, and the others succeed at once.
     let mut part = spec.clone();
     if let Some(reason) = indivisible_reason(spec, plan)
         && let Some(shard) = part.options.shard.take()
@@ -58,7 +67,8 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
 
         let warning = format!("`count` has no effect: {reason}, so the first task does all of it");
         if spec.options.restore.is_some() {
-            // The restored data is the same, so this must not fail `exact`.
+            // Any entry in the report fails an `exact` transfer. The restored data is not affected, so only
+            // log this.
             task::progress::warn(&warning);
         } else {
             spec.report.warn(warning);
@@ -71,6 +81,8 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     };
 
     spec.report.ensure_exact()?;
+    // A receipt at the destination keeps retries from appending the same rows twice. A deliberate rerun has a
+    // new receipt, so it does append them again.
     if spec.options.rerun > 0 && spec.receipt().is_some() && plan.work != Work::Stream {
         spec.report.warn(
             "this is a rerun, so rows that the task appended before are duplicated unless they were deleted",
@@ -85,7 +97,8 @@ fn indivisible_reason(spec: &TransferSpec, plan: plan::Plan) -> Option<&'static 
         return Some("this transfer cannot be split");
     }
 
-    // The tasks start at different times, so each could select another generation.
+    // The tasks start at different times, so a selector such as `latest` could give each a different
+    // generation.
     let selector = spec.options.restore.as_deref()?;
     if backup::is_generation_name(selector) {
         return None;

@@ -136,7 +136,8 @@ impl RemoteJob {
 
     /// Returns the ID of an earlier attempt's job, or submits the job if there is none.
     fn find_or_submit(&self) -> Result<String, Error> {
-        // Submitting a job that the service has forgotten could run it twice.
+        // An earlier attempt has probably submitted the job. If the service no longer knows it, fail: it may
+        // have run already, and submitting it again would run it twice.
         if self.is_submitted && self.api.can_find() {
             return self.find_patiently()?.ok_or_else(|| forgotten(&self.key));
         }
@@ -186,6 +187,7 @@ impl RemoteJob {
         self.retry("cannot look up the job", || self.api.find())
     }
 
+    /// Looks for the job several times, in case the service has accepted it but does not list it yet.
     fn find_patiently(&self) -> Result<Option<String>, Error> {
         self.look_up(|| self.find())
     }
@@ -256,7 +258,8 @@ impl RemoteJob {
 
         let left_running =
             |error: Error| Error::new(Kind::Stopped, format!("job {id} may still be running: {error}"));
-        // This also makes sure that the ID has not passed to someone else's job.
+        // Check the status first. The job may have finished, or the service may have reused its ID for
+        // someone else's job, which must not be cancelled.
         let status = self.api.status(id).map_err(left_running)?.ok_or_else(|| forgotten(id))?;
         if let Some(result) = status.report(id) {
             return result;

@@ -169,8 +169,8 @@ impl Totals {
     }
 }
 
-/// Escapes control characters and bounds the length. Names come from outside, and a line break in one would
-/// add an output of its choice.
+/// Escapes control characters and bounds the length. Messages quote untrusted names, and end up in the task's
+/// `key=value` outputs, where a line break would let a name inject another output.
 fn printable(message: &str) -> String {
     let mut text = String::new();
     for (index, character) in message.chars().enumerate() {

@@ -1,7 +1,11 @@
 //! Runs the statements of an `sql` task (ADR 97).
 //!
-//! A transaction starts by inserting a receipt with the task's key. An attempt that finds the receipt knows that an
-//! earlier one has committed, and returns that attempt's outputs.
+//! An attempt can commit and then die before it reports success, so a retry must not simply run the
+//! statements again. The transaction therefore starts by inserting a *receipt*: a row whose key is the same
+//! for all attempts of the task. The task's outputs are added to that row just before the commit. An attempt
+//! that finds the receipt knows that an earlier one has committed, and returns that attempt's outputs.
+//!
+//! With `transaction: false`, there is no receipt, and a retry runs all statements again.
 
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -157,7 +161,8 @@ impl Script {
 
         let cancel = session.canceller();
         let (running, finished) = mpsc::sync_channel::<()>(0);
-        // The cancellation is repeated, because it has no effect between two statements.
+        // This thread cancels the running statement on shutdown, and ends when `running` is dropped. It
+        // repeats the cancellation, because one that arrives between two statements has no effect.
         thread::spawn(move || {
             while finished.recv_timeout(CANCEL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if shutdown::is_requested() {
@@ -211,6 +216,8 @@ impl Script {
         let execute = |session: &mut dyn Session| self.execute(session, log)?.into_applied(connection, log);
 
         let applied = match session.begin(&key) {
+            // A finished script always has outputs. A receipt without any was committed by one of the
+            // statements, before the script had finished.
             Ok(Receipt::Found(outputs)) if outputs.is_empty() => return Err(interrupted()),
             Ok(Receipt::Found(outputs)) => {
                 let summary = format!("an earlier attempt has committed the statements ({RECEIPTS_TABLE})");
@@ -219,7 +226,8 @@ impl Script {
             Ok(Receipt::Inserted) => {
                 let mut applied = execute(session)?;
 
-                // An attempt that loses its connection or its node cannot report what it has left behind.
+                // These statements make changes that a rollback does not undo. An earlier attempt may have
+                // made them too, and could not say so if it lost its connection or its node.
                 let is_retry = task::attempt().is_some_and(|number| number > 1);
                 if is_retry && session.has_irreversible_changes() {
                     applied.summary.push_str(
@@ -231,7 +239,8 @@ impl Script {
                 session.save_outputs(&key, &applied.outputs)?;
                 applied
             }
-            // Queries need no receipt, and the server rejects everything else.
+            // The account may not write receipts. Queries are safe to repeat without one, so run the script
+            // in a read-only transaction, in which the server rejects any change.
             Err(denied) if denied.kind == Kind::AccessDenied => {
                 log(&format!(
                     "the transaction is read-only, because it cannot be recorded in {RECEIPTS_TABLE}: {denied}; to \

@@ -1,4 +1,10 @@
 //! Polls until conditions are met, such as files existing or services responding.
+//!
+//! This is the program behind a `wait` task. It also polls for the new files (`listing`) and queue messages
+//! (`messages`) that trigger jobs, and returns them as the task's outputs.
+//!
+//! A long wait consists of several attempts, that is, executions of the task. Each stops after about ten
+//! minutes, and the next one continues with the same absolute deadline.
 
 mod listing;
 mod messages;
@@ -39,7 +45,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, PartialEq, Eq)]
 pub struct Wait {
     poll_interval: Duration,
+    /// The deadline of the whole wait, in milliseconds since 1970.
     until_ms: Option<u64>,
+    /// Reaching the deadline is not an error.
     runs_anyway: bool,
     conditions: Vec<Condition>,
     listing: Option<Listing>,
@@ -131,6 +139,8 @@ impl Wait {
                 return Err(Error::new(Kind::TimedOut, format!("{waited}{missing}")));
             }
 
+            // `seen` is lost when the attempt ends. Without the extra time, a long `stable_for` would start
+            // over in every attempt and never be met.
             if started.elapsed() >= MAX_ATTEMPT_DURATION + longest_stable_for {
                 return Err(Error::new(
                     Kind::Stopped,
@@ -216,6 +226,7 @@ impl Condition {
             Subject::Absent(location) => {
                 Ok((observe(dir, location)?.count > 0).then(|| format!("{location} still exists")))
             }
+            // Any change restarts the period that `stable_for` requires.
             Subject::Exists(location) => {
                 let now = observe(dir, location)?;
                 let (previous, changed_at) = seen;
@@ -309,6 +320,8 @@ fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
 }
 
 /// Splits a location into what is listed and the `include` patterns, of which there is at most one.
+///
+/// For example, `in/2026-*/a.csv` becomes `in/` and `/2026-*/a.csv`.
 fn split_pattern(location: &str) -> (&str, Vec<String>) {
     let is_url = location.starts_with("http://") || location.starts_with("https://");
     let star = if is_url { None } else { location.find('*') };

@@ -1,4 +1,8 @@
 //! Patterns over civil time: a wall-clock date and time without a time zone.
+//!
+//! A cron expression is parsed into a `DaysAndTimes`, which finds the next matching date and time on a
+//! calendar without daylight saving. The `wall_clock` module then converts that to an instant in the
+//! schedule's zone.
 
 use std::fmt::Debug;
 
@@ -61,6 +65,9 @@ impl CivilPattern for DaysAndTimes {
     fn next(&self, from: DateTime) -> Option<DateTime> {
         let last_year = from.year().saturating_add(SEARCH_YEARS);
         let mut date = from.date();
+
+        // The first matching time on `date`. It is `None` if all times of the first day have passed. The loop
+        // advances by a day, or by a month if the month cannot match.
         let mut time = self.times.next(from.time());
         while date.year() <= last_year {
             let next_date = if !self.days.has_month(date.first_of_month()) {
@@ -113,6 +120,9 @@ pub(crate) struct Times {
 
 impl Times {
     /// Returns the first time at or after `from`.
+    ///
+    /// It tries the same minute, then a later minute of the same hour, then a later hour. Returns `None` if
+    /// the day has no further match.
     fn next(self, from: Time) -> Option<Time> {
         let time = |hour, minute, second| Time::new(hour, minute, second, 0).ok();
         if self.hours.contains(from.hour()) {

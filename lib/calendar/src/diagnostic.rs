@@ -1,4 +1,7 @@
 //! Errors and warnings about schedules.
+//!
+//! This crate does not see the text of a job spec. A diagnostic names a `Part` of the schedule instead, which
+//! the spec parser maps to a line and column.
 
 use berth_types::code::Code;
 use berth_types::job_spec::{Pattern, Recurrence};
@@ -85,6 +88,10 @@ pub fn warnings(when: &Recurrence) -> Vec<ScheduleDiagnostic> {
 }
 
 /// Warns if an interval of whole hours seems to start at local midnight, but does not. Intervals are aligned in UTC.
+///
+/// For example, `every: 24h` in Europe/Berlin fires at 01:00 in winter and at 02:00 in summer. There is no
+/// warning if the zone's offsets are multiples of the period, because both alignments then give the same
+/// times.
 fn warn_ignored_zone(period: Millis, name: &str) -> Option<ScheduleDiagnostic> {
     const HOUR_MS: u64 = 3_600_000;
     // This crate has no clock, so January 1 and July 1, 2026 stand for winter and summer.

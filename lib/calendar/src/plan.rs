@@ -1,4 +1,12 @@
 //! Compiled schedules, and the cache through which the leader queries them.
+//!
+//! A schedule fires at every time that matches one of its patterns (cron expressions, intervals or single
+//! times) and none of its exceptions. The search keeps the next time of each pattern and takes the earliest.
+//! If an exception covers that time, it advances the patterns past the excluded period and repeats.
+//!
+//! The leader is the server that starts the scheduled runs of all tenants, so one schedule must not keep it
+//! busy. Work is therefore counted and limited in evaluations, each being one look at a pattern or exception.
+//! A schedule's owner is its tenant, job and business calendar, on which its times can depend.
 
 use std::collections::HashMap;
 
@@ -191,7 +199,8 @@ impl SearchBudget {
 
 /// The cache is cleared when its schedules have this many patterns and exceptions in total.
 const CACHE_PATTERNS_MAX: usize = 200_000;
-/// This many holidays take about as much memory as a pattern. An entry keeps a replaced calendar alive.
+/// This many holidays take about as much memory as a pattern. They count toward the cache's size, because an
+/// entry keeps its calendar in memory even after the tenant has replaced it.
 const HOLIDAYS_PER_PATTERN: usize = 32;
 /// The cache is cleared at this interval, so that a server picks up new time zone data without a restart.
 const CACHE_TTL: Millis = Millis::from_secs(86_400);
@@ -202,7 +211,8 @@ const MEMO_SIZE: usize = 4;
 /// time is computed only once.
 #[derive(Debug, Default)]
 pub struct ScheduleCache {
-    /// Tenants share the cache, so its key is the whole schedule and never a checksum of it.
+    /// The key is the whole schedule. With a checksum, one tenant could craft a collision and so change the
+    /// fire times of another tenant's job.
     entries: HashMap<Recurrence, HashMap<OwnerKey, CacheEntry>>,
     /// The number of patterns and exceptions in `entries`.
     patterns: usize,
@@ -260,6 +270,7 @@ impl ScheduleCache {
             CacheEntry {
                 calendar: owner.calendar.cloned(),
                 plan: CompiledSchedule::compile(when, owner, &mut self.evaluations).ok(),
+                // Nothing fires after the largest timestamp, so unused slots hold a correct result.
                 memo: [(Timestamp::MAX, None); MEMO_SIZE],
                 next: 0,
             }
@@ -278,6 +289,7 @@ impl Calendar for ScheduleCache {
         owner: ScheduleOwner<'_>,
         after: Timestamp,
     ) -> Option<Timestamp> {
+        // This crate has no clock, so the queried time stands in for the current one.
         if self.patterns >= CACHE_PATTERNS_MAX || after >= self.expires_at {
             self.entries.clear();
             self.patterns = 0;

@@ -8,6 +8,10 @@
 //! ```
 //! A zone's UTC offset is constant between two transitions. Within each such period, the pattern is evaluated
 //! in civil time and converted with that offset.
+//!
+//! A pattern with fixed times of day fires once despite a transition: above, `30 2 * * *` fires at 03:00 when
+//! 02:30 is skipped, and `30 1 * * *` only at the first 01:30. Any other pattern, such as `*/30 * * * *`,
+//! fires whenever the clock shows a matching time.
 
 use berth_types::time::{Millis, Timestamp};
 use jiff::civil::{DateTime, Time};
@@ -32,6 +36,9 @@ pub(crate) struct WallClock {
 }
 
 /// A change of the zone's UTC offset.
+///
+/// If the clocks go forward from 02:00 (`old`) to 03:00 (`new`), the times in `old..new` are skipped. If they
+/// go back from 02:00 to 01:00, those in `new..old` are repeated.
 #[derive(Debug, Clone, Copy)]
 struct Transition {
     at: JiffTimestamp,
@@ -50,6 +57,7 @@ struct OffsetPeriod {
 }
 
 impl WallClock {
+    /// Places a pattern in a zone. With `literal`, even fixed times fire exactly when the clock shows them.
     pub(crate) fn new(
         ParsedPattern { pattern, fixed }: ParsedPattern,
         zone: TimeZone,
@@ -65,6 +73,8 @@ impl WallClock {
     /// Checks whether the pattern matches `at`, and returns `None` if not. Otherwise, returns a time up to
     /// which the pattern keeps matching every time at the given precision: either the end of the day or `at`
     /// itself.
+    ///
+    /// This is used for a schedule's exceptions, so that the search can skip an excluded day in one step.
     pub(crate) fn covers(&self, at: Timestamp, precision: Precision) -> Option<Timestamp> {
         let instant = JiffTimestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
         let period = OffsetPeriod::containing(instant, &self.zone);
@@ -72,6 +82,8 @@ impl WallClock {
         let begin = if self.fixed { period.begin } else { None };
         let is_repeated = begin.is_some_and(|begin| local < begin.old);
 
+        // The time on the clock is no match, or is the second occurrence of a fixed time. `at` can still be
+        // the end of a gap, at which the skipped matches fire.
         if is_repeated || !self.pattern.has(local) {
             let mut search = CachedSearch { pattern: &*self.pattern, cached: None };
             let skipped_fire =
@@ -174,6 +186,8 @@ impl OffsetPeriod {
             new: after.to_datetime(at),
         };
 
+        // `preceding` excludes its argument, so start a second later to find a transition exactly at
+        // `instant`.
         let second = SignedDuration::from_secs(1);
         let begin = instant.checked_add(second).ok().and_then(|later| zone.preceding(later).next());
         let begin = begin.and_then(|begin| {

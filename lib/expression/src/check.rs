@@ -1,5 +1,12 @@
 //! Type checking. Unchecked CEL treats values of different types as unequal, so that `rows == 0` would be silently
 //! false for the string `"0"`.
+//!
+//! CEL is the Common Expression Language, in which a task's `if` is written. The caller declares the type of
+//! each path, such as `params.full`, and the checker infers the other types from the leaves up. The parser
+//! has replaced path N with the variable `#N`, and `has(path)` with `?N`.
+//!
+//! `Choice`, `Date` and `Range` behave as plain strings and ints. They only serve to reject a comparison with
+//! an impossible literal, such as a misspelled choice.
 
 use std::ops::RangeInclusive;
 
@@ -209,6 +216,8 @@ impl Scope<'_> {
 
                 Type::List(Box::new(types.pop().unwrap_or(Type::String)))
             }
+            // The parser expands a macro such as `list.all(x, x > 0)` to a fold, whose body sees two more
+            // variables: the current item and the accumulator.
             Expr::Comprehension(fold) => {
                 let Type::List(item) = self.type_of(&fold.iter_range)? else {
                     return Err(Error::Type("`all`, `exists` and `exists_one` require a list".to_owned()));

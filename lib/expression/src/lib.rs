@@ -2,6 +2,14 @@
 //!
 //! The `cel` crate parses and evaluates them. It has no type checker and no cost limit, and tenants write the
 //! expressions, so this crate admits only the constructs whose type and cost it can determine (`docs/adr/0099`).
+//!
+//! An expression, such as a task's `if`, is used in three steps:
+//!
+//! 1. `Expression::parse` replaces each path with a numbered variable, so that `has(a.b) && a.b > c` becomes
+//!    `?0 && #0 > #1`. The caller then only has to look up the paths `a.b` and `c`.
+//! 2. `Expression::check` takes the type of each path, and checks the expression's types.
+//! 3. `Expression::evaluate` takes the value of each path. It estimates the cost from their sizes, and runs
+//!    the interpreter only if that is within the limit.
 
 mod check;
 #[cfg(test)]
@@ -202,6 +210,8 @@ fn path_of(root: &IdedExpr, locals: &[&str]) -> Option<Path> {
                 names.reverse();
                 return Some(Path(names));
             }
+            // `has(a.b)` is parsed as a selection with `test` set. It yields a bool, so it can only be the
+            // outermost node of a path.
             Expr::Select(select) if !select.test || names.is_empty() => {
                 names.push(select.field.clone());
                 node = &select.operand;
@@ -250,6 +260,8 @@ fn extract_paths(
         }
         Expr::List(list) => list.elements.iter_mut().try_for_each(|child| visit(child, locals)),
         Expr::Comprehension(_) if !locals.is_empty() => unsupported("a macro inside another macro"),
+        // Macros are parsed as folds. The accumulator of `all`, `exists` and `exists_one` starts as a
+        // literal, and that of `map` and `filter` as a list.
         Expr::Comprehension(fold) if matches!(fold.accu_init.expr, Expr::Literal(_)) => {
             visit(&mut fold.iter_range, locals)?;
             visit(&mut fold.loop_step, &[&fold.iter_var, &fold.accu_var])
@@ -273,7 +285,8 @@ fn estimate(node: &IdedExpr, sizes: &[u64], cost: &mut u64) -> u64 {
             VALUE_COST + list.elements.iter().map(|item| estimate(item, sizes, cost)).sum::<u64>()
         }
         Expr::Comprehension(fold) => {
-            // A large element counts as several small ones.
+            // The body is estimated as if its item had the minimum size. To make up for that, the number of
+            // iterations is derived from the list's size in bytes, so a large item counts as several.
             let iterations = estimate(&fold.iter_range, sizes, cost) / VALUE_COST;
             let mut each = 0;
             estimate(&fold.loop_step, sizes, &mut each);

@@ -1,4 +1,8 @@
 //! The JSON layout of each message: its visible fields and their `(json)` options.
+//!
+//! The CLI and the REST gateway derive their JSON from the API's protobuf descriptors. The custom field
+//! option `(json)`, defined in `json.proto`, can rename, omit or flatten a field. This module decodes those
+//! options once, for both the rendering of messages and their schemas.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -65,6 +69,8 @@ impl Property {
 
         let time = TimeType::of(&field);
         let name = field.name();
+
+        // A time is a number in JSON, so its default key names the unit: `started_at` becomes `started_ms`.
         let key = if !options.name.is_empty() {
             options.name.clone()
         } else if time.is_some() {
@@ -96,6 +102,7 @@ impl Property {
 
     /// Returns true for a variant of a `oneof`. Its key is left out unless it is set.
     pub(crate) fn is_variant(&self) -> bool {
+        // Protobuf represents an `optional` field as a synthetic `oneof`, which is not a real choice.
         self.field.containing_oneof().is_some() && !self.field.field_descriptor_proto().proto3_optional()
     }
 

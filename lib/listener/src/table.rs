@@ -1,4 +1,12 @@
 //! The open connections of one listener, and the eviction policy.
+//!
+//! Anyone who can reach a port can open connections, so the number and memory of unauthenticated ones are
+//! limited. Refusing new connections at the limit would let an attacker lock everyone out. Instead, the table
+//! admits each one and closes the oldest unauthenticated connection of the network that has the most, so a
+//! flood from one network displaces its own connections.
+//!
+//! An authenticated connection is never evicted. Those have separate limits, in total and per owner, such as
+//! a tenant.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -29,6 +37,7 @@ pub(crate) struct Key {
 /// Whether a connection was authenticated or closed. Only one of the two happens, and only once.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
+    /// A one-time signal, which is cancelled for either outcome.
     settled: CancellationToken,
     is_authenticated: AtomicBool,
 }
@@ -143,6 +152,7 @@ impl Table {
             self.count_by_owner.insert(owner.to_owned(), owned + 1);
         }
 
+        // Set the flag before the signal. In the other order, `is_closed` would briefly be true.
         connection.outcome.is_authenticated.store(true, Ordering::Release);
         connection.outcome.settled.cancel();
     }
@@ -154,6 +164,7 @@ impl Table {
         Some(connection.source)
     }
 
+    /// Closes an unauthenticated connection, counts it as dropped, and logs that at a limited rate.
     pub(crate) fn reject(&mut self, key: Key, reason: &dyn fmt::Display) {
         let Some(from) = self.close(key) else { return };
         self.dropped += 1;

@@ -1,4 +1,12 @@
 //! Converts validated fields into a `JobSpec`.
+//!
+//! This is the last stage of parsing a job's YAML. `JobFields` mirrors the document: each field is a `Slot`,
+//! whose `value()` is `None` if the field is invalid, or absent without a default. Most values are newtypes
+//! that were validated when they were read, hence the frequent `.0`.
+//!
+//! Besides copying values, this stage puts the tasks in dependency order, replaces names in dependencies with
+//! positions in that order, fills in defaults that depend on other fields, and adds wait tasks for
+//! conditions.
 
 pub(crate) mod data;
 pub(crate) mod groups;
@@ -133,6 +141,8 @@ fn param(name: &str, fields: &ParamFields) -> Option<Param> {
     })
 }
 
+/// Builds the schedule. `needs_every_date` means that a missed run would leave a gap, because the job
+/// processes time windows or depends on its previous run. That changes the default of `catch_up`.
 fn schedule(
     fields: &ScheduleFields,
     concurrency: Option<ConcurrencyShape>,
@@ -159,6 +169,7 @@ fn schedule(
     })
 }
 
+/// Builds the task at position `at` in the source. `positions` maps such positions to those in the job.
 fn task(
     fields: &TaskFields,
     role: TaskRole,
@@ -172,6 +183,7 @@ fn task(
     let trigger = fields.trigger_rule.value().and_then(|rule| rule.0).unwrap_or_default();
     let flow = flow(fields)?;
 
+    // A group of tasks is represented by two boundary tasks, its entry and its exit, which run no program.
     if let Some(boundary) = fields.boundary() {
         let placement = placement_options(fields);
         return Some(TaskSpec {
@@ -360,6 +372,8 @@ fn fake(fields: &FakeFields) -> Option<FakeProgram> {
 
 fn resources(fields: &ResourceFields) -> Option<NamedResources> {
     let request = fields.memory.valid()?;
+
+    // If the user has set only a limit, the default request must not exceed it.
     let memory = match fields.memory_max.value() {
         Some(limit) if request.is_default() => request.value.0.min(limit.0),
         _ => request.value.0,

@@ -1,5 +1,10 @@
 //! Copies a job's `defaults` into its tasks before they are read. Every rule then sees complete tasks, and a
 //! diagnostic about a copied value points into `defaults`.
+//!
+//! This works on the YAML tree. A task inherits only the fields that suit its executor, the key that says
+//! what it runs, such as `exec`. Its own value wins, but some maps are merged: the default
+//! `env: {A: 1, B: 2}` and a task's `env: {B: 3}` give `{A: 1, B: 3}`. Copying can multiply the size of a
+//! document, so the size limits are checked again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +44,8 @@ fn executors(field: &str) -> &'static [&'static str] {
 pub(crate) fn apply(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Node>> {
     let Some(defaults) = root.get("defaults") else { return Some(Arc::clone(root)) };
 
-    // Errors in the defaults are reported when the job is read, and not again for each task.
+    // Validate the defaults with a throwaway reader, and do not copy invalid ones. Their errors are then
+    // reported once, when the job is read, instead of once per task.
     let mut trial = Reader::new(reader.source);
     if DefaultsFields::read(defaults, &mut trial).is_none() || trial.has_errors() {
         return Some(Arc::clone(root));
@@ -99,6 +105,8 @@ impl Merger<'_> {
     /// Returns the task with the defaults that it inherits, or `None` once the document is too large.
     fn apply_to_task(&mut self, task: &Arc<Node>, is_service: bool) -> Option<Arc<Node>> {
         let Value::Map(_) = task.value else { return Some(Arc::clone(task)) };
+
+        // The task may be a group with a list of tasks of its own.
         let mut fields = self.apply_to_lists(task)?;
 
         let applies = |default: &&Entry| {

@@ -3,6 +3,11 @@
 //! ```text
 //!   NAME.INPUT (transfer to Parquet) ──> NAME.query (python) ──> NAME.load (transfer)
 //! ```
+//!
+//! A `duckdb` task runs one SQL query over data from other stores. Each input is copied to a Parquet file in
+//! the run's directory, a bundled Python script runs the query on those files, and a last transfer loads the
+//! result. The rewrite works on the YAML tree, so the generated tasks get defaults and are validated like any
+//! others.
 
 use std::sync::Arc;
 
@@ -80,7 +85,8 @@ impl Expander<'_> {
         is_mapped: bool,
         reader: &mut Reader<'_>,
     ) -> Option<Arc<Node>> {
-        // A missing name is reported when the job is read.
+        // Any other task may be a group that contains `duckdb` tasks, so descend into it. A `duckdb` task
+        // without a name is left as it is, and reported when the job is read.
         let (Some(body), Some(name)) = (task.get("duckdb"), task.get("name")) else {
             let name = task.get("name").and_then(|name| name.scalar()).map_or("", |name| &name.text);
             let name = &name[..name.floor_char_boundary(NAME_MAX)];
@@ -201,7 +207,8 @@ impl Builder<'_> {
     fn member(&self, suffix: &str, after: &[&str], mut fields: Vec<Entry>) -> Arc<Node> {
         let name = |suffix: &str| {
             let name = suffix.replace('_', "-");
-            // A member must not hide a task whose outputs the query or its transfers use.
+            // Within a group, a member shadows an outer task with the same name. If the user refers to
+            // `${tasks.load.outputs.x}`, for example, the generated `load` is called `NAME-load` instead.
             let would_hide =
                 self.task.get("duckdb").is_some_and(|body| mentions(body, &format!("${{tasks.{name}.")));
             string(self.span, if would_hide { format!("{}-{name}", self.name) } else { name })
@@ -226,6 +233,8 @@ impl Builder<'_> {
 }
 
 /// Returns the query with `$1`, `$2` and so on in place of its variables, followed by the variables.
+///
+/// The script binds the values as query parameters, so they cannot inject SQL.
 fn bind(query: &Spanned<&Template>, reader: &mut Reader<'_>) -> Option<Vec<String>> {
     let mut text = String::new();
     let mut variables = Vec::new();

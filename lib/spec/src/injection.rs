@@ -1,5 +1,10 @@
 //! Warns about data that is substituted into code: shell scripts, other inline scripts and SQL queries. The
 //! interpreter parses the value, so whoever controls it can run commands.
+//!
+//! For example, `["sh", "-c", "echo ${params.name}"]` runs whatever a caller puts in `$(...)`. Once a job is
+//! built, the parser calls `warnings`, which finds the templates that are code (`scripts`), picks the
+//! variables that can hold arbitrary text (`is_unchecked`), and suggests another way to pass each
+//! (`safe_form`). Code is recognized heuristically, from the command line syntax of well-known programs.
 
 use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::{
@@ -85,6 +90,8 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
         scripts.push(Script { template, language, field: field.to_owned() })
     };
 
+    // The interpreter may be in a container's entrypoint and its code in the command, so the two are examined
+    // as one command line. Only the command can contain variables.
     let mut words = task.container.entrypoint.clone().unwrap_or_default();
     match &task.program {
         ProgramSpec::Exec { command } | ProgramSpec::Container { command, .. } => {
@@ -243,6 +250,7 @@ fn skip_options(arguments: &[String], mut index: usize, short: &str, long: &[&st
         let value_follows = if word.starts_with("--") {
             long.contains(&word.as_str())
         } else {
+            // In `-vp 22` the value is the next argument, but in `-vp22` it is the rest of this one.
             word.find(|c: char| short.contains(c)) == Some(word.len() - 1)
         };
         index += 1 + usize::from(value_follows);
@@ -259,6 +267,7 @@ fn file_language(file: &TaskFile, words: &[String]) -> Option<Language> {
         return Some(known.map_or(Language::Other, |(language, _)| language));
     }
 
+    // Look for `PROGRAM FILE`, also within inline scripts. Options are dropped, so `bash -e ./run` matches.
     let words = words.iter().flat_map(|word| word.split([' ', '\n', ';', '&', '|', '<', '"', '\'']));
     let words: Vec<&str> = words.filter(|word| !word.is_empty() && !word.starts_with('-')).collect();
     let mut uses = words.windows(2).filter(|pair| pair[1].trim_start_matches("./") == file.path);

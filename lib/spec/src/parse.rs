@@ -1,4 +1,14 @@
 //! The parser's entry point: turns a document into a `JobSpec` or a report of all its errors.
+//!
+//! A job spec passes through these stages, which collect diagnostics instead of stopping at the first error:
+//!
+//! 1. The text is parsed as YAML, into a tree in which every value has its location.
+//! 2. The tree is rewritten to expand `duckdb` tasks and to copy `defaults` into the tasks.
+//! 3. The tree is read into typed fields, and all services, groups and handlers become one list of tasks.
+//! 4. The fields are checked against each other, and the `JobSpec` is built.
+//! 5. The built job is checked with the same rules that the server applies.
+//!
+//! A `JobSpec` has no locations, so `Parsed` keeps the tree, in which later errors are located by field path.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

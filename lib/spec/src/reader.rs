@@ -1,5 +1,10 @@
 //! Walks the document tree and collects diagnostics. Reading continues after an error, so one invalid field
 //! never hides another.
+//!
+//! Each type of value in a job spec implements `Shape`, whose `read` gets a YAML node and the `Reader`. The
+//! reader tracks the path to that node, such as `tasks[1].resources.cpu`, for use in messages. By convention,
+//! a function that returns `None` has already reported why. `Some` does not imply the absence of errors,
+//! because a list skips its invalid items, so the parser finally asks `has_errors`.
 
 pub(crate) mod correction;
 mod map;
@@ -94,6 +99,7 @@ pub(crate) struct Reader<'s> {
     path: String,
     /// Byte offset in `path` of the innermost field name.
     field_start: usize,
+    /// The name of the task being read, for messages.
     task: Option<String>,
 }
 
@@ -196,6 +202,7 @@ impl<'s> Reader<'s> {
 
     /// Reads all items of a list. Invalid items are reported and skipped.
     pub(crate) fn items<T: Shape>(&mut self, node: &Node, expected: &str) -> Option<Vec<Spanned<T>>> {
+        // For some types, a single string stands for a list of one item, as in `after: build`.
         if T::CAN_OMIT_LIST && node.scalar().is_some_and(|scalar| scalar.kind() == ScalarKind::String) {
             let value = T::read(node, self)?;
             return Some(vec![Spanned { value, span: node.span, key: node.span, path: self.spanned_path() }]);

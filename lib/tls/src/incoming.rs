@@ -1,4 +1,15 @@
 //! Accepts plaintext and TLS connections on one port, and identifies their peers.
+//!
+//! `incoming` turns a TCP listener into the stream of connections that a gRPC server consumes. For each one,
+//! it:
+//!
+//! 1. Peeks at the first byte to tell TLS from plaintext, and performs the handshake if there is one.
+//! 2. Verifies the client's certificate against the cluster's CAs. An untrusted certificate counts as none.
+//! 3. Applies the `AcceptPolicy`.
+//! 4. Attaches conditions that are checked before every read and write, so that retiring a CA or forbidding
+//!    plaintext also ends the connections that are already open.
+//!
+//! The `Limiter` bounds the connections that have not authenticated yet.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -143,6 +154,7 @@ impl Acceptor {
     }
 }
 
+/// Sets up one connection. Returns `None` if the handshake does not complete or the policy rejects the peer.
 async fn accept(
     stream: TcpStream,
     connection: Connection,
@@ -168,6 +180,8 @@ async fn accept(
         connection.reject(&"the peer did not present a server certificate");
         return None;
     }
+    // Between servers, passing the policy is the authentication, so lift the limits on unauthenticated
+    // connections.
     if matches!(policy, AcceptPolicy::Servers { .. }) {
         connection.authenticate(None);
     }
@@ -218,7 +232,9 @@ async fn handshake(
     Ok((Box::new(stream), PeerInfo { certificate, encrypted: true, ..plain }))
 }
 
-/// Servers reissue their own certificates, so theirs must be valid now. A node's is checked for each request.
+/// Checks the validity period of a server's certificate. Servers reissue their own, so it must be valid now.
+///
+/// A node's certificate passes even if it has expired, because it is checked for each request instead.
 fn is_acceptable(certificate: &Certificate) -> bool {
     let now = SystemTime::now();
     match certificate.identity {

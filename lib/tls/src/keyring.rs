@@ -5,6 +5,13 @@
 //! ```text
 //!   staged (trusted) ──> active (also signs or encrypts) ──> superseded (trusted) ──> retired (CAs only)
 //! ```
+//!
+//! That order ensures that no server meets a certificate or a secret whose key it does not have yet. A
+//! `Keyring` is immutable: each step returns the next version, which the caller distributes. Keys are listed
+//! oldest first, so those before the active index are superseded or retired, and those after it are staged.
+//!
+//! Clients pin the fingerprint of a CA. So that they can connect after a rotation, each CA signs the key of
+//! its successor, and servers send those *cross-certificates* in the handshake.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -98,6 +105,8 @@ impl Keyring {
     /// Fails if the bytes are not a complete keyring.
     pub fn decode(bytes: &[u8]) -> Result<Keyring, Error> {
         let contents = Contents::decode(bytes).map_err(invalid_key)?;
+
+        // An agent's keyring has no keys for secrets and an active index of 0, which `max(1)` allows.
         let is_complete = (contents.active_authority as usize) < contents.authorities.len()
             && (contents.active_secrets_key as usize) < contents.secrets_keys.len().max(1)
             && contents.secrets_keys.iter().all(|key| key.len() == size_of::<SecretsKey>());

@@ -2,6 +2,19 @@
 //! `abfss://` URIs. Each has an equivalent connection and location.
 //!
 //! See <https://learn.microsoft.com/azure/storage/common/storage-configure-connection-string>.
+//!
+//! Berth keeps credentials in a named *connection*, and addresses data with a *location* that contains no
+//! secret. Users paste Azure's forms nonetheless, so this module translates them:
+//!
+//! ```text
+//! https://acme.blob.core.windows.net/raw/a.csv?sv=...&sig=...
+//!   connection   kind=az, account=acme, and the query as its secret
+//!   location     az://CONNECTION/raw/a.csv
+//! ```
+//!
+//! `expand_secret` accepts such a form as the secret of a connection, and `SasUrl` turns one into a
+//! connection and a location. `location_error` explains what to write instead in a job spec, and `redact`
+//! keeps the secrets out of messages.
 
 use std::net::Ipv4Addr;
 
@@ -137,12 +150,16 @@ impl<'a> SasUrl<'a> {
     /// ordinary downloads.
     pub fn parse(url: &'a str) -> Option<SasUrl<'a>> {
         let (mut address, token) = split_sas_url(url)?;
+
+        // Outside Azure's domains, require an emulator's address and the `sv` (signed version) parameter of a
+        // SAS.
         let is_emulator = address.account.is_some() && parameter(&token, "sv").is_some();
         if address.kind.is_none() && !is_emulator {
             return None;
         }
 
-        // The URL of a directory has no trailing slash, but its SAS gives its depth.
+        // The URL of a directory has no trailing slash, so it looks like a file. A SAS for a directory gives
+        // its depth in `sdd`. If the path has that depth, it is the directory itself.
         let depth = parameter(&token, "sdd").and_then(|depth| depth.parse::<usize>().ok());
         if depth == Some(address.path.matches('/').count()) {
             address.path.push('/');
@@ -178,6 +195,8 @@ fn split_sas_url(url: &str) -> Option<(Address, String)> {
     parameter(query, "sig")?;
 
     let mut address = Address::parse(base)?;
+
+    // Only a SAS for Table Storage has `tn`, the table name.
     if parameter(query, "tn").is_some() {
         address.kind = Some("aztable");
     }

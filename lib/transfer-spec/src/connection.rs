@@ -2,6 +2,19 @@
 //!
 //! A connection's text is one `name=value` line per setting, an empty line, and the secret. Settings may be
 //! displayed; the secret never is. The private key of a client certificate follows the secret, as PEM.
+//!
+//! ```text
+//! account=etl
+//! endpoint=db.example.com:5432/crm
+//! kind=pg
+//!
+//! the-password
+//! ```
+//!
+//! A connection lets job specs refer to an external system by name, without containing credentials. `kind`
+//! selects the *store*, such as PostgreSQL or S3, and `auth` selects the *provider*, the way to obtain
+//! credentials. `store_settings` and the table `PROVIDERS` list the settings of each, and `check` rejects all
+//! others.
 
 pub mod fields;
 
@@ -69,7 +82,8 @@ pub fn split_secret<'a>(settings: &Settings, text: &'a str) -> (&'a str, &'a str
         return (text.trim(), "");
     }
 
-    // The PEM block in a service account key does not start a line.
+    // The client key is the first PEM block that starts a line. The secret itself may contain one too, but in
+    // a Google service account key it is inside a JSON string, in the middle of a line.
     let mut blocks = text.match_indices("-----BEGIN ").map(|(at, _)| at);
     let key_start = blocks.find(|at| *at == 0 || text[..*at].ends_with('\n'));
 
@@ -527,6 +541,8 @@ fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), 
         }
     }
 
+    // `ca` also applies to the token service in `authority`, so it can matter even if the store is not
+    // verified.
     let verifies_authority = get(settings, "authority").is_some_and(|url| url.starts_with("https://"));
     if get(settings, "ca").is_some() && mode != TlsMode::Verify && !verifies_authority {
         let message = "`ca` has no effect unless the server is verified; use TLS with `tls=verify`";
@@ -540,6 +556,7 @@ fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), 
     Ok(())
 }
 
+/// Checks the endpoint of a store that is accessed over HTTP. `None` is the cloud's default HTTPS endpoint.
 fn check_http(store: Store, auth: Auth, endpoint: Option<&str>, settings: &Settings) -> Result<(), Error> {
     let mode = TlsMode::of(store, settings)?;
     if let Some(endpoint) = endpoint {
@@ -562,6 +579,7 @@ fn check_http(store: Store, auth: Auth, endpoint: Option<&str>, settings: &Setti
     Ok(())
 }
 
+/// Checks the settings of a store that is accessed through a connector, a separate helper program.
 fn check_connector(mode: TlsMode, settings: &Settings) -> Result<(), Error> {
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
     if !get(settings, "program").is_none_or(is_name) {

@@ -1,4 +1,9 @@
-//! The options of a transfer spec.
+//! The typed options of a transfer, which copies files or rows between two stores.
+//!
+//! A job spec or a command line supplies options as an untyped `Tree`, with paths such as `files.mirror` or
+//! `rows.mode`. `Options::from_tree` checks the type and range of each value. Whether an option makes sense
+//! for the two stores is checked afterwards, in the module `rules`. Some fields, such as `mode`, `shard` and
+//! `memory`, are not in the tree: they describe one execution, and the caller fills them in.
 
 use std::time::Duration;
 
@@ -53,7 +58,7 @@ pub struct Options {
     /// The SQL types of columns that the transfer creates, by name.
     pub types: Vec<(String, String)>,
     pub new_columns: NewColumns,
-    /// How far before the watermark an incremental load starts.
+    /// How far before the watermark, the newest `newer_by` value already copied, an incremental load starts.
     pub lookback: Option<Lookback>,
     /// Accept that a row-level security policy hides rows of the source.
     pub row_security: bool,

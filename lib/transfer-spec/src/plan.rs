@@ -1,4 +1,9 @@
 //! What a transfer does, as it follows from its locations and options.
+//!
+//! Users give only a source, a destination and options. From those, the `Plan` selects the routine that the
+//! transfer program runs (`Work`), and whether the source must first be saved to a temporary file
+//! (`Staging`). For example, a table to a CSV file is an `Export`, and a command's output to a table is a
+//! staged `Load`. The combination has already been validated, so choosing a plan cannot fail.
 
 use crate::options::{Archive, Mode, Options};
 use crate::{Store, parquet, rules};
@@ -69,7 +74,8 @@ impl Work {
             return Work::Command;
         }
 
-        // The result of all changes is verified by comparing it with their table.
+        // Verifying a stream of changes does not replay it. It compares the destination with the source
+        // table, and so is planned like a transfer of that table.
         if rules::is_stream(source, options) && options.mode != Mode::Verify {
             return Work::Stream;
         }
@@ -77,6 +83,7 @@ impl Work {
             return Work::Schema;
         }
 
+        // `shard` is set if several tasks share this transfer.
         let wants_splits = options.shard.is_some() || options.splits.is_some();
         if wants_splits && rules::can_split(from, to, options) {
             return Work::Splits;

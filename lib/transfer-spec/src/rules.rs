@@ -1,4 +1,15 @@
 //! Which options work with which pair of stores. An option either has an effect or is rejected here.
+//!
+//! A transfer copies data between two *stores*, such as a disk, S3, PostgreSQL or Kafka. `check` runs when a
+//! job spec is validated, and again before the transfer starts, when the variables in its locations have
+//! values.
+//!
+//! It derives a few facts about the transfer, and then goes through the table `RULES`. Each row reads: if
+//! this option is set (`o` is the options), this must hold (`t` is the transfer), or else report what the
+//! option requires. An option can have several rows, and the first broken row becomes the error.
+//!
+//! A *stream* is a source that is read from a saved position, such as a Kafka topic. *Splits* are ranges of
+//! one table that are loaded separately. A *connector* is a helper program that accesses a store.
 
 use crate::csv::Csv;
 use crate::options::{Archive, Limits, Mode, NewColumns, Options, RowsMode, ServerSide, Verify};
@@ -70,6 +81,8 @@ impl Transfer<'_> {
     /// Both sides can be read again for a comparison.
     fn is_repeatable(&self) -> bool {
         let stores = [self.from, self.to];
+
+        // Documents that are exported, not loaded into a table or an index, pass through a temporary file.
         let is_staged = self.has_documents() && !self.loads_rows();
         !stores.contains(&Store::Pipe) && !is_staged && self.options.archive.is_none()
     }
@@ -282,6 +295,8 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
     };
 
     check_stores(&transfer)?;
+
+    // A plain copy between the extensions of two different text formats would only mislabel the file.
     if let Some((actual, named)) = formats
         && actual != named
         && transfer.copies_files()

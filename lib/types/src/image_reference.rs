@@ -2,6 +2,9 @@
 //!
 //! The engine sees only the canonical form, `registry/repository:tag` or `registry/repository@digest`. That
 //! form has one interpretation, needs no escaping in a URL or file name, and is never an image ID.
+//!
+//! An engine is a container runtime such as Docker. Parsing applies its defaults, so `postgres` becomes
+//! `docker.io/library/postgres:latest`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -78,7 +81,10 @@ impl FromStr for Registry {
     }
 }
 
-/// Rejects spellings such as `0x7f.1` and `2130706433`, which only some resolvers treat as addresses.
+/// Parses a host name, an IPv4 address, or an IPv6 address in brackets.
+///
+/// A host whose last label is numeric must be a standard IPv4 address. That rejects spellings such as
+/// `0x7f.1` and `2130706433`, which only some resolvers treat as addresses.
 fn parse_host(text: &str) -> Option<Host> {
     if let Some(address) = text.strip_prefix('[') {
         return address.strip_suffix(']')?.parse().ok().map(IpAddr::V6).map(Host::Address);

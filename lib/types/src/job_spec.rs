@@ -1,4 +1,12 @@
 //! The validated job spec, with all defaults applied. The `spec` crate parses and prints its text form.
+//!
+//! A `JobSpec` says when a job runs, and lists its `TaskSpec`s. The list is flat and in topological order,
+//! and tasks refer to each other by position. In a run, each entry becomes a *step*, which is a single task
+//! or an array of them. Most tasks run a program on a node. *Control tasks*, such as approvals and delays,
+//! are carried out by the servers.
+//!
+//! Specs are stored in the replicated log. `canonical!` assigns the field numbers with which a type is
+//! encoded and hashed.
 
 pub mod address;
 mod builtin;
@@ -350,7 +358,8 @@ pub enum ProgramSpec {
     Remote(Remote),
     /// SQL statements, sent to a database by `berth-transfer`.
     Sql(Sql),
-    /// An approval or a child job.
+    /// Work that needs no node: an approval, a delay, a child job, a wait for another run, or a group's
+    /// boundary.
     Control(Control),
     /// A Python program, run like an `exec` command.
     Python { python: Python, args: Vec<Template> },
@@ -443,14 +452,16 @@ impl JobSpec {
 
         let mut spec = JobSpec { semaphores: latest.semaphores.clone(), ..self.clone() };
         for task in &mut spec.tasks {
-            // A control task holds no permits, and the name may have belonged to another kind of task.
+            // Tasks are matched by name, and a task may have changed its kind between the versions. A control
+            // task cannot hold permits, so it takes none over.
             if task.control().is_none()
                 && let Some(permits) = by_name.get(&task.name)
             {
                 task.placement.semaphores.clone_from(permits);
             }
 
-            // The task would wait forever for a permit that its own run holds.
+            // Drop the semaphores that the job now acquires as a whole. The task could otherwise wait forever
+            // for a permit that its own run holds.
             task.placement.semaphores.retain(|name, _| !latest.semaphores.contains_key(name));
         }
         (spec != *self).then_some(spec)

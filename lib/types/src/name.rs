@@ -57,7 +57,9 @@ pub fn is_secret_name(text: &str) -> bool {
 /// The prefix of the environment variables that Berth sets.
 pub const RESERVED_ENV_PREFIX: &str = "BERTH_";
 
-/// Returns whether a spec must not set this environment variable. It may turn on the debug log of a built-in task.
+/// Returns whether a spec must not set this environment variable.
+///
+/// `BERTH_LOG_FILTER` is exempt, so that a spec can turn on the debug log of a built-in task.
 pub fn is_reserved_env_name(name: &str) -> bool {
     name.starts_with(RESERVED_ENV_PREFIX) && name != "BERTH_LOG_FILTER"
 }

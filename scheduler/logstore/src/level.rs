@@ -1,4 +1,8 @@
 //! Heuristics for detecting the log level of a line and for grouping similar errors.
+//!
+//! Tasks print logs in any format, but a search can filter by `level:` and summarizes the errors that it
+//! finds. `Level::guess` therefore tries a JSON or logfmt key, then a glog prefix, and then words such as
+//! `ERROR` or `KeyError` near the start of the line.
 
 use crate::text::Words;
 
@@ -82,6 +86,8 @@ impl Level {
 /// Returns the pattern by which similar errors are grouped: the text with numbers, times, IDs and paths
 /// replaced by `*`. Exit codes and status codes are preserved. For JSON and logfmt, everything before the
 /// message is ignored.
+///
+/// For example, `10:00:01 ERROR cannot read '/in/a.csv'` becomes `* ERROR cannot read '*'`.
 pub fn pattern(text: &str) -> String {
     let text = MESSAGE_KEYS.into_iter().find_map(|key| text.find(key)).map_or(text, |at| &text[at..]);
     let mut before = "";
@@ -89,6 +95,7 @@ pub fn pattern(text: &str) -> String {
 
     let mut pattern = String::new();
     for part in text.trim().split_inclusive(is_delimiter) {
+        // Each part is a token followed by its delimiter. `before` is the previous word, as in `code 137`.
         let value = part.trim_end_matches(is_delimiter);
         let varies = value.contains(|ch: char| ch.is_ascii_digit() || matches!(ch, '/' | '@'));
         let is_code = value.trim_end_matches([':', '.']).len() <= 3
@@ -101,6 +108,7 @@ pub fn pattern(text: &str) -> String {
             pattern.push('*');
             pattern.push_str(&part[value.len()..]);
         } else if part != " " || !pattern.ends_with(' ') {
+            // The condition collapses runs of spaces.
             pattern.push_str(part);
         }
 

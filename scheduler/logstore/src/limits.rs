@@ -1,5 +1,12 @@
 //! Log retention by age and size. Each server applies it independently, and servers with the same segments
 //! and limits reach the same result.
+//!
+//! A *segment* is a log file that holds either a tenant's task output or its *history* (events and audit
+//! events). The store asks `is_full` when to start a new segment, and `select_evictions` which ones to
+//! delete. Sizes are *weights*: uncompressed bytes plus a fixed cost per line.
+//!
+//! Tenants that are named after another, such as `shop--acme` after `shop`, share its size limit. Eviction by
+//! size always takes from the largest user, so that a noisy tenant loses its own logs first.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +33,7 @@ pub struct Limits {
     pub total: Weight,
 }
 
-/// The segments of one kind of retention group.
+/// The unexpired segments of one kind, either output or history, and their total size by tenant.
 #[derive(Default)]
 struct Retained<'a> {
     usage: Usage<'a>,
@@ -81,6 +88,8 @@ impl Limits {
             total += segment.last.weight;
         }
 
+        // `largest` returns the weight of the largest group of tenants, and the largest tenant within it.
+        // Evict that tenant's oldest segment until both that group and the total are within their limits.
         while let Some(kind) = kinds.iter_mut().max_by_key(|kind| kind.usage.largest())
             && let Some((weight, tenant)) = kind.usage.largest()
             && (weight > self.per_group || total > self.total)

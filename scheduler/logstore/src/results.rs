@@ -1,5 +1,10 @@
 //! Aggregates search matches in bounded memory: the newest hits, a histogram and error groups. Matches from
 //! the index are added first, followed by those found by scanning unindexed chunks.
+//!
+//! A search can match millions of log lines, and `SearchResults::count` is called for each. It keeps only the
+//! newest `limit` lines. The histogram starts with buckets of one second, and merges them into wider ones
+//! whenever it would span more than 120: matches over twenty minutes end up in buckets of 15 seconds.
+//! An *error group* counts the error lines that differ only in details such as numbers and paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -83,6 +88,7 @@ impl SearchResults {
     /// Counts a matching line. For an error line, `error` holds its error group and job hash. `id` is called
     /// only when needed, so passing lines newest first minimizes the calls.
     pub fn count(&mut self, time_ms: u64, error: Option<(u32, u32)>, id: impl Fn() -> LineId) {
+        // Skip the lines of earlier pages. Comparing the time first avoids most calls to `id`.
         if self.first.is_some_and(|first| time_ms >= first.time_ms && id() > first) {
             return;
         }
@@ -114,6 +120,7 @@ impl SearchResults {
         if time_ms >= group.newest.time_ms {
             group.newest = group.newest.max(id());
         }
+        // A hash of 0 means that the line belongs to no job.
         if job != 0 && group.jobs.len() < JOBS_MAX {
             group.jobs.insert(job);
         }
@@ -148,6 +155,8 @@ impl SearchResults {
         *bucket == more
     }
 
+    /// Merges buckets until the histogram spans at most `BUCKETS_MAX`, including the empty ones. Each width
+    /// is a multiple of the previous one, so no bucket has to be split.
     fn widen_buckets(&mut self) {
         while let Some((first, last)) = self.buckets.keys().next().zip(self.buckets.keys().next_back())
             && (last - first) / self.bucket_ms >= BUCKETS_MAX

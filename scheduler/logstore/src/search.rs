@@ -1,4 +1,12 @@
 //! Search execution: scans the chunks that the index does not cover yet, and reads the matching lines.
+//!
+//! Logs are stored in append-only *segment* files, as compressed *chunks*. The full-text index is a separate
+//! process and can lag behind, so a search has three steps:
+//!
+//! 1. The index returns its matches, and the offset up to which it has covered each segment. `complete` scans
+//!    the rest and adds what it finds.
+//! 2. The results hold only the positions of lines. `Hits` reads their text.
+//! 3. `Context` reads the surrounding lines, if the user asked for them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -48,7 +56,8 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
             continue;
         };
 
-        // A damaged chunk list leaves out some chunks.
+        // The listed chunks must cover the unindexed range without gaps. Otherwise the segment's chunk list
+        // is damaged: search the chunks that it has, but report that some logs could not be read.
         let entries = catalog.chunks_of(segment, from(segment));
         let listed_end =
             entries.iter().try_fold(from(segment), |end, entry| (entry.start == end).then_some(entry.end));
@@ -78,10 +87,12 @@ pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexRespon
         }
     }
 
+    // A segment that was deleted during the search is no error.
     results.has_unreadable = unreadable.into_iter().any(|name| !catalog.is_deleted(name));
     results
 }
 
+/// Returns false if the query's `tenant:` or `kind:` filter rules out every segment of the group.
 fn may_match(query: &Query, group: &RetentionGroup) -> bool {
     query.allows(Field::Tenant, group.tenant())
         && (matches!(group, RetentionGroup::History(_)) || query.allows(Field::Kind, "log"))
@@ -170,6 +181,7 @@ impl<'a> Context<'a> {
         let mut before: Vec<String> = before.take(self.lines).collect();
         before.reverse();
 
+        // The first line from this offset is the hit itself.
         let after = stream.after(line.offset).take(CONTEXT_FRAGMENTS_MAX).flat_map(lines).skip(1);
         Some([before, after.take(self.lines).collect()])
     }

@@ -1,4 +1,12 @@
-//! The single writer of a segment directory.
+//! The single writer of the directory in which a server stores task output and events.
+//!
+//! Logs are kept in *segments*, append-only files of compressed *chunks*. Beside each segment is its *chunk
+//! list*, an index that can be rebuilt from it. A segment belongs to one *retention group*: the task output
+//! of one tenant, or its events. Readers use the `Catalog`, the in-memory list of segments and their lengths.
+//!
+//! Only the server that created a segment adds new data to it (`add`). The other servers copy its bytes to
+//! the same offsets (`extend`). A write goes to the segment, is fsynced, and only then reaches the chunk list
+//! and the catalog, so readers never see data that a crash could undo. `trim` deletes whole segments.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -29,6 +37,7 @@ pub struct Store {
     frozen: Option<Weight>,
     /// The active segments: those that this store created and still appends to.
     open: BTreeMap<RetentionGroup, SegmentId>,
+    /// A counter of catalog updates. Each segment records the value at its latest update.
     changes: u64,
 }
 
@@ -78,8 +87,8 @@ impl Store {
     /// # Errors
     /// Fails on I/O errors.
     pub fn add(&mut self, group: &RetentionGroup, chunks: Vec<Chunk>, now_ms: u64) -> io::Result<()> {
-        // A segment is never reused after a failed write, so that replicas cannot have different bytes at the
-        // same offset.
+        // The segment is put back into `open` only on success. It is thus never reused after a failed write,
+        // which could give replicas different bytes at the same offset.
         let open = self.open.remove(group).and_then(|id| self.catalog.segment(id));
         let id = match open.filter(|segment| !self.limits.is_full(segment, now_ms)) {
             Some(segment) => segment.name.id,
@@ -114,6 +123,8 @@ impl Store {
             return Ok(());
         }
 
+        // A corrupt chunk is stored anyway, and listed as empty, so that the offsets match those of the
+        // original.
         let decoded = compressed.into_iter().map(|compressed| {
             let chunk = Chunk::decompress(&compressed).unwrap_or_default();
             (compressed, chunk)
@@ -245,6 +256,9 @@ impl Store {
 }
 
 /// Reconciles a segment with its chunk list, and returns the last entry.
+///
+/// If the list does not end where the segment does, as after a crash, it is rebuilt from the segment, and an
+/// incomplete last chunk is cut off.
 fn repair(dir: &Path, name: &SegmentName) -> io::Result<ChunkEntry> {
     let path = name.path(dir);
     let list_path = name.list_path(dir);

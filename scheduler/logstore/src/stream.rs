@@ -1,4 +1,12 @@
 //! Reads one output stream of one attempt directly from the segments, without the index.
+//!
+//! A stream is the stdout or stderr of one execution of a task. It arrives in *fragments*, each with its byte
+//! offset in the stream. Fragments of many streams are compressed together into *chunks*, which are appended
+//! to *segment* files. `Stream::find` consults each segment's chunk list to locate the stream, and the other
+//! methods decompress only the chunks that they need.
+//!
+//! Fragments overlap if a node resent data, so the readers cut off what they have already returned: the
+//! fragments `0..100` and `60..150` are read as `0..100` and `100..150`.
 
 use std::ops::Range;
 
@@ -37,7 +45,10 @@ impl Stream {
         for segment in segments {
             for row in list::read_reversed(&segment.name.list_path(catalog.dir())).into_iter().flatten() {
                 match row {
+                    // `newest_ms` covers all chunks up to this one, so the rest of the list is too old as
+                    // well.
                     Row::Chunk(chunk) if chunk.newest_ms < since_ms => break,
+                    // Ignore chunks that were appended after this catalog was taken.
                     Row::Stream { key, start, end, offsets, .. }
                         if Some(key) == stream_key && end <= segment.last.end =>
                     {
@@ -116,6 +127,7 @@ impl Stream {
             .map_or(0, |fragment| fragment.end())
     }
 
+    /// Returns this stream's fragments in one chunk, or none if the chunk is deleted or unreadable.
     fn fragments(&self, span: &Span) -> Vec<Fragment> {
         let mut chunk =
             self.catalog.chunk(span.segment, span.chunk.start, span.chunk.end).unwrap_or_default();

@@ -1,6 +1,14 @@
 //! Explains why a task is pending and what would unblock it, and finds tasks that can never be placed.
 //!
 //! Explanations are computed from the state on demand and never stored.
+//!
+//! A run has one *step* for each entry in its spec's task list, and a step has one *task* per array index.
+//! The checks follow the order in which a task gets to start, and report the first obstacle: the admission of
+//! its run, its dependencies and condition, `max_parallel`, semaphores, the tenant's quota, and finally the
+//! nodes.
+//!
+//! Steps can be nested in a *group*. The group's *entry* is a synthetic step that must succeed before any
+//! member starts, so a member that waits for it reports the entry's reason.
 
 mod advice;
 mod reserved;
@@ -39,6 +47,8 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         RunState::Active => {}
         RunState::Cancelling { .. } if state.may_run(step) => {}
         RunState::Waiting(_) if step.is_ended() => return None,
+        // The run has not been admitted. That is the reason for a step without unfinished dependencies, and
+        // the other steps name their dependencies.
         RunState::Waiting(_) if step.waits_for == 0 || step.state == StepState::Open => {
             return state.run_wait_reason(run);
         }
@@ -53,6 +63,7 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         RunState::Cancelling { .. } | RunState::Ended { .. } => return None,
     }
 
+    // A retried run repeats its setup steps first, and all other steps wait for them.
     if let Some(setup) = run.current_setup()
         && setup != step.position
         && !step.is_ended()
@@ -95,6 +106,7 @@ pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason>
         Some(TaskState::Blocked(BlockedOn::Upstream)) => {
             Some(blocked(state, run, step, Some(state.task(handle).index)))
         }
+        // Task records are created lazily. For a task without one, go by the step's counters.
         None if step.blocked > 0 => Some(blocked(state, run, step, None)),
         None | Some(TaskState::Ready) => ready(state, run, step),
         Some(TaskState::Backoff { until }) => Some(retry(state, handle, *until)),
@@ -132,12 +144,15 @@ pub fn find_forbidden(state: &State, spec: &JobSpec) -> Option<(u16, Permission)
 
 /// Counts the tenant's tasks that are queued ahead of a new task with this priority.
 pub fn tasks_ahead(state: &State, tenant: TenantHandle, priority: u8) -> u64 {
+    // The queue is sorted by rank, which falls as the priority rises. The range covers equal and higher
+    // priorities.
     let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
     let last = QueueKey { tenant, rank: u8::MAX - 1 - priority, step: StepHandle(u64::MAX) };
     let steps = state.index().queue().range(first..=last);
     steps.map(|key| u64::from(state.placeable(state.step(key.step)))).sum()
 }
 
+/// Names the upstream steps that a step is waiting for.
 fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
     let tasks = &state.spec(run.spec).tasks;
     let spec = state.task_spec(step);
@@ -151,6 +166,9 @@ fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
 }
 
 /// Explains why the task at `index`, or any blocked task of the step, is not ready.
+///
+/// A task is blocked while it waits for the same index of an upstream array, for its group's `max_parallel`,
+/// or for its condition to be evaluated. They are checked in that order.
 fn blocked(state: &State, run: &Run, step: &Step, index: Option<u32>) -> WaitReason {
     let mut steps = Vec::new();
     for position in state.task_spec(step).flow.after_each.iter() {
@@ -247,6 +265,7 @@ fn unplaced(state: &State, run: &Run, step: &Step) -> WaitReason {
     }
 }
 
+/// Describes the earliest retry among the step's tasks, or returns `None` if none is backing off.
 fn first_retry(state: &State, step: &Step) -> Option<WaitReason> {
     let retries = state.index().open_tasks_of(step).filter_map(|task| match state.task(task).state {
         TaskState::Backoff { until } => Some((until, task)),
@@ -255,6 +274,7 @@ fn first_retry(state: &State, step: &Step) -> Option<WaitReason> {
     retries.min().map(|(at, task)| retry(state, task, at))
 }
 
+/// Describes a retry that is due at `at`, with the reason why the previous attempt ended.
 fn retry(state: &State, task: TaskHandle, at: Timestamp) -> WaitReason {
     if let Some((after, _)) = state.control_attempt(task).and_then(|attempt| attempt.ended.clone()) {
         return WaitReason::Retry { at, after, message: String::new() };

@@ -2,6 +2,15 @@
 //!
 //! Load reports and the history of recommendations live only in the leader's memory. A new leader starts its timers
 //! from zero, so a failover can only delay scaling down.
+//!
+//! Nodes report the load of the service instances that they run (`record`), and the leader evaluates every
+//! service once per second (`decide`). Load is normalized so that 1,000 is one instance exactly at its
+//! target, summed over the instances, and averaged over ten evaluations.
+//!
+//! For example, three instances at 80% CPU with a target of 50% have a load of 3 × 1,600 = 4,800, which calls
+//! for five replicas. A service grows once its load is more than 10% above the target, but shrinks only to
+//! the largest count that it needed in the last five minutes. With a minimum of 0, an idle service stops
+//! entirely, and the first waiting request *wakes it up* with one replica.
 
 #[cfg(test)]
 mod tests;
@@ -229,12 +238,16 @@ impl History {
     fn recommend(&mut self, scaling: &Autoscaling, measurement: &Measurement, now: Millis) -> u32 {
         self.loads.pop_front();
         self.loads.push_back(measurement.load);
+
+        // Load never starts a service that is at zero. A wake-up or a raised minimum does.
         if self.replicas == 0 {
             return 0;
         }
 
         let load = self.loads.iter().copied().fold(0, u64::saturating_add) / AVERAGED as u64;
         let for_load = u32::try_from(load.div_ceil(AT_TARGET)).unwrap_or(u32::MAX).min(scaling.max);
+
+        // Scale to zero only after the service has been known to be idle for the whole `idle` period.
         if measurement.is_busy || measurement.uncertain > 0 || for_load > 1 {
             self.busy = now;
         } else if scaling.min == 0 && now >= self.busy + scaling.idle {
@@ -242,7 +255,9 @@ impl History {
             return 0;
         }
 
-        // For scaling down, an instance with an uncertain load counts as at its target.
+        // Without a target, one replica suffices, and without measurements, the count stays. Otherwise grow
+        // if the load exceeds the tolerance, or else shrink, keeping one replica for each instance whose load
+        // is uncertain.
         let needed = if scaling.target.is_none() {
             1
         } else if measurement.measured == 0 {
@@ -253,6 +268,7 @@ impl History {
             (for_load + measurement.uncertain).clamp(1, self.replicas)
         };
 
+        // Recommend the largest recent count, so that a brief dip in load does not stop instances.
         self.needed.insert(needed, now);
         self.needed.retain(|_, at| now < *at + STABILIZATION);
         self.needed.last_key_value().map_or(needed, |(largest, _)| *largest)
@@ -275,7 +291,8 @@ impl Samples {
 
     fn measure(&self, state: &State, job: JobHandle, target: Option<&ScaleTarget>) -> Measurement {
         let connections = self.connections.get(&job).copied();
-        // Without instances, an update would succeed before its version has been shown to work.
+        // A service counts as busy during a rolling update. If it scaled to zero, the update would succeed
+        // without any instance having shown that the new version works.
         let is_updating =
             state.service(job).is_some_and(|service| service.rollout.state == RolloutState::Rolling);
         let mut measurement =
@@ -287,7 +304,9 @@ impl Samples {
                 continue;
             }
 
-            // An instance's load means nothing until it has started. It counts from then on, even if overload fails its check.
+            // Ignore an instance's load until it has been ready once, since the load of starting up says
+            // nothing about demand. From then on include it, even if overload makes the instance fail its
+            // health check.
             let was_ready = state.tables().health().get(&attempt).is_some_and(|health| health.was_ready);
             let load = match self.instances.get(&attempt) {
                 Some(sample) if was_ready => load_of(state, sample, target),
@@ -332,6 +351,7 @@ fn load_of(state: &State, sample: &InstanceLoad, target: Option<&ScaleTarget>) -
     }
 }
 
+/// Converts a measured value to load units, in which `target` corresponds to `AT_TARGET`.
 fn ratio(value: u64, target: u64) -> u64 {
     value.saturating_mul(AT_TARGET).div_ceil(target.max(1))
 }
@@ -354,6 +374,7 @@ impl Schedules<'_> {
                 return None;
             }
 
+            // The window is open if its cron expression has fired within the last `duration`.
             let start = self.calendar.next_after(&when, self.owner, time - window.duration);
             let is_open = start.is_some_and(|start| start <= time);
             if is_open {

@@ -2,6 +2,11 @@
 //!
 //! All requests are recorded in the state. Only [`IdleTracker`] lives in the leader's memory, so idle times
 //! start from zero after a leader change.
+//!
+//! A *pool* is a group of nodes. It grows by asking its *provider* for *instances*, which are machines that
+//! then register as nodes. The leader calls `decide` repeatedly. It adds hypothetical instances to a
+//! simulation of the cluster, requests those on which pending tasks were placed, and releases real ones that
+//! are idle or broken. `due_call` then says which call to the provider each instance needs.
 
 mod idleness;
 mod offers;
@@ -23,8 +28,8 @@ pub use idleness::IdleTracker;
 pub use offers::outlook;
 pub(crate) use offers::{offers, offers_for};
 
-/// Once a decision has tried this many pools, it keeps their latest ranking. Ranking them anew after each one has grown
-/// takes quadratic time.
+/// The number of trial simulations after which a decision stops ranking the pools again. Ranking all
+/// remaining pools each time that one has grown takes quadratic time.
 const TRIALS_MAX: usize = 32;
 
 /// Returns the scaling changes that the leader should propose now. This runs the scheduler on a copy of the
@@ -69,7 +74,9 @@ struct Candidate<'a> {
     pool: &'a str,
     scaling: &'a Scaling,
     size: u32,
+    /// The number of instances that the pool can add before it reaches its maximum size.
     headroom: u32,
+    /// The number of instances that it must add to reach its minimum size.
     below_min: u32,
     has_failed: bool,
 }
@@ -109,9 +116,13 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Offers the pending tasks to the pool that wastes least, and what remains of them to the next (`docs/adr/0173`).
+/// Decides how many instances each pool requests (`docs/adr/0173`).
+///
+/// Each round tries the pending tasks on every remaining pool, and grows the pool that would leave the least
+/// capacity unused. The next round does the same for the tasks that are left. `is_falling_back` means that
+/// some pool is failing, so that its demand goes to these candidates.
 fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_back: bool) -> Vec<Scale> {
-    // These instances start in any case.
+    // The instances that bring a pool to its minimum size start regardless of demand, so fill them first.
     for candidate in &candidates {
         simulation.grow(candidate.pool, candidate.below_min);
     }
@@ -122,7 +133,8 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
     while remaining.len() > 1 && trials < TRIALS_MAX {
         trials += remaining.len();
 
-        // Pools of one size tie, even if a lower maximum happens to spare one of them a half-empty instance.
+        // Pools whose instances have the same resources all get the score of the first such pool. Otherwise
+        // one could win only because its lower maximum cuts off a last, half-empty instance.
         let mut by_size = BTreeMap::new();
         let mut ranked = Vec::new();
         for candidate in remaining {
@@ -136,7 +148,8 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
             ranked.push((candidate, waste));
         }
 
-        // Two broken pools must not take turns ahead of one that works.
+        // While a pool is failing, rank the pools that have failed before last. Otherwise two broken pools
+        // could pass the demand back and forth, and a working one would never get it.
         ranked.sort_by_key(|(candidate, waste)| {
             (is_falling_back && candidate.has_failed, *waste, candidate.pool)
         });
@@ -147,7 +160,8 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
         remaining = ranked.collect();
     }
 
-    // A gang may need several pools, none of which is of use alone.
+    // Finally grow all other pools, even those that received no task in their trial. A gang, whose tasks must
+    // all start together, may fit only on several pools combined. Unused instances are not requested.
     for candidate in remaining.into_iter().chain(unused) {
         simulation.grow(candidate.pool, candidate.room_above_min());
     }

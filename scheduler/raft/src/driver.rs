@@ -9,6 +9,14 @@
 //!   batch.
 //! - Entries are applied only after they are durable locally.
 //! - A membership change is applied only after its commit index is durable locally.
+//!
+//! The driver wraps the `RawNode` of raft-rs, which implements the Raft algorithm itself. This file routes
+//! the inputs, and each submodule adds the methods for one concern, such as elections, proposals or
+//! snapshots.
+//!
+//! A cluster may have a standby site that can take over. So that the two sites never both serve, the leader
+//! can be required to hold a *site lease* from the other one. Without it the leader is *fenced*, and rejects
+//! proposals and reads.
 
 mod batching;
 mod election;
@@ -76,7 +84,7 @@ pub struct InitialState {
     pub awaiting_handshake: BTreeSet<MemberId>,
 }
 
-/// The Raft state of one member.
+/// The Raft state of one member. `O` is the state machine's result for one entry.
 pub struct Driver<O> {
     member: MemberId,
     seed: u64,
@@ -88,6 +96,8 @@ pub struct Driver<O> {
     tick: u64,
     /// The term in which this member is the leader, as of the last turn.
     leader_term: Option<u64>,
+    /// Equals `leader_term` once this leader has applied the first entry of its term, and with it everything
+    /// that earlier leaders committed. `None` until then.
     leader_ready: Option<u64>,
     election: Election,
     proposals: Proposals,
@@ -99,6 +109,7 @@ pub struct Driver<O> {
     awaiting_handshake: BTreeSet<MemberId>,
     peers: Arc<BTreeMap<MemberId, PeerProgress>>,
     status: Status,
+    /// The output collected since the last turn.
     out: Output<O>,
 }
 
@@ -276,6 +287,8 @@ impl<O> Driver<O> {
             site_lease::REQUEST => self.grant_site_lease(&message),
             site_lease::GRANT => self.on_site_lease(&message),
             MessageType::MsgSnapshot => self.on_snapshot_message(message),
+            // This message completes a leadership transfer by starting an election at once. Ignore it while
+            // this member must not campaign.
             MessageType::MsgTimeoutNow if self.is_installing() || !self.may_campaign() => {}
             _ => self.step_raw(message),
         }
@@ -335,7 +348,8 @@ impl<O> Driver<O> {
             term: self.term(),
             role: Role::from(self.raw.raft.state),
             leader: self.leader(),
-            // Agents extend their disconnect timeouts while there is no leader, but the other site may have one.
+            // While the cluster has no leader, nothing can reschedule tasks, so the worker nodes let theirs
+            // run for longer. A fenced member must not report that, because the other site may have a leader.
             leaderless: self.membership.is_voter(self.member)
                 && !fenced
                 && self.leader().is_none()

@@ -1,4 +1,11 @@
 //! Cluster membership. Changes go through the log one at a time and are applied in log order.
+//!
+//! A member is one server of the Raft group. A cluster can span two sites: the members of the *active* site
+//! vote, and those of the *standby* site only replicate the log. A new member starts as a learner. Once it
+//! has caught up, the leader makes it a voter, or a nonvoter if it is a standby.
+//!
+//! A *switchover* swaps the roles of the sites. Its log entry changes only the `standby` flags, and the
+//! leader then promotes and demotes one member at a time until the votes match the flags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -197,7 +204,8 @@ impl Membership {
             Change::Remove { id } => {
                 let is_removed = !self.is_last_voter(*id) && self.members.remove(id).is_some();
 
-                // Without a standby that could respond, the leader would be fenced forever.
+                // With `fence_after` set, the leader stops serving unless a standby responds. Once no standby
+                // is left it would never serve again, so clear the setting.
                 if !self.members().any(|member| member.standby && member.suffrage != Suffrage::Learner) {
                     self.fence_after_ms = None;
                 }
@@ -268,7 +276,17 @@ impl Membership {
 }
 
 impl Change {
-    /// Converts to the raft-rs representation.
+    /// Encodes the change as a raft-rs `ConfChange`, with the details in its `context` field.
+    ///
+    /// raft-rs has only three change types, and ignores a change whose node ID is 0. The changes that do not
+    /// concern raft-rs therefore reuse those types with that ID:
+    ///
+    /// ```text
+    /// change type      with a node ID                               with node ID 0
+    /// AddLearnerNode   AddLearner, or Demote if `nonvoter` is set   SetFenceAfter
+    /// AddNode          Promote                                      Move
+    /// RemoveNode       Remove                                       SwitchOver
+    /// ```
     pub(crate) fn to_conf_change(&self) -> ConfChange {
         let mut change = ConfChange::default();
         match self {

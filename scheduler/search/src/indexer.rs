@@ -1,5 +1,14 @@
 //! Keeps the index in sync with the log segments. Each commit records how much of each segment it covers, so
 //! a crash neither loses nor duplicates lines.
+//!
+//! Two kinds of segment appear here. A *log segment* is an append-only file of compressed chunks, in which
+//! the server stores task output. An *index segment* is a part of the Tantivy index, which has one document
+//! per line. The indexer runs in a child process of the server and polls the log segments' directory. Amounts
+//! of data are measured in `Weight`: uncompressed bytes plus a fixed cost per line.
+//!
+//! Tantivy only marks documents as deleted. When deleted lines must really leave the disk, the server
+//! requests a *purge* by creating a file. The indexer rewrites the affected index segments, and then removes
+//! that file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,6 +44,7 @@ pub(crate) struct Indexer {
     segments_dir: PathBuf,
     fields: Fields,
     writer: IndexWriter,
+    /// The byte offset up to which each log segment has been indexed.
     covered: Coverage,
     /// The amount of log data indexed since the last commit.
     added: Weight,
@@ -88,7 +98,9 @@ impl Indexer {
     /// Returns true if a purge was requested.
     fn index_until_commit(&mut self, due: Instant) -> Result<bool> {
         loop {
-            // Check this first, so that the catalog lacks the segments that were deleted before the request.
+            // The server deletes log segments and then requests a purge. Look for the request before listing
+            // the segments: in the other order, an outdated listing could let deleted lines survive the
+            // purge.
             let must_purge = purge_request_path(&self.segments_dir).try_exists()?;
             let catalog = Catalog::read(&self.segments_dir)?;
             let has_deleted = self.remove_deleted_segments(&catalog);

@@ -1,5 +1,12 @@
 //! Evaluates a query against the index. It matches the same lines as
 //! [`berth_logstore::query::Query::matches`].
+//!
+//! The Tantivy index has one document per log line. A line matches if it satisfies all *clauses* of the
+//! query. It satisfies a clause if it has any of the clause's *terms*, or none of them if the clause is
+//! negated.
+//!
+//! A search counts the matches, and keeps the newest as its *hits*. It visits the index segments newest
+//! first, so if it stops early, a single timestamp tells the caller up to when lines may be missing.
 
 use std::time::Instant;
 
@@ -33,6 +40,8 @@ pub(crate) fn search(snapshot: &Snapshot, request: &IndexRequest) -> Result<Inde
             continue;
         }
 
+        // Stop if enough matches are counted and this segment is too old to supply a hit, or if time runs
+        // out.
         let has_enough = results.lines >= COUNTED_MAX && !results.could_be_hit(newest_ms);
         let lines = if has_enough { None } else { matching(&clauses, &segment.reader, deadline)? };
         let Some(lines) = lines else {
@@ -63,6 +72,7 @@ impl PreparedClause {
         let terms = clause.terms.iter().map(|term| {
             let lookup = match term {
                 Term::Field(field, pattern) => value_query(fields.of(*field), pattern),
+                // A trailing space marks the last word as complete. Without it, that word is a prefix.
                 Term::Phrase(words) if words.ends_with(' ') => phrase_query(fields.words, words),
                 Term::Phrase(words) => phrase_query(fields.words, &format!("{words}*")),
             };
@@ -88,7 +98,8 @@ fn matching(
         scorers.push((*is_negated, terms));
     }
 
-    // A negated clause cannot produce candidates. If there is no other, every line is one.
+    // Take the candidates from the cheapest clause that is not negated, which sorts first. If all clauses are
+    // negated, every line is a candidate.
     scorers.sort_by_key(|(is_negated, terms)| (*is_negated, terms.iter().map(DocSet::cost).sum::<u64>()));
     let mut scorers = scorers.into_iter().peekable();
     let mut lines = Vec::new();

@@ -1,4 +1,14 @@
 //! The `Agents` service: sessions, log streams and other calls from agents.
+//!
+//! An agent manages one node and runs *attempts* (single executions of tasks) on it. Agents always dial the
+//! servers. The long-lived `Session` stream carries heartbeats, assignments and results, and must reach the
+//! leader. The other calls fetch what an attempt needs, upload logs, or ask which directories may be deleted.
+//!
+//! A compromised node must not reach other nodes' data. Calls that name a node or an attempt are therefore
+//! checked against the agent's certificate, by `require_node` and `own_attempt`.
+//!
+//! A cluster that was restored from a backup is *frozen* until an operator resumes it. Its state lacks the
+//! runs that began after the backup, so meanwhile no handler may conclude that an unknown run is garbage.
 
 mod images;
 mod inputs;
@@ -68,7 +78,8 @@ pub(super) fn own_attempt<'a>(
     let node = state.node(attempt.node);
     let step = state.step_of_attempt(handle);
 
-    // A replaced node has passed its name, and thus the certificate, on to another host.
+    // Certificates identify nodes by name. If another host has taken over this node's name, that host's
+    // certificate would match, but must not give access to the old node's attempts.
     if !node.owns_name() || !may_act_for(admitted.certificate(), &node.name) {
         return Err(Status::permission_denied("the attempt is assigned to a different node"));
     }
@@ -176,7 +187,8 @@ impl Agents for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         admitted.require_encryption()?;
 
-        // A server that is cut off from the leader must not hand out secrets by an outdated binding.
+        // An operator can restrict a node to certain tenants. Read linearizably, so that a server that has
+        // missed such a change does not hand out secrets to which the node has lost access.
         let vault = &admitted.server.vault;
         let state = &admitted.read(ALLOW_STALE).await?.state;
         let step = own_attempt(&admitted, state, AttemptHandle(request.attempt))?;
@@ -260,6 +272,11 @@ impl Agents for Api {
         Ok(Response::new(dirs))
     }
 
+    /// Collects a node's attempts after a restore, so that the state can catch up with what has really run.
+    ///
+    /// The agent first sends an empty request, and the reply says which attempts the server needs: all from
+    /// the handle `from` on, and those in `earlier`. The agent then sends them in parts, and marks the final
+    /// part as `last`. An empty reply means that the server needs nothing from this node.
     async fn recover_attempts(
         &self,
         request: Request<agent::RecoverAttemptsRequest>,
@@ -317,6 +334,8 @@ impl Agents for Api {
             return Err(Status::unavailable("the restored cluster has not recovered all its runs yet"));
         }
 
+        // A volume's directory name includes its tenant's name and ID. The volume has no owner if that name
+        // is now unknown, or belongs to a tenant with another ID.
         let is_ownerless = |dir: &&String| {
             Volume::parse_dir_name(dir)
                 .is_some_and(|dir| view.state.tenant_id(dir.tenant) != Some(dir.tenant_id))
@@ -327,6 +346,8 @@ impl Agents for Api {
         Ok(Response::new(agent::RunDirOwnersReply { owners: owners.collect(), ownerless_volumes }))
     }
 
+    /// Accepts the stream that an agent opens to serve an inspection, such as an `exec` or a file read, and
+    /// connects it to the request that waits for it.
     async fn inspect(
         &self,
         request: Request<Streaming<agent::InspectionFrame>>,

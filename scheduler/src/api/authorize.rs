@@ -1,4 +1,13 @@
 //! Authorizes each request, and gives its handler access to the server's subsystems.
+//!
+//! The auth middleware has already identified the caller and checked its role, but sees only the headers. The
+//! tenant that a request concerns is in the body, so each handler starts by passing the request to
+//! `Authorizer`. The resulting `Authorized` is the only way to the state and the Raft log, so a handler
+//! cannot forget the check.
+//!
+//! A *scope* is a set of tenant names. A tenant's token covers that tenant (the scope's `top`) and its
+//! descendants. The name of a deleted tenant can be given to an unrelated one, so a scope is checked again
+//! when the body arrives, and for as long as a response streams.
 
 use std::future::poll_fn;
 use std::path::PathBuf;
@@ -82,7 +91,9 @@ impl Authorizer {
         let access = access
             .ok_or_else(|| error_status(ErrorCode::Internal, "the request bypassed the auth middleware"))?;
 
-        // The middleware saw only the headers. A client can delay the body until a name in its scope has passed to another tenant.
+        // The middleware computed the scope when the headers arrived. A client could hold back the body until
+        // one of its tenants is deleted and the name is reused, and would then act on the new tenant. Compute
+        // the scope again.
         let mut caller = access.caller().clone();
         if let Some(token) = caller.token {
             caller.scope = check_token(&self.0.log, token).map_err(|error| failed(&error.detail()))?.scope;
@@ -239,8 +250,9 @@ impl Authorized<'_> {
                     return;
                 }
 
-                // A new tenant may reuse a granted name, so it must be checked before the stream's next item. Streams
-                // poll this future before each item, so it needs no waker.
+                // A new tenant may reuse a granted name, and its data must not be streamed even until the
+                // next periodic check. Tenant records are never removed, so a change in their number reveals
+                // a new tenant. No waker is needed, because streams poll this future before each item.
                 let tenant_added =
                     poll_fn(|_| if tenant_records() == known { Poll::Pending } else { Poll::Ready(()) });
                 tokio::select! {
@@ -299,8 +311,11 @@ impl Authorized<'_> {
     }
 }
 
-/// Returns true if a token is valid and has access to the granted tenants. Deleted descendants do not count, so that
-/// erasing one does not end its ancestors' streams. `checked` is the tree of the previous call, which is not walked again.
+/// Returns true if a token is valid and still has access to the tenants that a stream was granted.
+///
+/// Descendants that have been deleted are ignored, so that erasing one does not end its ancestors' streams.
+/// `checked` remembers the tenant tree of the previous call. While the tree is unchanged, only the token's
+/// validity is checked.
 fn still_covers(log: &Log, token: TokenHash, granted: &Scope, checked: &mut Option<TenantTree>) -> bool {
     let view = log.latest();
     let Ok(caller) = check_token(log, token) else { return false };

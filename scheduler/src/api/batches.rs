@@ -1,4 +1,11 @@
 //! The `Batches` service: starts, lists and controls backfills and repairs.
+//!
+//! A *batch* requests many runs with limited parallelism, and is paused or cancelled as a whole. A *backfill*
+//! runs one job for a range of past scheduled times (logical dates). A *repair* rebuilds some time windows of
+//! a job's output and everything downstream of them, which can include other tenants' jobs.
+//!
+//! `read(false)` is a linearizable read. `read(true)` returns this server's latest state, which is enough
+//! after a write, because a write returns only once it has been applied locally.
 
 mod backfill;
 

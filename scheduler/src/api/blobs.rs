@@ -1,4 +1,17 @@
 //! The `Blobs` service for clients, and the `AttemptBlobs` service for agents.
+//!
+//! A *blob* is an uploaded file or a large task output, named by its SHA-256 digest. Its contents are on the
+//! servers' disks, and only a record of it goes through the Raft log. Storing blobs takes three calls:
+//!
+//! 1. `Reserve` creates the records, with a lease that protects them from garbage collection. It returns the
+//!    blobs whose contents the servers lack.
+//! 2. `Write` sends those contents, in parts.
+//! 3. `Commit` makes the blobs readable if a majority of the servers has them, and otherwise returns the
+//!    missing ones.
+//!
+//! An *upload* is a set of files with a *manifest*, which is a blob that lists their paths and digests. The
+//! two services share `TenantBlobs`: a client names the tenant, and an agent names an attempt that runs on
+//! its node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -166,7 +179,9 @@ impl<'a> TenantBlobs<'a> {
 /// Decodes a manifest whose size has been checked.
 async fn read_manifest(admitted: &Authorized<'_>, key: (TenantHandle, Digest)) -> Result<Manifest, Status> {
     let file = admitted.server.blobs.open_verified(key).await?;
-    // This runs on the tenant's threads, whose number also bounds the memory for manifests.
+
+    // Blocking is fine here, because clients' handlers run on a few blocking threads per tenant. The same
+    // limit bounds how many manifests a tenant can have the server decode at once.
     let text = std::io::read_to_string(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::InvalidData => rejected(&upload::Error::Encoding),
         _ => error_status(ErrorCode::Internal, format!("cannot read the upload's manifest: {error}")),
@@ -222,8 +237,11 @@ impl Blobs for Api {
         let digest = convert::digest_from_proto(&request.digest, "digest").map_err(malformed)?;
         let mut blob = view.state.stored_blob((tenant, digest)).ok_or(Error::NotFound(digest))?;
         let is_manifest = view.state.tables().manifests().get(&(tenant, digest)).is_some();
-        // Viewers see the manifest's digest in the spec, and it would lead them to all uploaded files. They need the
-        // pins to plan a deployment.
+
+        // Knowing a digest is enough to read a tenant's blob. Viewers find the manifest's digest in the job's
+        // spec, and the manifest would give them the digests of all uploaded files, so reading it takes a
+        // higher role. The files that pin Python package versions are exempt, because viewers need them to
+        // plan a deployment.
         let is_pins = request.path.split_once('/').is_some_and(|(dir, _)| dir == PINS_DIR);
         if is_manifest && !is_pins && !admitted.may(Action::Submit) {
             return Err(error_status(ErrorCode::Denied, "reading an upload requires the submitter role"));

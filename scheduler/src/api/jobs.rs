@@ -1,4 +1,16 @@
 //! The `Jobs` service: submits, lists, pauses and deletes jobs.
+//!
+//! A job is a named, versioned spec. Handlers authorize and validate a request, and then either read the
+//! state or propose a command to the Raft log. `Submit` has three uses:
+//!
+//! - With a spec only, it *applies* the job: it registers the spec and activates its triggers, such as a
+//!   schedule.
+//! - With a spec and `start`, it registers the spec and starts a run. A job that has never been applied is a
+//!   *draft*, whose triggers stay inactive.
+//! - With `start` only, it runs the registered spec.
+//!
+//! A rollback submits an earlier spec again. A *template* is a job with `for_each_tenant`, of which each
+//! child tenant runs an *instance*.
 
 mod dates;
 mod instances;
@@ -304,6 +316,8 @@ async fn submit(
         return Err(failed(&error));
     }
 
+    // The locations of a job's inputs and outputs can depend on connections, which are encrypted. The state
+    // machine cannot decrypt them, so they are resolved here and carried in the command.
     let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
         Some(spec) => {
             facts::resolve(&admitted.read(false).await?.state, admitted.server.vault.as_deref(), spec)?

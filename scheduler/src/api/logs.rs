@@ -1,4 +1,9 @@
 //! The `Logs` service: streams the output of an attempt from its node or from the log store.
+//!
+//! An attempt is one execution of a task. Its node has the most recent output, so the leader asks the node
+//! first, and masks secrets as it relays the response. The *log store* is the servers' copy, which was masked
+//! on arrival. It fills the gaps in the node's copy, and serves the whole request if the node cannot, or if
+//! the run has been *compacted* to a summary.
 
 mod masking;
 mod search;
@@ -105,8 +110,9 @@ async fn read_from_node(
     request: &v1::ReadLogsRequest,
     mask: Mask,
 ) -> Result<ReplyStream<v1::LogChunk>, UnavailableReason> {
-    // Read from slightly before the requested position, because a read that begins in the middle of a secret
-    // would reveal the rest of it.
+    // A read that began in the middle of a secret would not recognize it, and would reveal the rest. The node
+    // is therefore asked for `lookbehind` earlier bytes, which are masked with the others and then dropped.
+    // `begin` says where the client's part starts.
     let lookbehind = mask.lookbehind() as u64;
     let begin = match request.from {
         Some(read_logs_request::From::Offset(offset)) => StartPosition::At(offset),
@@ -202,7 +208,7 @@ pub(super) fn find_attempt(
         let message = format!("task `{name}` runs on no node, so it has no logs; see `berth run show {id}`");
         return Err(error_status(ErrorCode::UnknownTask, message));
     }
-    // A step has no tasks until it opens.
+    // A step (one task of the spec, with all of its indexes) has size 0 while it waits for its dependencies.
     if request.index >= step.size {
         return Err(not_started(state, step, request.index));
     }
@@ -244,6 +250,8 @@ fn not_started(state: &State, step: &Step, index: u32) -> Status {
 }
 
 /// Relays the node's frames as chunks, and grants the node flow control credit as the client consumes them.
+///
+/// `first` is a frame that the caller has already taken from `reader`.
 fn relay(
     reader: LogReader,
     first: Option<agent::LogFrame>,

@@ -1,4 +1,11 @@
 //! The `Operator` service: status, membership and cluster settings. Its submodules serve the other administrative services.
+//!
+//! Settings are ordinary commands in the Raft log, and are audited as part of their entry. Membership changes
+//! go directly to the leader's Raft node, so their handlers record the audit event afterwards.
+//!
+//! A *member* is a server. A *standby* is a member at a second site that replicates the log but does not
+//! vote. If `fence_after` is set and no standby responds for that long, the leader is *fenced*: a standby may
+//! have taken over, so the leader accepts nothing but membership changes.
 
 pub(super) mod join;
 mod keys;
@@ -54,7 +61,8 @@ impl Subsystems {
         let active = futures_util::future::join_all(members.into_iter().map(lookup)).await;
         let mut addresses: Vec<String> = active.into_iter().flatten().collect();
 
-        // Standbys are not queried, because they are far away and must not be forgotten while they are unreachable.
+        // Use the standbys' last known addresses. Querying a distant site would be slow, and would drop a
+        // standby from the list whenever it is unreachable.
         for server in self.servers.borrow().iter() {
             if server.standby && !addresses.contains(&server.address) {
                 addresses.push(server.address.clone());
@@ -64,6 +72,8 @@ impl Subsystems {
         addresses
     }
 
+    /// Changes the membership if this server is the leader. Retries briefly after errors that resolve
+    /// themselves.
     pub(super) async fn change_membership(
         &self,
         change_membership: ChangeRequest,
@@ -175,6 +185,8 @@ impl Operator for Api {
             });
         }
 
+        // Blobs (uploads and large outputs) are replicated outside the Raft log, so Raft's own checks do not
+        // ensure that a majority of the remaining servers has them.
         if log.manages_membership() && admitted.server.blobs.depends_on(request.id).await {
             let message = format!(
                 "cannot remove server {}: the others are still copying its blobs, or do not respond; retry later",
@@ -228,6 +240,7 @@ impl Operator for Api {
         Ok(Response::new(v1::SetMaintenanceReply { index }))
     }
 
+    /// Sets the cluster's disconnect timeout: how long attempts keep running without contact to the servers.
     async fn set_stop_after(
         &self,
         request: Request<v1::SetStopAfterRequest>,

@@ -1,4 +1,8 @@
 //! The `Runs` service: reads, lists, watches, cancels and retries runs.
+//!
+//! A *run* is one execution of a job, and requests may name it by any unique prefix of its ID. It has a
+//! *step* for each task of the spec, and a step has one *task* per array index. An old run is compacted to a
+//! summary without steps, so lookups yield either `FoundRun::Detailed` or `FoundRun::Summary`.
 
 mod approval;
 pub(super) mod compacted;
@@ -135,7 +139,8 @@ impl Runs for Api {
             }
         }
 
-        // If the run materializes a window, its downstream jobs are rebuilt by a repair.
+        // If the run builds a time window of a dataset, its downstream jobs are rerun by a repair. A repair
+        // can cross tenants, so the command carries those whose jobs the caller may run.
         let has_window = view.state.run_with_id(run).is_some_and(|run| view.state.run(run).target.is_some());
         let repair = if request.downstream && has_window {
             Some(allowed_tenants(admitted.caller_scope(), &view.state)?)
@@ -263,6 +268,7 @@ pub(super) fn find_steps(state: &State, run: RunHandle, name: &str) -> Result<Ve
         error_status(ErrorCode::UnknownTask, format!("task `{name}` not found in this run; {remedy}"))
     })?;
 
+    // A group's name resolves to its exit, an internal step that follows all of the group's members.
     let step = record.step(position);
     Ok(if task.is_exit() { state.members_of(state.step(step)).map(handle).collect() } else { vec![step] })
 }
@@ -291,6 +297,9 @@ impl TaskPosition {
 
 /// Returns a page of the tasks of these steps, and the next page token. One pass finds the failed tasks if they
 /// are requested alone or first, and a second pass finds the rest.
+///
+/// The token says where to continue. `failed/7/20` resumes the first pass at index 20 of step 7, with the
+/// whole second pass still to come. `7/20` resumes the second pass there.
 fn task_page(
     state: &State,
     steps: &[StepHandle],
@@ -306,6 +315,8 @@ fn task_page(
         let sizes = steps.iter().filter_map(move |handle| {
             let step = state.tables().steps().get(*handle)?;
             let is_skipped = request.skip_arrays && state.task_spec(step).count != Count::Single;
+
+            // Only the first `opened` tasks have a record, so no later one can have run and failed.
             let size = if pass == Pass::Failures { step.opened } else { step.size };
             (!is_skipped).then_some((*handle, size))
         });
@@ -365,7 +376,8 @@ fn parse_task_token(token: &str) -> Result<(StepHandle, u32), Status> {
     }
 }
 
-/// Iterates over the task indexes of these steps from `start` on.
+/// Iterates over the task indexes of these steps from `start` on. `only` restricts each step to that one
+/// index.
 fn indexes_from(
     sizes: impl Iterator<Item = (StepHandle, u32)>,
     only: Option<u32>,

@@ -1,4 +1,8 @@
 //! The `Services` API: shows, scales, restarts, promotes and rolls back services.
+//!
+//! A service is a job that keeps a number of long-running instances, so it is created and updated through the
+//! `Jobs` API. Each change here proposes one `ControlService` command, and returns without waiting for the
+//! instances to follow. To promote is to let an update continue beyond its canary instances.
 
 use berth_calendar::ScheduleCache;
 use berth_planner::replicas::scheduled_minimum;
@@ -65,7 +69,8 @@ impl Services for Api {
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let replicas = request.replicas.ok_or_else(|| invalid("replicas", "missing"))?;
 
-        // The state machine cannot evaluate schedules, because members may have different time zone data.
+        // A service's schedule can set a minimum number of replicas for certain times. Check that here: the
+        // state machine must be deterministic, and servers may have different time zone data.
         let view = admitted.read(false).await?;
         let state = &view.state;
         let name = &request.name;

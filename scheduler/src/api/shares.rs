@@ -7,6 +7,11 @@
 //! Decoding, the handler and encoding all run on the threads that [`Account::run`] grants, so no method needs
 //! protection of its own. Public methods, agents and joining machines take slots too, but stay on the runtime's
 //! threads ([`inline`]).
+//!
+//! A *share* is a set of limits that keeps one tenant from exhausting the server: on concurrent requests and
+//! writes, buffered bytes, and threads. A *slot* is one unit of such a limit, held as a semaphore permit, and
+//! an `Account` has the limits of one caller. A request waits for write and thread slots. If any other kind
+//! is used up, the request fails with an error that tells the client when to retry.
 
 mod account;
 mod inline;
@@ -170,6 +175,8 @@ impl Exchange {
         self.account.take(slot, 1).map(Arc::new)
     }
 
+    /// Runs the handler on the tenant's threads, in a separate task. That task passes the response's head
+    /// back through one channel and its body through another. Dropping the response cancels the task.
     async fn serve<S>(self, mut inner: S, request: Request<Body>) -> Result<Response<Body>, Status>
     where
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
@@ -238,8 +245,10 @@ impl Exchange {
         }
     }
 
-    /// Keeps the request's slot until the connection has sent the frame, and counts a large frame against the share
-    /// for as long.
+    /// Attaches permits to a frame's data, so that they are held until the connection has sent it.
+    ///
+    /// Every frame holds the request's slot, and a large one also takes slots for its size. A client that
+    /// does not read its responses thus exhausts its tenant's share instead of the server's memory.
     fn charge(&self, frame: Frame<Bytes>, slot: &Arc<Permit>) -> Result<Frame<Bytes>, Status> {
         let size = frame.data_ref().map_or(0, Bytes::len);
         let is_covered = size <= SMALL_FRAME_BYTES || self.is_node_stream;
@@ -263,8 +272,10 @@ impl AsRef<[u8]> for Charged {
     }
 }
 
-/// Receives a request's first message, if the share has room for it. A message that stayed unread while its request
-/// waits for a thread would block the other requests on its connection, which can be those of other tenants.
+/// Buffers a request's first message, and returns the rebuilt request with the permit for that memory.
+///
+/// This happens before the request waits for a thread. Unread data would use up the HTTP/2 connection's flow
+/// control window and block its other requests, which can be those of other tenants.
 async fn receive(
     request: Request<Body>,
     account: &Account,

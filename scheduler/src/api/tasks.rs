@@ -1,4 +1,7 @@
 //! The `Tasks` service: executes a command in a task, reads its files and reports its resource usage.
+//!
+//! Clients never connect to nodes. The leader asks the task's agent to open a stream for the request, called
+//! an *inspection*, and relays messages between that stream and the client.
 
 pub(super) mod broker;
 mod scrape;
@@ -73,6 +76,8 @@ impl Tasks for Api {
         admitted.server.tasks.spawn("exec-input", OnFailure::Log, async move {
             let forward_input = async {
                 while let (Ok(permit), Ok(Some(input))) = (credits.acquire().await, inputs.message().await) {
+                    // The permit is restored by the output stream below, when the node acknowledges this
+                    // input.
                     permit.forget();
                     if to_node.send(input).await.is_err() {
                         break;
@@ -202,8 +207,12 @@ impl Authorized<'_> {
         Ok((source, run))
     }
 
-    /// Keeps a child tenant out of the sandboxes and working directories that contain its parent's upload, which usually includes the
-    /// template's source and thus the values of all children.
+    /// Denies access to a task's sandbox and files if they include an upload of a tenant that the caller
+    /// cannot see.
+    ///
+    /// A parent tenant can define a job template that each of its children runs, with files that the parent
+    /// has uploaded. Those files usually include the template's source, and thus the parameter values of all
+    /// children.
     fn check_upload_access(&self, run: &Run) -> Result<(), Status> {
         let view = self.server.log.latest();
         let expired = || error_status(ErrorCode::UnknownRun, format!("run `{}` not found", run.id));

@@ -1,4 +1,15 @@
 //! Authentication: identifies a caller by bearer token, client certificate or Unix user.
+//!
+//! The auth middleware calls this for every request. A token takes precedence over the connection's
+//! credentials. Its hash is looked up in this server's copy of the replicated state, which can be behind in
+//! two ways:
+//!
+//! - A follower may not have a new token yet, so it reports an unknown one as `StaleState` rather than
+//!   invalid.
+//! - A partitioned server may have missed a revocation, so it refuses all tokens with `CutOff` unless a
+//!   leader has recently confirmed its state.
+//!
+//! In both cases, the middleware tries to catch up with the leader and then asks again.
 
 use std::fmt;
 use std::time::Duration;
@@ -230,7 +241,8 @@ fn find_valid_token<'a>(log: &Log, state: &'a State, hash: TokenHash) -> Result<
 pub(crate) async fn keep_state_fresh(log: Log) {
     loop {
         if !log.is_fresher_than(CONFIRM_INTERVAL) {
-            // Requests report the failure once it has lasted long enough to matter.
+            // A successful linearizable read is the confirmation. A failure can be ignored here: if it
+            // persists, `check_token` starts to return `CutOff`.
             let _ = log.read(false).await;
         }
         sleep(Duration::from(CONFIRM_INTERVAL) / 4).await;

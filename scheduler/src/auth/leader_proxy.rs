@@ -1,6 +1,13 @@
 //! Middleware that proxies a request to the leader when only the leader can serve it, so that a client needs only
 //! one server's address. The leader authenticates a remote caller again, by the caller's own token. This server's
 //! certificate vouches only for the users of its Unix socket.
+//!
+//! Ordinary reads and writes work on any server. The methods listed here need something that only the leader
+//! has, such as the agents' connections or control of the membership.
+//!
+//! The proxy connects with this server's certificate, which has the operator role. To keep a remote caller
+//! from inheriting that role, its request is marked with `RELAYED_HEADER`, and the leader then ignores the
+//! certificate.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -104,7 +111,7 @@ impl Upstream {
 
     /// Marks a remote caller's request as relayed, which denies it the privileges of this server's certificate.
     fn remote_headers(&self, mut headers: HeaderMap, caller: &Caller) -> Option<HeaderMap> {
-        // Two servers may each believe that the other is the leader.
+        // Never relay a request twice. It would loop if two servers each believed the other to be the leader.
         if headers.contains_key(bearer::RELAYED_HEADER) {
             return None;
         }
@@ -136,7 +143,8 @@ impl Upstream {
             return None;
         }
 
-        // On a shared connection, one tenant's stalled streams would use up the flow control window of all.
+        // Give each of these requests a new connection. On a shared one, a tenant that stopped reading its
+        // streams would use up the HTTP/2 flow control window and block all other tenants.
         if LEADER_METHODS.contains(&path) {
             return self.connect(&address);
         }

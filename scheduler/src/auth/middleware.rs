@@ -1,4 +1,12 @@
 //! Middleware that authenticates each request, checks the role that its method requires, and records the outcome.
+//!
+//! It sees only the headers. Whether the caller may access the tenant in the body is checked later by the
+//! handler, using the `Access` extension that is added here.
+//!
+//! It also bounds the memory that strangers can occupy. Until a connection has sent an authenticated request,
+//! each of its requests is charged to a budget that the listener keeps. After that, the per-caller limits
+//! (*shares*) of an inner layer apply instead. This includes requests to *public* methods, which need no
+//! credentials.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -82,8 +90,8 @@ impl Access {
     }
 }
 
-/// Marks a request to a public method that no listener limits, so that it must count against a share. It has no
-/// caller if only an earlier request on its connection was authenticated.
+/// Tells the shares layer to limit a request to a public method, because the listener's budget no longer
+/// applies to its connection. Holds `None` if this request has no valid credentials, but an earlier one had.
 #[derive(Debug, Clone)]
 pub(crate) struct PublicCaller(pub(crate) Option<Caller>);
 
@@ -160,7 +168,9 @@ impl Guard {
         if may_be_behind && matches!(rule, Some(AccessRule::Action(_))) {
             caller = self.identify_after_catch_up(&parts.headers, &peer).await;
             if caller == Err(AuthError::StaleState) {
-                // The response does not count as a rejection, but it does tell a guesser that the token is wrong.
+                // This server could not catch up, so the client is told to try the leader. `call` does not
+                // record that status as a rejection. Record it here, or tokens could be guessed without
+                // leaving a trace.
                 let method = parts.uri.path().trim_start_matches('/');
                 let reason = "unknown token";
                 self.rejections.record(&Rejection { from: &from, caller: None, method, reason });
@@ -179,7 +189,9 @@ impl Guard {
         let verdict = accounted.and_then(|()| check(parts, rule, &caller));
 
         if rule == Some(AccessRule::Public) {
-            // The web gateway's own listener limits the requests that it relays.
+            // One authenticated request frees a connection from the listener's budget, so later anonymous
+            // requests need another limit. Those from the web gateway are already limited by the gateway's
+            // listener.
             let is_unlimited =
                 connection.as_ref().is_some_and(Connection::is_authenticated) && !relayed::may_relay(&peer);
             if caller.is_ok() || is_unlimited {

@@ -2,6 +2,11 @@
 //!
 //! Every rejection is counted. The first one from a sender is reported at once, and further ones are summarized once
 //! per [`REPORT_INTERVAL`]. The number of senders is bounded, and with it the rate of log lines and audit events.
+//!
+//! A *sender* is a combination of tenant, caller name and address. If one sends 500 bad requests within a
+//! minute, that yields two reports: one right away, and one a minute later with the remaining count and the
+//! details of the latest request. The auth middleware only updates tallies in memory, and a background task
+//! writes the reports.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -201,7 +206,8 @@ impl Report {
         let action = self.action().to_owned();
         let Sample { sender: Sender { tenant, subject, from }, token, method, reason } = self.latest;
 
-        // Reports are delayed, so the name may belong to a later tenant by now. Only operators see such a report.
+        // Since the rejection, the tenant may have been deleted and its name reused. If that is possible,
+        // record the event without a tenant, so that the name's new owner does not see it.
         let mut tenant = tenant.unwrap_or_default();
         let is_token_gone = token.is_some_and(|hash| state.tables().tokens().get(&hash).is_none());
         if is_token_gone && state.last_deleted(&tenant).is_some() {

@@ -1,5 +1,9 @@
 //! Single sign-on: an [`IdentityProvider`] vouches for a user and their groups, and [`GroupRule`]s turn the groups into
 //! a tenant and a role. The result is an ordinary token with a short lifetime.
+//!
+//! A sign-in is an authorization code flow. `begin` returns the provider's URL for the user's browser, and
+//! `finish` redeems the code from the redirect. Both are open to unauthenticated clients, so `Calls` limits
+//! their concurrency and their rate per client network.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -213,7 +217,9 @@ struct Calls(Arc<Mutex<Networks>>);
 struct Networks {
     /// One entry for each call in progress.
     running: Vec<String>,
-    /// The time up to which each network has used its rate. Past times are removed.
+    /// Each network's rate limit, as in the generic cell rate algorithm. A call moves this time forward by
+    /// `CALL_INTERVAL`, and is refused if the result is more than `CALL_BURST` intervals in the future. A
+    /// time in the past means the same as no entry, and is removed.
     paid_until: BTreeMap<String, Instant>,
 }
 

@@ -1,5 +1,13 @@
 //! Encrypts tenants' secrets (ChaCha20-Poly1305) before they enter the Raft log, and decrypts them for the nodes that
 //! run their tasks.
+//!
+//! A stored (*sealed*) value consists of the nonce, the ciphertext and the tag. It does not name its key, so
+//! decryption tries each key of the keyring, which has several after a rotation. A *connection* is a secret
+//! that holds a data store's settings and credential.
+//!
+//! `Mask` replaces the current and previous values of secrets in task output with asterisks. In a stream, a
+//! secret can span two chunks. If `swordfish` is a secret, pushing `pw: sword` yields `pw: ` and holds back
+//! the rest. Pushing `fish!` then yields `*********!`.
 
 mod matchers;
 mod values;
@@ -55,6 +63,7 @@ impl Vault {
         let keyring = self.keys.keyring();
         let key = keyring.secrets_key().expect("a server's keyring always has a secrets key");
 
+        // Prefix each part with its length, so that ("ab", "c") and ("a", "bc") get different nonces.
         let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
         for part in [tenant.as_bytes(), name.as_bytes(), value.as_bytes(), request] {
             mac.update(&(part.len() as u64).to_le_bytes());
@@ -214,7 +223,7 @@ fn associated_data(tenant: &str, name: &str) -> Vec<u8> {
 pub(crate) struct Mask {
     /// Empty only in the default mask.
     values: Arc<OnceLock<SecretMatcher>>,
-    /// The most recently emitted bytes, unmasked.
+    /// The most recently emitted bytes, unmasked, for recognizing a secret that began in them.
     emitted: Vec<u8>,
     /// Buffered bytes that may be the start of a secret.
     buffered: Vec<u8>,
@@ -241,6 +250,9 @@ impl Mask {
         Mask::within(state, owner, spec, vault, usize::MAX).expect("no total exceeds this limit")
     }
 
+    /// Builds the mask for a spec's secrets, including their previous values and the encoded form of
+    /// connections' passwords. Returns `None` if it would take the top-level tenant's masks above
+    /// `bytes_max`.
     fn within(
         state: &State,
         owner: TenantHandle,

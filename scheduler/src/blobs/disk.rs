@@ -2,6 +2,10 @@
 //!
 //! A blob grows in `DIGEST.partial`, which is verified, synced and then renamed. A crash therefore never leaves wrong
 //! content under a digest's name.
+//!
+//! A blob is an immutable file named by its SHA-256 digest, and a member is a server. Writes are idempotent,
+//! so parts can be resent. A rename is durable only after `sync` or `confirm` has synced the directory. A
+//! lock per blob serializes writing, confirming and deleting; readers need none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -174,7 +178,8 @@ impl Disk {
         Ok(is_corrupt)
     }
 
-    /// Deletes a blob's files unless `is_needed`. No write or confirmation comes between the two.
+    /// Deletes a blob's files unless `is_needed` returns true. The callback runs under the blob's lock, so
+    /// the blob cannot be written or confirmed to an uploader between the decision and the deletion.
     pub(super) fn remove_unless(&self, key: BlobKey, is_needed: impl FnOnce() -> bool) -> io::Result<()> {
         let _lock = self.lock(key);
         if !is_needed() {

@@ -1,4 +1,12 @@
-//! Background work: the leader collects expired records, and every member makes its disk match the state.
+//! Garbage collection and repair of blobs (uploaded files and large task outputs).
+//!
+//! The replicated state has a *record* of each blob, and every server keeps the contents on its disk. Each
+//! server runs four loops:
+//!
+//! - `collect`, on the leader only, proposes the deletion of expired records.
+//! - `reconcile` deletes the files that have no record, and fetches missing ones from other servers.
+//! - `scrub` hashes all files daily and deletes the corrupt ones, which `reconcile` then fetches again.
+//! - `verify_suspects` does the same promptly for the files that readers have queued for verification.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -90,7 +98,9 @@ impl Maintenance {
     /// Deletes unrecorded files and fetches missing ones, whenever the records change or a copy is found corrupt.
     async fn reconcile(&self) {
         let BlobStore { log, replica, .. } = &self.store;
-        // After a restart the disk is ahead of the state, which must catch up before anything counts as garbage.
+
+        // After a restart, the state lacks recent records until the log has been replayed, so their files
+        // would look like garbage. Wait for a linearizable read, which proves that the state has caught up.
         while log.read(false).await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
@@ -110,6 +120,9 @@ impl Maintenance {
                 Ok(missing) => self.repair(missing).await,
                 Err(error) => Err(error.into()),
             };
+
+            // A blob that no server has can never be fetched, so it does not keep this disk from being up to
+            // date.
             if matches!(repaired, Ok(()) | Err(Error::Lost(_))) {
                 self.store.reconciled.send_replace(Some(position));
             }
@@ -150,12 +163,15 @@ fn scan(store: &BlobStore, view: &View) -> io::Result<BTreeMap<TenantHandle, Vec
     let disk = &store.replica.disk;
     let files = disk.list()?;
 
-    // Until a restored cluster resumes, its operator may still choose another backup.
+    // Delete nothing until a restored cluster is resumed. The operator may still restore a different backup,
+    // which may need these files.
     if !view.state.is_frozen() {
         let on_disk = files.complete.union(&files.partial);
         let unrecorded = on_disk.filter(|key| view.state.tables().blobs().get(key).is_none());
         for key in unrecorded {
-            // The blob may have been reserved again. A writer waits until the latest view shows that.
+            // A new upload may have recreated the record since `view`, so check the latest state under the
+            // blob's lock. That is enough, because an upload touches the file only after this server has
+            // applied its record.
             disk.remove_unless(*key, || store.log.latest().state.tables().blobs().get(key).is_some())?;
         }
     }

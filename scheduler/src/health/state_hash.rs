@@ -4,6 +4,10 @@
 //! Each member queries the others itself, so no single member, not even the leader, decides which state is
 //! wrong. If no hash has a majority, all members keep running, because stopping them all would take down the
 //! cluster although one state may be correct.
+//!
+//! All members (servers) apply the same log, so a difference means a nondeterministic state machine or
+//! corrupt data. Members apply entries at different speeds, so they compare *checkpoints*: hashes that each
+//! has recorded at the same log index.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,13 @@
-//! Tracks how long lost nodes have been disconnected, and when their attempts must have stopped.
+//! Decides when the leader may give up on the attempts (task executions) of a node that it has lost contact
+//! with.
+//!
+//! A lost node may only be partitioned, so rescheduling its tasks at once could run them twice. An agent
+//! without contact freezes or stops each attempt after that attempt's *disconnect timeout*. The leader waits
+//! until this must have happened, and then proposes `AbandonAttempts`, which allows the tasks to run
+//! elsewhere.
+//!
+//! During a *maintenance window*, an operator may stop the servers, and agents keep their attempts running. A
+//! node's timer therefore does not run while its agent may believe that a window is in effect.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +87,8 @@ impl Disconnections {
             return;
         };
 
-        // Within one epoch, the disconnection is the same one, so its timer keeps running.
+        // A lost node gets a new epoch when it registers again. An unchanged epoch thus means that it has not
+        // been back, so its timer keeps running.
         let known = self.nodes.get(&node).filter(|disconnection| disconnection.epoch == record.epoch);
         let since = known.map_or(now, |disconnection| disconnection.since);
 
@@ -130,7 +140,9 @@ impl Disconnections {
             return None;
         }
 
-        // The return of some nodes shortens the grace periods of the others, and a leader's first command moves them all.
+        // The cached `next` delays include grace periods, which can change without an event for the node:
+        // they shrink when other lost nodes return, and move when a new leader's first command is applied.
+        // Recompute them then.
         let header = &state.tables().header;
         if header.grace_extended_until < self.grace_extended_until || header.term != self.term {
             self.reconcile(state, now.monotonic);

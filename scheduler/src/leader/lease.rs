@@ -1,4 +1,11 @@
 //! Node leases: how long each node counts as alive after its last heartbeat.
+//!
+//! The leader calls `renew` for each message from an agent, and `check_expiry` on each tick. It then takes
+//! nodes from `expired` and proposes to declare them lost. A node's *epoch* increases with each of its
+//! registrations.
+//!
+//! With the default lease of 5 s, a new leader gives every node 5 s to reconnect. Each node that arrives
+//! protects those still missing for one more second, up to 30 s after the election.
 
 use std::collections::BTreeMap;
 
@@ -134,6 +141,8 @@ impl Leases {
     }
 
     /// Returns the first node whose lease had expired at the last check.
+    ///
+    /// The same node is returned until its lease is removed or renewed, so a failed proposal is repeated.
     pub(super) fn expired(&mut self) -> Option<(NodeHandle, NodeEpoch)> {
         loop {
             let node = *self.suspects.last()?;
@@ -149,6 +158,7 @@ impl Leases {
     }
 }
 
+/// Returns by how much a node without attempts may delay its heartbeats. Only large clusters allow a delay.
 fn max_idle_delay(config: Config, state: &State) -> Millis {
     let is_large = state.tables().nodes().len() > config.idle_heartbeat_above_nodes;
     Millis(if is_large { IDLE_SKIPPED_HEARTBEATS * config.heartbeat.0 } else { 0 })

@@ -1,8 +1,12 @@
-//! Drives a [`Leader`] while this member is the leader: feeds it views, time and agent messages, and executes
-//! its outputs.
+//! Drives a [`Leader`] while this server is the Raft leader.
 //!
-//! A stalled leader may have been replaced without knowing it. It therefore gets no input until a quorum has
-//! confirmed its leadership (`docs/adr/0056`).
+//! `Leader` holds the scheduling logic and performs no I/O. The runner creates one per term, feeds it new
+//! states (*views*), ticks and agent messages, and carries out the proposals and messages that it returns.
+//!
+//! A *stall* is a long gap between two inputs, as when the process was paused. Another leader may have been
+//! elected meanwhile, and acknowledging heartbeats would then let agents keep running work that is being
+//! rescheduled. After a stall, the `Leader` therefore gets no input until a quorum has confirmed its
+//! leadership (`docs/adr/0056`).
 
 pub(crate) mod addresses;
 mod connections;
@@ -50,6 +54,7 @@ pub struct Runner {
     log: Log,
     tasks: Tasks,
     events: mpsc::Receiver<ConnectionEvent>,
+    /// Requests to renew the sessions with which service instances hold locks.
     renewals: mpsc::Receiver<Renewal>,
     /// Agent connection events received after this member was elected but before its [`Leader`] was created.
     early: Vec<ConnectionEvent>,
@@ -133,7 +138,9 @@ impl Runner {
 
     async fn drive_leader(&mut self, term: u64) -> Result<Infallible, LeadershipEnded> {
         self.log.init_feature_level(term).await;
-        // A stall since the election would go unnoticed, because no earlier input marks its start.
+
+        // Stalls are detected as gaps between inputs, which misses one between the election and the first
+        // input. Confirm the leadership as if there had been one.
         let now = self.confirm_leadership(term).await?;
 
         let mut views = self.log.views();
@@ -176,6 +183,8 @@ impl Runner {
                     None => break,
                 },
                 Some(Renewal { term: confirmed, job, session, renewed }) = self.renewals.recv() => {
+                    // The sender had a quorum confirm the leader of that term. A renewal for another term is
+                    // dropped, which fails it.
                     if confirmed == term {
                         let is_alive = leader.renew_session(&views.latest().state, job, session, self.now());
                         // The sender may have timed out.

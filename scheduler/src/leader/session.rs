@@ -1,4 +1,16 @@
 //! The state machine of one agent session, starting with its `Hello` message.
+//!
+//! The leader has one `Session` per agent connection. It passes in the agent's messages and the events that
+//! concern its node, and carries out the returned `Action`. A session goes from `AwaitingHello` through
+//! `Registering` to `Serving`. An unchanged agent that merely reconnects skips the registration, and so needs
+//! no log entry.
+//!
+//! Three identifiers tell apart the agents that claim one node name:
+//!
+//! - The *journal* ID identifies the agent's data directory, and survives restarts.
+//! - The *process* ID changes whenever the agent restarts.
+//! - The *node epoch* increases with each registration, so that late messages from an earlier one can be
+//!   rejected.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -35,7 +47,7 @@ pub(super) struct Session {
     /// Set if the node was not accepting assignments when the session started. No assignments are ever sent
     /// on such a session.
     assignments_withheld: bool,
-    /// Whether a clone of this session's agent has been logged.
+    /// Whether the leader has logged that a second agent runs on a copy of this agent's data directory.
     pub(super) clone_logged: bool,
 }
 
@@ -430,8 +442,12 @@ impl Session {
         Action::SendDesiredState(parts.finish())
     }
 
-    /// Returns the oldest page of erasures that the node has not confirmed, unless its assignments are withheld.
-    /// A later page may be added, so that an erasure that keeps failing does not hold back the others.
+    /// Returns the deleted tenants whose files the node must erase, or `None` if there are none or its
+    /// assignments are withheld.
+    ///
+    /// Erasures are numbered, and a node confirms all of them up to some number. The message always has the
+    /// oldest unconfirmed page, which is the only one that the node may confirm. It may also have one later
+    /// page, so that an erasure that keeps failing does not keep the files of all later tenants on disk.
     pub(super) fn pending_erasures(&self, view: &View, boot_ms: u64) -> Option<agent::EraseTenants> {
         let (node, _) = self.served()?;
         if self.assignment_override(view).is_some() {
@@ -444,8 +460,9 @@ impl Session {
             return None;
         }
 
-        // An agent ignores requests between its retries, so a fixed rotation could always give it the same page.
-        // Choosing page 0 sends it alone, which lets the node confirm it even if all later pages fail.
+        // Pick the extra page pseudo-randomly, from the heartbeat's timestamp. An agent ignores requests
+        // between its retries, so round-robin could give it the same page every time. If page 0 is picked, it
+        // is sent alone, which lets the node confirm it even if all later pages fail.
         let pages = (last - confirmed).div_ceil(ERASURES_PER_PAGE);
         let chosen = BuildHasherDefault::<DefaultHasher>::default().hash_one(boot_ms) % pages;
 
@@ -461,7 +478,8 @@ impl Session {
         Some(agent::EraseTenants { tenants, through: last.min(confirmed + ERASURES_PER_PAGE) })
     }
 
-    /// Returns the node's full desired state.
+    /// Returns the node's full desired state: all attempts that it should run, and all volumes that it must
+    /// keep.
     pub(super) fn full_state(&self, view: &View, term: u64) -> Action {
         let Some((node, _)) = self.served() else { return Action::Nothing };
         if let Some(action) = self.assignment_override(view) {

@@ -1,5 +1,17 @@
 //! Leader tasks: the commands that the leader proposes on its own, such as placing tasks, firing schedules
 //! and declaring nodes lost.
+//!
+//! The state machine has no clock and never chooses a node, so the leader has to notice what is due. After
+//! every input, it calls `due`, which asks each idle leader task for a command. These are the leader's
+//! duties, and are unrelated to the tasks of a job.
+//!
+//! ```text
+//!   Idle ──> Proposed ──> Applied ── the view includes the entry ──> Idle
+//!                └──────> Paused ─── the retry delay has passed ───> Idle
+//! ```
+//!
+//! The *view* is the leader's copy of the state. A task that did not wait for it would see the same work as
+//! still undone, and propose it twice.
 
 use berth_planner::explain::AWAITING_RESUME;
 use berth_planner::placement::Planner;
@@ -34,11 +46,13 @@ const LONG_RETRY_DELAY: Millis = Millis::from_secs(10);
 const PREEMPTION_INTERVAL: Millis = Millis(500);
 /// An idle leader records the time this often, so that a long gap in the log means an outage or a wrong clock.
 const IDLE_INTERVAL: Millis = Millis::from_secs(3600);
-/// The same while cluster time is ahead. A restart then continues from the last recorded time, which delays
-/// timers by up to this much.
+/// Replaces `IDLE_INTERVAL` while cluster time (the time in the state) is ahead of the wall clock. After a
+/// restart, cluster time then continues from its last recorded value, which delays timers by up to this much.
 const IDLE_INTERVAL_AHEAD: Millis = Millis::from_secs(10);
-/// How many queues of control tasks the leader examines for a tenant. It looks at them after every input, so a tenant with
-/// thousands of waiting child jobs would otherwise slow down everything. Each takes a few microseconds.
+/// Limits how many queues of control tasks (approvals, delays and child jobs) the leader examines per tenant.
+///
+/// Each takes a few microseconds, and they are examined after every input. Without a limit, a tenant with
+/// thousands of waiting child jobs would slow down the whole leader.
 const CONTROL_QUEUES_LIMIT: RateLimit = RateLimit { per_second: 20_000, burst: 100_000 };
 
 macro_rules! leader_tasks {
@@ -205,6 +219,7 @@ impl LeaderTasks {
         let pause = |delay: Millis| ProposalState::Paused(Millis(now.monotonic.0 + delay.0));
         self.states[task as usize] = match (task, outcome) {
             (_, Ok(entry)) => ProposalState::Applied(entry),
+            // Even a placement that was too large is retried soon, because its size is halved below.
             (LeaderTask::Place, Err(_)) | (_, Err(NotApplied::Busy { .. } | NotApplied::Deposed)) => {
                 pause(RETRY_DELAY)
             }
@@ -240,6 +255,7 @@ impl LeaderTasks {
 
     fn command(&mut self, task: LeaderTask, view: &View, now: Now) -> Option<Command> {
         match task {
+            // After a restore, adds the attempts that the nodes have reported to the state.
             LeaderTask::Adopt => berth_state::adoption(&view.state, berth_calendar::format_date),
             LeaderTask::RecordHealth => {
                 self.health.due(&view.state, now.monotonic).map(Command::RecordHealth)
@@ -316,6 +332,8 @@ impl LeaderTasks {
     /// Builds the command that abandons the attempts that a disconnected node must have stopped by now.
     /// Attempts that do not fit in one log entry are abandoned by the next one.
     fn give_up(&mut self, view: &View, now: Now) -> Option<Command> {
+        // The previous command may have removed some of this node's attempts, so recompute when its next one
+        // is due.
         if let Some(node) = self.giving_up.take() {
             self.disconnections.refresh(&view.state, node, now.monotonic);
         }

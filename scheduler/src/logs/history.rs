@@ -1,4 +1,11 @@
 //! Writes state events and audit events to the log store on the leader, so that a search finds them alongside task output.
+//!
+//! Once a second, the leader renders the events of the newly applied Raft entries as lines such as `run
+//! created`. A line's `offset` is the index of its entry. Each tenant's lines form a *retention group*, which
+//! has separate segment files.
+//!
+//! The position is kept only in memory. A new leader, or one whose write has failed, renders all events that
+//! it still has, and drops those that are not newer than the last stored line of their group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,6 +58,9 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, vaul
         let view = log.latest();
         let catalog = own.catalog();
         let vault = vault.clone();
+
+        // Advance the position before writing; a failed write resets it below. `known` is the previous
+        // position.
         let known = written.replace(view.applied.index);
         if known == written {
             continue;

@@ -1,5 +1,13 @@
 //! Receives batches of task output from nodes. Each part of a batch is matched to its attempt in the cluster
 //! state, and secrets are masked before anything is written.
+//!
+//! A *part* is a range of bytes from the stdout or stderr of one attempt (one execution of a task). The reply
+//! has a *receipt* for each part, which says how many bytes were accepted, and the node sends the rest again
+//! later:
+//!
+//! - Normally all bytes are accepted, except for an ending that could be the start of a secret.
+//! - None are accepted if the tenant is over its rate limit, or if the write fails.
+//! - All are accepted but discarded if the attempt is unknown, or its secrets can no longer be masked.
 
 mod owner;
 
@@ -36,6 +44,9 @@ const CPU_COST_FACTOR: u32 = 4;
 const DEFERRED_BYTES_MAX: usize = 256 << 10;
 
 /// The time at which each top-level tenant's token bucket is full again.
+///
+/// Each part moves that time forward by its cost: at 1 MiB/s, storing 3 MiB costs 3 s. The bucket is empty
+/// while the time is more than `BURST` in the future.
 type Buckets = BTreeMap<TenantHandle, Instant>;
 
 #[derive(Debug)]
@@ -202,6 +213,8 @@ fn split_into_pieces(
 ) -> Vec<Fragment> {
     let mut pieces = Vec::new();
     let mut start = 0;
+
+    // The last part of a stream yields a fragment even if it is empty, to record that the stream has ended.
     while start < text.len() || (pieces.is_empty() && part.last) {
         let offset = start as u64;
         let rest = &text[start..];
@@ -228,7 +241,8 @@ fn split_into_pieces(
 fn piece_length(text: &[u8], later: Option<usize>) -> usize {
     let window = &text[..text.len().min(FRAGMENT_BYTES_MAX)];
 
-    // End with the line in which the timestamp changes.
+    // End with the line in which the timestamp changes. The search starts one byte early, so that a change
+    // right after a line break ends the piece at that break.
     if let Some(later) = later
         && let Some(rest) = window.get(later - 1..)
         && let Some(line_end) = memchr::memchr2(b'\n', b'\r', rest)

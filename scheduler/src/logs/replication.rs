@@ -1,4 +1,8 @@
 //! Fetches the log segments that other members have and this one lacks. Segments are append-only, so no consensus is needed.
+//!
+//! A *segment* is a file of stored task output, not a part of the Raft log. A shorter copy is always a prefix
+//! of a longer one, so comparing lengths is enough. Every member (server) polls each of the others in
+//! *rounds*: it lists the segments that have changed since its cursor, and appends the bytes that it lacks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,6 +82,8 @@ impl Replicator {
             let Some(name) = SegmentName::parse(&name) else { continue };
             let catalog = self.own.catalog();
             let missing = length.saturating_sub(catalog.length_of(name.id));
+
+            // Do not fetch again what this member's retention has deleted.
             if catalog.is_evicted(&name) {
                 continue;
             }

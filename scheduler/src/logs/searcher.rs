@@ -1,4 +1,12 @@
 //! Runs searches one at a time, and supervises the indexing process (`docs/adr/0035`).
+//!
+//! Task logs are stored in files called *segments*. An optional child process, `berth-search`, indexes them.
+//! A search asks that process first and then scans whatever the index does not cover, so searches also work
+//! without it, only more slowly.
+//!
+//! When a tenant is erased, its words must also be *purged* from the index files. The server requests that by
+//! creating a file, which the indexer deletes when it is done. If the indexer is absent or hangs, the server
+//! deletes the whole index instead.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,7 +42,8 @@ pub(crate) struct Searcher {
     /// The indexing process, if it is running. The lock is held for the duration of a search, so that
     /// searches use at most one core.
     index: Arc<Mutex<Option<Process>>>,
-    /// A lock per top-level tenant, acquired first so that one tenant's searches cannot starve the others.
+    /// A lock per top-level tenant (`None` for cluster-wide callers), acquired before `index`. Each tenant
+    /// thus has at most one search queued for `index`, and tenants take turns.
     tenant_locks: std::sync::Mutex<BTreeMap<Option<TenantHandle>, Weak<Mutex<()>>>>,
     unindexed: Gauge,
 }

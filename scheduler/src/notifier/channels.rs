@@ -36,8 +36,10 @@ use crate::auth::vault::Vault;
 
 /// Maximum number of bytes read from the file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Bounds the depth of a tenant's TOML, and with it the parser's stack. The parser's own limits on dotted keys and on
-/// nesting multiply.
+/// Maximum number of dots and opening brackets in a tenant's channel definition.
+///
+/// This bounds the TOML's depth, so that a tenant cannot overflow the stack. The parser limits dotted keys
+/// and nesting separately, which is not enough: every nested table can have a long dotted key.
 const NESTING_MARKS_MAX: usize = 96;
 /// Minimum length of a signing secret. Shorter ones would allow forged signatures.
 const SECRET_BYTES_MIN: usize = 24;

@@ -1,5 +1,9 @@
 //! Selects the output to include in a run's notification: the last lines of the task that failed first or,
 //! for a successful run, of the last task.
+//!
+//! The notifier first picks the task from the replicated state, with `first_failure` or `last_task`.
+//! `read_output` then fetches the lines from the task's node. That is best effort: if it fails, the
+//! notification is sent with the reason in place of the output.
 
 use std::fmt;
 use std::time::Duration;
@@ -79,7 +83,8 @@ impl FailureExcerpt {
         let handle = state.run_with_id(run)?;
         let run = state.run(handle);
         if run.cause.instance_index().is_some() {
-            // An instance that never became ready has no failed attempt.
+            // A service instance can fail by never becoming ready, without any crash. Report its latest
+            // attempt as timed out.
             let latest = || Some((state.instance_attempts(handle).next()?.0, &EndReason::TimedOut));
             let (attempt, reason) = state.last_instance_failure(handle).or_else(latest)?;
             return Some(FailureExcerpt::with_reason(state, attempt, reason));

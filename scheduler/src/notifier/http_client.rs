@@ -1,6 +1,8 @@
 //! HTTP(S) client for webhooks. Only this module uses the HTTP and TLS libraries.
 //!
-//! It connects to a validated address and never follows redirects.
+//! Tenants choose the URLs, so the client guards against server-side request forgery. It resolves the host
+//! once, rejects non-public addresses unless the request allows them, and connects to exactly the addresses
+//! that it has checked. It never follows redirects, which could lead to an internal address.
 
 #[cfg(test)]
 mod tests;

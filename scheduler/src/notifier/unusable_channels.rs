@@ -1,5 +1,9 @@
 //! Finds notification channels that tenants or jobs use but this server cannot send to. Any server may become
 //! the leader, so each one checks its own channels file.
+//!
+//! A *channel* is a named destination, such as a webhook. A tenant can define one itself; any other name must
+//! be in the server's file. A mistake there would otherwise show only when a notification fails, so `alarms`
+//! reports it in the server's status, and `spec_warnings` when a spec is validated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -82,7 +86,8 @@ pub(crate) fn spec_warnings(state: &State, spec: &JobSpec, file: Option<&Path>) 
         Err(error) => Some(with_causes(error)),
     };
 
-    // Instances notify the channels of their own tenants.
+    // A job with `for_each_tenant` runs in each child tenant, and uses that child's channels. The file is
+    // needed unless all of those children define the channel.
     let tenants: Vec<&String> = match spec.for_each_tenant().zip(state.tenant_named(&spec.tenant)) {
         Some((each, parent)) => {
             let children = state.index().quotas.children(parent).map(|child| &state.tenant(child).name);

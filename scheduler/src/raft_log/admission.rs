@@ -1,5 +1,9 @@
 //! Admission control: checks a spec for problems that depend on the cluster state and cannot be found from
 //! its text alone.
+//!
+//! There are two kinds of entry point. `violations` serves the `Validate` call, and collects every error and
+//! warning with the path of its field. The `check_*` functions run before a submission enters the Raft log.
+//! They return the error that rejects it, or `None` if it may proceed.
 
 pub(crate) mod data;
 mod references;
@@ -120,8 +124,10 @@ fn connection_field(spec: &JobSpec, index: usize) -> &'static str {
     }
 }
 
-/// Rejects a spec whose schedule is invalid. This can be expensive, so the server that received the request does it
-/// on the tenant's threads. The state machine cannot, because members may have different time zone data.
+/// Rejects a spec whose schedule is invalid.
+///
+/// The state machine cannot check this, because servers may have different time zone data and would disagree.
+/// The check can be expensive, so the API handler calls it, where the tenant's CPU limit applies.
 pub(crate) fn check_schedule(spec: &JobSpec) -> Option<ErrorDetail> {
     let errors = schedule::errors(spec);
     let first = errors.first()?;
@@ -169,6 +175,7 @@ fn forbidden(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     Some(violation(format!("tasks[{index}].{field}"), Code::NeverFits, message, help, Severity::Error))
 }
 
+/// Warns about names in the tasks' requirements that no node has, which are probably misspelled.
 fn unknown_names(state: &State, spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
     let help = "check the spelling, unless a matching node will join later";
     spec.tasks.iter().enumerate().flat_map(move |(index, task)| {
@@ -178,6 +185,9 @@ fn unknown_names(state: &State, spec: &JobSpec) -> impl Iterator<Item = FieldVio
     })
 }
 
+/// Reports a task that could not run even in an idle cluster. Exceeding a limit or the size of every node is
+/// an error. Lacking an executor, or enough nodes for a gang (tasks that must start together), is only a
+/// warning.
 fn never_fits(misfit: &UnschedulableTask) -> FieldViolation {
     let (field, severity, help) = match &misfit.obstacle {
         Obstacle::Limit { resource, .. } => (

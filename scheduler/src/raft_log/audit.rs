@@ -1,4 +1,11 @@
 //! Builds the audit event that describes a client's command, for `berth audit`.
+//!
+//! The leader builds the event just before it proposes the command, when the state still has the old values
+//! for a diff. The event travels in the same log entry as the command.
+//!
+//! An event's kind is its *retention class*. Each class is a separate log of bounded size, so that frequent
+//! events cannot evict rare ones. `Rule`, the default, is for administrative changes, `Work` for changes to
+//! jobs and secrets, and `Run` for actions on runs and other frequent events.
 
 use std::fmt::Display;
 
@@ -266,7 +273,7 @@ fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<
         }
         IdentityChange::Bind { binding: None, .. } => audit_event("", "unbind node", node, []),
         IdentityChange::Revoke => audit_event("", "revoke node", node, []),
-        // A node can repeat this, which must not evict that record either.
+        // A node can send this repeatedly, so it too goes to the class for frequent events.
         IdentityChange::BeginLeave(_) => as_run_event(audit_event("", "drain node", node, [])),
         IdentityChange::Leave => audit_event("", "remove node", node, []),
     })
@@ -304,6 +311,8 @@ pub(crate) fn audit_event(
     }
 }
 
+/// Creates an audit event about a run. If the run's job is known, the first line is `job NAME`, on which
+/// `object_of` relies.
 pub(crate) fn run_event(
     state: &State,
     action: &str,

@@ -1,5 +1,10 @@
 //! The server's part in surviving a poison entry: it describes the entry for an operator, and confirms that it has
 //! skipped it (`docs/adr/0077`).
+//!
+//! A *poison entry* is a committed log entry that crashes the servers that apply it, again after every
+//! restart. The description helps the operator find the cause, who then runs `berth operator skip-entry` on
+//! the servers. Skipping happens outside Raft, so one server may have applied an entry that the others
+//! skipped. The confirmation goes through the log, and makes the servers compare their states to detect that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,6 +36,7 @@ pub(super) fn describe(state: &State, envelope: &Envelope) -> String {
     berth_spec::escape(&text)
 }
 
+/// Returns a text such as `tenant acme, job orders` for each tenant or job that an entry concerns.
 fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
     let tables = state.tables();
     let named = |tenant: &str, job: &str| format!("tenant {tenant}, job {job}");
@@ -61,6 +67,9 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
             steps.filter_map(|step| of_job(tables.runs().get(step.run)?.job)).collect()
         }
         Command::Advance => {
+            // `Advance` names nothing: it fires due timers and continues queued work, so list the tenants
+            // that have either. An entry's timestamp includes the total of all clock resets (`rewound`),
+            // which the timers do not.
             let now = state.time().max(envelope.time - tables.header.clock.rewound);
             let with_timers = due::timers_by_tenant(state, now).into_keys().flatten();
             with_timers.chain(state.tenants_with_work()).map(of_tenant).collect()
@@ -92,6 +101,8 @@ impl Log {
         }
     }
 
+    /// Returns the index of a skipped entry that this process has not confirmed yet. Only entries that are
+    /// still held, which means that repetitions of their command are rejected, need a confirmation.
     fn next_unconfirmed(&self, confirmed: &BTreeSet<u64>) -> Option<u64> {
         let view = self.latest();
         let mut entries = view.state.tables().skipped_entries().iter();

@@ -1,4 +1,12 @@
 //! Rate limits for writes and for the sessions and keys of services, so that one tenant cannot monopolize the log.
+//!
+//! The leader checks a write before proposing it. The write is charged to several *meters* (token buckets),
+//! for the number of writes and for their size, and is admitted only if all have room. Its *payer* is the
+//! tenant that it is charged to. A write of `shop--acme` also uses the meter of its parent `shop`, so
+//! creating child tenants gains nothing. A tenant's *groups* are the tenant itself and the ancestors that it
+//! is named after in this way.
+//!
+//! Services have a key-value store (KV) with sessions and locks, whose calls have separate meters.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -25,7 +33,8 @@ const KV_BURST_SECONDS: u32 = 5;
 /// The number of new meters between two searches for idle ones.
 const PRUNE_INTERVAL: usize = 1_024;
 
-/// A kind of call to a service's sessions or keys. Each has its own limit, so that no flood of others costs a lock.
+/// A kind of call to a service's sessions or keys. Each kind has a separate limit, so that a flood of reads
+/// or writes cannot block a session's renewal and make the service lose its locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum KvCall {
     Write,
@@ -68,7 +77,8 @@ enum Meter {
 struct Charge {
     meter: Meter,
     limit: RateLimit,
-    /// The tenant that writes; see [`user_under`].
+    /// The tenant that writes, and its ancestors below the meter's tenant. The meter uses this path to divide
+    /// its rate fairly among descendants.
     user: Vec<TenantHandle>,
     units: u32,
 }
@@ -99,7 +109,8 @@ impl RateLimiter {
         command: &Command,
         now: Instant,
     ) -> Result<(), Duration> {
-        // The servers bound the rate of these records themselves, and their subject must not be able to suppress them.
+        // Audit records of rejected requests are exempt, or an attacker could avoid them by exhausting its
+        // tenant's limit first. The servers already bound their rate.
         if matches!(command, Command::RecordAudit(event) if event.kind == AuditEventKind::Rejection) {
             return Ok(());
         }
@@ -190,7 +201,8 @@ impl RateLimiter {
     }
 }
 
-/// Returns the number of tenants that every member visits for an admin's command. Each counts as 1 KiB.
+/// Returns the extra cost, in KiB, of a tenant admin's command that rebuilds the quota tree. Such a command
+/// is small, but makes every server visit all tenants, so it is charged 1 KiB for each.
 fn tenants_visited(state: &State, command: &Command) -> u64 {
     let rebuilds = match command {
         Command::ApplyTenants { tenants, admin: Some(_), .. } => tenants.iter().any(|(update, mask)| {
@@ -207,7 +219,7 @@ fn size_of_command(command: &Command) -> u64 {
         Command::Submit(Submit { spec: Some(spec), params, .. }) => {
             SpecRecord::memory_of(spec) + stored::footprint(params)
         }
-        // Each digest is small, but changes a record.
+        // A digest is small, but applying it changes a record, so each is charged as 1 KiB.
         Command::ReserveBlobs { blobs, .. } => (blobs.len() as u64) << 10,
         Command::CommitBlobs(commit) => (commit.digests.len() as u64) << 10,
         _ => stored::footprint(command),

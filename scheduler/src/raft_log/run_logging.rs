@@ -43,7 +43,9 @@ pub(crate) fn run_of_reply(reply: &Reply) -> Option<RunId> {
 pub(crate) fn log_entry(before: &State, after: &State, command: &Command, applied: &Applied) {
     log_command(before, command, &applied.reply);
 
-    // An admission has no event of its own. It belongs after the creation of its run, and before everything else.
+    // A run is admitted when it stops waiting and becomes active. No event marks that, so it is found by
+    // comparing the states. To keep the lines in causal order, log creations first, then admissions, then all
+    // other events.
     for event in &applied.events {
         match *event {
             StateEvent::RunCreated { run, id } => log_creation(after, run, id),

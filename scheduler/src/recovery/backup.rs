@@ -5,6 +5,11 @@
 //! ```
 //! Each piece after the first line is a checksummed zstd frame that contains a 4-byte length followed by the
 //! content. The last chunk includes the state hash.
+//!
+//! *Blobs* are uploaded files and large task outputs, which are stored outside the state. A blob's header has
+//! its tenant, digest and size, and the size determines how many parts follow. An empty piece ends the state
+//! and another ends the blobs, so a file can be streamed without knowing its size, and truncation is
+//! detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
@@ -174,7 +179,8 @@ impl Backup {
         let metadata = read_frame(&mut file).map_err(corrupt)?.unwrap_or_default();
         let metadata: Metadata = serde_json::from_slice(&metadata).map_err(corrupt)?;
 
-        // The decoder takes chunks and not results, so a read error ends them and is kept for later.
+        // `snapshot::decode` takes an iterator that cannot fail. On a read error, end the iterator and save
+        // the error.
         let mut failure = None;
         let frames = iter::from_fn(|| match read_frame(&mut file) {
             Ok(frame) => frame,
@@ -255,7 +261,8 @@ fn read_blobs(file: &mut impl Read, extract_to: Option<&Disk>) -> Result<BTreeSe
 
         let (tenant, blob): (TenantHandle, Blob) = stored::read(&header).map_err(corrupt)?;
         if let Some(disk) = extract_to {
-            // A write keeps any existing copy of the right size.
+            // `Disk::write` does nothing if a file of the right size exists, so a corrupt one must be removed
+            // first.
             disk.remove_if_corrupt((tenant, blob.digest)).map_err(Error::Extract)?;
         }
 
@@ -301,6 +308,7 @@ fn write_frame(content: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Reads the next piece. Returns `None` at the end of the file.
 fn read_frame(file: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
+    // Read the first byte separately, to tell a clean end of the file from a truncated length.
     let mut length = [0; 4];
     if file.read(&mut length[..1])? == 0 {
         return Ok(None);

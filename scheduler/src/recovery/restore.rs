@@ -3,6 +3,12 @@
 //!
 //! The first step writes a backup named `unfinished.backup`, and the last step moves it away. While that file
 //! exists, the server refuses to start and the command can be rerun.
+//!
+//! `Plan::restore` (from a backup) and `Plan::recover` (from a log) validate the request, and `execute`
+//! writes the new log, with this server as its only member. The *cluster epoch* is a number that each restore
+//! raises. A former server that learns of a higher epoch is *fenced*: it stops, so that two clusters do not
+//! control the same nodes. A *trial* restore is a drill, which gets a new cluster ID and leaves the original
+//! cluster running.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -210,6 +216,7 @@ impl Plan {
         Ok(Restored { cluster, epoch })
     }
 
+    /// Returns the new epoch, which must exceed that of the backup and any epoch that the keys have recorded.
     fn choose_epoch(&self, requested: Option<u64>) -> Result<u64, Error> {
         let keys_epoch = self.keys.as_ref().map_or(0, |keys| keys.fenced_by().unwrap_or(keys.epoch()));
         let min = self.backup.state.tables().header.cluster_epoch.max(keys_epoch) + 1;
@@ -224,7 +231,9 @@ impl Plan {
         let unfinished = self.dir.join(UNFINISHED);
         let before = self.dir.join(format!("before-{epoch}"));
 
-        // The blobs are already in the directory.
+        // The marker is itself a backup of the state, from which a rerun can continue once the log has been
+        // moved away. It omits the blobs (uploaded files and large outputs), which are already in the data
+        // directory.
         let mut bytes = Vec::new();
         self.backup
             .write(|_| Ok(None::<File>), |piece| bytes.write_all(&piece))

@@ -1,5 +1,10 @@
 //! Scheduled backups of the cluster (`docs/adr/0128`). The leader writes a backup file to its data directory and
 //! verifies it. `berth-transfer` then stores it as a generation, and deletes the expired ones.
+//!
+//! `berth-transfer` is Berth's program for copying data to other stores. A *generation* is one dated copy at
+//! the destination, and a *series* is the set of generations to which the retention applies. The series and
+//! the time of its newest backup are in the replicated state, so a new leader continues the schedule. A
+//! backup is *incomplete* if it lacks uploaded files or large outputs that no server could provide.
 
 use std::env;
 use std::fs::{self, File};
@@ -29,7 +34,8 @@ use crate::raft_log::{Deadlines, Request};
 const STAGING_DIR: &str = "backup-staging";
 /// The only file of each generation.
 const FILE_NAME: &str = "berth.backup";
-/// The retention for an incomplete backup, which must not expire the last complete ones. Transfers accept no more.
+/// The number of generations to retain when storing an incomplete backup, so that it does not expire the last
+/// complete ones. This is the highest value that `berth-transfer` accepts.
 const GENERATIONS_MAX: u32 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Backups are overdue once the newest is older than this many intervals.
@@ -111,7 +117,8 @@ impl ScheduledBackups {
         receiver
     }
 
-    /// A backup that has started continues after a leader change, so frequent elections cannot prevent all backups.
+    /// Takes a backup whenever one is due. A backup that has started continues after a leader change, so
+    /// frequent elections cannot prevent all backups.
     async fn run(&self) {
         self.clear_staging().await;
 
@@ -146,7 +153,8 @@ impl ScheduledBackups {
         }
     }
 
-    /// Runs on every server, because the leader may lack the settings.
+    /// Keeps the alarm and the metric up to date. Followers do this too, because a leader that has no backups
+    /// configured would neither take them nor report that they are overdue.
     async fn monitor(&self, alarm: &watch::Sender<Option<String>>, metric: &Gauge) {
         let started = Instant::now();
         loop {
@@ -177,7 +185,8 @@ impl ScheduledBackups {
         Some(now.since(newest))
     }
 
-    /// A restored cluster expires no backup before it is resumed, because the operator may still want another one.
+    /// Returns whether this server should take a backup now. A restored cluster takes none until it is
+    /// resumed, because that could expire an older backup that the operator still wants to try.
     fn is_due(&self) -> bool {
         let log = &self.source.log;
         log.is_leader()
@@ -267,7 +276,8 @@ fn alarm_text(problem: Option<String>, overdue: Option<String>) -> Option<String
 
 /// Writes a verified backup and the spec of its transfer to `dir`. Returns a warning if the backup is incomplete.
 fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Result<Option<String>> {
-    // Retention applies to the generations with the same `from`, so it identifies the series and not the server.
+    // `berth-transfer` expires only generations that were copied from the same source path. Use a relative
+    // path that names the cluster and the series, so that it is the same whichever server is the leader.
     let series = view.state.tables().header.backups.map_or(0, |series| series.id);
     let from = format!("{}-{series}/", source.log.node().identity().cluster);
     fs::create_dir_all(dir.join(&from))?;

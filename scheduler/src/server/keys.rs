@@ -1,4 +1,9 @@
 //! Creates, loads and renews the server's TLS certificates and keys.
+//!
+//! Every server has the cluster CA's private key in its *keyring*, so it signs its own certificate. `open`
+//! and `server_names` run at startup, and the async functions are background tasks. A cluster that began
+//! without TLS migrates in *mixed* mode, in which peers without certificates are accepted until an operator
+//! requires authentication.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -116,8 +121,11 @@ impl Metrics {
     }
 }
 
-/// Returns whether this server works with peers whose clocks differ from its own. They accept its current certificate,
-/// but might reject one that its clock has dated. A server that is cut off may instead need a new one to return.
+/// Returns whether this server's clock is skewed while it is in contact with its peers, in which case renewal
+/// waits.
+///
+/// The peers evidently accept the current certificate, but might reject one dated by the wrong clock. A
+/// server that knows no leader does renew, because an invalid certificate may be what has cut it off.
 fn disagrees_with_peers(log: &Log) -> bool {
     log.time().skew.is_some_and(|skew| skew.is_alarm())
         && log.members().len() > 1

@@ -7,6 +7,11 @@
 //! first success after a failure are reported. Other results are sent only to channels that subscribe to
 //! them. A job's health follows its newest logical date, so rerunning an older date does not change it.
 //!
+//! A run's logical date is the scheduled time that it stands for. If the runs for Monday and Tuesday fail and
+//! Wednesday's succeeds, a channel is told of Monday's failure and Wednesday's recovery. The failures in
+//! between form the job's "failure streak". The leader sends what is in the outbox and records each result
+//! with `record_deliveries`, which schedules a retry with exponential backoff after a failure.
+//!
 //! Deadlines:
 //! ```text
 //!   scheduled time ── run ────────── deadline     late, or never started if no task was placed
@@ -46,7 +51,7 @@ pub(crate) use self::watchdog::{
 pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
     let RunState::Ended { reason, at } = &run.state else { return };
-    // Neither indicates whether the job works.
+    // A cancelled or skipped run does not show whether the job works.
     if let EndReason::Cancelled(_) | EndReason::Skipped(_) = reason {
         return;
     }
@@ -64,13 +69,16 @@ pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
     };
     let date = date.min(run.created);
 
+    // `health_date` is the latest date whose run has decided the job's health. A run for an older date cannot
+    // start or end a streak. Nor can a variant, which has other parameters than the job's automatic runs.
     let is_retry = run.retries.is_some();
     let record = cx.state.job(job);
     let is_old = date < record.health_date;
     let is_newest = !is_old && !runs::is_variant(cx.state, run);
     let new_streak = || Arc::new(FailureStreak { since: at, first: id, runs: 1 });
     let before = record.failing.clone();
-    // The user who started a batch, or reran an older date, is watching the result.
+    // A user who has started a backfill or repair, or rerun an older date, is watching the result. Such a
+    // failure is not added to the streak, and goes only to the channels that want every failure.
     let is_watched = root.is_batch() || (root == RootCause::Manual && is_old);
 
     let failing = match &before {
@@ -117,7 +125,8 @@ fn notify_success(cx: &mut Change<'_>, handle: RunHandle, ended_streak: Option<A
     let Some(alerts) = alerts else { return };
     runs::clear_alerts(cx, handle);
     notify_channels(cx, job, &NotificationEvent::Resolved { run: id }, |rule| {
-        // The alert about the first run of a streak stands for all of it, so only a recovery resolves it.
+        // Tell only the channels that were alerted about this run. If the run began a failure streak, its
+        // alert covers the whole streak, so a channel that subscribes to `Recovered` gets that event instead.
         rule.includes(NotificationTrigger::Resolved)
             && alerts.iter().any(|trigger| rule.includes(*trigger))
             && !(began_streak && rule.includes(NotificationTrigger::Recovered))

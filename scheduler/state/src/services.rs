@@ -1,5 +1,13 @@
 //! Services: jobs whose runs are long-lived instances (`docs/adr/0118`).
 //!
+//! A service with three replicas has three indexes, also called slots. Each normally has one instance. To
+//! update or move an instance, a new run (its successor) is created with the same index, and the old one is
+//! cancelled ("drains"). The disruption budget, `update.max_parallel`, limits how many indexes are replaced
+//! at once.
+//!
+//! Whenever something changes, `survey` derives the status of each instance, and `replacement` decides what
+//! to do:
+//!
 //! ```text
 //!   records ──> survey ──> the status of each instance ──> replacement ──> runs to create and cancel
 //! ```
@@ -151,8 +159,11 @@ impl InstanceStatus {
         self.phase == Phase::Lost && !self.stranded && self.due.is_none()
     }
 
-    /// Returns true if stopping the instance is a disruption. The members of a cluster may all fail their checks for a moment
-    /// while one of them restarts, so they get `replace_after` to recover.
+    /// Returns true if stopping the instance counts as a disruption of the service.
+    ///
+    /// That includes some instances that have only just become unready: the leader, and one that has been
+    /// healthy and cannot run beside its successor. Such members of a replicated system may all fail their
+    /// checks for a moment while one of them restarts, so they get `replace_after` to recover.
     pub(crate) fn is_working(&self) -> bool {
         let may_recover = self.phase == Phase::Unready && !self.overdue;
         self.is_ready() || (may_recover && (self.leader || (self.proven && !self.may_overlap)))
@@ -208,8 +219,12 @@ fn is_run_scoped(state: &State, task: TaskHandle) -> bool {
     state.run(state.step(state.task(task).step).run).cause.instance_index().is_none()
 }
 
-/// Returns true if only the disconnect timeout keeps an instance from running twice. A volume or `per_node` ties it
-/// to its node instead, and replicas with `network: host` give up overlap only because of their ports.
+/// Returns true if an instance must never run twice at once, and so has to stop when its node is
+/// disconnected.
+///
+/// That is what `overlap: false` asks for, with two exceptions. An instance with a volume or `per_node` is
+/// tied to its node, so no second copy can start elsewhere. And several replicas with `network: host` avoid
+/// overlap only because their ports would conflict, unless they set `on_disconnect`.
 pub(crate) fn is_singleton(spec: &JobSpec) -> bool {
     let (Some(service), Some(task)) = (&spec.service, spec.instance_task()) else { return false };
 
@@ -311,6 +326,8 @@ impl State {
 
         let is_rolling = self.job(job).enabled
             && matches!(self.service(job)?.rollout.state, RolloutState::Rolling | RolloutState::Reverting);
+
+        // An instance that has replaced a ready one must also have stayed ready for `min_healthy` (`proven`).
         let is_settled = |instance: &InstanceStatus| {
             instance.is_ready()
                 && instance.due.is_none()
@@ -318,6 +335,8 @@ impl State {
         };
         let settled = !is_rolling && survey.is_complete() && survey.instances.iter().all(is_settled);
 
+        // A stranded index can make no progress until its node returns, so `at_rest` considers only the
+        // others.
         let (stranded, others): (Vec<_>, Vec<_>) =
             survey.by_index().partition(|slot| slot.iter().any(|instance| instance.stranded));
         let at_rest = settled

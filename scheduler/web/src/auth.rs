@@ -1,5 +1,13 @@
 //! Authentication: logs browsers in and out, and selects the SDK client that forwards a request. [`origins`] rejects
 //! cross-origin requests, and [`sessions`] stores the browser sessions.
+//!
+//! The gateway decides no permissions itself. A handler takes a `Caller`, whose client passes the caller's
+//! identity on to a server. A request authenticates with a bearer token, or with a session's cookie and CSRF
+//! token together.
+//!
+//! A browser gets a session from `sign_in` in one of three ways. With the one-time link of `berth ui`, it
+//! acts as the user who started this process. With a token, it acts as that token. With single sign-on, a
+//! server exchanges the identity provider's code for a token.
 
 pub(crate) mod origins;
 pub(crate) mod sessions;

@@ -1,4 +1,12 @@
 //! Reads and writes the blob store, which holds uploads and large outputs.
+//!
+//! A blob is named by the SHA-256 digest of its content. An upload is one blob for each file, plus a manifest
+//! blob that lists them. Storing it takes three steps:
+//!
+//! 1. `reserve` announces all blobs, and returns those that the servers lack.
+//! 2. `write` sends the missing ones. Large blobs are split, and small ones share a request.
+//! 3. `commit` completes the upload, or returns the blobs that are still missing, which are then written
+//!    again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,6 +57,8 @@ impl Client {
         self.download(tenant, manifest, path).await
     }
 
+    /// Downloads a blob in chunks. If `path` is not empty, `digest` names a manifest, and the result is that
+    /// file of it.
     async fn download(&self, tenant: &str, digest: &str, path: &str) -> Result<Vec<u8>, Error> {
         let mut content = Vec::new();
         loop {

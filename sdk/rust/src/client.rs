@@ -1,4 +1,8 @@
 //! The client, and the request path that all API methods share: endpoints, failover, idempotency keys and pagination.
+//!
+//! Each API method wraps its gRPC call in a closure, and passes it to `read`, `write` or `send_once`. All
+//! three end in `retry_loop`, which tries one server at a time until the deadline. A read can always be
+//! repeated. A write is repeated with the same idempotency key, so that the servers apply it at most once.
 
 pub(crate) mod backoff;
 pub(crate) mod config;
@@ -185,7 +189,8 @@ impl Client {
         let WriteKey { key, may_be_repeated } = key.into();
         let sent = self.send_with_failover(Some(key), request).await;
         sent.map(|(reply, _)| reply).map_err(|error| match error {
-            // These say only that this call was not applied.
+            // These errors prove only that this call was not applied. An earlier call may have used the same
+            // key, so the outcome of the write is unknown.
             Error::Unreachable { tried } | Error::NoLeader { tried, .. } if may_be_repeated => {
                 Error::OutcomeUnknown { key, tried }
             }
@@ -211,6 +216,8 @@ impl Client {
         self.retry_loop(PendingRequest::new(&self.pool, key), request).await
     }
 
+    /// Sends a request until it succeeds, is rejected or runs out of time. During an outage, the read of a
+    /// reconnecting client starts over with a new deadline instead of failing.
     async fn retry_loop<R, F, A>(
         &self,
         mut state: PendingRequest<'_>,
@@ -241,6 +248,9 @@ impl Client {
 
             // Only the reads of a reconnecting client may wait beyond their deadline.
             let may_wait = self.reconnects && state.key.is_none() && !state.once;
+
+            // A cluster that was restored from a backup may still recover the requested object when it is
+            // resumed.
             let awaits_resume =
                 matches!(&verdict, Verdict::Rejected(error) if matches!(**error, Error::AwaitingResume(_)));
             if may_wait && awaits_resume {
@@ -264,7 +274,8 @@ impl Client {
             self.pool.report_outage(state.responses_before, &error);
             tokio::time::sleep(RECONNECT_DELAY.min(self.config().deadline)).await;
 
-            // Continue with the next server, because frozen ones can use up the whole deadline.
+            // Start over at the server that was next in turn, not at the preferred one. Otherwise the same
+            // hung servers could use up every deadline.
             let retry = RetryState::new(Arc::clone(state.retry.server()), false);
             state = PendingRequest { retry, ..PendingRequest::new(state.pool, None) };
         }
@@ -306,6 +317,9 @@ impl PendingRequest<'_> {
         }
     }
 
+    /// Returns the time until the request's deadline. If no server has ever responded and nothing listens at
+    /// the addresses tried so far, `refused_timeout` shortens the deadline, so that a wrong address fails
+    /// quickly.
     fn remaining(&self) -> Duration {
         let config = self.pool.config();
         let no_server_listening =

@@ -1,5 +1,13 @@
 //! The retry state of one request: which server to try next, after what backoff, and when to give up. It reads no clock
 //! and does no I/O, so the simulation can drive it.
+//!
+//! Attempts come in rounds of as many as there are servers. Within a round, the request moves on without
+//! delay: to the leader if the failed server has named one (a hint), and otherwise to the next server. A
+//! backoff separates the rounds.
+//!
+//! A write is in doubt once any attempt may have been applied, for example because its response was lost.
+//! From then on, giving up yields `OutcomeUnknown`, so that the caller never mistakes the write for one that
+//! had no effect.
 
 use std::time::Duration;
 
@@ -15,6 +23,8 @@ pub struct RetryState<S> {
     keyed: bool,
     /// Number of servers tried since the last backoff.
     tried: usize,
+    /// Number of leader hints followed since the last backoff. Servers with outdated hints can point at each
+    /// other.
     hints: u32,
     backoff: Backoff,
     no_leader: bool,

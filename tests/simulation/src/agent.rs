@@ -1,4 +1,12 @@
 //! A simulated agent host: the production supervisor and the fake executor on a simulated disk.
+//!
+//! The supervisor is the agent's state machine, and does no I/O. `feed_agent` gives it one input and carries
+//! out its outputs. Messages go to the simulated network. Effects, such as writing the journal or starting a
+//! task, run in batches after a random delay, and their results become further inputs.
+//!
+//! An `Agent` holds what survives a crash of its `Process`: the disk, and the `World` in which the fake tasks
+//! keep running. Each start increments the generation. Events carry the generation that scheduled them, so
+//! those of a dead process are ignored. Times are simulated milliseconds since the start.
 
 pub(crate) mod connection;
 pub(crate) mod shutdown;
@@ -59,6 +67,7 @@ pub(crate) struct Agent {
     kernel: u64,
     /// The number of data directories that the host has had, each with its own journal ID.
     journals: u128,
+    /// How far the host's wall clock is ahead, in milliseconds.
     skew: u64,
     seed: u64,
 }
@@ -79,6 +88,7 @@ pub(crate) struct Process {
     /// Events of the executor that the agent has not received yet.
     pending: VecDeque<executor::Event>,
     delivery_scheduled: bool,
+    /// The time of the earliest scheduled `AgentTick`, or `u64::MAX` if there is none.
     wake_at: u64,
     /// The cluster epoch of the server that last welcomed this process.
     pub(crate) cluster_epoch: Option<u64>,
@@ -402,7 +412,9 @@ impl Simulation {
 
         let ended = process.supervisor.attempts().iter().filter(|(_, attempt)| attempt.end.is_some());
         let mut history = self.history.lock();
-        // A restore loses acknowledged results until the agent resends them. If it does not, their runs never finish.
+
+        // Exempt the attempts from before a restore, whose acknowledged results are lost until the agent
+        // resends them. If it never does, the simulation fails anyway, because their runs do not finish.
         let restore = history.latest().restore();
         let ended = ended.filter(|(handle, _)| restore.is_none_or(|restore| *handle >= restore.lost_until));
 

@@ -1,5 +1,10 @@
 //! Simulated users. Their client uses the SDK's retry logic. When it gives up, the user resubmits with the
 //! same idempotency key.
+//!
+//! While faults are injected, `on_next_request` generates random commands. Each is retried until a server
+//! acknowledges it. Requests are never removed: events identify one by its position in `Client::pending`, and
+//! the final checks verify that no acknowledged write was lost. An `attempt` of a request is one
+//! transmission, numbered from 1, by which late responses and timeouts are recognized.
 
 mod erasure;
 pub(crate) mod pipelines;
@@ -37,7 +42,8 @@ const REQUEST_TIMEOUT_MS: u64 = 1_500;
 /// The client gives up after this long, and the user resubmits.
 const DEADLINE_MS: u64 = 15_000;
 
-/// Stands for the reply to a request that a restore may have undone. The client retries if a server sends it.
+/// A sentinel reply for a request that a restore may have undone. It cannot be confused with a real reply,
+/// because the client retries this rejection instead of recording it.
 const ABANDONED: Reply = Reply::Rejected(Rejection::StaleClusterEpoch);
 
 /// A server's response.
@@ -81,6 +87,7 @@ pub(crate) struct Client {
     request_every: u64,
     schedules_per_mille: u64,
     pub(crate) services: Phase,
+    /// Every request so far, including the acknowledged ones.
     pending: Vec<PendingRequest>,
     unacknowledged: usize,
     /// The server that last applied a request. New requests go there first.

@@ -1,4 +1,11 @@
 //! Fault injection: crashes, partitions, stalls, pauses and clock errors.
+//!
+//! Each kind of fault has one event in the simulation's queue. `on_fault` injects it at a random target, and
+//! schedules the next one. When the chaos phase ends, `heal_faults` sets `quiet`, and the cluster must
+//! recover. A `doomed` process is one that is set to crash in the middle of its next actions.
+//!
+//! Times are simulated milliseconds, and chances are per mille: `chance(300)` is true 30% of the time. All
+//! draws derive from the seed, so changing their order changes what every seed does.
 
 use crate::agent::AGENTS;
 use crate::options::Options;
@@ -16,10 +23,13 @@ use berth_types::model::HealthStatus;
 pub(crate) enum Fault {
     ServerCrash,
     Partition,
+    /// One server's log writes hang for a while.
     Stall,
     /// Every fsync on every server is slow for a while.
     SlowDisks,
+    /// A server or an agent is suspended, as by `SIGSTOP`, and handles its events afterwards.
     Pause,
+    /// The Raft leader hands over to a peer.
     Transfer,
     AgentCrash,
     /// A host shuts down in an orderly way, and boots again.
@@ -365,7 +375,8 @@ impl Simulation {
         } else {
             let server = self.faults.pick_server();
             let duration = if self.options.has_severe_faults() {
-                // Healing does not bring back the events that a pause has postponed.
+                // End the pause soon after the chaos phase at the latest. `heal_faults` cannot cut it short,
+                // because the server's events have already been rescheduled for its end.
                 (duration * 3 / 2).min(self.chaos_until.saturating_sub(self.now) + SHORT_PAUSE_MS)
             } else {
                 duration.min(SHORT_PAUSE_MS)

@@ -1,8 +1,16 @@
-//! An application whose instances compete for their service's leader lock, and the nodes that fence them.
+//! A simulated application whose instances compete for their service's leader lock.
 //!
-//! Instances reach the servers without their agents, and sometimes freeze or crash. A running instance that believes it
-//! leads holds the lock, no process inherits a lock or follows a fenced one, and the history of all calls is linearizable. The production
-//! [`berth_agent::locks::leader_fence`] decides which replies an instance may believe, and when it is killed.
+//! Each instance creates a session, renews it, and randomly acquires, releases and reads the lock. It calls
+//! the servers directly, and sometimes freezes or crashes. A leader that fails to renew in time is fenced:
+//! its node kills it before the session can expire. The production [`berth_agent::locks::leader_fence`]
+//! decides which replies an instance may believe, and when it is killed.
+//!
+//! The checks are:
+//!
+//! - A running instance that believes it leads really holds the lock.
+//! - A restarted process does not inherit its predecessor's lock.
+//! - An attempt is never restarted after it was fenced.
+//! - The history of all calls is linearizable.
 
 mod proxy;
 mod server;
@@ -63,7 +71,9 @@ struct Instance {
 struct Session {
     /// Identifies the process that has created it.
     restarts: u32,
+    /// The earliest time at which the servers may end the session.
     safe_until: u64,
+    /// When the session was first seen to be missing from the state.
     gone_by: Option<u64>,
 }
 
@@ -175,7 +185,9 @@ impl Locks {
         Some(call)
     }
 
-    /// Makes an instance stop using its session, which may end from the time `at`.
+    /// Makes an instance stop using its session, and allows the session to end from the time `at`. `u64::MAX`
+    /// leaves the allowed time unchanged, so that the check still catches a session that has expired too
+    /// early.
     fn give_up_session(&mut self, attempt: AttemptHandle, at: u64) {
         let Some(instance) = self.instances.get_mut(&attempt) else { return };
         instance.leads = false;
@@ -225,6 +237,9 @@ impl Locks {
         }
     }
 
+    /// Checks that each service's history is linearizable. No call observes the moment at which a session
+    /// ends, so the end is added as an operation that takes effect somewhere between `safe_until` and
+    /// `gone_by`.
     pub(crate) fn check_histories(&mut self) -> Result<(), String> {
         for (&(job, id), session) in &self.sessions {
             let called = session.safe_until;
@@ -340,6 +355,7 @@ impl Simulation {
         }
 
         if has_exited {
+            // The process may have exited at any time since the previous tick.
             self.locks.give_up_session(attempt, now - TICK_MS);
             self.locks.instances.remove(&attempt);
         } else if let Some(call) = self.locks.next_call(attempt, now, !self.quiet) {

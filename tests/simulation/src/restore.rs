@@ -1,5 +1,9 @@
 //! The loss of all servers. The operator starts one from an earlier state, the agents send it the attempts in their
 //! journals, and the operator resumes the cluster. The other servers join again as new members.
+//!
+//! The servers keep placing attempts between the backup and their loss, so only the agents' journals (their
+//! records on disk) know about that work. The restored cluster is frozen, and starts nothing until it is
+//! resumed. `advance_recovery` runs periodically, and goes through the variants of `Phase` in order.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +23,7 @@ use crate::runtime::random::Random;
 use crate::server::{SERVERS, identity, peer_address};
 use crate::simulation::Simulation;
 
+/// The cluster epoch after the restore, by which agents tell the restored cluster from the lost one.
 const RESTORED_EPOCH: u64 = 2;
 /// For how long the faults and the workload continue at least, once the cluster has resumed.
 const AFTERMATH_MS: u64 = 4_000;
@@ -39,7 +44,9 @@ enum Phase {
         backup: Box<Backup>,
         attempts: u64,
     },
+    /// The restored cluster waits for every node to send its attempts.
     Collecting,
+    /// `Resume` has been submitted, but the cluster is still frozen.
     Resuming,
     Resumed {
         until: u64,
@@ -132,6 +139,8 @@ impl Simulation {
             return;
         }
 
+        // The servers need the attempts that were placed after the backup, and those that the backup lists as
+        // live.
         let earlier: BTreeSet<AttemptHandle> = state.index().attempts_on(node).collect();
         let is_wanted = |attempt: AttemptHandle| attempt >= restore.lost_from || earlier.contains(&attempt);
         // If its disk is failing, the agent tries again later.

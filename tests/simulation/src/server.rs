@@ -1,4 +1,13 @@
 //! A simulated server: the production Raft member on simulated disks, driven by the event queue.
+//!
+//! Each event handler gives the member one input, or completes one of its I/O operations, and then calls
+//! `drive`. That sends the member's messages, routes the outcomes of proposals to their `Waiter`s, and
+//! schedules an event for each kind of pending I/O: writing the log, applying entries, and building or
+//! fetching a snapshot. Those events have random delays, so each seed interleaves them differently.
+//!
+//! A `Server` holds what survives a crash, such as the disks, and `Running` is the process. Each start
+//! increments the generation, and events for an earlier generation are ignored. Times are simulated
+//! milliseconds.
 
 mod clocks;
 pub(crate) mod leader;
@@ -80,6 +89,7 @@ pub(crate) struct Running {
     watcher: Watcher,
     pub(crate) views: Views,
     pub(crate) clock: Clock,
+    /// The latest result of `clock`, which converts the host's clocks to the server's estimate of the time.
     pub(crate) frame: Calibration,
     pub(crate) leader: Option<Leader>,
     quorum: Quorum,
@@ -111,6 +121,7 @@ pub(crate) struct Running {
 /// The state of the member's proposal batching when it was last observed.
 #[derive(Debug, Default)]
 struct Batching {
+    /// The number of proposals that wait for the next batch.
     held: usize,
     leads: bool,
     deadline: Option<Duration>,
@@ -357,6 +368,7 @@ impl Simulation {
         let elapsed_ticks = (now - running.last_tick) / TICK_MS;
         running.last_tick = now;
 
+        // A member that has stepped down must promptly answer the proposals that it was batching.
         let batching = &mut running.batching;
         batching.stranded_ticks =
             if batching.held > 0 && !batching.leads { batching.stranded_ticks + 1 } else { 0 };
@@ -425,6 +437,8 @@ impl Simulation {
         let member_id = self.server(id).member_id;
         let Some(from) = self.host_of(from) else {
             let Some(running) = self.running(id, generation) else { return };
+
+            // The member that had the snapshot has been replaced. Passing no chunk makes this fetch fail.
             let abandoned = running.member.receive_chunk(entry, number, None);
             return self.finish_io(id, abandoned.err());
         };

@@ -1,4 +1,15 @@
-//! The event loop, which runs until all work has finished.
+//! The event loop of the deterministic simulation.
+//!
+//! Servers, agents and users run on one thread. The loop takes the earliest event from a queue, jumps to its
+//! time and handles it, so a seed always produces the same execution. A simulation has three phases:
+//!
+//! 1. Chaos: the users send requests while faults are injected.
+//! 2. Quiet: the faults are healed and the workload winds down. The cluster must become idle within
+//!    `quiet_max`.
+//! 3. The final state is checked.
+//!
+//! Invariants are checked throughout, and the first violation ends the simulation. The handlers of most
+//! events are methods of `Simulation` in the module of their component.
 
 use std::time::Duration;
 

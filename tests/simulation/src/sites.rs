@@ -1,7 +1,12 @@
 //! The operator of a cluster with a standby site, who alternates between switchovers and promotions.
 //!
-//! A promotion works on a copy of the standby's state and has no agents. That is the worst case, because no node
-//! reports what the other site has run. The copy is then discarded, and the fenced site must recover.
+//! A standby replicates the log but does not vote. A switchover is the planned exchange of the two sites'
+//! roles. A promotion makes a standby take over without contact to the active site. That site must fence
+//! itself (stop serving) after `fence_after`, and the standby waits longer than that before it resumes. This
+//! module checks that the old site has stopped by then, and that no scheduled time runs at both sites.
+//!
+//! A promotion here works on a copy of the standby's state and has no agents. That is the worst case, because
+//! no node reports what the other site has run. The copy is then discarded, and the fenced site must recover.
 //! [`crate::restore`] covers the promotion after which the agents continue.
 
 use std::collections::BTreeSet;
@@ -95,6 +100,8 @@ impl Simulation {
         awake.filter_map(|server| Some((server.id, server.up.as_ref()?)))
     }
 
+    /// Returns the unpaused server that acts as the leader. If several do, returns the one with the highest
+    /// term.
     pub(crate) fn serving_leader(&self) -> Option<(u64, Status)> {
         let leaders = self.awake_servers().filter(|(_, running)| running.leader.is_some());
         leaders
@@ -136,7 +143,11 @@ impl Simulation {
         Phase::Connected
     }
 
-    /// Partitions the sites and promotes a standby at once, which leaves the other site the longest lease.
+    /// Partitions the sites and promotes a standby. Returns `None` if there is no leader or no eligible
+    /// standby.
+    ///
+    /// Promoting at the very start of the partition is the hardest case, because the active site then has the
+    /// most time left before it must stop serving.
     fn promote(&mut self) -> Option<Phase> {
         let (leader, Status { membership, .. }) = self.serving_leader()?;
         let candidates = self.awake_servers().filter(|(id, running)| {

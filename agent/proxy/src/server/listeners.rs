@@ -1,4 +1,9 @@
 //! The TCP listeners: one for redirected connections, one for peers, and one per published port.
+//!
+//! The firewall *redirects* the connections that local tasks make to services. *Peers* are the proxies of
+//! other nodes. A *published* port exposes a service on the host's address, and is opened and closed as the
+//! routes change. A proxy process that replaces another inherits its listening sockets, so that no port is
+//! closed in between.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::poll_fn;
@@ -40,6 +45,7 @@ pub(super) struct Listeners {
     redirect: Option<Listener>,
     peer: Option<Listener>,
     published: BTreeMap<u16, Listener>,
+    /// The published ports that could not be bound, with the error. Each update tries them again.
     pub(super) unavailable: BTreeMap<u16, String>,
     /// The published ports that lead to no instance, and since when.
     dead_ends: BTreeMap<u16, Instant>,
@@ -151,7 +157,9 @@ impl Listeners {
             let all = route.backends().count();
             let gone = route.backends().filter(|backend| balancer::is_gone(&self.proxy, backend)).count();
 
-            // A connection to a service without instances can start one, but only through the agent.
+            // A port is a dead end if all of its instances are gone. A service that is scaled to zero is an
+            // exception, because a connection makes it start an instance. That works only while the agent is
+            // up.
             if gone == all && (all > 0 || is_agent_down) {
                 self.dead_ends.insert(port, earlier.get(&port).copied().unwrap_or_else(Instant::now));
             }
@@ -165,8 +173,11 @@ impl Listeners {
         wanted
     }
 
-    /// Runs `change`, which gives addresses new owners, after identifying the connections in the accept queue. One
-    /// that a finished task has left there would otherwise act as the tenant of the next task with its address.
+    /// Runs `change`, which assigns IP addresses to other tasks, after emptying the accept queue.
+    ///
+    /// A caller is identified by its source address at the time of `accept`. A connection that a finished
+    /// task has left in the queue would otherwise be attributed to the next task with that address, and could
+    /// reach the services of that task's tenant.
     pub(super) fn change_owners(&self, change: impl FnOnce()) -> io::Result<()> {
         if let Some(listener) = &self.redirect {
             listener.acceptor.accept_queued()?;
@@ -234,7 +245,8 @@ impl Acceptor {
         }
     }
 
-    /// Asks the kernel directly, because the runtime may not have noticed the latest connections.
+    /// Accepts and dispatches the connections that are queued now. Calls accept(2) directly, because Tokio
+    /// may not have seen the socket become readable yet.
     fn accept_queued(&self) -> io::Result<()> {
         let _identifying = self.lock();
         for _ in 0..=BACKLOG {

@@ -1,4 +1,12 @@
 //! Tracks the uploaded offsets of one attempt's output.
+//!
+//! The log shipper copies tasks' stdout and stderr from the node to the servers. It calls `read` for the next
+//! *part* of each stream, uploads the parts, and calls `advance` with the number of bytes that the servers
+//! accepted. Data that was not accepted is read again, so a failed upload needs no buffer. The offsets are
+//! saved next to the log, as two little-endian `u64`s, so that a restarted agent resumes there.
+//!
+//! A part ends at a line break if possible. It never spans a *gap*, a range of the log that the node deleted
+//! before it was uploaded.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};

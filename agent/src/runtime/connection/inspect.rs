@@ -1,5 +1,9 @@
 //! Serves exec, file, usage and metrics requests for tasks. The leader sends each request on the log stream, and the
 //! agent opens a dedicated RPC for it.
+//!
+//! Servers never dial agents, which is why the agent has to call back. The roles on that RPC are therefore
+//! reversed: the agent sends the answers, and receives an exec session's input. Its first frame carries the
+//! request's ID, by which the server finds the waiting client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;

@@ -1,4 +1,8 @@
 //! The log stream, on which the leader sends requests and the node responds.
+//!
+//! Servers never dial agents, so the agent opens this RPC once the leader has accepted its session. All
+//! readers of task logs on this node share it, and each frame carries the ID of its request. Each turn of the
+//! loop handles at most one request, polls the open logs through `LogServer`, and sends the resulting frames.
 
 use std::time::Duration;
 
@@ -70,6 +74,8 @@ pub(crate) async fn serve(channel: ServerChannel, fence: HighestFence, context: 
             () = tokio::time::sleep(pause) => {}
         }
 
+        // A followed log ends when its attempt does, which the log files do not always show. Ask the
+        // supervisor.
         if tokio::time::Instant::now() >= check_at {
             check_at = tokio::time::Instant::now() + CHECK_INTERVAL;
             for attempt in server.followed() {

@@ -1,4 +1,9 @@
 //! Schedules the cleanup of files that attempts leave behind.
+//!
+//! The driver, which is the agent's event loop, must not block. It takes a snapshot of who uses which
+//! directories, and measures and deletes on a blocking thread. That thread sends its findings back as inputs
+//! to the supervisor, which stops tasks and evicts logs. A *forgotten* attempt is one that the servers no
+//! longer track, and whose directory is kept so that its logs and files can still be read.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -54,6 +59,8 @@ impl Driver {
             let is_cancelled = || shutdown.is_cancelled();
             let send = |input| tokio::runtime::Handle::current().block_on(handle.input(input));
 
+            // Report what the supervisor needs to enforce tasks' disk limits and the retention of uploads and
+            // logs.
             send(Input::DiskUsage(measure::attempt_usage(&limited, 0, &is_cancelled)));
             send(Input::EvictForQuota { attempts: Vec::new(), uploads: uploads::stale(&data_dir) });
             if measures_forgotten {
@@ -62,6 +69,8 @@ impl Driver {
 
             stuck.set(empty_trash(&data_dir, &is_cancelled));
 
+            // If the disk is still full, delete the working files of finished tasks before any tenant is
+            // penalized.
             let task_dirs = users.forgotten.values().map(|(dir, _)| dir.join(TASK_DIR));
             let is_full = || {
                 disk_shortage(&data_dir).is_some()
@@ -122,7 +131,8 @@ fn measure_forgotten(users: &DiskUsers, is_cancelled: &impl Fn() -> bool) -> Inp
 
 /// Empties the trash, and returns the number of entries that could not be deleted.
 fn empty_trash(data_dir: &Path, is_cancelled: &impl Fn() -> bool) -> i64 {
-    // On a full disk, it would be too late to create the directory through which space is freed.
+    // Create the trash in advance. Directories are removed by renaming them into it, and it could not be
+    // created once the disk is full.
     let trash_dir = data_dir.join(TRASH);
     log_failure(trash::create_trash_dir(&trash_dir), "create", &trash_dir);
 

@@ -1,4 +1,8 @@
 //! Server selection and reconnect backoff.
+//!
+//! Only the Raft leader accepts an agent's session, so the agent dials servers until it finds that one. A
+//! server that rejects it may name the leader, which is the *hint*. A cluster can also have *standbys*:
+//! non-voting servers at a second site, which can lead only after that site has been promoted.
 
 use berth_types::time::Millis;
 
@@ -18,12 +22,14 @@ const INITIAL_BACKOFF: Millis = Millis(50);
 pub struct ServerSelector {
     /// The configured servers, followed by the advertised ones.
     servers: Vec<String>,
+    /// The number of entries at the start of `servers` that come from the configuration.
     configured: usize,
     /// Those of `servers` that the cluster advertises. Only these are saved, so that removed servers are forgotten.
     advertised: Vec<String>,
     /// Those of `servers` that belong to the standby site.
     standbys: Vec<String>,
     next: usize,
+    /// The number of passes over `servers`, which selects the standby that a pass includes.
     round: usize,
     /// The number of servers of the active site that were dialed since one of them responded.
     unanswered: usize,
@@ -92,6 +98,8 @@ impl ServerSelector {
             return hint;
         }
 
+        // The active site counts as down after as many unanswered tries as it has servers. Until then, skip
+        // all standbys but one, which changes with each round.
         let is_site_down = self.unanswered + self.standbys.len() >= self.servers.len();
         loop {
             let address = self.servers.get(self.next).cloned().unwrap_or_default();

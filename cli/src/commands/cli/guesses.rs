@@ -1,5 +1,9 @@
 //! Points from a command that does not exist to those that the user probably meant. Clap finds misspellings; this
 //! module knows the words of kubectl, Nomad, Docker and Airflow. A guess remains a usage error, and never runs.
+//!
+//! `translate` first looks up the leading words in `PHRASES`. Otherwise it maps one word through `NOUNS` and
+//! another through `VERBS`, and keeps the combinations that exist in Berth's command tree. For example,
+//! Airflow's `dags trigger` becomes `job run`. The suggested commands are called *pointers*.
 
 use std::ffi::OsString;
 
@@ -97,6 +101,9 @@ pub(crate) fn add_pointers(mut error: clap::Error, berth: &Command, args: &[OsSt
     let words = without_options(berth, args);
     let (parent, depth) = descend(berth, &words);
     let (known, unknown) = words.split_at(depth);
+
+    // If all words are valid, or a real subcommand follows, the mistake is in an option and clap's message
+    // fits.
     let is_misplaced_option = error.kind() == ErrorKind::UnknownArgument
         && unknown.iter().any(|word| parent.find_subcommand(word).is_some());
     if unknown.is_empty() || is_misplaced_option {
@@ -207,7 +214,7 @@ fn translate_pair(berth: &Command, noun: &Command, verb: &str) -> Vec<String> {
         return pointers;
     }
 
-    // Other tools do not tell a job from its runs.
+    // Other tools do not distinguish a job from its runs, so look for the verb under both commands.
     if matches!(noun.get_name(), "job" | "run") {
         let both = berth.get_subcommands().filter(|other| matches!(other.get_name(), "job" | "run"));
         pointers.extend(both.flat_map(|other| find_verbs(other, other.get_name(), verb)));

@@ -112,7 +112,9 @@ pub(crate) enum Node {
 
 impl Node {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        // `leave` creates its own client. The session would report an unused one as unresponsive.
+        // `leave` authenticates with the node's certificate, and so creates its own client. Handle it before
+        // calling `session.client()`, because the session reports a client that never got a response as
+        // unresponsive.
         if let Node::Leave(leave) = self {
             return Box::pin(leave.run(session)).await;
         }
@@ -153,6 +155,9 @@ impl Node {
             Node::Revoke { name } => revoke(session, &client, &name).await,
             Node::Bind { name, flags, no_attributes, all_tenants } => {
                 let binding = flags.into_binding();
+
+                // The server changes only the fields in this update mask. A field that is listed but empty is
+                // cleared.
                 let paths = mask::paths([
                     ("pool", !binding.pool.is_empty()),
                     ("attributes", no_attributes || !binding.attributes.is_empty()),

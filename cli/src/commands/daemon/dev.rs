@@ -202,7 +202,7 @@ impl Dev {
     }
 
     /// Returns the exit status after shutdown. Ctrl-C counts as success, unless it interrupted `--run` or a
-    /// background task failed.
+    /// background task failed. A silent `Failure` only carries an exit code, which may be 0.
     fn shutdown_result(&self, tasks: &Tasks) -> Failure {
         match tasks.failure() {
             Some(failure) => Failure::other(failure.to_string()),
@@ -308,8 +308,8 @@ async fn run_once(session: &Session, client: &Client, spec: Box<Spec>) -> Result
     }
 }
 
-/// Prints the result of the job, which is the stdout of the last step that ran on the node. A step that has only
-/// tolerated failures has no result.
+/// Prints the job's result: the stdout of the last step (entry of the spec's `tasks`) that ran on the node. A
+/// step is passed over if none of its tasks succeeded and the spec allows it to fail.
 async fn print_output(session: &Session, client: &Client, run: &RunView) -> Result<(), Failure> {
     let mut tasks: Vec<TaskView> = Vec::new();
     for step in run.steps.iter().rev() {

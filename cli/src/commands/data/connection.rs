@@ -234,6 +234,10 @@ fn not_found(name: &str, tenant: &str) -> Failure {
 }
 
 /// Checks that the store is reachable and accepts the credentials.
+///
+/// The check is a `wait` for the connection, which `berth-transfer` performs. With `--local`, that program
+/// runs on this host. Otherwise the CLI cannot read the credentials, so it submits a one-task job to the
+/// cluster.
 async fn test(session: &Session, name: &str, host_network: bool, owner: &Owner) -> Result<Exit, Failure> {
     let result = if owner.local {
         let dir = tempfile::Builder::new().prefix("berth-test-").tempdir()?;

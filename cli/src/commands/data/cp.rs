@@ -1,4 +1,8 @@
 //! `berth cp`: transfers without a server, using the same `berth-transfer` binary as the nodes.
+//!
+//! The CLI plays the part of a node. It describes the transfer in a temporary *spec directory*, and starts
+//! the program on it. Like any task, the program sends progress as datagrams to the socket in `BERTH_SOCK`,
+//! and writes its results as `name=value` lines to the file in `BERTH_OUTPUT`.
 
 use std::fs::{self, File};
 use std::io;

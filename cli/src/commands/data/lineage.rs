@@ -1,4 +1,7 @@
-//! `berth lineage`
+//! `berth lineage`: shows where data came from and what was derived from it.
+//!
+//! A job that declares its outputs produces a *dataset*, and each run writes one time *window* of it, such as
+//! a day. The servers trace the dependencies between windows; this command only selects and prints them.
 
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;

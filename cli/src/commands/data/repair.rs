@@ -1,4 +1,8 @@
-//! `berth repair`
+//! `berth repair`: rebuilds part of a job's output, and everything that was derived from it.
+//!
+//! The output is divided into time *windows*, such as days, each written by one run. A window is *stale* if
+//! an input has changed since it was built. The servers take a job and a range of windows, so the URI of a
+//! bad file is first translated to those with a lineage query.
 
 use berth_client::Client;
 use berth_client::api::{BatchView, TraceReply};
@@ -82,6 +86,8 @@ impl Repair {
                 return Err(Failure::usage(message).help(help));
             };
 
+            // The URI determines the tenant. A mismatch is an error only if `--tenant` is not the default
+            // one.
             if self.tenant != tenant && self.tenant != DEFAULT_TENANT {
                 let message = format!("this URI is written by tenant {tenant}; pass --tenant {tenant}");
                 return Err(Failure::usage(message));
@@ -115,6 +121,7 @@ fn subject_windows(trace: &TraceReply) -> Option<(String, String, String)> {
         return None;
     }
 
+    // The windows at depth 0 are those that the query matched. The others are upstream or downstream of them.
     let mut subject = trace.windows.iter().filter(|window| window.depth == 0);
     let first = subject.next()?;
     let from = first.range.as_ref()?;

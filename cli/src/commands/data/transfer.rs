@@ -1,4 +1,8 @@
 //! `berth transfer plan | verify | ls | generations`: read-only inspection of a job's transfers and of stores.
+//!
+//! A *transfer* is a task that copies data between stores. `ls` and `generations` run `berth-transfer` on
+//! this host. `plan` and `verify` need the tenant's credentials, so they run on the cluster, as a derived job
+//! named `JOB-plan` or `JOB-verify` that has only the transfer tasks, in a read-only mode.
 
 use berth_client::api::TaskView;
 use berth_client::{Client, TaskFilter, time};
@@ -88,6 +92,9 @@ impl Transfer {
 
                 let verify = |name: &str| Inspection::Verify { data_version: data_version(name) };
                 let spec = read_only_transfers(session, spec, "verify", verify)?;
+
+                // Reuse the run's parameters and logical date, because the transfers' paths may be templates
+                // that use them.
                 let configure = |mut submit: berth_client::Submit| {
                     for (name, value) in &run.params {
                         submit = submit.param(name, value);

@@ -92,11 +92,12 @@ enum DstRule {
     Literal,
 }
 
+/// One time at which the schedule fires. `change` is the daylight saving transition that affects it, if any.
 #[derive(Debug)]
 struct Fire {
     at: Timestamp,
     change: Option<ClockChange>,
-    /// When the run starts, if that is on another day.
+    /// When the run starts, if `--roll` has moved it from `at` to a business day.
     moved_to: Option<Timestamp>,
 }
 

@@ -1,4 +1,4 @@
-//! `berth exec`
+//! `berth exec`: runs a command inside a running task, relays its input and output, and exits with its code.
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::thread;
@@ -65,6 +65,9 @@ impl Exec {
         let task = AttemptRef { index: index.unwrap_or(0), ..AttemptRef::new(run, task.unwrap_or_default()) };
 
         let mut program = client.exec(&task, request).await?;
+
+        // In raw mode, keys such as Ctrl-C go to the remote terminal. Dropping the guard restores the local
+        // one.
         let _raw = interactive.then(ModeGuard::raw).transpose()?;
 
         let input_loop = forward_input(program.input());

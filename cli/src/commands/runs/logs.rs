@@ -1,4 +1,8 @@
-//! `berth logs`
+//! `berth logs`: prints or follows the output of a run's tasks, or of a service's instances.
+//!
+//! This file works out what the arguments select. In the API, a *step* is one entry of a spec's `tasks`
+//! (`--task`), a *task* is one index of a step (`--index`), and an *attempt* is one execution of a task, with
+//! its own log.
 
 mod follow;
 mod printer;
@@ -119,6 +123,7 @@ impl Logs {
             return Ok(Exit::Ok);
         }
 
+        // Exactly one task is selected if the step is not an array, or if `--index` picks one of its tasks.
         let step = self.step(run)?;
         let is_single = step.is_some_and(|step| !step.array || self.index.is_some());
         if is_single && let Some(failure) = self.refer_to_child(run) {

@@ -1,4 +1,8 @@
-//! `berth why`
+//! `berth why`: explains what a run, a job, a service or the erasure of a deleted tenant is waiting for.
+//!
+//! The servers give a reason for each waiting *step*, which is an entry of the spec's `tasks` with all of its
+//! indexes. This command narrows that to one index if the user has named one. If the run has finished, or the
+//! job has none, it explains instead what the job's next run depends on, such as a pause or upstream jobs.
 
 mod service;
 
@@ -88,6 +92,9 @@ impl Why {
         match (resolve(client, &self.target, &self.tenant).await, parts) {
             (Err(failure), Some((run, task))) if failure.exit() != Exit::Unavailable => {
                 let run = resolve(client, run, &self.tenant).await;
+
+                // If both readings fail, report the first error, unless the second says that the cluster
+                // awaits a resume.
                 let run = run.map_err(|second| if second.is_awaiting_resume() { second } else { failure })?;
                 Ok((run, Some(task)))
             }
@@ -119,6 +126,8 @@ async fn explain_run(
     let warnings = view::run::warnings(steps.clone());
     let decided: String = steps.clone().filter_map(describe_skipped_or_tolerated).collect();
 
+    // A step reports a disconnected node if any of its tasks is on one. Omit that if the selected task is
+    // not.
     let may_be_disconnected = selected.as_ref().is_none_or(|task| task.disconnection.is_some());
     let mut disconnected = String::new();
     for step in steps {

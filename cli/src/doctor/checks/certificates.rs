@@ -1,4 +1,9 @@
 //! Checks of certificates, CA rotations and node bindings.
+//!
+//! These are part of `berth operator doctor`. Servers and agents renew their certificates from the cluster's
+//! CA automatically, so one that is close to expiry means that renewal is failing. The operator may also
+//! supply a certificate for gRPC clients, and has to renew that. An expiry metric of 0 means that the server
+//! reported none.
 
 use berth_client::api::NodeView;
 use berth_client::time;
@@ -88,7 +93,10 @@ fn node_expiry(nodes: &[NodeView], now_ms: u64, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Binding some nodes protects little while another node can claim the same attributes and tenants.
+/// Reports the nodes without a binding, if others have one.
+///
+/// A binding fixes a node's pool, attributes and tenants on the servers, instead of trusting its agent. That
+/// protects little while an unbound node can claim the same attributes and receive the same tasks.
 fn unbound_nodes(nodes: &[NodeView]) -> Option<Finding> {
     if nodes.iter().all(|node| node.binding.is_none()) {
         return None;

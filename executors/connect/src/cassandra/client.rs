@@ -1,4 +1,8 @@
 //! A blocking session with one keyspace, and the classification of the driver's errors.
+//!
+//! The Cassandra driver is asynchronous and the connector is not, so `Client` owns a Tokio runtime and blocks
+//! on each request. Every error gets a kind and a remedy for the user. Prepared statements are retried with
+//! backoff if the kind is `Unavailable`.
 
 use std::fmt::Display;
 use std::io;
@@ -30,7 +34,8 @@ use crate::server::Result;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pauses in seconds before a request is repeated, after the driver's own retry has failed too.
 const BACKOFF: [u64; 4] = [1, 2, 4, 8];
-/// Pages are limited by rows, so their number follows the size of the previous page.
+/// The target size of a page of results. A request can only limit the number of rows, so that number is
+/// estimated from the average row size of the previous page.
 const PAGE_BYTES: usize = 2 << 20;
 const FIRST_PAGE_ROWS: usize = 16;
 const MAX_PAGE_ROWS: usize = 5_000;
@@ -42,7 +47,7 @@ pub(super) type Values = Vec<Option<CqlValue>>;
 pub(super) struct Client {
     session: Session,
     pub(super) keyspace: String,
-    /// Last, so that it outlives the session's tasks.
+    /// Declared last, so that it is dropped after the session, whose background tasks run on it.
     runtime: Runtime,
 }
 

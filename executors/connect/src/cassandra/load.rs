@@ -2,6 +2,13 @@
 //!
 //! Cassandra can neither stage rows nor roll them back. So they are checked and kept on the local disk, and only the
 //! commit changes the schema and writes them. It is not atomic, but it can be repeated.
+//!
+//! 1. `add` converts each row, checks its key, and appends it to the spool, a temporary file. It rejects
+//!    duplicate keys, because Cassandra would silently keep only one of the rows.
+//! 2. `commit` checks that no other load has changed the table's checkpoints, in which incremental transfers
+//!    record how far they have got.
+//! 3. It then creates or extends the table, applies the deletions, and writes the rows. The new checkpoints
+//!    are stored last, so that a transfer that fails earlier sends the same rows again.
 
 use std::rc::Rc;
 
@@ -26,7 +33,7 @@ const MAX_KEY_BYTES: usize = u16::MAX as usize;
 
 pub(super) struct Merge {
     client: Rc<Client>,
-    /// The table as it is, or else as it will be created, without its columns.
+    /// The existing table, or the name and key of the one to create. In the latter case, `types` is empty.
     table: Table,
     fields: Vec<Field>,
     /// Each record is a JSON array of accepted rows.
@@ -56,6 +63,7 @@ struct Field {
 enum Role {
     PartitionKey,
     ClusteringKey,
+    /// A column with one value per partition, which all rows of the partition share.
     Static,
     Regular,
 }
@@ -151,13 +159,16 @@ impl Merge {
             .map(|(_, value)| value.as_ref())
     }
 
-    /// Returns `true` for the row that a read returns for a partition that has only static values.
+    /// Returns `true` if the row has static values, and NULL in all clustering and regular columns.
+    ///
+    /// Cassandra returns such a row for a partition that has static values but no rows. It is the one case in
+    /// which a clustering key of NULL is accepted.
     fn is_static_row(&self, values: &Values) -> bool {
         let has_value = |role| self.select(values, role).any(|value| value.is_some());
         has_value(Role::Static) && !has_value(Role::ClusteringKey) && !has_value(Role::Regular)
     }
 
-    /// Returns why no row can have the key of these values, if none can.
+    /// Returns why Cassandra would refuse the primary key in `values`, or `None` if the key is valid.
     fn key_defect(&self, values: &Values) -> Option<&'static str> {
         let length = |value: Option<&CqlValue>| match value? {
             CqlValue::Text(text) | CqlValue::Ascii(text) => Some(text.len()),
@@ -180,6 +191,9 @@ impl Merge {
     }
 
     /// Adds a row's key to `keys`. Returns the cause if the key is invalid or conflicts with an earlier row.
+    ///
+    /// `keys` has two kinds of entries. A partition key maps to the partition's static values, on which all
+    /// its rows must agree. A whole primary key maps to an empty text, and only serves to detect duplicates.
     fn claim_key(&self, values: &Values, keys: &mut Keys<'_>) -> Result<Option<&'static str>> {
         let identity = |role| {
             let parts: Vec<_> = self.select(values, role).map(|value| value.map(value::identity)).collect();
@@ -319,7 +333,8 @@ impl Merge {
         };
 
         let bind = |(index, value): (usize, Option<CqlValue>)| {
-            // A partition can have a static value although it lacks this row.
+            // If the lookup found no row, the partition may have a static value nevertheless, which a NULL
+            // must overwrite. Otherwise, a NULL with nothing to overwrite is left unset.
             let may_be_static = lookup.is_some() && old.is_empty() && self.fields[index].role == Role::Static;
             let is_needed = value.is_some() || may_be_static || old.get(index).is_some_and(Option::is_some);
             if is_needed { MaybeUnset::Set(value) } else { MaybeUnset::Unset }

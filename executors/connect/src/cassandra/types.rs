@@ -1,4 +1,8 @@
 //! CQL types: their names, and the protocol's types that correspond to them.
+//!
+//! The connector protocol, over which rows travel between stores, has a small set of portable types. A column
+//! also carries its exact CQL type as a `native_type`, so that a copy into another Cassandra table can
+//! recreate it. For example, a `set<int>` is `Type::Json` with the native type `cassandra:set<int>`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +21,8 @@ const NATIVE_PREFIX: &str = "cassandra:";
 /// Limits the recursion of the parser.
 const MAX_PARAMETER_LISTS: usize = 64;
 
-/// Of several names for one type, the first one is written.
+/// Each scalar's name in CQL, its type in the driver, and its type in the protocol. If a type has several
+/// names, `name` returns the first.
 const SCALARS: [(&str, NativeType, Type); 21] = [
     ("boolean", NativeType::Boolean, Type::Bool),
     ("tinyint", NativeType::TinyInt, Type::Int16),
@@ -80,7 +85,10 @@ pub(super) fn for_column(column: &Column, user_types: &UserTypes) -> Result<CqlT
     parse(name, user_types)
 }
 
-/// Returns a type's name in CQL, or `None` for a type of a later release. Keys and nested types `must_freeze`.
+/// Returns a type's name in CQL, or `None` for a type that this module does not know.
+///
+/// `must_freeze` wraps a collection or user-defined type in `frozen<...>`, which stores it as a single value.
+/// CQL requires that in primary keys and inside other types.
 pub(super) fn name(cql_type: &ColumnType<'_>, must_freeze: bool) -> Option<String> {
     let nested = |element: &ColumnType<'_>| name(element, true);
     let (text, is_frozen) = match cql_type {

@@ -1,7 +1,10 @@
-//! Converts between CQL values and the protocol's text. A conversion returns `None` unless it is exact.
+//! Converts between CQL values and the text in which the connector protocol carries values between stores.
 //!
-//! Lists, sets, tuples and vectors are JSON arrays. User-defined types and maps are objects, whose names are the
-//! text of the keys.
+//! Reads use `to_text`, and loads use `to_cell`. A conversion never rounds or drops anything: it returns
+//! `None` for `1.5` as a `varint`, or for `[1, 1]` as a set.
+//!
+//! Lists, sets, tuples and vectors are JSON arrays. User-defined types and maps are JSON objects, so the map
+//! `{1: 'a'}` becomes `{"1":"a"}`.
 
 use std::collections::HashSet;
 use std::fmt::{LowerExp, Write as _};
@@ -100,7 +103,8 @@ fn to_json(value: &CqlValue) -> Option<Value> {
 
 /// Returns what a column stores for a text: `Some(None)` for NULL, and `None` if the text does not fit the type.
 pub(super) fn to_cell(text: &str, cql_type: &CqlType, is_key: bool) -> Option<Option<CqlValue>> {
-    // A collection has no value for JSON's null but NULL.
+    // Types other than scalars arrive as JSON, whose `null` can only be stored as NULL. For a scalar, the
+    // text `null` has no special meaning.
     if text == "null" && !matches!(cql_type, ColumnType::Native(_)) {
         return Some(None);
     }
@@ -151,6 +155,8 @@ fn from_text(text: &str, cql_type: &CqlType) -> Option<CqlValue> {
         NativeType::Float => CqlValue::Float(parse_float(text)?),
         NativeType::Double => CqlValue::Double(parse_float(text)?),
         NativeType::Varint => {
+            // After normalizing, an integer has a scale of at most 0: 1200 is 12 with the scale -2. A number
+            // with a fraction has a positive scale, and fails the conversion to `u16`.
             let number = Decimal::parse(text)?.normalize();
             let zeros =
                 u16::try_from(number.scale.checked_neg()?).ok().filter(|zeros| *zeros <= MAX_ZEROS)?;
@@ -253,7 +259,10 @@ fn are_distinct<'a>(mut values: impl Iterator<Item = &'a CqlValue>) -> bool {
     values.all(|value| seen.insert(identity(value)))
 }
 
-/// Returns a text that is the same for the values that Cassandra takes for one key or element of a set.
+/// Returns a text by which to detect duplicate keys and set elements.
+///
+/// Like Cassandra, it treats the decimals `1.0` and `1.00` as equal, and ignores the order within a set or
+/// map.
 pub(super) fn identity(value: &CqlValue) -> String {
     let unordered = |mut items: Vec<String>| {
         items.sort_unstable();
@@ -269,7 +278,10 @@ pub(super) fn identity(value: &CqlValue) -> String {
     }
 }
 
-/// Parses a float that gives the same digits when it is printed again. Numbers within JSON were not checked yet.
+/// Parses a float, or returns `None` if that would lose digits, as for `16777217`, which an `f32` rounds to
+/// `16777216`.
+///
+/// The check is needed for numbers inside JSON values, which reach the connector unchecked.
 fn parse_float<F: FromStr + LowerExp + Copy + Into<f64>>(text: &str) -> Option<F> {
     let float: F = text.parse().ok()?;
     let Some(written) = Decimal::parse(text).map(Decimal::normalize) else {

@@ -1,4 +1,11 @@
 //! Connects to Kafka, looks up and reads topics, and classifies librdkafka's errors.
+//!
+//! The consumer is assigned explicit ranges of offsets, and commits none to Kafka, because a transfer stores
+//! its position at its destination.
+//!
+//! When librdkafka cannot connect, for example because of a wrong password, requests merely time out, and the
+//! cause is reported to a callback. `Diagnosis` records that cause, so that it can be returned in place of
+//! the timeout.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -34,7 +41,8 @@ const CONSUMER: [(&str, &str); 11] = [
     // librdkafka requires a group, but it is never joined, and no offsets are committed to it.
     ("group.id", "berth"),
     ("enable.auto.commit", "false"),
-    // The default would skip records that were deleted, and all others with them.
+    // If the requested offset has been deleted, the default jumps to the end of the partition, and so
+    // silently skips the remaining records too.
     ("auto.offset.reset", "error"),
     ("isolation.level", "read_committed"),
     ("enable.partition.eof", "true"),
@@ -47,7 +55,7 @@ const CONSUMER: [(&str, &str); 11] = [
     ("fetch.wait.max.ms", "100"),
 ];
 
-/// Keeps the latest reason why a broker could not be reached. A request that fails for it only times out.
+/// Records the latest reason why a broker could not be reached.
 #[derive(Default)]
 struct Diagnosis(Mutex<Option<Error>>);
 
@@ -65,7 +73,8 @@ impl ConsumerContext for Diagnosis {}
 /// A topic that exists.
 pub(super) struct Topic<'a> {
     pub(super) name: &'a str,
-    /// As Kafka's tools print it. It is the same for all topics of a broker that has no IDs.
+    /// The topic's ID in Base64, as Kafka's tools print it. A broker without topic IDs reports zero for all
+    /// topics.
     pub(super) id: String,
     partitions: Range<i32>,
 }
@@ -87,7 +96,8 @@ impl Cluster {
         Cluster::with_config(configure(connection)?, &[])
     }
 
-    /// Returns a client for which a partition ends after its open transactions, instead of before them.
+    /// Returns a client that also sees uncommitted records. Its end offsets include open transactions,
+    /// whereas those of `self` stop at the first one.
     pub(super) fn uncommitted(&self) -> Result<Cluster> {
         Cluster::with_config(self.config.clone(), &[("isolation.level", "read_uncommitted")])
     }
@@ -181,6 +191,9 @@ impl Cluster {
 
     /// Calls `visit` for the committed records in a range of each partition, until it breaks. Afterwards, each
     /// range starts at the first offset that was not consumed.
+    ///
+    /// `ranges` is indexed by partition number. The result is `Break` if `visit` stopped the read. Even after
+    /// `Continue`, a range is not empty if its partition ended before the range did.
     pub(super) fn read(
         &self,
         topic: &Topic<'_>,
@@ -283,7 +296,8 @@ fn is_refusal(error: &KafkaError) -> bool {
     )
 }
 
-/// Returns `true` if librdkafka recovers from the error without dropping records. The group is not used.
+/// Returns `true` if librdkafka recovers from the error without dropping records. Being denied access to the
+/// consumer group is harmless, because the group is never joined.
 fn is_transient(error: &KafkaError) -> bool {
     use Code::{
         AllBrokersDown, BrokerTransportFailure, GroupAuthorizationFailed, OperationTimedOut, Resolve,

@@ -1,8 +1,14 @@
-//! Writes rows to a topic in one transaction.
+//! Writes rows to a topic in one Kafka transaction, which is called a load.
 //!
-//! All loads into a topic have the same transactional ID, so a new one aborts what a killed one has left, and
-//! keeps a running one from committing. The checkpoints are a record in a compacted topic of their own, in the same
-//! transaction. The offsets of a consumer group could hold them too, but would expire.
+//! All loads into a topic use the same transactional ID. When a new load starts, Kafka therefore aborts any
+//! transaction that a killed load has left open, and fences a running load, so that it cannot commit.
+//!
+//! An incremental transfer records how far it has read its source in checkpoints, which must be committed
+//! together with the rows. They are written in the same transaction, as a record in the compacted topic
+//! `berth-load.TOPIC`. The offsets of a consumer group could hold them too, but would expire.
+//!
+//! A merge relies on compaction as well: a row's primary key becomes the record's key, and a deletion becomes
+//! a tombstone.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -45,7 +51,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn start(cluster: Rc<Cluster>, topic: &str) -> Result<Writer> {
-        // Unlike the producer, this explains why a broker cannot be reached.
+        // Test the connection first, because the producer's errors do not say why a broker cannot be reached.
         cluster.metadata(Some(topic))?;
 
         let mut config = cluster.config.clone();
@@ -56,7 +62,10 @@ impl Writer {
         Ok(Writer { cluster, producer, topic: topic.to_owned(), checkpoint_topic: id })
     }
 
-    /// Returns the last committed checkpoints. Their key is the destination's ID, so they end with that topic.
+    /// Returns the last committed checkpoints.
+    ///
+    /// Their record's key is the ID of the destination topic, not its name. A topic that was deleted and
+    /// created again therefore starts without checkpoints.
     pub(super) fn checkpoints(&self) -> Result<Checkpoints> {
         let (Some(destination), Some(topic)) =
             (self.cluster.topic(&self.topic)?, self.cluster.topic(&self.checkpoint_topic)?)
@@ -65,7 +74,9 @@ impl Writer {
         };
 
         let mut unread = self.cluster.uncommitted()?.offsets(&topic)?;
-        // The outcome of the last transaction may still be on its way to the partition.
+
+        // Kafka writes a transaction's commit marker to the partitions asynchronously, so reading at once
+        // could miss the latest checkpoints. Wait until the committed end has caught up with the actual end.
         wait_for("the previous transaction to end", || {
             let committed = self.cluster.offsets(&topic)?;
             let has_ended = committed.iter().zip(&unread).all(|(committed, all)| committed.end >= all.end);

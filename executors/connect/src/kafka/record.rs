@@ -1,4 +1,8 @@
 //! Converts between records and rows. A record's value is a JSON object with one member for each column.
+//!
+//! A row that is read from Kafka starts with five columns of metadata: the record's key, partition, offset,
+//! timestamp and headers. The value `{"id": 7, "tags": ["a"]}` then adds the integer column `id` and the JSON
+//! column `tags`. When a row is written, its primary key becomes the record's key.
 
 use berth_connector::{Column, Row, Type};
 use rdkafka::Message;
@@ -21,7 +25,10 @@ const METADATA: [(&str, Type); 5] = [
     ("_headers", Type::Json),
 ];
 
-/// Returns the first columns of a row. The primary key is `_key` for a merge, and otherwise partition and offset.
+/// Returns the columns that precede those of the value.
+///
+/// With `latest`, only the latest record of each key is read, so `_key` is the primary key. Otherwise, every
+/// record is a row, identified by its partition and offset.
 pub(super) fn metadata_columns(latest: bool) -> Vec<Column> {
     let key: &[&str] = if latest { &["_key"] } else { &["_partition", "_offset"] };
     let column = |(name, kind): (&str, Type)| {
@@ -64,7 +71,8 @@ pub(super) fn readable(bytes: &[u8]) -> String {
 pub(super) fn parse(value: &[u8]) -> Result<Map<String, Value>, String> {
     let mut members: Map<String, Value> =
         serde_json::from_slice(value).map_err(|error| match error.classify() {
-            // This message would quote the value, which no `mask` has been applied to.
+            // The parser's message would quote the value, and so could reveal data that the transfer's `mask`
+            // option is meant to hide.
             serde_json::error::Category::Data => "the value is not a JSON object".to_owned(),
             _ => format!("the value is not JSON ({error})"),
         })?;

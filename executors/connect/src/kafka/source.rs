@@ -1,7 +1,17 @@
-//! Reads a topic in batches. A position has the topic's ID and the next offset of each partition.
+//! Reads a Kafka topic in batches, for transfers that continue where the previous one stopped.
 //!
-//! Adding partitions moves keys, and offsets order records only within a partition. A merge therefore compares the
-//! timestamps of a key's records in different partitions, across all batches up to the end of the range.
+//! A position has the topic's ID and the next offset of each partition. The transfer asks for the current
+//! `end`, and then calls `batch` until it gets there, storing each batch's end position at its destination. A
+//! batch is first collected in a temporary file, the spool, because its columns are inferred from all of its
+//! records.
+//!
+//! Normally, every record becomes a row. In a merge (`Range::latest`), only the latest record of each key
+//! does, and a tombstone deletes its key. Offsets order records only within a partition, and adding
+//! partitions moves keys, so a merge orders a key's records in different partitions by their timestamps.
+//!
+//! That must also work across batches. If the first batch delivers a key's record of 10:05 from partition 3,
+//! and the second finds one of 10:00 in partition 0, the second must skip it. `History` therefore remembers
+//! the keys of all batches up to the end of the range.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::{self, ControlFlow};
@@ -37,7 +47,10 @@ pub(super) struct Position {
     /// Until a merge of several partitions has reached the end of its range, the offsets at which it started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     merge_start: Option<Vec<i64>>,
-    /// When the topic ended here or, during a merge, where that started. Only the merge of a compacted topic stores it.
+    /// The time at which these offsets were the end of the topic. Batches before the last one of a merge keep
+    /// the time of the position that the merge started from.
+    ///
+    /// Only a merge of a compacted topic stores it, to warn if tombstones may have expired unread.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     as_of: Option<SystemTime>,
 }
@@ -50,8 +63,10 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns the index for the batch that starts at `from`, unless that is the first of its merge. Reads the
-    /// earlier batches again if another process has collected them.
+    /// Returns the keys of the batches before `from`, or `None` if no merge is under way at that position.
+    ///
+    /// `known` is the history that this process has kept. If it is missing or does not end at `from`, as
+    /// after a restart, the index is rebuilt by reading the earlier batches again.
     fn resume(
         known: Option<History>,
         cluster: &Cluster,
@@ -126,7 +141,9 @@ pub(super) fn batch(
     let first_offsets = starts(&unread);
     let mut flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     if flow.is_continue() && !unread.iter().all(ops::Range::is_empty) {
-        // A partition has ended early. That is a gap only if it does so again, with a leader that has caught up.
+        // A partition ended before its range did. Either its last offsets have no records, or its leader is
+        // lagging. `unread_offsets` fails in the second case. Otherwise, read once more, and accept what
+        // remains unread as a gap.
         unread = unread_offsets(&cluster.offsets(&topic)?, Some(&starts(&unread)), &to.offsets)?;
         flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     }
@@ -145,6 +162,8 @@ pub(super) fn batch(
     if range.latest
         && let Some(retention) = cluster.tombstone_retention(name)?
     {
+        // A compacted topic keeps tombstones only for `retention`. If the last read is older than that,
+        // deletions may have been missed.
         let previous = from.and_then(|from| from.as_of);
         let is_overdue = previous.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > retention);
 
@@ -229,14 +248,15 @@ struct Collector {
     spool: Spool,
     spooled: usize,
     fields: Fields,
-    /// `None` if every record becomes a row.
+    /// In a merge, the latest record of each key. `None` if every record becomes a row.
     latest: Option<HashMap<String, Latest>>,
     rejected: Vec<String>,
     warnings: BTreeSet<&'static str>,
     /// The number of records so far, including those that do not become rows.
     records: i64,
-    /// The size of all records so far, and the memory that their keys and reasons take.
+    /// The size of all records so far.
     bytes: usize,
+    /// An estimate of the bytes that `latest` and `rejected` take in memory.
     memory: usize,
 }
 
@@ -294,6 +314,7 @@ impl Collector {
 
     /// Adds a record, unless the batch is full.
     fn add(&mut self, record: &BorrowedMessage<'_>, earlier: Option<&Keys<'_>>) -> Result<ControlFlow<()>> {
+        // The first record is always taken, however large, so that every batch makes progress.
         let bytes = self.bytes + record.key_len() + record.payload_len() + KEY_OVERHEAD;
         if self.bytes > 0 && (bytes > MAX_BATCH_BYTES || self.memory > MAX_KEY_BYTES) {
             return Ok(ControlFlow::Break(()));
@@ -302,6 +323,8 @@ impl Collector {
         self.bytes = bytes;
         self.records += 1;
 
+        // Within a partition, records arrive in order, so the new one wins. Between partitions, the later
+        // timestamp wins. If the timestamps are equal or missing, the record is rejected.
         let own = Origin::of(record);
         let accepted = match self.previous(record, earlier)? {
             Some(other) if other.partition != own.partition => {
@@ -363,6 +386,8 @@ impl Collector {
         let own = record::metadata_columns(latest.is_some());
         let members = infer::stream_columns(&fields);
 
+        // In a merge, the spool also holds records that later ones have superseded. `current` has the numbers
+        // of those to emit.
         let current: Option<HashSet<usize>> =
             latest.as_ref().map(|latest| latest.values().filter_map(|record| record.number).collect());
         let tombstones = latest.into_iter().flatten().filter(|(_, record)| record.number.is_none());

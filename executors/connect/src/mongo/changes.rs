@@ -1,7 +1,12 @@
-//! A collection as a stream: all its documents first, and then those that a [change stream] names (ADR 96).
+//! Reads a collection incrementally: all its documents first, and then those that have changed (ADR 96).
 //!
-//! Only the keys are taken from the events. Each is looked up, and is a deletion if it is not found. A batch can
-//! therefore be newer than its position, which is harmless: the next one names the same keys again.
+//! A position is a MongoDB cluster time. The transfer asks for the current `position`, and calls `batch`
+//! until it gets there. A batch takes only the `_id`s from the events of the [change stream], and then looks
+//! up the current documents. A document that is not found, or no longer matches the query, is a deletion.
+//!
+//! A batch can therefore be newer than its position. If a document changes at the times 5 and 12, the batch
+//! that ends at 10 may already deliver the second version. That is harmless: the next batch sees the event at
+//! 12, and delivers the document again, and the destination merges rows by key.
 //!
 //! [change stream]: https://www.mongodb.com/docs/manual/changeStreams/
 
@@ -25,7 +30,8 @@ use crate::stream::{self, KEY_OVERHEAD, MAX_KEY_BYTES};
 const LOOKUP_KEYS: usize = 1000;
 /// The code of the error `ChangeStreamHistoryLost`.
 const HISTORY_LOST: i32 = 286;
-/// Bounds the memory for the reasons, because the first batch has all documents.
+/// Maximum number of rejected documents in a batch. The reason for each is kept in memory, and the first
+/// batch covers the whole collection.
 const MAX_REJECTED: usize = 100_000;
 const PRIMARY: SelectionCriteria = SelectionCriteria::ReadPreference(ReadPreference::Primary);
 
@@ -39,7 +45,7 @@ struct Position {
     fields: KnownFields,
 }
 
-/// An event, as far as it is requested.
+/// The fields of a change event that `changed_keys` requests.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Event {
@@ -136,6 +142,8 @@ fn key_of(id: Bson) -> Result<Key> {
 }
 
 /// Returns the keys of the documents that changed after `from`, and the time up to which they are complete.
+///
+/// That time is before `to` if the keys have reached their memory limit.
 fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64)> {
     let mut keys = BTreeSet::new();
     let mut memory = 0;
@@ -152,6 +160,8 @@ fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64
 
     loop {
         let Some(event) = events.next_if_any().map_err(stream_failure)? else {
+            // An empty reply does not prove that there are no more events. The resume token shows how far the
+            // server has scanned.
             if time_of(events.resume_token()).ok_or_else(unknown_token)? >= to {
                 return Ok((keys, to));
             }
@@ -162,7 +172,8 @@ fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64
         if time > to {
             return Ok((keys, to));
         }
-        // The events of a transaction have the same time, so they stay together.
+        // End a full batch only where the time advances. The events of a transaction share one time, and the
+        // next batch starts after `reached`, so it would miss the rest of them.
         if time > reached && memory > MAX_KEY_BYTES {
             return Ok((keys, reached));
         }
@@ -212,6 +223,7 @@ fn stream_failure(error: error::Error) -> Error {
     }
 }
 
+/// Collects the documents of one batch in a temporary file, and infers their columns.
 struct Collector<'a> {
     mongo: &'a Mongo,
     spool: Spool,
@@ -267,6 +279,7 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
+    /// Adds the current document of each key, and records a deletion for each key that has none.
     fn look_up(&mut self, keys: &[Key]) -> Result<()> {
         let id = |key: &Key| Ok(Document::from_reader(&key[..]).map_err(malformed)?.remove(ID));
         let ids = keys.iter().map(id).collect::<Result<Vec<Option<Bson>>>>()?;
@@ -282,12 +295,13 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
-    /// Makes the columns hold a document, or returns why they cannot.
+    /// Adds or widens columns so that the document fits, or returns why that is impossible.
     fn add_columns(&mut self, document: &RawDocument) -> Result<(), String> {
         let mut types = schema::inspect(self.mongo, document)?;
         for (name, found) in &mut types {
             if self.mongo.is_exact(name) {
-                // Only JSON can show that a later document lacks the field.
+                // A copy into another collection must distinguish null from a missing field, which only a
+                // JSON column can. Any later document may lack the field, so use JSON from the start.
                 *found = Some(schema::exact_type());
             } else if *name == ID
                 && let Some((known, found)) = self.key_type.as_ref().zip(found.as_ref())

@@ -1,8 +1,16 @@
-//! Loads a collection through a staging collection with the same options and indexes.
+//! Writes rows to a MongoDB collection, through a staging collection with the same options and indexes.
 //!
-//! The staging collection rejects duplicate keys and invalid documents before the destination changes. A
-//! replacement then renames it, which is atomic. A merge runs `$merge`, which is not, but can be repeated.
-//! An append is a merge that the next load completes after a failure.
+//! The staging collection rejects duplicate keys and invalid documents before the destination changes. The
+//! commit then publishes the documents, along with the checkpoints in which an incremental transfer records
+//! how far it has got. How it does so depends on the mode:
+//!
+//! - A replacement renames the staging collection over the destination, which is atomic.
+//! - A merge runs `$merge`, and then saves the checkpoints. That is not atomic, but can be repeated.
+//! - An append first records the staging collection as committed, and then merges it into the destination. If
+//!   that is interrupted, the next load completes it.
+//!
+//! Of two concurrent loads, the later one wins: it drops the staging collection of the earlier one, whose
+//! commit then fails.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -39,8 +47,10 @@ pub(super) struct Staging {
     rows: u64,
     /// The IDs of the documents that a merge deletes.
     deleted: Vec<Bson>,
+    /// The fields in which a merge replaces a value with a plainer type, such as a date with its text.
     retyped: BTreeSet<String>,
-    /// The collection does not hold a committed append.
+    /// True if the staging collection may be dropped with this value. False once it may hold a committed
+    /// append.
     is_disposable: bool,
 }
 
@@ -55,7 +65,10 @@ impl Staging {
     ) -> Result<Staging> {
         let database = &databases.own;
         let text_id = columns.iter_mut().find(|column| column.name == ID && column.kind == Type::Text);
-        // Other stores keep an ObjectId as text, which would not match the document that it came from.
+
+        // Other stores keep an ObjectId as text, which would not match the document that it came from. So
+        // convert the text back if the destination uses ObjectIds. BSON sorts by type first, so it is enough
+        // to check the lowest and the highest ID.
         if let Some(id) = text_id
             && mode != Mode::Replace
             && let [Bson::ObjectId(_), Bson::ObjectId(_)] = catalog::id_bounds(database, destination)?[..]
@@ -149,8 +162,10 @@ impl Staging {
         ))
     }
 
-    /// Fails if the destination has the ID of one of the documents only in another type, so that it would get a
-    /// duplicate. That happens to IDs that have passed through a text file.
+    /// Fails if the destination has one of the documents under an ID of another type.
+    ///
+    /// IDs lose their types in a text file. If the stored ID `7` comes back as `"7"`, the load would add a
+    /// second document instead of matching the first.
     fn ensure_same_id_types(&self, documents: &[RawDocumentBuf]) -> Result<()> {
         let is_exact = |index: &usize| value::is_native(&self.encoder.columns[*index], CANONICAL);
         if self.mode == Mode::Replace || self.encoder.key.iter().all(is_exact) {
@@ -176,7 +191,8 @@ impl Staging {
         Ok(())
     }
 
-    /// Notes the fields in which merging the documents would lose a type that text and plain JSON do not have.
+    /// Compares the documents with those that a merge would replace, and adds the fields that would lose
+    /// their BSON type to `retyped`.
     fn note_lost_types(&mut self, documents: &[RawDocumentBuf]) -> Result<()> {
         let is_plain = |column: &&Column| {
             matches!(column.kind, Type::Text | Type::Json) && !value::is_native(column, CANONICAL)
@@ -289,7 +305,8 @@ impl Load for Staging {
 
         match self.mode {
             Mode::Replace => {
-                // The collection keeps its UUID, so its checkpoints take effect with the rename.
+                // Checkpoints are tied to a collection's UUID, which a rename preserves. Saving them for the
+                // staging collection thus makes them take effect atomically with the rename.
                 if let Some(next) = next {
                     store.save(filter, staging, next)?;
                 }
@@ -307,7 +324,9 @@ impl Load for Staging {
 
                 let merge = doc! { "$merge": { "into": destination, "whenMatched": "replace" } };
                 self.collection.aggregate([merge]).run().map_err(failure)?;
-                // A collection that was dropped just before is merged as an empty one.
+
+                // If another load has just dropped the staging collection, `$merge` succeeds without writing
+                // anything. The checkpoints must not advance in that case.
                 self.ensure_intact()?;
 
                 let Some(next) = next else { return Ok(()) };
@@ -318,6 +337,8 @@ impl Load for Staging {
                 // The commit may take effect even if its reply is lost, so the staged documents must stay.
                 self.is_disposable = false;
                 store.commit_append(filter, staging, next)?;
+
+                // Reading the checkpoints also completes a committed append.
                 store.read().map(drop)
             }
         }
@@ -338,7 +359,8 @@ fn take_over(database: &Database, destination: &str, mode: Mode) -> Result<Strin
     let prefix = format!("{PREFIX}{destination}.");
     let staging = format!("{prefix}{}", ObjectId::new());
 
-    // The list comes first, so that it has no collection of a load that takes over later.
+    // List the collections before taking over. A list made afterwards could include the staging collection of
+    // an even newer load, which must not be dropped.
     let names = database.list_collection_names().run().map_err(failure)?;
     CheckpointStore { database, destination }.take_over(&staging, mode == Mode::Append)?;
 
@@ -403,6 +425,7 @@ impl Encoder {
         for (column, text) in self.columns.iter().zip(row) {
             match text {
                 Some(text) => document.insert(&column.name, value::from_text(text, column)?),
+                // In a JSON column, NULL stands for a missing field, and the text `null` for null.
                 None if column.kind == Type::Json => continue,
                 None => document.insert(&column.name, Bson::Null),
             };

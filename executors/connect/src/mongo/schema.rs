@@ -1,4 +1,12 @@
-//! The columns of a collection, and the types in which a collection keeps the columns of other stores.
+//! Infers the columns of a MongoDB collection, and chooses BSON types for the columns of other stores.
+//!
+//! Each top-level field becomes a column whose type is widened until it holds all of the field's values.
+//! Nested documents, arrays and BSON types without a portable equivalent become JSON. A column's native type
+//! is an additional tag, from which a MongoDB destination restores the BSON type.
+//!
+//! In a copy between collections, fields are exact (`Mongo::is_exact`): nothing may be lost. An ordinary
+//! column would unify mixed types, and turn a missing field into null, so such fields travel as canonical
+//! Extended JSON instead.
 
 use berth_connector::{Column, Error, ErrorKind, Since, Type};
 use bson::spec::BinarySubtype;
@@ -99,7 +107,9 @@ pub(super) fn describe(mongo: &Mongo, since: Option<&Since>) -> Result<Vec<Colum
     let database = &mongo.databases.own;
     let mut fields = Fields::default();
 
-    // A key must have the same text in every run, whichever documents are new.
+    // An incremental read scans only recent documents, but the type of `_id` must not depend on which those
+    // are, or the same key could be spelled differently in the next run. So include the types of the lowest
+    // and the highest ID of the whole collection.
     if since.is_some()
         && mongo.pipeline.is_empty()
         && catalog::has_id_index(database, mongo.collection.name())?
@@ -119,7 +129,8 @@ pub(super) fn describe(mongo: &Mongo, since: Option<&Since>) -> Result<Vec<Colum
         })
     })?;
 
-    // Even a result without documents needs a column, and the one that `since` compares.
+    // Even if no document matched, the result needs at least one column, and must include the column that
+    // `since` compares. If that has no values, it gets the type of the bound.
     if fields.iter().next().is_none() {
         fields.widen(ID, None);
     }

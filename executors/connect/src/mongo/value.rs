@@ -1,4 +1,10 @@
-//! Converts between BSON values and the text forms of the protocol.
+//! Converts between BSON values and the text in which the connector protocol carries values between stores.
+//!
+//! A column's portable type selects the conversion. Its native type can refine that: `OBJECT_ID` marks text
+//! that stands for an `ObjectId`, and `CANONICAL` marks Extended JSON that keeps every BSON type.
+//!
+//! Data that is exported to a text file and loaded again loses its types, so the number `7` may return as the
+//! string `"7"`. A load detects that with `lookalikes` for IDs, and with `loses_type` for other fields.
 
 use std::ops::Range;
 
@@ -15,8 +21,11 @@ const MILLIS: Unit = Unit::with_digits(3);
 /// The BSON dates of the years 1 to 9999.
 pub(super) const ISO_DATES: Range<i64> = -62_135_596_800_000..253_402_300_800_000;
 
-/// Returns the value of a column for a field, or `None` if the field has another type. Null is NULL, except in a
-/// JSON column, where NULL stands for a missing field.
+/// Converts a field's value for a column. Returns `Some(None)` for NULL, and `None` if the value does not fit
+/// the column's type.
+///
+/// BSON's null becomes NULL, except in a JSON column. There it is the text `null`, because NULL stands for a
+/// missing field.
 pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<String>> {
     use RawBsonRef as Raw;
 
@@ -107,7 +116,10 @@ fn ids_written_as(text: &str) -> Vec<Bson> {
     parsed.into_iter().flatten().collect()
 }
 
-/// Returns `true` if `new`, or a value in it, has the type that its counterpart in `stored` gets in a text file.
+/// Returns `true` if `new` seems to have lost the type of `stored` by passing through a text file.
+///
+/// An example is a stored date that is replaced by the string `2024-05-01T00:00:00Z`. Documents and arrays
+/// are compared member by member.
 pub(super) fn loses_type(stored: &Bson, new: &Bson) -> bool {
     let is_number = |value: &Bson| {
         matches!(value, Bson::Int32(_) | Bson::Int64(_) | Bson::Double(_) | Bson::Decimal128(_))
@@ -124,7 +136,8 @@ pub(super) fn loses_type(stored: &Bson, new: &Bson) -> bool {
         (_, Bson::String(_)) => lookalikes(new).iter().any(|meant| {
             meant.element_type() == stored.element_type() || is_number(meant) && is_number(stored)
         }),
-        // The type of a JSON number follows from its value, so one with another value may rightly have another type.
+        // A JSON number gets its BSON type from its value. Report a loss only if the stored number itself
+        // would come back in the other type, like the 64-bit integer 5 or the double 2.0.
         (Bson::Int64(stored), Bson::Int32(_)) => i32::try_from(*stored).is_ok(),
         (Bson::Double(stored), Bson::Int32(_) | Bson::Int64(_)) => stored.fract() == 0.0,
         (Bson::Decimal128(_), _) => is_number(new),

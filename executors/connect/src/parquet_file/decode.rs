@@ -1,4 +1,8 @@
-//! Converts Arrow arrays to the text forms of the protocol. Lists, maps and structs become JSON.
+//! Converts the Arrow arrays that are read from a Parquet file to the rows of the connector protocol.
+//!
+//! The protocol has a small set of portable types, and carries every value as text. `column` chooses the type
+//! of a field, and `value` formats one cell. There are no unsigned types, so an unsigned integer gets a wider
+//! signed one. Lists, maps and structs become JSON.
 
 use std::fs::File;
 use std::ops::RangeInclusive;
@@ -86,7 +90,8 @@ pub(super) fn value(
         return Ok(None);
     }
 
-    // The shortest text of a floating-point number denotes another number in a wider type.
+    // A float's shortest text identifies it only within its own type. The `f32` that prints as `0.1` is
+    // really 0.10000000149..., so a wider column needs more digits.
     let text = match (array.data_type(), kind) {
         (DataType::Float32, Type::Float64 | Type::Numeric) => {
             Some(text::format_numeric(at::<Float32Type>(array, index).into()))
@@ -233,6 +238,9 @@ fn scalar_to_json(kind: Type, text: String) -> Option<Value> {
 }
 
 /// Rejects the legacy INT96 timestamps that the library would silently wrap around.
+///
+/// The library converts them to 64-bit nanoseconds, after which an overflow cannot be detected. So these
+/// columns are read an extra time, in their raw form.
 pub(super) fn check_int96(path: &Path, reader: &Reader) -> Result<(), String> {
     let columns = reader.parquet_schema().columns().iter().enumerate();
     for (index, column) in columns.filter(|(_, column)| column.physical_type() == PhysicalType::INT96) {

@@ -1,4 +1,9 @@
-//! The names and columns of tables.
+//! Looks up tables and columns in the system catalog of Oracle or SQL Server, and writes their names as SQL.
+//!
+//! A column has two descriptions, between which this module converts. A `Field` is the database's: the stored
+//! name and the native type, such as `ORDER_ID NUMBER(9,0)`. A `Column` is the portable one that other stores
+//! see, here `order_id` of the type `Int32`. The type parameter `D` supplies each database's catalog queries
+//! and type mapping.
 
 use std::fmt;
 
@@ -68,6 +73,9 @@ impl Field {
     }
 
     /// Creates the field in which a new table stores a column. `native` overrides its type.
+    ///
+    /// Without an override, a column from the same kind of database keeps its native type, and any other gets
+    /// the dialect's default for its portable type.
     pub(super) fn for_column<D: Dialect>(column: &Column, native: Option<&str>) -> Field {
         let own =
             column.native_type.as_deref().and_then(|name| name.strip_prefix(D::SCHEME)?.strip_prefix(':'));
@@ -169,7 +177,10 @@ pub(super) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Oracle's `ORDER_ID` is `order_id` elsewhere: each is the name that needs no quotes.
+/// Returns the name that other stores see for a stored name.
+///
+/// Oracle stores unquoted names in uppercase, so `ORDER_ID` becomes `order_id`, which needs no quotes
+/// elsewhere. A name that needs quotes in Oracle, such as `OrderId`, is unchanged.
 pub(super) fn column_name<D: Dialect>(stored: &str) -> String {
     let is_folded = D::FOLDS_TO_UPPERCASE && is_simple(stored, char::is_ascii_uppercase);
     if is_folded { stored.to_ascii_lowercase() } else { stored.to_owned() }
@@ -235,7 +246,8 @@ impl<D: Dialect> Database<D> {
         count.parse().map_err(|_| unexpected("an invalid count"))
     }
 
-    /// Creates a table for Berth's own records. That needs no privilege if it exists.
+    /// Creates a table for Berth's own records. It looks for the table first, so that a user who may not
+    /// create tables can use an existing one.
     pub(super) fn ensure_table(&self, name: &TableName, fields: &[Field]) -> Result<()> {
         if self.table(name)?.is_some() {
             return Ok(());

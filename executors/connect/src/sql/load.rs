@@ -1,4 +1,12 @@
 //! Loads a table: the rows go to a staging table, and one transaction publishes them.
+//!
+//! This serves Oracle and SQL Server, whose differences are in the dialect `D`. A `Column` describes incoming
+//! values, and a `Field` is the database's column that receives them.
+//!
+//! 1. `Staged::start` matches columns to fields, and creates the temporary staging table.
+//! 2. `add` fills it, and rejects bad rows individually. The destination is not touched yet.
+//! 3. `commit` creates or extends the destination, locks it, and replaces, appends or merges the rows. The
+//!    same transaction updates the checkpoints, in which an incremental transfer records how far it has got.
 
 use std::collections::BTreeMap;
 
@@ -51,6 +59,7 @@ impl Target {
                 }
                 None if table.is_none() => Field::for_column::<D>(column, native),
                 None => {
+                    // A column that is added to an existing table must allow NULL for the existing rows.
                     let optional = Column { required: false, key: None, ..column.clone() };
                     let field = Field::for_column::<D>(&optional, native);
                     added.push(field.clone());
@@ -61,6 +70,7 @@ impl Target {
             fields.push(field);
         }
 
+        // A part of the primary key does not identify a row, so it is treated as no key at all.
         let key_width = catalog::primary_key(&fields).len();
         let has_key = key_width > 0 && key_width >= catalog::primary_key(&existing).len();
         if !has_key {
@@ -133,7 +143,8 @@ pub(super) fn map<D: Dialect>(
     let fields = Target::find(database, name, columns, types)?.fields;
     let mapped = columns.iter().zip(fields).map(|(column, field)| {
         let stored = Column { name: column.name.clone(), ..field.to_column::<D>() };
-        // JSON is usually stored as text. An array must arrive there as JSON too.
+        // JSON that is stored in a text column keeps the type JSON, so that the transfer sends arrays in JSON
+        // syntax.
         if (column.kind, stored.kind) == (Type::Json, Type::Text) {
             Column { kind: Type::Json, ..stored }
         } else {
@@ -172,7 +183,10 @@ impl<D: Dialect> Staged<D> {
         Ok(Staged { database, name, target, mode, rows, deletions: None })
     }
 
-    /// Creates the table or adds its new columns. Must start the transaction, because Oracle commits here.
+    /// Creates the table or adds its new columns, locks it, and checks that it was not replaced during the
+    /// load.
+    ///
+    /// This must be the first step of the transaction, because DDL in Oracle commits everything before it.
     fn define_table(&self) -> Result<Table> {
         let session = &self.database.session;
         let name = &self.name;
@@ -235,7 +249,9 @@ impl<D: Dialect> Staged<D> {
 
         let affected = session
             .modify(&format!("MERGE INTO {name} d USING {staging} s ON ({on}){update} {insert}"), &[&[]])?;
-        // Without an update, existing rows do not count.
+
+        // If all columns belong to the key, the statement has no `UPDATE` clause. `affected` then excludes
+        // the rows that already existed, and cannot be compared with `count`.
         if others.is_empty() { Ok(()) } else { server::ensure_complete(affected, count) }
     }
 

@@ -1,4 +1,9 @@
 //! SQL Server 2016 or later, and Azure SQL. See the Transact-SQL reference, in particular "CAST and CONVERT".
+//!
+//! The parent module reads and loads tables, and gets all SQL that is specific to SQL Server from this
+//! `Dialect`. `kind` maps a native type to a portable one, and `type_for` does the reverse for new columns.
+//! Decimals and times travel as text, so `select` and `parameter` wrap them in conversions that the server
+//! performs. In the catalog queries, `@P1` is the schema and `@P2` the table.
 
 mod session;
 
@@ -156,9 +161,11 @@ impl Dialect for SqlServer {
 
     fn declare(Field { native, kind, .. }: &Field) -> String {
         match native.base.as_str() {
-            // A copy of a row version must keep its value.
+            // The server generates the values of a `timestamp` (row version) column, so a copy needs a plain
+            // binary column to keep the original ones.
             "timestamp" => "binary(8)".into(),
-            // A staging table would get the collation of `tempdb`.
+            // Loads go through a temporary table, whose text columns would otherwise get the collation of
+            // `tempdb` instead of that of the destination's database.
             base if *kind == Some(Type::Text) && base != "xml" && native.collation.is_none() => {
                 format!("{native} COLLATE DATABASE_DEFAULT")
             }
@@ -199,7 +206,8 @@ impl Dialect for SqlServer {
             Some(Type::Date | Type::Time { .. } | Type::Timestamp { .. } | Type::TimestampTz { .. }) => {
                 format!("CONVERT({native}, @P{number}, 121)")
             }
-            // A watermark minus its lookback may be outside the column's range.
+            // Use the widest type. An incremental read compares the column with the highest value seen so far
+            // minus a margin, which may be outside the column's range.
             Some(Type::Int16 | Type::Int32 | Type::Int64) => format!("CONVERT(bigint, @P{number})"),
             Some(Type::Decimal { scale, .. }) => {
                 format!("CONVERT(decimal({MAX_PRECISION},{scale}), @P{number})")
@@ -208,7 +216,10 @@ impl Dialect for SqlServer {
         }
     }
 
-    /// An escaped quote (`''`) needs no special case, because it reads as the end of one string and the start of another.
+    /// Returns `true` if `sql` ends inside a string, a quoted name or a comment.
+    ///
+    /// An escaped quote (`''`) needs no special case, because it reads as the end of one string and the start
+    /// of another.
     fn ends_in_quotes(mut sql: &str) -> bool {
         const PAIRS: [(&str, &str); 5] = [("'", "'"), ("\"", "\""), ("[", "]"), ("--", "\n"), ("/*", "*/")];
         let first_opening = |sql: &str| {

@@ -1,4 +1,9 @@
 //! Oracle Database 12.2 or later. See its SQL Language Reference, and its Reference for the catalog's views.
+//!
+//! The parent module reads and loads tables, and gets all SQL that is specific to Oracle from this `Dialect`.
+//! `kind` maps a native type to a portable one, and `type_for` does the reverse for new columns. Decimals and
+//! times travel as text, and `select` and `parameter` add the conversions that this takes. In the catalog
+//! queries, `:1` is the schema and `:2` the table.
 
 mod session;
 
@@ -82,6 +87,8 @@ impl Dialect for Oracle {
         let digits = || native.argument(0, 6).filter(|digits| *digits <= MAX_DIGITS);
         Some(match native.base.as_str() {
             "boolean" => Type::Bool,
+            // The arguments are the precision (0 if absent) and the scale. Every integer of up to 4, 9 or 18
+            // digits fits into 16, 32 or 64 bits.
             "number" => match (native.argument(0, 0)?, native.argument::<u16>(1, 0)) {
                 (1..=4, Some(0)) => Type::Int16,
                 (5..=9, Some(0)) => Type::Int32,
@@ -206,8 +213,11 @@ impl Dialect for Oracle {
         INSERT_ROWS
     }
 
-    /// A private temporary table cannot have a key. A global one outlives a killed load, so the next load finds it by
-    /// its name, and drops it.
+    /// Returns the name of the table that holds a load's rows until its commit, and the statement that
+    /// creates it.
+    ///
+    /// The table is a global temporary one, because a private one cannot have a key. Its definition outlives
+    /// a killed load, so the next load finds it by its name, and drops it.
     fn staging_table(name: &str, definition: &str) -> (String, String) {
         let create = format!("CREATE GLOBAL TEMPORARY TABLE {name} ({definition}) ON COMMIT PRESERVE ROWS");
         (name.to_owned(), create)

@@ -1,4 +1,15 @@
 //! Reads a table or a query, whole or in ranges of the first column of its primary key.
+//!
+//! The ranges are called splits, and let several processes read one Oracle or SQL Server table in parallel.
+//! To divide 900 rows into three, `plan` looks up the keys of rows 301 and 601. If those are 410 and 977, the
+//! splits are:
+//!
+//! ```text
+//! ["id",null,"410"]   ["id","410","977"]   ["id","977",null]
+//! ```
+//!
+//! An incremental read also has a watermark (`Selection::since`), and selects only the rows in which a column
+//! is NULL or at least that value.
 
 use berth_connector::{Column, Error, ErrorKind, Row, Selection, Type};
 use serde_json::json;
@@ -74,7 +85,8 @@ impl<'a, D: Dialect> Source<'a, D> {
         let step = rows.div_ceil(count);
         let positions = join((1..count).map(|part| (part * step + 1).to_string()), ", ");
 
-        // Text is compared with Unicode parameters, which SQL Server may order differently from the column's own type.
+        // The bounds must ascend in the order in which `read` compares them. It binds text as Unicode, which
+        // SQL Server may order differently from a `varchar` column, so sort by the converted value.
         let order = if key.kind == Some(Type::Text) { D::select(key) } else { key.quoted() };
         let numbered = format!("SELECT {}, ROW_NUMBER() OVER (ORDER BY {order}) berth_row", key.quoted());
         let sql = format!(

@@ -2,6 +2,10 @@
 //!
 //! Numbers and times travel as text, which the server converts. Both directions go through [`normalize`], so a value
 //! that was stored exactly is read back as the same text.
+//!
+//! For example, `1.5`, `+01.500` and `15e-1` all become `1.50` in a column with two decimal places. Nothing
+//! is rounded: `1.505` keeps its digits, and so differs from what that column would store. "The protocol"
+//! below is the connector protocol, which carries rows between stores as text.
 
 use std::str::FromStr;
 

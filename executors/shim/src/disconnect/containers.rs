@@ -3,6 +3,11 @@
 //!
 //! An `exec` task's timeout is enforced by its shim, but the container engine has no such feature. One shared
 //! process is used because a process per container would have nothing else to do.
+//!
+//! A disconnect timeout limits how long a task may run while its node cannot reach the servers, which may
+//! start it elsewhere. The agent writes a timeout record for each container into a directory, which the
+//! monitor polls. Two lock files there assign the roles: the active monitor holds `lock`, and the standby
+//! holds `standby` while it blocks on `lock`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -189,7 +194,8 @@ fn stop_and_mark(socket: PathBuf, record: ContainerTimeout, grace: Duration) -> 
     let _ = thread::Builder::new().spawn(move || marked.send(File::create(file).is_ok()));
     let _ = is_marked.recv_timeout(DISK_TIMEOUT);
 
-    // The engine might thaw the container to deliver its stop signal.
+    // A frozen container must not run again, but the engine might thaw it to deliver the stop signal. Kill it
+    // through its cgroups instead.
     if cgroups.is_frozen() {
         return cgroups.kill(KILL_AFTER).unwrap_or(false);
     }

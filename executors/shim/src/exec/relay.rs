@@ -1,6 +1,10 @@
-//! Relays input and output between the client and the command.
+//! Relays input and output for `berth exec`, which runs a command inside a running task.
 //!
-//! The relay is single-threaded, because a process that has joined another PID namespace cannot create
+//! On one side is a socket that carries frames from and to the client, and on the other are the command's
+//! pipes or pseudoterminal. When the command exits, its remaining output is forwarded before its exit code.
+//! If the client disconnects first, the command is killed.
+//!
+//! The relay is a single poll(2) loop, because a process that has joined another PID namespace cannot create
 //! threads.
 
 use std::fs::File;

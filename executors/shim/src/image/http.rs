@@ -1,5 +1,9 @@
-//! HTTP requests on behalf of a tenant. They start in the host's network, where the firewall for tasks does not
-//! apply, so every connection is checked here instead: to a registry, to its token service, or after a redirect.
+//! The HTTP client that pulls container images, with protection against server-side request forgery.
+//!
+//! A tenant chooses the registry, and the registry chooses its token service and the targets of redirects.
+//! The requests start in the host's network, where the firewall for tasks does not apply, so a tenant could
+//! use them to reach addresses that its tasks cannot. Every connection is therefore checked against
+//! `AddressRules`. In this file, the type `Agent` is a `ureq` client.
 
 use std::fs;
 use std::io;
@@ -153,7 +157,8 @@ impl HttpClient {
             return Ok(&self.direct);
         }
 
-        // Behind a proxy, public names often do not resolve on the node.
+        // The proxy resolves the name itself, so only the addresses that the node finds can be checked. A
+        // failed lookup is no error, because public names often do not resolve behind a proxy.
         let addresses = url.socket_addrs(|| None).unwrap_or_default();
         self.rules.check(url.host_str().unwrap_or_default(), &addresses)?;
         Ok(agent)

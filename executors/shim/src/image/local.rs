@@ -1,5 +1,10 @@
 //! Reads the images that an operator has put on a node: the output of `docker save` or an OCI image layout, each as a
 //! directory or an uncompressed tar archive, or else a directory with a root file system.
+//!
+//! As with a registry, `describe` first lists an image's layers, and `write_layer` then streams a layer to
+//! the process that unpacks it. A root file system is presented as an image with one layer, which is archived
+//! on the fly. Its digest covers only the files' metadata, and is computed again after the copy to detect
+//! changes.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};

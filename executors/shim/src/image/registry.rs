@@ -1,5 +1,9 @@
 //! The "pull" workflow of the OCI Distribution Specification, with the token authentication that the CNCF
 //! Distribution project describes.
+//!
+//! The first request is anonymous. If the registry answers 401, its `WWW-Authenticate` challenge either names
+//! a token service or asks for Basic authentication. The client obtains the authorization, repeats the
+//! request with it, and keeps it for later requests.
 
 use std::fmt;
 use std::io::Read;
@@ -116,7 +120,8 @@ impl Client {
 
         let result = self.http.request(method, &url, accept, self.authorization.as_deref());
 
-        // Like Docker, do without TLS where the traffic does not leave the host.
+        // Like Docker, fall back to plain HTTP for a registry on the loopback interface, where the traffic
+        // does not leave the host.
         let may_drop_tls = !plain_http && is_loopback(&url) && self.authorization.is_none();
         let (response, responder) = match result {
             Ok(answer) => answer,
@@ -124,7 +129,7 @@ impl Client {
                 self.repository.plain_http = true;
                 let response = self.request(method, path, accept)?;
 
-                // This is how a server with TLS answers plain HTTP.
+                // A TLS server answers plain HTTP with 400, so the original TLS error is the one to report.
                 if response.status() == StatusCode::BAD_REQUEST {
                     return Err(tls_failure);
                 }
@@ -133,7 +138,8 @@ impl Client {
             Err(failure) => return Err(failure),
         };
 
-        // The target of a redirect must not choose who gets the credentials.
+        // Answer only the registry's own challenge. A challenge names the token service, so the target of a
+        // redirect could otherwise have the credentials sent anywhere.
         if response.status() != StatusCode::UNAUTHORIZED || responder.origin() != url.origin() {
             return Ok(response);
         }

@@ -1,8 +1,13 @@
-//! Applies a layer, as "Image Layer Filesystem Changeset" in the OCI Image Format Specification describes it.
+//! Unpacks a layer of a container image, as "Image Layer Filesystem Changeset" in the OCI Image Format
+//! Specification describes it.
 //!
-//! The helper's root directory is an overlay of the layers below, and it is root only in a user namespace. So no
-//! path or link can lead to the host or change a lower layer, and a whiteout is an ordinary deletion, which the
-//! kernel records in the new layer.
+//! A layer is an untrusted tar archive of changes to the layers below it. An entry named `.wh.NAME`, a
+//! whiteout, deletes `NAME`. The agent runs this code in a helper process, which confines itself first: its
+//! root directory becomes an overlayfs mount of the lower layers, with the new layer on top, and it is root
+//! only in a user namespace. So no path or link can lead to the host or change a lower layer, and a whiteout
+//! is an ordinary deletion, which the kernel records in the new layer.
+//!
+//! Every entry is also charged against limits on disk space and memory, which stop decompression bombs.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -94,7 +99,7 @@ fn confine(request: &Unpack) -> io::Result<()> {
 
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC)?;
     overlay.enter(&request.dir)?;
-    // Its descriptors lead into the lower layers.
+    // Close the overlay's file descriptors, which would give direct access to the lower layers.
     drop(overlay);
 
     users.enter_as_root(&[])?;
@@ -135,6 +140,7 @@ impl<R: Read> Read for Metered<'_, R> {
 }
 
 struct NewLayer {
+    /// Maps the image's user and group IDs above 65,535 into the range that the user namespace has.
     large_ids: LargeIds,
     bytes: u64,
     bytes_max: u64,
@@ -151,6 +157,8 @@ impl NewLayer {
         let mut archive = tar::Archive::new(Metered { inner: reader, allowance: &allowance });
         for entry in archive.entries()? {
             let mut entry = entry?;
+            // The part of the allowance that is used up is what the `tar` crate has read to get to this
+            // entry's contents. Charge that as well, and then allow exactly the contents.
             self.charge(entry.size().saturating_add(HEADER_BYTES_MAX - allowance.get()))?;
 
             allowance.set(entry.size());
@@ -184,7 +192,8 @@ impl NewLayer {
         self.remember(parent)?;
         fs::create_dir_all(parent)?;
 
-        // Symlinks give a directory further names, and would hide its depth.
+        // Continue with the real path. A path through a symlink could evade the depth limit, and would not
+        // match `paths` when a whiteout names the same file in another way.
         let parent = &parent.canonicalize()?;
         self.remember(parent)?;
         let path = &parent.join(name);
@@ -222,7 +231,8 @@ impl NewLayer {
             EntryType::Symlink => symlink(link_target, path),
             EntryType::Fifo => Ok(nix::unistd::mkfifo(path, Mode::empty())?),
             EntryType::Link => {
-                // A link to a file of a lower layer copies that file.
+                // A hard link to a file of a lower layer makes overlayfs copy that file into this layer, so
+                // charge its size.
                 let target = resolve_parent(&normalize(&link_target))?;
                 if !self.paths.contains(&target) {
                     self.charge(target.symlink_metadata()?.len())?;
@@ -272,6 +282,9 @@ impl NewLayer {
     }
 
     /// Removes what the lower layers have at `path`.
+    ///
+    /// A whiteout may come after this layer's own entries in the archive, and must not delete them. So a
+    /// directory that this layer uses is kept, and only cleared of inherited entries.
     fn remove_lower(&self, path: &Path) -> io::Result<()> {
         if !self.paths.contains(path) {
             return remove(path);
@@ -286,6 +299,7 @@ impl NewLayer {
         fs::read_dir(dir)?.try_for_each(|entry| self.remove_lower(&entry?.path()))
     }
 
+    /// Adds a path and its ancestors to `paths`, and charges for those that are new.
     fn remember(&mut self, path: &Path) -> io::Result<()> {
         if path.components().count() > DEPTH_MAX {
             return Err(io::Error::other(format!("it is more than {DEPTH_MAX} directories deep")));

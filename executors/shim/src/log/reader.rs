@@ -1,4 +1,11 @@
 //! Reads one log stream, while the attempt is running or after it has finished.
+//!
+//! A task's stdout or stderr is stored in numbered segment files. Offsets count from the first byte that the
+//! task wrote, and a segment's `base` is the offset of its first byte. Next to each segment is an index of
+//! offsets and their write times.
+//!
+//! Rotation and failed writes leave holes. If the segments cover `0..100` and `300..350`, a reader gets 100
+//! bytes, a `Gap` of 200, and 50 bytes. It then gets `Wait`, or `End` once the task's exit record exists.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};

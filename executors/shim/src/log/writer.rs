@@ -1,4 +1,11 @@
 //! Writes one output stream of a task to its log segment files.
+//!
+//! Offsets count from the first byte that the task wrote. Each segment has an index file of offsets and their
+//! write times, whose first entry is the segment's base offset. Bytes that cannot be written advance the
+//! offset too, and the next segment starts after them, so readers see a gap of the right size.
+//!
+//! Segments end at a line boundary if there is one near their size limit. Rotation keeps the start and the
+//! end of the log: with a limit of three segments, opening number 5 leaves 0, 4 and 5.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

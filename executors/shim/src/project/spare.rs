@@ -1,7 +1,14 @@
-//! Passes the unchanged part of a project's copy to the next task of a slot, which is much faster than copying it again.
+//! Passes the unchanged part of a project's copy to the next task, which is much faster than copying it
+//! again.
 //!
-//! A task can restore a file's size and modification time, but not its change time (inode(7)). Whatever has kept that is moved
-//! into new directories, and is never entered again as root.
+//! Each task gets a private copy of its job's uploaded files, the project, as its working directory. A slot
+//! is a sandbox in which the tasks of one run follow each other. When a task ends, `take_unchanged` moves the
+//! files that it has not touched into a spare directory. `hand_over` renames that to the next task's working
+//! directory, so that only the missing files have to be copied.
+//!
+//! No change may leak to the next task. A task can restore a file's size and modification time, but not its
+//! change time (inode(7)), so an entry is reused only if its change time precedes the task's start. A wholly
+//! unchanged directory is moved in one piece, and the copying, which runs as root, never enters it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Metadata};
@@ -38,7 +45,10 @@ impl ChangeTime {
         ChangeTime { tick: tick.unwrap_or_default(), wall: SystemTime::now(), monotonic: Instant::now() }
     }
 
-    /// Returns true if the file last changed in an earlier tick of the clock. Whole seconds cannot show that.
+    /// Returns true if the file last changed strictly before this time.
+    ///
+    /// A change time without a fraction is not trusted: a file system that stores whole seconds could round a
+    /// later change down to before this time.
     fn follows_last_change_of(self, file: &Metadata) -> bool {
         file.ctime_nsec() != 0 && (file.ctime(), file.ctime_nsec()) < self.tick
     }
@@ -107,7 +117,8 @@ impl Comparison {
             return None;
         }
 
-        // The source is `TENANT.DIGEST/files`. The copy names the same owner, so that an erasure finds it.
+        // The source is `TENANT.DIGEST/files`. Name the copy `TENANT.SLOT`, so that it is found when the
+        // files of a deleted tenant are erased.
         let owner = self.project.source.parent()?.file_stem()?;
         let dir = copies.join(format!("{}.{slot}", owner.display()));
         DirBuilder::new().recursive(true).mode(0o700).create(copies).ok()?;
@@ -147,6 +158,8 @@ impl Comparison {
             }
         }
 
+        // A directory that holds one of the task's own `files` differs from the project's, although it has
+        // not changed since the start.
         let has_task_files = self.project.skipped.iter().any(|own| own.starts_with(dir_path));
         if is_unchanged && !has_task_files && unchanged.len() == originals.len() && !originals.is_empty() {
             return Ok(true);

@@ -6,6 +6,13 @@
 //!
 //! `channel` has the messages between the shim and the init. `preloader` forks Python tasks, and `leftovers` finds
 //! what a task has left for its successor.
+//!
+//! A slot is a sandbox that the tasks of one run reuse, and the shim is its supervisor on the host. For each
+//! task, the shim sends a `Request`, and the init reports `Started` and then `Exited`, or else `Failed`. It
+//! accepts another request only after a clean exit, which has left nothing that the next task could notice.
+//!
+//! The preloader is a Python process that imports modules once, and then forks each task. Such a task is the
+//! preloader's child, so its exit status arrives as a message instead of through wait(2).
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -101,7 +108,8 @@ impl<'a> Init<'a> {
         // The previous task may have sent signals to PID 1.
         while let Ok(Some(_)) = self.signals.read_signal() {}
 
-        // The shim blocks until this report, so it must not depend on the preloader.
+        // The shim blocks until it gets `Started`. An existing preloader runs the tenant's code and may never
+        // answer, so in that case send the report before asking for the fork.
         let mut task = if self.preloader.is_some() {
             Report::Started.send(channel);
             self.start(request, output)?
@@ -220,7 +228,8 @@ impl<'a> Init<'a> {
                     let target = if stop.main_only { task.pid } else { Pid::from_raw(-1) };
                     let _ = kill(target, stop.signal);
                 }
-                // A suspended preloader would never report the exit of its fork.
+                // SIGCHLD may mean that the preloader was stopped by a signal. Resume it, or it would never
+                // report the task's exit.
                 Ok(Signal::SIGCHLD) => {
                     if let Some(preloader) = &self.preloader {
                         let _ = kill(preloader.pid, Signal::SIGCONT);
@@ -246,13 +255,15 @@ impl<'a> Init<'a> {
                 task.exit = Some(exit);
                 return Ok(());
             }
-            // Once the preloader has died, its fork is a child of the init.
+            // The preloader has died or broken the protocol. If it is dead, the task has become a child of
+            // the init, and `reap` sees its exit.
             Message::Forked(_) | Message::Closed => {
                 self.preloader = None;
                 return Ok(());
             }
         }
 
+        // The imports have finished or were declined, so the task can start, unless it was stopped meanwhile.
         if task.is_stopping {
             task.exit = Some(Exit::signaled(task.request.stop.signal));
         } else if let Some(output) = task.pending_output.take() {
@@ -281,7 +292,10 @@ impl<'a> Init<'a> {
     }
 }
 
-/// The preloader's exit code never becomes the task's, where it could count as a success or a skip.
+/// Returns the result of a task whose preloader ended before the task could start.
+///
+/// The preloader's exit code is never passed on, because it could mark a task that never ran as succeeded or
+/// skipped.
 fn exit_during_imports(exit: Exit, is_stopping: bool) -> Result<Exit, Failure> {
     match exit.status {
         ExitStatus::Signaled(_) => Ok(exit),

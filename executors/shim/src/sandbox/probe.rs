@@ -1,5 +1,8 @@
 //! Detects which isolation features work on this host by trying them. The result depends on the kernel version and
 //! settings, the privileges of the process, and the seccomp filter of an enclosing container.
+//!
+//! The agent runs the probe as a child process, and reads the result from its exit code: `0x20` plus one bit
+//! for each missing feature. For example, `0x28` means that everything but the sandbox works.
 
 use std::fs::File;
 use std::os::fd::AsFd;

@@ -1,6 +1,13 @@
-//! Replaces the directories of a sandbox's previous task with those of the next. See setns(2) and open_tree(2).
+//! Replaces the directories of a sandbox's previous task with those of the next. See setns(2) and
+//! open_tree(2).
 //!
-//! The init has given up the right to mount, so the shim visits its mount namespace. No task runs there in the meantime.
+//! Tasks that reuse a sandbox each get fresh directories, including `/tmp` and `/dev/shm`. The sandbox's init
+//! (PID 1) has given up the right to mount, so the shim, its supervisor on the host, does this between tasks:
+//!
+//! 1. On the host, it opens the new directories as detached mounts.
+//! 2. It enters the sandbox's mount namespace, and clones the mounts of host paths such as `/tmp/data`, which
+//!    would disappear with the old `/tmp`.
+//! 3. It swaps the directories, attaches those clones again, and returns to the host's namespace.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -47,7 +54,9 @@ pub(super) fn replace(init: &Init, spec: &LaunchSpec, dir: &Path) -> io::Result<
     result
 }
 
-/// Runs `work` in a child that may mount the host's directories in a rootless sandbox. There is no way back from there.
+/// Runs `work` in the sandbox's user namespace, where a shim that is not root has the right to mount.
+///
+/// A process cannot leave a user namespace again, so this uses a child.
 fn in_user_namespace(init: &Init, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let child = sys::clone_process(Namespaces::None, None, || {
         let entered =

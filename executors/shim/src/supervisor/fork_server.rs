@@ -9,6 +9,11 @@
 //!
 //! The shim of a slot that may be reused also gets a [`ShimChannel`], on which it receives further attempts until the
 //! agent closes it.
+//!
+//! A shim supervises one attempt (an execution of a task) at a time, and a slot is the sandbox that
+//! successive attempts share. An attempt is handed over as the path of its directory and two file
+//! descriptors: `order.rec`, the launch spec, whose lock shows that the attempt has a shim, and a pipe for
+//! reporting whether the task has started.
 
 use std::ffi::OsStr;
 use std::fs::File;

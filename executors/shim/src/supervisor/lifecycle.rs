@@ -1,4 +1,15 @@
 //! The lifecycle of a shim: reads the launch spec, starts and supervises the task, and writes the exit record.
+//!
+//! A shim is the process that supervises an attempt, which is one execution of a task. It can outlive the
+//! agent, so it keeps the attempt's state in files, from which a restarted agent recovers it:
+//!
+//! 1. The shim holds a lock on the launch spec, its stdin, for as long as it is responsible for the attempt.
+//! 2. It prepares the task's files, and creates an empty `run.rec`. From then on, the task may have started.
+//! 3. It starts the task, or first a builder if the task's Python environment is not cached, and records the
+//!    processes in `run.rec`.
+//! 4. When the task has ended, it durably writes the result to `exit.rec`.
+//!
+//! If the task has left its sandbox clean, the shim keeps the sandbox, and waits for another attempt.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -89,7 +100,9 @@ struct Shim<'a> {
     process: Process,
     signals: Signals,
     channel: Option<BorrowedFd<'a>>,
+    /// The previous task's sandbox, if it can be reused. Without one, the shim exits after the attempt.
     idle: Option<IdleSandbox>,
+    /// The uploaded files that the previous task has left unchanged, which need not be copied again.
     spare: Option<SpareCopy>,
 }
 
@@ -99,8 +112,9 @@ impl Shim<'_> {
         let dir = std::env::current_dir()?;
         create_task_dirs(Path::new("."), &spec)?;
 
-        // Prepare the files and secrets before creating the run record, whose existence suggests that the task has
-        // started. The lease lasts until it has finished.
+        // Prepare the files and secrets before creating the run record, whose existence suggests that the
+        // task has started. `lease` holds the task's entry in the cache of Python environments until this
+        // function returns, and `build` is `Ok(Some(_))` if that entry has yet to be built.
         let mut lease = None;
         let prepared = prepare_files(&spec, self.spare.take()).and_then(|()| substitute_secrets(&mut spec));
         let build = prepared.and_then(|()| {
@@ -188,6 +202,8 @@ impl Shim<'_> {
         };
 
         let mut record = exit_record(spec, result, start, meter);
+        // A host that shuts down sends SIGTERM to every process, and the task may then exit with 0 halfway
+        // through its work. Record it as lost instead of trusting its exit code.
         if !record.stopped && self.signals.wait_for_shutdown(supervisor.was_init_signaled()) {
             record.outcome = Outcome::Disconnected;
         }
@@ -353,6 +369,7 @@ pub(crate) fn substitute_secrets(spec: &mut LaunchSpec) -> Result<(), launch::Er
 /// The resources that a supervisor needs. They are created before the task starts, because from then on a
 /// fatal error in the shim would also kill the task.
 struct Resources {
+    /// How and when the sandbox was built, which decides whether a later task may reuse it.
     origin: Origin,
     /// True if an earlier task has used the sandbox.
     is_reused: bool,
@@ -380,6 +397,8 @@ impl Resources {
             }
         };
 
+        // A set of cgroups is named after its first attempt. For later attempts, the kernel's memory peak
+        // includes their predecessors, so they need a meter.
         let reuses_cgroups = spec.slot != spec.name && !spec.cgroups.is_empty();
         Ok(Resources {
             progress: ProgressSocket::new(origin.progress.try_clone()?, here, secrets),

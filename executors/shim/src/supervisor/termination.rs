@@ -1,4 +1,9 @@
 //! Graceful termination of a task: its stop signal, then SIGKILL after the grace period. See `docs/adr/0062`.
+//!
+//! This runs in the shim, the process that supervises the task. If the task has an init (PID 1 of its PID
+//! namespace), the shim only sends SIGTERM to that. The init passes on the task's stop signal, and exits
+//! after the last process. Without an init, the shim signals and awaits the processes itself, and finds them
+//! in the task's cgroup or among its own descendants.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -82,7 +87,8 @@ impl Termination {
         is_child
     }
 
-    /// Returns true if the child has exited during the grace period, but other processes are still using it.
+    /// Returns true if the child has exited, but the grace period is not over and other processes of the task
+    /// remain.
     pub(crate) fn awaits_other_processes(&self) -> bool {
         self.reaped && self.kill_at.is_some() && !self.processes.list().is_empty()
     }

@@ -1,4 +1,16 @@
 //! Creates and starts the container of an attempt.
+//!
+//! An attempt is one execution of a task, and must never start twice, even across a restart of the agent.
+//!
+//! 1. `try_start` checks the node's policy, pulls the image, and waits for its turn to start.
+//! 2. `create_and_start` creates the record file that rules out a second start. It then prepares the devices,
+//!    files, mounts and network, checks them against the image, and has the Docker engine create the
+//!    container.
+//! 3. `start_created` starts the container, and connects it to its tenant's services.
+//!
+//! A container is unrestricted if the policy's `docker_engine` names its tenant: it gets the image's user and
+//! Docker's default capabilities. Any other is restricted, and by default runs as its run's unprivileged
+//! user.
 
 use std::future::pending;
 use std::io;
@@ -301,7 +313,8 @@ impl Attempt {
         let mut targets: Vec<&str> = volumes.map(|volume| volume.path.as_str()).collect();
         targets.extend(summary.has_files_in_tmp.then_some("/tmp"));
 
-        // Another task must not start with half of the files.
+        // Fill volumes for one of the tenant's tasks at a time. Another could otherwise find a half-filled
+        // volume, skip it as not empty, and start with files missing.
         let _only_filler =
             self.shared.pulls.limits.acquire(&self.launch.params.labels.tenant, "fill", 1).await;
         Ok(populate::fill_empty(&self.shared.engine, &self.container, body, &targets, user.owner()).await?)
@@ -403,8 +416,11 @@ impl Attempt {
         Ok(())
     }
 
-    /// Returns once the attempt has been asked to stop and its task can no longer start. While a start hangs,
-    /// the engine answers no request about the container.
+    /// Returns once the attempt has been asked to stop and its task can no longer start.
+    ///
+    /// While a start hangs, the engine answers no request about the container, so it cannot cancel the start.
+    /// `init::revoke` instead truncates the container's entry point program, after which a late start cannot
+    /// run the task. That is refused if the program has already started.
     async fn abandon_start(&self) {
         self.stop_requested().await;
         sleep(ABANDON_START_AFTER).await;
@@ -488,6 +504,9 @@ impl Attempt {
 
     /// Starts the created container. The engine may start it even if the request fails, so this either
     /// confirms the start or removes the container.
+    ///
+    /// Returns the start time. The second value is `None` if the container has already exited, or its process
+    /// is not visible to the agent.
     async fn start_container(&self) -> Result<(Timestamp, Option<RunningContainer>), Error> {
         let engine = &self.shared.engine;
         let rejection = self.request_start().await;

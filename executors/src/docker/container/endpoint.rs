@@ -1,5 +1,12 @@
-//! Connects a container to its tenant's services. Its network namespace exists only once it has started, so its init
-//! holds the command back until then.
+//! Connects a Docker container to its tenant's services.
+//!
+//! The agent registers the container's endpoint, which is its network and its named ports, with the node's
+//! service `Registry`. `EndpointPlan::new` adjusts the request that creates the container, and `attach`
+//! registers it after the start, because its network namespace does not exist earlier.
+//!
+//! The task must not run before it can reach services. So the container is gated: its init (PID 1) delays the
+//! command until `attach` creates a file. An agent that is not root cannot configure the namespace, and has
+//! the engine publish the ports on the host's loopback interface instead.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -58,6 +65,7 @@ impl EndpointPlan {
         }
 
         let is_bridged = network == engine::NETWORK;
+        // A run has a user of its own only if the agent is root.
         let is_root = launch.user().is_some();
         let env = body.env.get_or_insert_default();
         env.extend(launch.service_ports().map(|port| format!("{}={}", port.env_name(), port.port)));

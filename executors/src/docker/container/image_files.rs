@@ -1,5 +1,10 @@
 //! Resolves paths in an image as the engine will, without mounting anything from the host. See
 //! path_resolution(7). Images are immutable, so the results stay valid and can be cached.
+//!
+//! The Docker engine creates a container's mount points as root, and follows the symlinks of the untrusted
+//! image when it does. Before a start, the agent therefore checks where those paths really lead, and also
+//! whether the command exists. `ImageFiles::resolve` walks a path one component at a time, and `Probe` asks
+//! the engine about each.
 
 use std::collections::HashMap;
 use std::path::{Component, Path, PathBuf};
@@ -69,6 +74,9 @@ pub(crate) trait ImageFiles {
     /// Returns the entry at an absolute path whose ancestors are directories.
     async fn entry(&mut self, path: &Path) -> Result<Entry, Error>;
 
+    /// Follows all symlinks in a path, which need not exist.
+    ///
+    /// If `/var/run` links to `/run`, then `/var/run/app` resolves to `/run/app`, with the detour `/var/run`.
     async fn resolve(&mut self, path: &Path) -> Result<Resolved, Error> {
         let mut rest = path.to_owned();
         let mut path = PathBuf::from("/");
@@ -120,7 +128,7 @@ pub(crate) trait ImageFiles {
     }
 }
 
-/// What an unrestricted container's configuration depends on.
+/// What must be known about an image to run it with its own user, and to copy its `/tmp` into the task's.
 #[derive(Debug)]
 pub(crate) struct Summary {
     pub(crate) users: UserDatabases,

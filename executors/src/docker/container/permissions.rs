@@ -1,4 +1,11 @@
 //! The user of a container, and its write access to the mounted directories.
+//!
+//! Before a Docker container starts, the agent prepares the host directories that it mounts: private ones for
+//! this attempt (one execution of a task), and the run directory, which all tasks of a run share.
+//!
+//! An agent that is root gives the private directories to the container's user. Any other agent cannot change
+//! owners, and opens up their modes instead. The run directory keeps its owner, so a container with another
+//! user gets access through a supplementary group.
 
 use std::fs::{self, Permissions};
 use std::io;

@@ -84,6 +84,8 @@ impl StagingMounts {
     }
 
     /// Mounts a directory at its own path, so that the files of `user` are stored as those of `owner`.
+    ///
+    /// If `owner` is `None` or the mapping fails, the directory is mounted without a mapping.
     fn add_dir(
         &mut self,
         config: &VolumeConfig,
@@ -155,6 +157,7 @@ fn unmount_all(dir: &Path) {
     }
 }
 
+/// Creates an ID-mapped bind mount of `from` at `place`, through a helper process. See mount_setattr(2).
 fn mount_mapped(
     program: &Path,
     from: &Path,

@@ -1,4 +1,9 @@
 //! Image garbage collection. It removes only unused images that this agent pulled.
+//!
+//! The agent keeps a JSON file for each name that it has had the Docker engine pull. The file's modification
+//! time is the image's last use. A periodic collection removes images in least recently used order, until the
+//! rest are within both the retention time and the size limit. The same files record which tenants may run an
+//! image.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -34,9 +39,9 @@ pub(in crate::docker) struct PulledImage {
     pub(in crate::docker) id: String,
     pub(super) digest: String,
     pub(super) bytes: u64,
-    /// Every tenant could have made this pull.
+    /// True if the image was pulled without credentials, from a registry that all tenants may use.
     pub(in crate::docker) is_public: bool,
-    /// The tenants that have made it or used its image, each by its name and ID.
+    /// The tenants that have pulled or used the image, each by its name and ID.
     pub(in crate::docker) tenants: BTreeSet<String>,
     /// False if the name was on the node before the agent first pulled it.
     pub(in crate::docker) is_removable: bool,

@@ -1,4 +1,9 @@
 //! Validates a launch against the node's policy and capabilities, and builds the launch spec for its shim.
+//!
+//! A `Launch` describes an attempt as the servers have assigned it. A `LaunchSpec` translates that into this
+//! node's terms (command line, environment, mounts, users and network) for the shim, the process that builds
+//! the sandbox and supervises the task. Building the spec has side effects: it acquires a network namespace,
+//! opens volumes and creates the tenant's writable directories.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -36,6 +41,8 @@ enum TaskNetwork {
 }
 
 impl Launcher {
+    /// Builds the spec of an attempt that will run in the named `slot` (a reusable set of cgroups and a
+    /// network). The caller adds the cgroups, the allocated devices, the secrets and the hostname.
     pub(super) fn build_spec(
         &self,
         launch: &Launch,
@@ -46,7 +53,8 @@ impl Launcher {
         let dir = launch.dir.to_str().ok_or_else(|| Error::DirName(launch.dir.display().to_string()))?;
         let config = &self.host.config;
 
-        // A Python program finds its files through its own path and `PYTHONPATH`, wherever they are.
+        // Other programs expect uploaded files at a fixed path, which only a sandbox can provide. A Python
+        // program finds them through its own path and `PYTHONPATH`, wherever they are.
         let is_python = matches!(launch.params.program, executor::Program::Python { .. });
         let project = staging::project_dir(&config.uploads, launch);
         if project.is_some() && !is_python && !self.host.isolation.sandbox {
@@ -199,7 +207,8 @@ impl Launcher {
             writable_paths_owner: launch.files_user(),
             user: security.user.or(launch.user()),
             owner: launch.user(),
-            // This group gives a custom user access to the run directory.
+            // If `security.user` overrides the task's assigned user, the assigned ID becomes a supplementary
+            // group, so that the task keeps its access to the run directory.
             groups: Vec::from_iter(security.user.and(launch.user())),
             capabilities: security.capabilities.iter().filter_map(|name| capability_number(name)).collect(),
             devices: security.devices.iter().map(PathBuf::from).collect(),
@@ -226,6 +235,9 @@ impl Launcher {
     }
 
     /// Restricts the sandbox of a transfer whose source is under a read grant. Does nothing for other tasks.
+    ///
+    /// A read grant is an entry of the node's policy that lets a tenant's transfers read a directory
+    /// regardless of file permissions.
     fn apply_read_grant(&self, launch: &Launch, sandbox: Option<&mut SandboxSpec>) -> Result<(), Error> {
         let config = &self.host.config;
         let Some(paths) = read_grants::granted_paths(&config.policy, launch) else { return Ok(()) };
@@ -311,6 +323,7 @@ fn environment(
     environment
 }
 
+/// Returns the kernel's number for a capability, which is its position in `CAPABILITIES`.
 pub(super) fn capability_number(name: &str) -> Option<u8> {
     u8::try_from(CAPABILITIES.iter().position(|known| *known == name)?).ok()
 }

@@ -4,6 +4,13 @@ The arguments are the directory of the tasks' script, and the modules. `shim/src
 describes the protocol on stdin.
 """
 
+# A slot is a sandbox that consecutive tasks of a run reuse, and "the init" is the process that starts tasks
+# in it. Forking saves each task the time of its imports. `main` has three phases:
+#
+# 1. Import the modules, and check that they leave nothing that forks would lack or wrongly share, such as
+#    threads, sockets or open files.
+# 2. Wait in `serve` for requests from the init, and fork once for each.
+# 3. In the fork, take over the task's streams, directory and variables, and run its script or module.
 import _signal
 import _socket
 import atexit
@@ -43,6 +50,7 @@ def has_threads():
 
 def native_threads():
     """Counts the threads that a fork lacks. OpenBLAS stops its own at a fork, and jemalloc needs none."""
+    # Start at -1 to leave out the main thread.
     count = -1
     for thread in os.listdir("/proc/self/task"):
         try:
@@ -69,6 +77,8 @@ def project_modules():
             yield name
 
 
+# Imports a module, and raises `UnsafeToFork` if tasks cannot share the result. `looked_up` collects the
+# environment variables that imports read: a module would keep the first task's values for all later ones.
 def import_checked(name, looked_up):
     before, temporary = descriptors(), set(os.listdir("/tmp"))
     __import__(name)
@@ -92,8 +102,11 @@ def import_checked(name, looked_up):
         warn(f"`{name}` has created /tmp/{min(created)}, which later tasks do not see; do not preload it")
 
 
+# Yields the names of the global variables that hold a random number generator, whose state every fork
+# inherits.
 def shared_generators():
     modules = dict(sys.modules)
+    # `warn` is just a placeholder for the classes of a module that is not loaded. It is no value's type.
     kinds = {id(getattr(modules.get(module), kind, warn)) for module in GENERATORS for kind in GENERATORS[module]}
     for name, module in modules.items():
         variables = vars(module) if type(module) is type(sys) else {}
@@ -102,6 +115,8 @@ def shared_generators():
 
 def import_all(modules):
     """Returns the message for the init."""
+    # The message is "ready", "declined" (tasks start their own interpreter) or "failed TEXT" (the task
+    # fails).
     looked_up, environ = [], type(os.environ)
     lookup = environ.__getitem__
 
@@ -140,7 +155,7 @@ def load_libc():
 
 def serve(channel):
     """Forks a task for each request. Returns only in a fork, with the descriptors of the request."""
-    # Signals and the modules' handlers are for the tasks.
+    # Block all signals, and suspend any SIGCHLD handler of a module. Each fork restores both for its task.
     mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())
     on_child = _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
     channel.send(b"ready")
@@ -172,12 +187,16 @@ def become_task(stdout, stderr, request):
         os.dup2(descriptor, standard)
         os.close(descriptor)
 
+    # The request holds NUL-terminated strings: the directory, the number of arguments, the arguments, and
+    # then the variables.
     with open(request, "rb") as file:
         directory, length, *strings = map(os.fsdecode, file.read().split(b"\0")[:-1])
     # The preloader already has the other variables, and its modules may have changed them.
     os.environ.update(entry.split("=", 1) for entry in strings[int(length) :] if entry.startswith("BERTH_"))
     os.chdir(directory)
 
+    # Forget the cached directory listings outside the Python installation, which may predate this task's
+    # files.
     for path in list(sys.path_importer_cache):
         if not path.startswith((sys.prefix, sys.base_prefix)):
             del sys.path_importer_cache[path]
@@ -250,7 +269,8 @@ def exit_early(libc, preloaded_modules, preloaded_descriptors):
         if has_own_streams or has_threads() or descriptors() - preloaded_descriptors or objects_with_finalizers():
             return
 
-        # The types of extension modules can have destructors that Python does not show.
+        # Types of extension modules can have destructors without a `__del__`. Drop the task's modules and
+        # collect their objects, so that those destructors run.
         for name in ["__main__", *(sys.modules.keys() - preloaded_modules)]:
             sys.modules.pop(name, None)
         gc.collect()
@@ -267,6 +287,7 @@ def main():
         os.dup2(null.fileno(), 0)
     script_directory, *modules = sys.argv[1:]
     del sys.argv[1:]
+    # With `-c`, an empty entry stands where a script would have its own directory.
     sys.path[:] = [path or script_directory for path in sys.path]
 
     gc.disable()
@@ -277,7 +298,8 @@ def main():
         channel.recv(1)
         os._exit(1)
     needs_finalization = may_need_finalization(modules)
-    # Otherwise, the garbage collector of each task would copy every page with an object.
+    # Hide the existing objects from the garbage collector. It writes to the objects that it visits, so each
+    # fork would otherwise copy all of their pages.
     gc.freeze()
     gc.enable()
 

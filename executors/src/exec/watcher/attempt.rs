@@ -1,4 +1,13 @@
-//! The watcher's state for one attempt.
+//! The watcher thread's state for one attempt, and the steps by which it stops the attempt's task.
+//!
+//! Stopping a task is the job of its *shim*, the process that supervises it. In case the shim does not
+//! respond, the watcher escalates. With a grace period of 30 seconds:
+//!
+//! ```text
+//!  0 s   ask the shim to stop the task; repeat at each poll until the request has been sent
+//! 35 s   kill all processes in the task's cgroup
+//! 40 s   kill the shim
+//! ```
 
 use std::io::{PipeReader, Read};
 use std::path::PathBuf;
@@ -95,6 +104,8 @@ impl WatchedAttempt {
     }
 
     /// Requests a stop. The request stays pending if the shim is not listening yet.
+    ///
+    /// A repeated request can bring the deadline forward, but never postpones it.
     pub(crate) fn stop(&mut self, grace: Millis) {
         if let Phase::Queued { stopped } = &self.phase {
             stopped.store(true, Ordering::Release);
@@ -128,6 +139,9 @@ impl WatchedAttempt {
     }
 
     /// Reads the shim's status line. It is short and written atomically, so one read returns all of it.
+    ///
+    /// The line is `started TIMESTAMP_MS` or `failed CAUSE`. This closes the pipe, so later calls return
+    /// `NotStarted`.
     pub(crate) fn read_status(&mut self) -> ShimStatus {
         let Phase::Supervised { status: slot, .. } = &mut self.phase else { return ShimStatus::NotStarted };
         let Some(mut pipe) = slot.take() else { return ShimStatus::NotStarted };

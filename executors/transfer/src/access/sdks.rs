@@ -4,6 +4,10 @@
 //! Keys become environment variables. Tokens expire, so another process serves them on the loopback interface, in the
 //! protocols of AWS container credentials, Azure App Service managed identities and the Compute Engine metadata server.
 //! That interface may be the host's, so every URL starts with a random path.
+//!
+//! The agent starts such a task through `berth-transfer`, which calls `exec`. That function starts the token
+//! server if one is needed, sets the variables, and replaces itself with the task's program. The server, in
+//! `serve`, exits once the task's other processes are gone.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -103,7 +107,8 @@ fn read_accounts(dir: &Path) -> Result<BTreeMap<Cloud, Account>, Error> {
         let account = Account { name: name.to_owned(), auth, connection };
 
         if account.has_tokens() {
-            // This rejects the providers that would use the node's identity without its policy.
+            // Called only for its checks. It rejects providers that would take credentials from the host,
+            // bypassing the node's policy.
             Access::new(store, &account.connection)?;
         }
         by_cloud.entry(cloud).or_default().push(account);
@@ -179,7 +184,8 @@ impl Account {
                 variables.push(key.token.map(|token| ("AWS_SESSION_TOKEN", token)));
                 vec![("AWS_ACCESS_KEY_ID", key.key_id), ("AWS_SECRET_ACCESS_KEY", key.secret_key)]
             }
-            // The SDKs require the header's variable, but the path is what authenticates them.
+            // The SDKs insist on `IDENTITY_HEADER`, but the server ignores its value. The random path in the
+            // URL is what authenticates a request.
             Cloud::Azure if self.has_tokens() => {
                 vec![
                     ("IDENTITY_ENDPOINT", format!("http://{server}/azure")),
@@ -227,14 +233,15 @@ fn server_command(dir: &Path) -> io::Result<Command> {
 /// # Errors
 /// Returns an error if a connection is invalid, or stdin is not a listener.
 pub fn serve(dir: &Path) -> Result<(), Error> {
-    // A task that is being stopped still needs its credentials to clean up.
+    // Block signals, because a task that is being stopped still needs its credentials to clean up.
     let _ = SigSet::all().thread_block();
 
     let failed = |error| Error::from_disk("serve the task's tokens", &error);
     let main = env::var(MAIN_VARIABLE).map_err(Error::invalid)?;
     let main = Pid::from_raw(main.parse().map_err(Error::invalid)?);
     if getppid() == main {
-        // Fork twice, because the task's program may wait for all of its children.
+        // This process is a child of the task's program, which would hang if it waited for all of its
+        // children. So start the real server as a grandchild, which inherits the listener, and exit.
         return server_command(dir).and_then(|mut server| server.spawn()).map(drop).map_err(failed);
     }
 
@@ -242,7 +249,7 @@ pub fn serve(dir: &Path) -> Result<(), Error> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     listener.set_nonblocking(true).map_err(failed)?;
 
-    // Hashes are compared in constant time.
+    // Compare hashes of the secret path, because `blake3::Hash` has a constant-time equality check.
     let expected = blake3::hash(env::var(PATH_VARIABLE).map_err(Error::invalid)?.as_bytes());
     let mut issued = VecDeque::new();
     let answer = |url: Url| {
@@ -289,14 +296,17 @@ fn answer_requests(listener: &TcpListener, main: Pid, mut answer: impl FnMut(Url
     }
 }
 
-/// Returns whether the main process or another one of its session exists. A grace period lasts until the task's last
-/// process has exited, and that includes the server.
+/// Returns whether the task's main process, or another process of the server's session, still exists.
+///
+/// The server must exit by itself once they are gone. It is one of the task's processes, so a stop would
+/// otherwise wait for it until the grace period ends.
 fn is_task_running(main: Pid) -> bool {
     if getsid(Some(main)).is_ok() {
         return true;
     }
 
-    // The parent is the task's init or its shim.
+    // Ignore this server and its parent. The server was orphaned, so its parent is the process that
+    // supervises the task (its init or its shim), not a part of the task.
     let own = [getpid(), getppid()];
     let session = getsid(None);
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -336,7 +346,8 @@ impl Request {
         };
         let head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
 
-        // Only the task itself can get a reply that exceeds the socket's buffer.
+        // A blocking write does not let a stranger stall the server: without the secret path, the reply is
+        // short enough to fit in the socket's buffer.
         self.stream.set_nonblocking(false)?;
         self.stream
             .write_all(format!("{head}Metadata-Flavor: Google\r\nConnection: close\r\n\r\n{body}").as_bytes())

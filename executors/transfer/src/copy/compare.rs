@@ -1,4 +1,13 @@
 //! Compares the listings of both sides, and decides what to do with each entry.
+//!
+//! Each pass of a file transfer calls `compare` once, while workers copy the files that it queues. An entry
+//! of the source is skipped, rejected, created at once (a directory), counted as present, or queued. A file
+//! is also queued if the listings cannot tell whether its copy is current, so that the workers make the
+//! necessary requests in parallel. Entries that only the destination has are the *surplus*, which mirroring
+//! deletes later.
+//!
+//! If the transfer is divided among several tasks (*shards*), each sees all entries, but copies, counts and
+//! reports only its own share.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -104,7 +113,8 @@ impl Transfer<'_> {
 
         let belongs_at_destination = match self.admit(source, has_children) {
             Ok(belongs) => belongs,
-            // Every shard fails for what is unreadable, because none of them may delete what it hides.
+            // An unreadable directory may contain files of any shard, whose copies would look like surplus.
+            // So every shard records the failure, which keeps it from deleting them.
             Err(error) if is_own || is_unreadable(source) => return pass.work.reject(source, &error),
             Err(_) => return Ok(()),
         };
@@ -141,8 +151,8 @@ impl Transfer<'_> {
 
         self.count_selected(found, &job);
 
-        // An exact transfer fails for a lost property even if an earlier transfer copied the file, and only a
-        // worker can fetch all properties.
+        // With `exact`, a property that the destination cannot keep is an error, even if an earlier transfer
+        // copied the file. A listing may lack some properties, so the first pass has a worker fetch them.
         let needs_all_properties = self.options.exact && pass.is_first;
         if self.comparison(&job) == Comparison::Same && !needs_all_properties {
             self.record_present(pass, source);
@@ -188,7 +198,9 @@ impl Transfer<'_> {
             return Ok(());
         }
 
-        // A mirror must not delete anything because of a source that has become empty, as after an unmount.
+        // For a plain copy, a file that has vanished shows that the source was not empty. A mirror ignores
+        // it, so that its guard against an empty source also applies if the source was unmounted during the
+        // transfer.
         found.has_files |= self.options.mirror.is_none();
         let is_copied = match (self.comparison(job), existing) {
             (Comparison::Unknown, Some(existing)) => self.endpoints.sink.inspect(existing, source)?,

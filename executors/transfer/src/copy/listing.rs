@@ -1,8 +1,17 @@
 //! Lists both sides of a transfer, and pairs their entries by path with a merge join.
 //!
-//! The first listing of the source determines which paths the transfer covers. Later listings are joined with it
-//! too, so that a transfer ends even if its source keeps receiving files. A mirror that deletes files also covers the
-//! paths of its second listing.
+//! A transfer lists both sides again in every pass. The source's first listing determines which paths the
+//! transfer covers, so that it ends even if the source keeps receiving files. The join therefore has three
+//! inputs:
+//!
+//! | in the source now | in its first listing | at the destination | result |
+//! |---|---|---|---|
+//! | yes | yes | either | `Pair::Source`: copied if necessary |
+//! | yes | no | either | `Pair::Added`: left to the next transfer |
+//! | no | yes | either | `Pair::Removed`: any copy is kept |
+//! | no | no | yes | `Pair::Surplus`: deleted by a mirror |
+//!
+//! A mirror that has found files to delete extends the first listing once, with the paths of the next one.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
@@ -98,7 +107,8 @@ impl Pairs<'_> {
                 }
                 (Some(_), _) => Some(Pair::Added { existing }),
                 (None, Some(source)) => Some(Pair::Removed { source, existing }),
-                // In an object store, a directory exists through the objects below it.
+                // An object store lists `a/b` without listing `a/`. The destination's directory `a/` is not
+                // surplus as long as the source has something below it.
                 (None, None)
                     if existing.as_ref().is_some_and(|dir| dir.is_dir() && self.has_children(dir)) =>
                 {
@@ -131,7 +141,9 @@ impl Transfer<'_> {
 
         let listing = source?;
 
-        // Before a mirror deletes anything, it also covers this listing, which has the new names of renamed files.
+        // A file that a mirror is about to delete may only have been renamed while the source was first
+        // listed. Add the current paths to the covered ones, so that the new name is copied before the old
+        // one is deleted.
         if let Some(first) = self.first_listing.get()
             && self.has_surplus.load(Relaxed)
             && self.extended_listing.get().is_none()
@@ -198,6 +210,7 @@ impl Transfer<'_> {
         }
 
         let Support::Skip { reason } = self.support(source)? else { return Ok(true) };
+        // A directory with children is not lost, because their paths imply it.
         if !has_children && self.is_in_shard(source) {
             self.report.skipped(&source.path, reason);
         }

@@ -1,4 +1,11 @@
 //! Mirroring: deletes the entries that exist only at the destination.
+//!
+//! These entries are the *surplus*. The comparison collects them with `record_surplus`, and `mirror` deletes
+//! them once everything has been copied. Only those that are in the way of a write are deleted earlier.
+//!
+//! Two checks guard against a wrong or unmounted source. Nothing is deleted if the source has no files
+//! (unless `allow_empty` is set), or if the surplus exceeds the percentage in the `mirror` option. With a
+//! limit of 10% and 200 files at the destination, 20 can be deleted, whereas 21 fail the transfer.
 
 use super::compare::{Findings, is_unreadable, obstruction};
 use super::failures::{Failures, Operation, concerns_one_entry};
@@ -34,7 +41,8 @@ impl Transfer<'_> {
         found: &mut Findings,
         entry: &Entry,
     ) -> Result<(), Error> {
-        // Every shard tries to delete a directory, because any of them may be the one that empties it.
+        // If the transfer is divided among several tasks (shards), each deletes only its own files. All of
+        // them try to delete a directory, because any may be the one that empties it.
         if self.options.mirror.is_none() || !(entry.is_dir() || self.is_in_shard(entry)) {
             return Ok(());
         }
@@ -81,6 +89,7 @@ impl Transfer<'_> {
         found: &mut Findings,
         failures: &Failures,
     ) -> Result<Removed, Error> {
+        // If a part of a listing was unreadable, entries may look like surplus although the source has them.
         if failures.has_unreadable || self.deletion_error(found).is_some() {
             return Ok(Removed::default());
         }
@@ -106,6 +115,8 @@ impl Transfer<'_> {
         let mut failures = Failures::default();
         let mut remove = |entry: &Entry| -> Result<(), Error> {
             removed.any = true;
+            // Continue after a failure of one entry, unless nothing could be deleted so far and the failures
+            // suggest that the rest would fail too.
             let is_hopeless = removed.files == 0 && failures.is_systematic();
             match self.endpoints.sink.remove(entry) {
                 Ok(()) => removed.files += u64::from(!entry.is_dir()),
@@ -115,7 +126,8 @@ impl Transfer<'_> {
             Ok(())
         };
 
-        // The directories above the current entry. Each is deleted after its contents.
+        // Entries come in sorted order, so a directory precedes its contents, but it must be deleted after
+        // them. It waits on this stack until an entry outside of it comes up.
         let mut dirs = Vec::<Entry>::new();
         for entry in std::mem::take(&mut found.surplus.entries).finish()? {
             let entry = entry?;

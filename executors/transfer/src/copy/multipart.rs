@@ -1,4 +1,14 @@
 //! Multipart transfer of a large file by several concurrent workers.
+//!
+//! 1. `begin` asks the destination which parts it already has, from an earlier attempt or from another
+//!    *shard* (one of the tasks among which a transfer is divided).
+//! 2. For each missing part, a worker calls `read_next`, `put` and `complete_part`.
+//! 3. The worker that completes the last part calls `finish`, provided that no other shard's parts are
+//!    missing.
+//!
+//! Three kinds of hash are involved. Berth's own digest is BLAKE3, a tree hash, so the *chaining values* of
+//! the parts combine into the file's digest without reading it again. The source's checksum, if it has one,
+//! detects corrupt reads. An MD5 is computed for destinations that need one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,6 +40,9 @@ pub(super) struct PartLayout {
 
 impl PartLayout {
     /// Splits a file into parts of at least `min_part_size` bytes.
+    ///
+    /// Parts grow so that there are at most 10,000. For 1 TiB, that takes about 105 MiB, which is rounded up
+    /// to give 8,192 parts of 128 MiB.
     pub(super) fn new(size: u64, min_part_size: u64) -> PartLayout {
         // Use a power of two, so that the part digests combine into the file's digest.
         let part = min_part_size.max(size.div_ceil(MAX_PARTS).next_power_of_two());
@@ -152,7 +165,8 @@ impl<'a> MultipartFile<'a> {
             return Ok(None);
         }
 
-        // Holding the lock keeps the reads of a stream in order, while the writes still overlap.
+        // A sequential source must be read in order, so keep the lock until this part has been read. For any
+        // other source, the lock is released here. Writes overlap in both cases.
         let _turn = from.is_sequential().then_some(unread);
 
         let (offset, length) = self.range(number);
@@ -208,6 +222,8 @@ impl<'a> MultipartFile<'a> {
             return Ok(Some(()));
         }
 
+        // Either a part is corrupt, or the parts' checksums are incomplete or cannot be combined. Hash the
+        // whole file in order instead, and upload again any part that differs from what was recorded for it.
         'readings: for round in 1..=MAX_CORRUPTION_ATTEMPTS {
             let mut verifier = sum.verifier();
             // The first round checks the data that is already at the destination. Later rounds read the source again.

@@ -1,4 +1,8 @@
 //! Dry runs: report what a transfer would do and estimate its duration.
+//!
+//! A dry run is one ordinary pass of the transfer, in which the workers add each file to `Planned` instead of
+//! copying it. The largest of those files are then read for about a second, to measure the source's
+//! throughput. The destination's speed is not measured.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -50,11 +54,14 @@ pub(super) struct Planned(Mutex<PlannedFiles>);
 
 #[derive(Debug, Default)]
 struct PlannedFiles {
-    /// This shard's part of the work.
+    /// The files and bytes that this task would copy. It may be one of several shards of the transfer.
     share: Share,
     /// Number of files, including those of which this shard copies only some parts.
     count: u64,
+    /// The first `MAX_LISTED` paths in sorted order, which is independent of the order in which workers add
+    /// them.
     first_paths: BTreeSet<String>,
+    /// The files from which to measure throughput, by descending size.
     largest: Vec<Entry>,
 }
 

@@ -1,4 +1,12 @@
 //! The work queue of a pass, bounded by length and by buffer memory, and the tally of its results.
+//!
+//! A *pass* is one round of comparing a transfer's source with its destination and copying what differs. The
+//! comparing thread calls `add` for each file, and then `close`. Worker threads loop over `next`, which
+//! reserves a job's buffer memory, and `done`, which releases it. A worker that gets a large file queues its
+//! parts as further jobs, so the pass ends only when the queue is closed and empty, and no worker is busy.
+//!
+//! An error that concerns just one entry is tallied, and the work continues. Any other error stops all
+//! threads.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -54,7 +62,8 @@ pub(super) enum JobOutcome {
     /// A file or symlink was completed.
     File,
     Directory,
-    /// This shard's parts are done. Contains the number of parts that other shards have yet to copy.
+    /// The file is divided among several tasks (shards), and this one has copied its parts. Contains the
+    /// number of parts that the others have yet to copy.
     ShardDone(u64),
     /// The source or destination changed, so the work was discarded.
     Changed,

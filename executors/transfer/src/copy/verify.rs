@@ -1,5 +1,11 @@
 //! Verifies a finished transfer by reading the source and the destination again and comparing them. It relies
 //! on none of the versions and fingerprints by which the copy recognizes unchanged files.
+//!
+//! The calling thread lists the files and sends them through a bounded channel to workers, which read them.
+//! Differences are collected, and reported together at the end.
+//!
+//! Verification also yields the *data version*, a digest of the names and contents of the destination's
+//! selected files. It is a sum of per-file digests, so the order in which workers finish does not matter.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
@@ -165,6 +171,8 @@ impl Transfer<'_> {
         let list = || crate::store::empty_if_missing(destination.list(self.filter.prune()));
         let mut pairs = self.list_both(false, list)?;
         while let Some(pair) = pairs.next()? {
+            // `unchecked` is the destination's entry if it is neither verified nor rejected. Such a file is
+            // no error, but the data version would not cover it, and is therefore withheld.
             let unchecked = match pair {
                 Pair::Surplus(existing)
                     if self.options.mirror.is_some() && self.is_in_data_version(&existing) =>
@@ -201,6 +209,7 @@ impl Transfer<'_> {
         Ok(())
     }
 
+    /// Returns true if the data version must cover this entry of the destination.
     fn is_in_data_version(&self, copied: &Entry) -> bool {
         matches!(copied.kind, EntryKind::File | EntryKind::Symlink { .. })
             && self.filter.matches_path(&copied.path)

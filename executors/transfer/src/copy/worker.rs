@@ -1,4 +1,12 @@
 //! Transfer workers. Each reads and writes one file or part at a time.
+//!
+//! The comparison of both listings queues every file that may differ. A worker first settles whether the
+//! destination already has the file. If not, it lets the destination fetch the file directly where that is
+//! possible. Otherwise it copies a small file through its buffer, and queues a large one as parts for all
+//! workers.
+//!
+//! A file that has changed since it was listed is not an error. Reads then return `None`, the job ends as
+//! `JobOutcome::Changed`, and the transfer's next *pass* (round of comparing and copying) tries again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,6 +48,8 @@ impl<'a> Transfer<'a> {
         let source = &job.source;
 
         if self.is_present(job, buffer)? {
+            // With `exact`, lost properties matter even for an existing copy, and the listing may not have
+            // them all.
             let complete =
                 if self.options.exact && source.is_file() { self.with_properties(source)? } else { None };
             self.record_present(pass, complete.as_ref().unwrap_or(source));
@@ -51,6 +61,7 @@ impl<'a> Transfer<'a> {
                 self.report
                     .skipped(&source.path, "it differs at the destination, and `overwrite` is `never`");
             }
+            // Count the file as done. Its properties are cleared so that none is reported as lost.
             self.record_present(pass, &Entry { properties: Default::default(), ..source.clone() });
             return Ok(JobOutcome::Nothing);
         }
@@ -66,7 +77,8 @@ impl<'a> Transfer<'a> {
             return Ok(self.record_write(source.clone(), WriteOutcome::DONE));
         }
 
-        // The old copy must not be deleted for a source that turns out to be unreadable.
+        // Some writes begin by deleting the old copy. Read a part of the source first, so that the copy is
+        // not lost to a source that turns out to be unreadable.
         if let Some(existing) = &job.existing
             && self.endpoints.sink.may_delete_first(existing, source)
             && self.read_first_part(source, buffer)?.is_none()
@@ -91,7 +103,8 @@ impl<'a> Transfer<'a> {
         let is_present = match self.comparison(job) {
             Comparison::Same => true,
             Comparison::Unknown if self.endpoints.sink.inspect(existing, &named)? => true,
-            // Another program may have written the same content.
+            // The file is not a known copy, but another program may have written the same content. If it must
+            // not be overwritten, compare the bytes, so that it is not wrongly reported as different.
             Comparison::Unknown | Comparison::Different => {
                 !self.options.replace && self.has_same_content(source, existing, buffer)?
             }
@@ -153,7 +166,8 @@ impl<'a> Transfer<'a> {
     fn copy_server_side(&self, job: &FileJob) -> Result<Option<JobOutcome>, Error> {
         let from = &self.endpoints.source;
         let sink = &self.endpoints.sink;
-        // A service does not observe the rate limit, and other shards upload the parts of a split file.
+        // A copy by the storage service would ignore the rate limit (0 means none). It is also ruled out for
+        // a file whose parts are divided among several tasks (shards).
         let is_allowed = self.options.server_side != ServerSide::Never
             && self.options.rate == 0
             && sink.capabilities().server_side_copy
@@ -182,6 +196,7 @@ impl<'a> Transfer<'a> {
         Ok(self.record_whole_write(source, written))
     }
 
+    /// Starts or resumes a multipart upload, and queues a job for each part that this task has yet to copy.
     fn start_parts<'p>(
         &'p self,
         pass: &Pass<'p>,
@@ -222,7 +237,8 @@ impl<'a> Transfer<'a> {
             return Ok(JobOutcome::Changed);
         }
 
-        // The remaining parts belong to other shards, which may have uploaded them by now.
+        // Any missing parts belong to other shards, which may have uploaded them by now. Resuming the upload
+        // asks the destination again which parts it has.
         let refreshed = if file.missing_overall() > 0 { Some(self.begin(file.job.clone())?) } else { None };
         let file = refreshed.as_ref().unwrap_or(file);
         let missing = file.missing_overall();

@@ -2,6 +2,15 @@
 //!
 //! `cqlsh` formats a value as it would for a terminal, with `\n` for a line break and `\\` for a backslash. Python's
 //! CSV writer then escapes quotes and backslashes once more, whether or not it quotes the field.
+//!
+//! ```text
+//! in the file            a\\nb
+//! after unescape_field   a\nb
+//! after unescape_value   a, a line break, and b
+//! ```
+//!
+//! Blobs and collections are written as CQL literals. `convert` turns `0xff` into `\xff`, and
+//! `{'a': [(1, True)]}` into the JSON `{"a":[[1,true]]}`.
 
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -96,6 +105,7 @@ impl Parser<'_> {
         true
     }
 
+    /// Parses one value and returns it as JSON, or `None` if it is malformed or nested too deeply.
     fn value(&mut self, depth: usize) -> Option<String> {
         for (open, close) in [("[", "]"), ("(", ")"), ("{", "}")] {
             if self.skip(open) {
@@ -106,7 +116,8 @@ impl Parser<'_> {
             return self.string();
         }
 
-        // A time of day has colons, but no space after them.
+        // An unquoted word ends at a comma, a closing bracket or the `: ` after a map's key. The space
+        // matters, because a time such as `12:30:00` has colons too.
         let is_end = |(at, c): &(usize, char)| ",])}".contains(*c) || self.rest[*at..].starts_with(": ");
         let (word, rest) = self.rest.split_at(self.rest.char_indices().find(is_end)?.0);
         self.rest = rest;
@@ -155,6 +166,7 @@ impl Parser<'_> {
             }
         }
 
+        // `{}` is taken to be an empty map. A mix of plain items and `key: value` members is malformed.
         match (items.is_empty(), members.is_empty()) {
             (true, _) if close == "}" => Some(format!("{{{}}}", members.join(","))),
             (_, true) => Some(format!("[{}]", items.join(","))),

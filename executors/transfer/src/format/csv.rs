@@ -26,6 +26,8 @@ pub(crate) struct Dialect {
     escape: Option<u8>,
     /// The unquoted text that stands for NULL.
     null: String,
+    /// True for files from Cassandra's `cqlsh COPY TO`, whose values have a second layer of backslash
+    /// escapes.
     is_cqlsh: bool,
 }
 
@@ -90,7 +92,9 @@ impl Dialect {
         }
 
         let unescaped = if is_quoted {
-            // Before Python 3.10, a backslash caused quotes instead of being escaped.
+            // The library has already removed the CSV escapes of a quoted field. Expect quotes only around a
+            // delimiter: before Python 3.10, the writer quoted a field with a backslash instead of escaping
+            // the backslash, and such a field would be decoded wrongly.
             text.contains(char::from(self.delimiter)).then(|| text.to_owned())
         } else {
             cqlsh::unescape_field(text, self.quote.into())
@@ -110,7 +114,8 @@ impl Dialect {
                     return Err(Defect::TextAfterQuote);
                 }
                 [_, next, ref rest @ ..] => {
-                    // The library would turn `\t` into `t`.
+                    // This is a doubled quote or an escape sequence. Reject an escape before an ordinary
+                    // character, because the library would silently turn `\t` into `t`.
                     if !self.needs_escape(next) && next != self.delimiter && !is_line_break(next) {
                         return Err(Defect::UnknownEscape);
                     }
@@ -169,7 +174,8 @@ impl<R: BufRead> Parser<R> {
         let mut builder = csv_core::ReaderBuilder::new();
         builder.delimiter(dialect.delimiter).quote(dialect.quote).escape(dialect.escape);
         let mut core = Box::new(builder.build());
-        // The library drops a byte order mark from its first input, which would hide it from `raw`.
+        // The library drops a byte order mark from its first input, so a value would no longer match its
+        // bytes in `raw`. Prevent that by giving it a blank line first, which it skips.
         core.read_field(b"\n", &mut [0]);
 
         Parser {

@@ -1,4 +1,17 @@
 //! Detects the delimiter of a CSV file, and whether it has a header, from its first records (ADR 186).
+//!
+//! To detect a header, each cell is classified as missing, text or *typed* (a number, a time or a boolean),
+//! and the first record is compared with the columns below it. Numbers can be names too, so years and column
+//! positions get special treatment:
+//!
+//! ```text
+//! first record       a later record    verdict
+//! name,age           Ann,31            Names: it has only text
+//! Bob,45             Ann,31            Values: it resembles the other records
+//! land,2020,2021     Peru,33,34        Names: close years, above values that are not years
+//! 0,1,2              7,3,9             Names: the column positions that pandas writes
+//! size,10,20,30      small,7,3,9       Doubtful: a label and an evenly spaced series
+//! ```
 
 use std::ops::RangeInclusive;
 
@@ -14,6 +27,7 @@ const SAMPLE_RECORDS: usize = 100;
 const DELIMITERS: [u8; 4] = *b",;\t|";
 const MISSING_MARKERS: [&str; 8] = ["", "?", "-", "NA", "N/A", "NaN", "NULL", "\\N"];
 const YEARS: RangeInclusive<i64> = 1700..=2200;
+/// The plausible distances between the years that name adjacent columns.
 const YEAR_STEPS: RangeInclusive<u64> = 1..=10;
 /// Fewer numbers than this often form a series by chance.
 const MIN_SERIES: usize = 3;
@@ -106,12 +120,15 @@ pub(super) fn first_record(start: &[u8], dialect: &Dialect) -> FirstRecord {
     }
 
     let rest: Vec<Vec<Cell>> = records.filter(|record| record.len() == first.len()).collect();
+    // `resembles_values`: some typed cell of the first record fits the column below it. `names_years`: all of
+    // its typed cells are years, and none of them is above a column that holds only years.
     let mut resembles_values = false;
     let mut names_years = true;
     for (index, cell) in first.iter().enumerate().filter(|(_, cell)| cell.class != Class::Missing) {
         let below: Vec<&Cell> =
             rest.iter().map(|record| &record[index]).filter(|other| other.class != Class::Missing).collect();
         let is_alike = below.is_empty() || below.iter().any(|other| other.class == cell.class);
+        // A cell that does not fit a fully typed column, such as text above numbers, must be a name.
         if !is_alike && below.iter().copied().all(Cell::is_typed) {
             return FirstRecord::Names;
         }
@@ -126,14 +143,15 @@ pub(super) fn first_record(start: &[u8], dialect: &Dialect) -> FirstRecord {
     if resembles_values { numbered_record(&first, names_years) } else { FirstRecord::Names }
 }
 
-/// Tells values from the numbers that name columns: years, the positions that pandas writes, and other series.
+/// Classifies a first record that looks like values, but whose numbers may be column names: years, the
+/// positions that pandas writes, or another evenly spaced series.
 fn numbered_record(first: &[Cell], names_years: bool) -> FirstRecord {
     let integers: Vec<i64> = first.iter().filter_map(|cell| cell.integer).collect();
     let steps: Vec<u64> = integers.windows(2).map(|pair| pair[0].abs_diff(pair[1])).collect();
     let is_series = integers.len() >= MIN_SERIES && steps.iter().all(|step| *step > 0 && *step == steps[0]);
     let are_close = !steps.is_empty() && steps.iter().all(|step| YEAR_STEPS.contains(step));
 
-    // The index of a pandas table has no name.
+    // pandas writes its row index as a first column with an empty name, as in `,0,1,2`.
     let has_index = first[0].class == Class::Missing;
     let mut numbered = (0_i64..).zip(&first[usize::from(has_index)..]);
     let names_positions = numbered.all(|(position, cell)| cell.integer == Some(position));

@@ -1,4 +1,10 @@
-//! Writes a table as a file.
+//! Writes a table as a CSV, TSV, JSON or NDJSON file.
+//!
+//! The rows arrive in the *common row format*, the standard CSV with a header in which all stores exchange
+//! rows. `export` wraps that stream in a reader that converts the rows as they are read.
+//!
+//! Values from Azure Table Storage have Entity Data Model (EDM) types, which a file would lose. Such a column
+//! is therefore followed by an *annotation*: an extra field that names its type, such as `Edm.Int64`.
 
 use std::io::{self, BufRead, Read};
 
@@ -71,6 +77,7 @@ pub(super) struct Field {
     /// The type of the values, if the file annotates them. The annotation is the next field.
     pub(super) annotation: Option<EdmType>,
     pub(super) is_annotation: bool,
+/// True for the field that holds the type's name, and false for the one that holds the value.
 }
 
 /// Returns the fields for the `selected` columns, or for all columns if none is selected.
@@ -88,6 +95,7 @@ pub(super) fn fields(columns: &[Column], selected: &[String], format: Format) ->
     let mut fields = Vec::new();
     for index in indexes {
         let column = &columns[index];
+        // No annotation is added if JSON's own syntax shows the type, or if the user has chosen the columns.
         let is_implied = |edm_type: &EdmType| {
             format.is_json() && matches!(edm_type, EdmType::String | EdmType::Boolean | EdmType::Int32)
         };
@@ -110,6 +118,7 @@ pub(super) fn fields(columns: &[Column], selected: &[String], format: Format) ->
     Ok(fields)
 }
 
+/// Converts a row of the table to a record of the file, with one value for each of `fields`.
 fn values(fields: &[Field], mut row: Row) -> Row {
     let mut values = Row::with_capacity(fields.len());
     for field in fields {

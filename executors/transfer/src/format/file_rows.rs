@@ -1,6 +1,14 @@
 //! Presents CSV and JSON files as one table.
 //!
-//! JSON objects may omit fields, so JSON files are read twice: first for the columns, then for the rows.
+//! A load calls `open` to find the columns, `infer` if it has to choose their types, and then `next` for each
+//! row. The columns of CSV files come from the first header. JSON objects may omit fields, so `open` reads
+//! JSON files in full. `infer` takes another pass over all files.
+//!
+//! Each distinct field name gets a *slot*, which is its position in a row. Two kinds of slot are special:
+//!
+//! - A *partition* column comes from a directory's name: `day=2026-01-31/a.csv` adds `day` to each row.
+//! - An *annotation* such as `id@odata.type` names the type that `id` has in Azure Table Storage. It is
+//!   removed from the row unless the destination has a use for it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::vec;
@@ -297,6 +305,8 @@ impl<'a> FileRows<'a> {
         self.current = self.open_file(entry)?;
         self.layout.unused = self.unused.get(&entry.path).cloned().unwrap_or_default();
 
+        // Take the partition values from this file's path. If the files have a field of the same name, the
+        // path is ignored for CSV, but serves as a default for JSON objects that omit the field.
         let Layout { indexes, first_partition, partition, has_json, .. } = &mut self.layout;
         let values =
             hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value?)));
@@ -326,12 +336,13 @@ impl<'a> FileRows<'a> {
 #[derive(Default)]
 struct Layout {
     slots: Vec<Slot>,
+    /// The position of each field in `slots`, by its name in the files.
     indexes: HashMap<String, usize>,
     /// The destination is Azure Table Storage, where each value has its own type.
     keeps_types: bool,
     /// The slots from this index on take their values from the names of directories.
     first_partition: usize,
-    /// These values for the current file, by slot.
+    /// The values that the current file's directories provide, each with the index of its slot.
     partition: Vec<(usize, String)>,
     /// The field that identifies a row.
     key: Option<&'static str>,
@@ -374,14 +385,16 @@ impl Slot {
         self.column.kind = match field.kind() {
             // An annotation says that the JSON type is not the value's type.
             _ if self.annotation.is_some() => Kind::Text(None),
-            // Later files may have more digits.
+            // Create the column without a fixed precision, because the files of a later load may have more
+            // digits.
             Kind::Decimal(_) if Store::of(&spec.to).is_some_and(Store::is_sql) => Kind::Decimal(None),
             // PostgreSQL's `numeric` covers the range of a double.
             Kind::Float(_) if Store::of(&spec.to) == Some(Store::Postgres) => Kind::Decimal(None),
             kind => kind,
         };
 
-        // No value changes, so this does not fail an `exact` transfer. An index may already define the field.
+        // These warnings go to the log instead of the report, so they do not fail an `exact` transfer. The
+        // first is not for a search index, which may already have a type for the field.
         let name = self.column.name.escape_debug();
         if !is_index(spec)
             && let Some(obstacle) = field.obstacle()
@@ -429,7 +442,8 @@ impl Layout {
         }
     }
 
-    /// Adds a JSON field. Its values imply their types, which need an annotation to reach the destination.
+    /// Adds a JSON field. For Azure Table Storage, it also adds the field's annotation: rows hold only text,
+    /// so that is how a JSON value's type reaches the destination.
     fn add_json(&mut self, name: &str) {
         self.add(name);
         self.has_json = true;
@@ -472,7 +486,8 @@ impl Layout {
             };
             self.slots[field_index].annotation = Some(index);
             if known.is_none() && !is_index(spec) {
-                // An annotation follows its field through the transformations.
+                // The spec's transformations name only the field, so apply them to its annotation here:
+                // rename it along with the field, and remove it if the field is dropped or masked.
                 let is_kept =
                     self.keeps_types && !transforms.drop.contains(field) && !transforms.mask.contains(field);
                 let renamed =
@@ -482,6 +497,7 @@ impl Layout {
         }
     }
 
+    /// Converts a CSV record to a row. `indexes` has the slot of each value.
     fn csv_row(&mut self, values: Row, indexes: &[usize]) -> Row {
         let mut row = vec![None; self.slots.len()];
         for (index, value) in indexes.iter().zip(values) {
@@ -506,6 +522,7 @@ impl Layout {
         self.finish(row)
     }
 
+    /// Converts a JSON object to a row, or returns the reason why the record is invalid.
     fn json_row(&mut self, object: &Object) -> Result<Row, String> {
         let mut row = vec![None; self.slots.len()];
         let mut implied = Vec::new();
@@ -531,13 +548,17 @@ impl Layout {
             }
         }
 
+        // Fill in the implied types last, so that an explicit annotation in the object takes precedence.
         for (annotation, edm_type) in implied {
             row[annotation].get_or_insert_with(|| edm_type.name().to_owned());
         }
         Ok(self.finish(row))
     }
 
-    /// Returns what `null` stands for in a JSON column. That depends on the rest of the file, so the user is told.
+    /// Decides whether a `null` in a JSON column is the database's NULL (`None`) or the JSON value `null`.
+    ///
+    /// It is NULL only if the field is `null` in every object of the file, which is how exports write a
+    /// column without values. That rule can surprise users, so the choice is logged.
     fn read_null(&mut self, index: usize) -> Option<String> {
         let slot = &self.slots[index];
         let is_unused = self.unused.contains(&index);
@@ -552,7 +573,8 @@ impl Layout {
             (Some(nulls::NULL.to_owned()), "JSON's null; for NULL, omit the field")
         };
 
-        // A connector receives every new field as JSON, whatever type its column will have.
+        // For a destination that receives JSON, every new field has the JSON kind here, whatever type its
+        // column will get. The message could then be wrong, so it is limited to columns with a known type.
         let is_json_column = slot.is_typed || !self.keeps_json;
         if is_json_column && self.logged_nulls.insert((index, meaning)) {
             progress::warn(&format!(
@@ -629,8 +651,11 @@ fn can_be_empty(kind: Kind) -> bool {
     matches!(kind, Kind::Text(_) | Kind::Char(_) | Kind::Bytes | Kind::Native)
 }
 
-/// Returns the type of a JSON value without an annotation. The property's type in existing entities applies if
-/// JSON has no way to tell the two apart.
+/// Returns the type to store for a JSON value without an annotation. `own` is the type that its syntax
+/// suggests.
+///
+/// JSON cannot show that `5` is a 64-bit integer, or that a string is a time. In such cases, the value gets
+/// the type that the property has in the table's `existing` entities.
 fn implied_type(own: EdmType, existing: &Column) -> EdmType {
     match (own, EdmType::of_column(existing)) {
         (EdmType::Int32, Some(wider @ (EdmType::Int64 | EdmType::Double))) => wider,

@@ -1,5 +1,9 @@
 //! `extract: html`: makes one record of a web page, with its main text as found by Mozilla's Readability
 //! algorithm (`dom_smoothie`).
+//!
+//! `read` handles a page that is a file, and `to_text` handles HTML in a column's value. Pages are untrusted,
+//! so `parse` limits their size and depth. It also adjusts the tree for the library's conversion to plain
+//! text (the *formatter*), which would otherwise join the words of some adjacent elements.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -99,7 +103,7 @@ impl Page {
 
 /// Returns the content of a page, or the reason why it is invalid.
 fn extract(html: &str) -> Result<Page, String> {
-    // The parser accepts any input.
+    // An HTML parser accepts any input, so plain text and binary files have to be rejected here.
     if !html.contains('<') || html.contains('\0') {
         return Err("it is not HTML; select the pages with `include`".to_owned());
     }
@@ -217,6 +221,8 @@ fn parse(html: &str) -> Result<Document, String> {
     }
 
     let document = Document::from(html);
+    // Descend one level at a time, because recursion could overflow the stack on the very pages to be
+    // rejected.
     let mut level = vec![document.root()];
     for _ in 0..MAX_DEPTH {
         level = level.iter().flat_map(NodeRef::element_children).collect();

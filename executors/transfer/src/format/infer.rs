@@ -1,5 +1,20 @@
 //! Chooses column types for CSV and JSON values. A type is chosen only if it holds every value exactly, so `007`
 //! stays text.
+//!
+//! When a load has to create columns, it feeds every value of a field to an `Inference`, which widens its
+//! type as necessary, and then asks for `kind`. Identifiers that look like numbers (*codes*) are the hard
+//! case, because storing them as numbers would lose their spelling. For a CSV column:
+//!
+//! ```text
+//! values           type
+//! 1, 2             64-bit integer
+//! 1, 2.50          decimal(38, 2)
+//! 1, NA            text: NA is a "marker", a word that may stand for a missing number
+//! 250.1, 250.10    text: two spellings of one number may be different codes
+//! +4930, +4940     text: they may be telephone numbers
+//! ```
+//!
+//! In the last three cases, an `Obstacle` tells the user why the column is not numeric.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -64,11 +79,14 @@ pub(super) struct Inference {
     has_quantities: bool,
     /// A number in a CSV file was of the form `1E2`.
     has_bare_exponent: bool,
-    /// The different words that may stand in for a number, such as `NA`, `inf` and `#DIV/0!`. `kind` ignores them.
+    /// The different words that may stand in for a number, such as `NA`, `inf` and `#DIV/0!`. They make the
+    /// result text, but do not widen the `kind` field, so that `obstacle` can tell that all other values are
+    /// numbers.
     markers: Vec<String>,
     /// The first number that was written in two ways.
     respelled: Option<String>,
-    /// The digits after the point with which each number was first written, by its shortest form.
+    /// Maps each number's shortest form to how many digits followed the point when it was first seen. For
+    /// `250.10`, the entry is `250.1` and 2.
     spellings: HashMap<Box<str>, usize>,
     /// Maximum number of `spellings`.
     capacity: usize,
@@ -95,7 +113,8 @@ impl Inference {
         };
         self.has_bare_exponent |= number.has_bare_exponent();
 
-        // Programs write a whole number as either `10` or `10.0`. Only quotes suggest that the difference matters.
+        // Programs write the same quantity as either `10` or `10.0`, so an unquoted integer is not checked
+        // for other spellings. Quotes suggest that the exact text matters.
         if number.exponent.is_none() && (is_quoted || number.fraction.is_some()) {
             self.compare_spelling(&number);
         }
@@ -161,6 +180,7 @@ impl Inference {
         Some(if plain.parse::<i64>().is_ok() { Kind::Int(8) } else { Kind::Decimal(None) })
     }
 
+    /// Changes the field's type to one that holds both the earlier values and a value of type `kind`.
     fn widen(&mut self, kind: Kind) {
         self.kind = Some(match self.kind {
             None => kind,
@@ -189,7 +209,8 @@ impl Inference {
         if self.has_phone_numbers && !self.has_quantities {
             return Some(Obstacle::PlusSigns);
         }
-        // The few programs that write `1e16` write their other floating-point numbers with a point.
+        // `1E2` may be a code. Programs that write numbers this way write others with a decimal point, so it
+        // is taken for a number only if some value of the field has a fraction.
         if self.has_bare_exponent && self.fraction_digits == 0 {
             return Some(Obstacle::BareExponent);
         }
@@ -201,7 +222,8 @@ impl Inference {
         self.has_phone_numbers && self.kind().is_number()
     }
 
-    /// Returns the type. A field without values is text, and only JSON tells `"1"` from `1`.
+    /// Returns the type for all values so far. A field without values is text. One that mixes strings with
+    /// other JSON values stays JSON, which keeps `"1"` distinct from `1`.
     pub(super) fn kind(&self) -> Kind {
         if self.has_strings && self.has_others {
             return Kind::Json;
@@ -218,6 +240,8 @@ impl Inference {
 
     /// Returns the type for numbers that are not all 64-bit integers.
     fn decimal_kind(&self) -> Kind {
+        // The numbers are too wide for a decimal column. Use a double if it holds all of them, and otherwise
+        // keep them as they were written.
         if self.integer_digits > MAX_INTEGER_DIGITS || self.fraction_digits > MAX_FRACTION_DIGITS {
             let verbatim = if self.has_others { Kind::Json } else { TEXT };
             return if self.exceeds_double { verbatim } else { Kind::Float(8) };

@@ -1,4 +1,12 @@
 //! Reads the records of one file, in any supported format, compression and encoding.
+//!
+//! `RecordReader::open` decompresses the file, rejects known binary formats, and converts the text to UTF-8.
+//! It then chooses the CSV or JSON parser by the file's extension or else its first bytes, and reads the
+//! header.
+//!
+//! `next` distinguishes two kinds of bad input. A bad record whose end is certain is returned as
+//! `Record::Malformed`, which the `bad_rows` option lets a transfer skip. If it is unclear where the next
+//! record starts, the whole file fails, because skipping could silently lose good rows.
 
 use std::fmt::Display;
 use std::io::{self, BufRead};
@@ -307,6 +315,8 @@ impl<'a> RecordReader<'a> {
 
     /// Reads the header if the file is CSV. Returns `false` if the file has only blank lines.
     fn read_header(&mut self) -> Result<bool, Error> {
+        // Take the names out first. With exactly one name, `advance` would treat a blank line before the
+        // header as a record.
         let configured = std::mem::take(&mut self.names);
         if !self.is_json() && !self.advance()? {
             self.options.report.skipped(&self.path, "it is empty");
@@ -321,6 +331,7 @@ impl<'a> RecordReader<'a> {
             _ => self.error(defect),
         })?;
 
+        // A name that equals the text for NULL has been parsed as `None`, so turn it back into that text.
         let name = |value: Option<String>| value.or_else(|| csv.null.clone()).unwrap_or_default();
         let header: Vec<String> = row.into_iter().map(name).collect();
 

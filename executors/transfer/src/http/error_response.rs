@@ -1,4 +1,9 @@
 //! The code, message and request ID with which a service explains a failure.
+//!
+//! S3, Azure and Google Cloud Storage put these in headers, XML or JSON. `ErrorResponse::of` reads all of
+//! those forms, and assigns a `Class`, which says whether to retry, to give up on one object, or to give up
+//! on the whole account. Services may echo parts of the request, so `quote` masks anything that looks like a
+//! credential.
 
 use std::fmt;
 
@@ -36,7 +41,9 @@ impl ErrorResponse {
         let (mut class, remedy) = classify(status, &code);
         let mut remedy = remedy.to_owned();
 
-        // S3 also names the region if it is the right one, and its response to HEAD has no code.
+        // Detect a request to the wrong S3 region. The region's header alone does not show that, because S3
+        // also sends it if the region was right. A response to HEAD has no error code, so its status 301 must
+        // suffice.
         let is_misdirected = status == 301 || class == Class::Account(Kind::Invalid);
         let region = response.header("x-amz-bucket-region").map(quote).or(body.region);
         if is_misdirected && let Some(region) = region {

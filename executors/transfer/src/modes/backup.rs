@@ -6,6 +6,14 @@
 //! LOCATION/leases/                                                the backups that are running
 //! ```
 //! An interrupted backup leaves only objects, which the next attempt does not upload again.
+//!
+//! `run` makes a backup in four steps:
+//!
+//! 1. List the source, and take a *lease*, which keeps other backups from deleting objects meanwhile.
+//! 2. *Capture* the files: upload the pieces that the location lacks, and build the manifest. Files that are
+//!    unchanged since the previous generation need not be read.
+//! 3. Verify the objects, and publish the manifest. Its last line, the *trailer*, describes the generation.
+//! 4. Apply retention: delete old manifests, and *sweep* the objects that no remaining manifest names.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -97,6 +105,7 @@ pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let previous = backup.previous(&generations)?;
     let pieces = Pieces::list(backup.repository.objects())?;
 
+    // Add the generation that a real run would write, to see which ones it would displace.
     generations.push(Generation {
         name: backup.name.clone(),
         trailer: backup.trailer,
@@ -202,7 +211,8 @@ impl<'a> Backup<'a> {
         let started = Timestamp::now();
         let id = random_id();
 
-        // A command, such as a database's dump program, can run on any node.
+        // The host is part of a local source's identity. That does not apply to a temporary file with the
+        // output of a command, such as a database dump, which is the same source on whichever node it runs.
         let host = if spec.staged_from.is_none() { source.host() } else { None };
         let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
@@ -254,7 +264,8 @@ impl<'a> Backup<'a> {
             ));
         }
 
-        // Only the newest one counts, so a source that has moved for good causes one warning.
+        // Compare hosts only with the newest generation of this path, so that a permanent move causes just
+        // one warning.
         if let Some(newest) = earlier.iter().rfind(|it| it.trailer.source == self.trailer.source)
             && !newest.trailer.has_same_source(&self.trailer)
         {
@@ -344,7 +355,10 @@ impl<'a> Backup<'a> {
         Ok(faults.files)
     }
 
-    /// Writes the manifest. It stays only if the lease has protected its objects until it was visible.
+    /// Writes the manifest, which makes the generation visible.
+    ///
+    /// Until then, only the lease protects the generation's objects from a sweep. If the lease turns out to
+    /// have been broken during the write, objects may be missing, so the manifest is deleted again.
     fn publish(&self, manifest: &Manifest, lease: &Lease) -> Result<(), Error> {
         lease.ensure_unbroken()?;
         self.repository.publish(manifest)?;

@@ -45,7 +45,8 @@ pub(super) fn stage(
     if plain != path {
         compress(&plain, &path)?;
     } else if staged.documents == 0 && work.has_rows() {
-        // A load would report an empty file as skipped.
+        // A load would warn that it has skipped an empty file. An empty JSON array has no rows either, but
+        // causes no warning.
         path.set_extension(Format::Json.extension());
         fs::write(&path, "[]").map_err(failed)?;
     }
@@ -94,6 +95,9 @@ fn compress(from: &Path, to: &Path) -> Result<(), Error> {
 }
 
 /// Returns the options that apply to the staged file. `key` is the field that identifies a document.
+///
+/// The options that select from the original source have been applied by now, and are cleared so that they do
+/// not filter the staged file too.
 fn remaining_options(spec: &TransferSpec, key: Option<&str>) -> Options {
     let options = spec.options.clone();
 

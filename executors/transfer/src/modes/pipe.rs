@@ -113,6 +113,9 @@ struct ChunkSender<'a> {
 
 impl ChunkSender<'_> {
     /// Sends a chunk, retrying until the command acknowledges it.
+    ///
+    /// `digest` becomes the chunk's ID. `write` writes the chunk anew for each try, and returns its size, or
+    /// `None` if the command has closed its stdin early.
     fn send(
         &mut self,
         name: &str,
@@ -173,6 +176,8 @@ fn copy(mut from: impl Read, into: &mut ChildStdin) -> Result<Option<u64>, Error
 }
 
 /// Waits until the command has emptied the pipe's buffer. Returns `false` if it exits without doing so.
+///
+/// A successful write only shows that the data has reached that buffer, not that the command has read it.
 fn drains(stdin: &ChildStdin, child: &mut Child) -> Result<bool, Error> {
     loop {
         let has_exited = !matches!(child.try_wait(), Ok(None));

@@ -5,6 +5,10 @@
 //! stored position ──> batch ──> an ordinary load, which commits the batch's end with its rows
 //!        ^──────────────────────────┘
 //! ```
+//!
+//! A *position* is an opaque text from the stream's connector, the child process that reads it. A *batch* is
+//! the records between two positions. Because a batch's end is stored with its rows, a transfer that is
+//! interrupted continues after the last committed batch.
 
 use std::sync::{Arc, Mutex};
 
@@ -43,6 +47,8 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
         }
 
         let from = stored.map(|stored| stored.value);
+        // A destination of files records a batch's range before it writes the data. If an earlier attempt
+        // stopped in between, repeat exactly that range first.
         let unfinished = destination.unfinished_end();
         let to = unfinished.unwrap_or(&end).to_owned();
         let range = Range { from, to, latest: spec.options.rows == RowsMode::Merge };
@@ -121,6 +127,7 @@ pub(super) fn advance(
     Ok(())
 }
 
+/// Describes the options that affect what the records become. The description is stored with the position.
 fn settings(spec: &TransferSpec, destination: &mut dyn table::Destination) -> Result<Settings, Error> {
     let mut settings = transform::settings(spec)?;
     if spec.options.new_columns == NewColumns::Ignore
@@ -155,15 +162,19 @@ fn open(spec: &TransferSpec) -> Result<Connector, Error> {
     Ok(source)
 }
 
-/// Returns the name under which the destination stores a new position: `LOCATION-STREAM`. Either hash finds
-/// it again, so that a renamed connection continues, and a recreated stream is noticed. Unlike a watermark's ID, it
-/// does not depend on transformations or columns, because reading a stream again would duplicate its records.
+/// Returns the ID under which the destination stores a new position: a hash of the source's location, a dash,
+/// and a hash of the stream's own ID.
+///
+/// A stored position is found if either half matches. The second half still matches after a connection is
+/// renamed. The first still matches after the stream is recreated, so that this is noticed. Transformations
+/// and columns are not part of the ID, because starting over when they change would duplicate records.
 fn position_id(spec: &TransferSpec, stream_id: Option<&str>) -> String {
     let hash = |name: &str| checkpoint::id(&(name, &spec.options.query));
     format!("{}-{}", hash(&spec.from), hash(stream_id.unwrap_or(&spec.from)))
 }
 
-/// Reports the records that did not become rows, and returns their number. `earlier` were rejected before.
+/// Reports the records that did not become rows, and returns their number. Fails if they exceed `bad_rows`,
+/// together with the `earlier` rejections of this transfer.
 fn skip_records(spec: &TransferSpec, reasons: &[String], earlier: u64) -> Result<u64, Error> {
     let allowed = usize::try_from(spec.options.bad_rows - earlier).unwrap_or(usize::MAX);
     if let Some(reason) = reasons.get(allowed) {
@@ -188,7 +199,7 @@ fn add_batch(total: &Summary, summary: Summary, batch: &Batch) -> Summary {
         deleted: total.deleted + batch.deleted_count(),
         rows: Some(total.rows.unwrap_or_default() + summary.rows.unwrap_or_default()),
         rejected_rows: total.rejected_rows + summary.rejected_rows,
-        // It would describe only the last batch.
+        // The digest from verification would describe only the last batch.
         data_version: None,
         ..summary
     }
@@ -209,7 +220,8 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Returns the stored position of the stream in a [`position_id`], or else that of its location, with its ID.
+    /// Finds the stored position that matches a [`position_id`], by its stream or else by its location.
+    /// Returns it with the ID under which it is stored, or `id` and `None` if there is none.
     fn position(&mut self, id: &str) -> Result<(String, Option<Position>), Error> {
         let mut all = match self {
             Destination::Rows(destination) => {
@@ -239,6 +251,7 @@ impl<'a> Destination<'a> {
         }
 
         let Destination::Rows(destination) = self else { return Ok(()) };
+        // An SQL table's incarnation changes when the table is recreated, truncated or rewritten.
         let incarnation = checkpoint::incarnation(&mut **destination)?;
         // An account that may only write cannot find out whether the destination has rows.
         let mut has_rows = || match destination.has_rows() {

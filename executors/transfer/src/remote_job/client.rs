@@ -1,4 +1,9 @@
 //! Sends the requests of a remote job, each exactly once, and reads JSON responses.
+//!
+//! A remote job runs in another system, such as Livy or YARN. This client never retries, because repeating a
+//! submission could start the job twice. It marks temporary failures as `Kind::Unavailable`, and leaves the
+//! decision to its caller. It also follows redirects itself, to control which servers receive the secrets in
+//! the headers.
 
 use serde_json::Value;
 use ureq::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};

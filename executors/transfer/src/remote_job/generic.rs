@@ -1,4 +1,14 @@
-//! The kind `http`: a JSON API whose requests and responses are described by the spec.
+//! Remote jobs of the kind `http`: a JSON API whose requests and responses are described by the spec.
+//!
+//! The spec has templates for the `submit` and `status` requests, and optionally for `find` and `cancel`.
+//! They can contain these placeholders:
+//!
+//! - `{key}`: the unique name that Berth gives the job, which is the same for a task's attempts.
+//! - `{id}`: the name that the service has given the job.
+//! - `{page}` and `{offset}`: the token of a list's next page, and the number of jobs listed so far.
+//!
+//! `find` looks for the key, to learn whether an earlier attempt has submitted the job. A wrong "not found"
+//! would run the job twice, so it fails instead if a list seems to have pages that it cannot read.
 
 use std::cell::Cell;
 
@@ -131,6 +141,8 @@ impl Generic {
         let document = json(&response)?;
 
         let id = find_id(&document, &self.key, &self.id).or_else(|| field(&document, &self.id));
+        // A response with a state shows that the job exists, so a missing ID must not be reported as "not
+        // found".
         if id.is_none() && field(&document, &self.state).is_some() {
             return self.key_as_id().map(Some).ok_or_else(|| self.missing_id());
         }
@@ -161,6 +173,8 @@ impl Generic {
             }
 
             listed += jobs.len();
+            // Get the next page by a token, a link or an offset. If none of them is available although the
+            // page says that more jobs exist, leave the loop and fail.
             let next = self.next_page.as_ref().and_then(|path| field(&page, path));
             let next_request = match next.or_else(|| next_link(&response)) {
                 Some(token) if find.contains("{page}") => find.with("{page}", &token),
@@ -183,6 +197,9 @@ impl Generic {
     }
 
     /// Returns whether the status of the job `id` is that of our job. Some services reuse IDs.
+    ///
+    /// The key in the request or the response proves it. Otherwise, `find` must still return this ID. Without
+    /// `find`, the status is trusted unless earlier responses had the key.
     fn is_ours(&self, id: &str, status: &Value) -> Result<bool, Error> {
         if self.status.contains("{key}") || contains_key(status, &self.key) {
             self.status_shows_key.set(true);
@@ -259,7 +276,8 @@ fn find_id(value: &Value, key: &str, id_path: &str) -> Option<String> {
     contains_key(value, key).then_some(id)
 }
 
-/// Returns whether a string in `value` contains `key`. A longer key that starts with it does not count.
+/// Returns whether a string in `value` contains `key`. A match that is followed by a digit is another key, as
+/// `job-12` is for `job-1`.
 fn contains_key(value: &Value, key: &str) -> bool {
     match value.as_str() {
         Some(text) => text.split(key).skip(1).any(|rest| !rest.starts_with(|c: char| c.is_ascii_digit())),

@@ -1,4 +1,8 @@
 //! Selects the entries of a directory by path, size and age.
+//!
+//! `Filter` applies a spec's `include` and `exclude` patterns and its limits to each listed entry. `Prune`
+//! uses the same patterns to tell a store which directories it need not list at all. Paths are relative to
+//! the listed directory, and those of directories end with a slash.
 
 use std::sync::Arc;
 
@@ -34,6 +38,9 @@ struct Patterns {
 }
 
 /// The part of the tree in which a pattern can match.
+///
+/// For `logs/2026-*/*.gz`, the prefix is `logs/2026-` and the depth is 2. So `logs/` and `logs/2026-01/` must
+/// be listed, but neither `tmp/` nor `logs/2026-01/old/`.
 #[derive(Debug)]
 struct Reach {
     /// The text before the first wildcard.
@@ -45,10 +52,12 @@ struct Reach {
 impl Reach {
     fn of(glob: &str) -> Reach {
         let prefix = glob.split(['*', '?', '[', '{', '\\']).next().unwrap_or_default().to_owned();
+        // Both `**` and a character class can match a slash.
         let is_bounded = !glob.contains("**") && !glob.contains('[');
         Reach { prefix, depth: is_bounded.then(|| glob.matches('/').count()) }
     }
 
+    /// Returns `true` if the pattern may match something below `dir`.
     fn includes(&self, dir: &str) -> bool {
         (self.prefix.starts_with(dir) || dir.starts_with(&self.prefix))
             && self.depth.is_none_or(|depth| dir.matches('/').count() <= depth)
@@ -59,6 +68,8 @@ impl Patterns {
     fn new(options: &Options) -> Result<Patterns, Error> {
         let include = globs(&options.include)?;
         let exclude = globs(&options.exclude)?;
+        // `tmp/**` also excludes the directory `tmp` itself. The patterns are compiled a second time, and the
+        // leading slash anchors them at the root so that their meaning stays the same.
         let dirs = exclude.iter().map(|glob| format!("/{}", glob.glob().trim_end_matches("/**")));
         Ok(Patterns {
             reaches: include.iter().map(|glob| Reach::of(glob.glob())).collect(),
@@ -187,7 +198,8 @@ impl Filter {
     /// Returns an error if there is an age limit and the entry is a file without a modification time.
     pub(crate) fn matches(&self, entry: &Entry) -> Result<bool, Error> {
         match &entry.kind {
-            // Whatever it contains might be selected.
+            // The contents of an unreadable directory are unknown, so it is selected if anything below it
+            // could be.
             EntryKind::Unreadable { .. } if entry.path.ends_with('/') => {
                 Ok(!self.patterns.skips(&entry.path))
             }

@@ -1,5 +1,9 @@
 //! The source or destination of a transfer: a local path, an HTTP URL, or a store URL such as
 //! `az://CONNECTION/CONTAINER/PATH`.
+//!
+//! This module parses a location, and opens it as a `Source` to read files from, a `Sink` to write them to,
+//! or a table. `CONNECTION` is not a host: it names a file in the spec's directory with the store's endpoint
+//! and credentials. A trailing slash marks a directory.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -38,6 +42,7 @@ impl Address {
         let (scheme, rest) = text.split_once("://")?;
         let kind = Kind::from_scheme(scheme)?;
         let (connection, path) = rest.split_once('/').unwrap_or((rest, ""));
+        // A bare container or bucket is a directory, even without a trailing slash.
         let is_container = kind.has_containers() && !path.contains('/');
         let path = if is_container { format!("{path}/") } else { path.to_owned() };
         Some(Address { kind, connection: connection.to_owned(), path })
@@ -95,6 +100,7 @@ impl Location {
             Location::File(path) => path.file_name().and_then(|name| name.to_str()).unwrap_or_default(),
             Location::Web(url) => {
                 let path = url.split(['?', '#']).next().unwrap_or_default();
+                // Skip `scheme://host/`, so that a URL without a path has no name.
                 path.splitn(4, '/').nth(3).and_then(|path| path.rsplit('/').next()).unwrap_or_default()
             }
             Location::Store(Address { path, .. }) => path.rsplit('/').next().unwrap_or_default(),
@@ -121,6 +127,8 @@ impl Location {
     }
 
     /// Returns a form of the location in which a directory is a prefix of everything below it.
+    ///
+    /// Returns `None` for an HTTP URL, and for a location that cannot be resolved.
     fn canonical(&self, spec: &TransferSpec) -> Option<String> {
         match self {
             Location::File(path) => {
@@ -132,11 +140,12 @@ impl Location {
             }
             Location::Web(_) => None,
             Location::Store(address @ Address { kind, path, .. }) => {
-                // Two connections may lead to the same store.
+                // Two connections may lead to the same store, so identify it by its endpoint and account.
                 let connection = address.connection(&spec.dir).ok()?;
                 let [endpoint, account] =
                     ["endpoint", "account"].map(|name| connection.get(name).unwrap_or_default());
-                // The account of a bucket store or HDFS is only a credential.
+                // In these stores, different accounts see the same files, so the account must not distinguish
+                // them.
                 let account = if matches!(kind.scheme, "s3" | "gs" | "hdfs") { "" } else { account };
                 let store = format!("{account}@{}", endpoint.trim_end_matches('/'));
 
@@ -284,7 +293,8 @@ pub(crate) fn find_file(spec: &TransferSpec, file: &Entry) -> Result<Option<Entr
     let from = Location::parse(&spec.from)?;
     let found = match &from {
         Location::File(dir) if from.is_dir() => return Files::dir(dir).find(file),
-        // A sink does not follow a symlink.
+        // List the file through the `Sink` interface, which does not follow a symlink that has taken its
+        // place.
         _ if from.is_dir() => from.join(&file.path).sink(spec, false)?.list(Prune::default()).next(),
         _ => from.source(spec)?.list(Prune::default()).next(),
     };

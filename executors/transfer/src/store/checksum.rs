@@ -1,4 +1,11 @@
 //! Verifies downloads against the checksum that a service reports.
+//!
+//! A checksum is an MD5 of the content, a CRC32C, or an MD5 of the MD5s of its parts, as in the ETag of an S3
+//! multipart upload. There are three ways to check one:
+//!
+//! - `read` fills one buffer, and downloads it again if it does not match.
+//! - `of_part` and `is_sum_of` check a large file whose parts are downloaded in any order.
+//! - `Verifier` hashes content in order, which also works if the parts' checksums cannot be combined.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -83,6 +90,9 @@ impl Checksum {
     /// Reads the buffer's data again by calling `read` with offsets within the buffer. If the checksum is an
     /// ETag, successive reads are compared with each other, so each round uses different byte ranges to avoid
     /// repeating the same corruption.
+    ///
+    /// Round 2 reads the buffer in two halves, round 3 in thirds, and so on. Returns `None` if the file has
+    /// changed.
     pub(crate) fn read_again<T>(
         self,
         round: u32,

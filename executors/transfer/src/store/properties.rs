@@ -1,4 +1,8 @@
 //! The properties of an object: everything that a store keeps besides its name and content.
+//!
+//! A file transfer carries them from source to destination in this store-independent form, and reports those
+//! that the copy lacks. The comparison allows for the stores' different notations: Azure's tier `Cool` equals
+//! S3's `STANDARD_IA`, and the metadata name `Build-ID` equals `build_id`.
 
 use std::collections::BTreeMap;
 
@@ -111,6 +115,9 @@ impl Properties {
     /// content type that follows from the file name, can be derived again and do not count.
     pub fn names(&self, path: &str) -> Vec<Property> {
         let mut names = self.missing_in(&Properties::default(), path);
+
+        // All metadata entries and tags are lost, so name each of the two categories once instead of every
+        // key.
         for name in &mut names {
             match name {
                 Property::MetadataEntry(_) => *name = Property::Metadata,

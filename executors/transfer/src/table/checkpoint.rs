@@ -1,8 +1,18 @@
-//! The record that a destination commits with its rows: receipts, watermarks, stream positions and known fields.
+//! The progress of row transfers, which is stored at the destination and committed with the rows.
 //!
-//! Watermarks and positions end with the rows: when the destination is dropped, replaced, or known to have been
-//! truncated. If rows only may have been lost, the watermarks end, because reading all rows again is harmless. The
-//! positions stay, because reading a stream again would duplicate records or miss deletions.
+//! A load reads the `Checkpoint`, changes it in memory, and passes the old and new entries to the
+//! destination's commit. There are four kinds of entry:
+//!
+//! - A receipt shows that a run has appended its rows, so that a retry does not append them again.
+//! - A watermark is the newest value that an incremental load has seen in a column such as `updated_at`.
+//! - A position says how far a stream, such as a Kafka topic, has been read.
+//! - A list of fields says which ones the documents of a schemaless source have had.
+//!
+//! Watermarks and positions are valid only while the destination has the rows. Each records the incarnation
+//! of its SQL table, a string that changes when the table is recreated, truncated or rewritten. If it has
+//! changed, rows may have been lost. Watermarks are then discarded, because reading all rows again is
+//! harmless. Positions are discarded only if the table is also empty, because reading a stream again would
+//! duplicate records or miss deletions.
 
 use std::collections::BTreeSet;
 
@@ -65,8 +75,10 @@ pub(crate) struct Settings {
 /// The fields that the documents of one transfer have had.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Fields {
-    /// Digests of the last location and query, and of what they have in common with those of other runs.
+    /// A digest of the location and query of the last load.
     pub(crate) source: String,
+    /// A digest that successive loads of one feed share even if their locations differ, as with dated file
+    /// names.
     pub(crate) series: String,
     pub(crate) names: BTreeSet<String>,
     /// The day of the last load, counted from 1970.
@@ -150,8 +162,11 @@ impl Checkpoint {
         Ok(Some(time(oldest)))
     }
 
-    /// Stores that watermarks have ended, before a prepared destination shows new rows. After a crash, those
-    /// would hide that it has lost others. An SQL table needs no such step, because it commits both together.
+    /// Commits the removal of discarded watermarks, before any new rows are written.
+    ///
+    /// Watermarks are discarded if the destination has fewer rows than they recorded. If a load then wrote
+    /// rows and crashed, the count could look right again, and the next load would trust the stale
+    /// watermarks. An SQL table needs no such step, because it commits rows and checkpoints together.
     pub(crate) fn commit_ended_watermarks(&mut self, destination: &mut dyn Destination) -> Result<(), Error> {
         let CheckpointUpdate { previous, next } = &mut self.0;
         let mut kept = previous.clone();

@@ -1,4 +1,9 @@
 //! Database-independent column types, and the conversion of their values to JSON.
+//!
+//! Every source and destination of rows describes itself as a list of `Column`s, which decide how values are
+//! checked and converted. A type has up to three parts. For MySQL's `tinyint unsigned`, the `kind` is
+//! `Int(2)`, which every store understands, the `restriction` is the range 0 to 255, and the `native_type` is
+//! the name itself, with which another MySQL database can create the same column.
 
 use std::ops::RangeInclusive;
 
@@ -134,7 +139,11 @@ impl Column {
         self.field.is_some_and(|field| field != Field::Declared)
     }
 
-    /// Returns `true` if a JSON column parses this value. Any other becomes a JSON string, number or Boolean.
+    /// Returns `true` if `value`, from this column, is taken as JSON text when it is loaded into a JSON
+    /// column.
+    ///
+    /// For example, `[1]` then becomes an array. Otherwise, the value is encoded as a scalar: the string
+    /// `"[1]"`.
     pub(crate) fn is_json_text(&self, value: &str) -> bool {
         let connector_field = self.native_type_in("connector").and(self.field);
         let is_string = match connector_field {

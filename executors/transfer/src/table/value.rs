@@ -1,4 +1,8 @@
 //! The values of the common row format: checking them against a column, and comparing them.
+//!
+//! Values travel between stores as text, and stores spell the same value differently: `1.50` and `1.5`, or
+//! `03:00+01` and `02:00+00` in a timestamp. `canonical` maps all spellings to one, so that verification can
+//! compare the source's rows with those that it reads back. `Converter` does the checking.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -40,7 +44,8 @@ fn is_same(column: &Column, one: &str, other: &str) -> bool {
     is_evident || canonical(column, one) == canonical(column, other)
 }
 
-/// Returns `None` unless the number ends in a fraction.
+/// Trims the zeros at the end of a fraction: `1.50` becomes `1.5`, and `2.00` becomes `2`. Returns `None`
+/// unless the number ends in a fraction.
 fn without_trailing_zeros(number: &str) -> Option<&[u8]> {
     let bytes = number.as_bytes();
     let point = bytes.iter().rposition(|byte| !byte.is_ascii_digit()).filter(|at| bytes[*at] == b'.')?;

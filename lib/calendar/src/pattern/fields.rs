@@ -1,4 +1,8 @@
 //! Cron field handling shared by both dialects. The `croner` crate parses the fields and matches dates.
+//!
+//! The dialects are Unix cron and Quartz. Each calls `split`, rewrites its own syntax, and passes the fields
+//! to `parse`. This module adds days that count from the end of the month, such as `L-3`, and error messages
+//! that name the invalid field.
 
 use croner::parser::CronParser;
 use croner::{CronComponent, CronPattern, Weekday};
@@ -20,7 +24,9 @@ pub(crate) const WEEKDAY: usize = 5;
 struct FieldInfo {
     name: &'static str,
     values: &'static str,
+    /// The first and last value, for suggesting how to split a reversed range.
     numbers: (&'static str, &'static str),
+    /// The same bounds as names, if the field has any.
     names: (&'static str, &'static str),
 }
 
@@ -152,6 +158,7 @@ fn resolve_last_days(length: u8, fields: &Fields) -> Fields {
 
 /// Finds the invalid field and builds a diagnostic for it.
 fn diagnose(parser: CronParser, fields: &Fields, original: &Fields) -> ScheduleDiagnostic {
+    // Tests one field in isolation, by parsing an expression in which all others are `*`.
     let is_valid = |at: usize, field: &str| {
         let isolated: [&str; 7] = std::array::from_fn(|other| if other == at { field } else { "*" });
         parser.parse(&isolated.join(" ")).is_ok()

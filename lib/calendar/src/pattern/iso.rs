@@ -73,7 +73,8 @@ impl Interval {
         let elapsed = after - self.nth(0)?.0;
 
         // Month lengths and clock changes vary, so the repetition number cannot be computed directly.
-        // Binary-search the possible range.
+        // Assuming months of 31 days gives a lower bound, and 28 days an upper one, with two days of margin
+        // for changes of the UTC offset. Binary-search that range for the first repetition after `after`.
         let mut low = (elapsed - 2 * DAY_MS).checked_div(self.period(31)).unwrap_or(0).max(0);
         let mut high = (elapsed + 2 * DAY_MS).checked_div(self.period(28)).unwrap_or(0).max(0) + 1;
         if self.months == 0 && self.days == 0 && self.millis > 0 {

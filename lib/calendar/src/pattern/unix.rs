@@ -1,5 +1,8 @@
 //! Unix cron expressions. They are parsed by `croner`, after rewriting the constructs that it lacks or
 //! interprets differently.
+//!
+//! One of those is `H`, as in Jenkins, which spreads jobs over time. With `H * * * *`, each job runs at a
+//! fixed minute that is derived from its tenant and name. `H/15` might become `7-59/15`.
 
 use berth_types::encoding::hash;
 use berth_types::job_spec::ScheduleOwner;

@@ -1,5 +1,13 @@
 //! Collects the inputs and outputs declared by a job and its tasks, and adds preconditions that wait for the
 //! inputs.
+//!
+//! Inputs and outputs are datasets that are partitioned by time. Each run processes one partition, called its
+//! window: a URI with `${window:%Y/%m/%d}` implies windows of a day. An input's lookback is the number of
+//! earlier windows that the run reads too. A transfer's `from` and `to` count as an input and an output if
+//! they contain the window.
+//!
+//! The job builder calls `declared`, then `wait_for_inputs` and `written_by`. The parser calls `check` on the
+//! finished job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,7 +111,9 @@ pub(crate) fn wait_for_inputs(
     let is_new =
         |new: &Condition| !explicit.iter().any(|old| old.kind == new.kind && old.subject == new.subject);
 
-    // Preconditions hold for a whole array, so a mapped group waits for the inputs of its members.
+    // A mapped group (one with `count` or `for_each`) starts its members index by index, but a precondition
+    // applies to all indexes of a task at once. The members' inputs are therefore awaited by the group's
+    // entry, the generated task that precedes them. This maps each such group's name to its entry.
     let mapped_entries: BTreeMap<String, usize> =
         (tasks.iter().map(|conditional| &conditional.task).zip(0..))
             .filter(|(task, _)| task.is_entry() && task.count != Count::Single)
@@ -213,6 +223,7 @@ fn windowed(location: &Template) -> Option<Uri> {
     Some(Uri(location.clone())).filter(|uri| uri.size().is_some() && uri.validation_error().is_none())
 }
 
+/// Returns the form in which URIs are compared to decide whether they name the same dataset.
 fn address(uri: &Uri) -> String {
     directory(&uri.format("${tenant}", "${job.name}")).to_owned()
 }

@@ -1,5 +1,16 @@
-//! Moves the members of groups to the job's lists, between an entry and an exit, and gives them their full names
-//! (`docs/adr/0136`). The state machine decides everything else about a group.
+//! Flattens nested groups of tasks into the job's task lists (`docs/adr/0136`).
+//!
+//! A group is an item of `tasks` that has `tasks` of its own, its members. Before the parser checks
+//! dependencies, each group is replaced with its members between two boundary tasks, an entry and an exit.
+//! The members get full names, which start with the group's:
+//!
+//! ```text
+//! before   etl { fetch, load }
+//! after    etl (entry), etl.fetch, etl.load, etl (exit)
+//! ```
+//!
+//! A task with `count` or `for_each` is an array, which runs once per item. A group with one of them is
+//! called mapped, and its items are copied to its members and its exit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -121,7 +132,8 @@ fn merge_for_each(task: &mut TaskFields, params: Option<&Params>, reader: &mut R
     }
 }
 
-/// Gives the members and the exit of each mapped group its items. An output that they come from gets its task's full name.
+/// Copies the `count` of each mapped group to its members and its exit. An entry precedes its members, so one
+/// pass also handles nested groups.
 fn pass_on_items(tasks: Vec<&mut Task>, reader: &mut Reader<'_>) -> Option<()> {
     let names = BTreeSet::from_iter(tasks.iter().map(|task| task.value.full_name().to_owned()));
     let mut items: BTreeMap<String, Slot<CountShape>> = BTreeMap::new();
@@ -154,6 +166,8 @@ fn pass_on_items(tasks: Vec<&mut Task>, reader: &mut Reader<'_>) -> Option<()> {
                 own.clone_from(outer);
                 check_whole_array_conditions(task, reader);
             }
+            // The items come from another task's output. Resolve that task's name before it is copied to any
+            // members, because the same short name could mean a different task inside the group.
             (_, Slot::Valid(Spanned { value: CountShape::LengthOf { task: source, .. }, .. })) => {
                 if let Some(full) = resolve_name(&name, source, |full| names.get(full)) {
                     source.clone_from(full);

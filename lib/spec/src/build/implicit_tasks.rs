@@ -1,4 +1,15 @@
 //! Generates the tasks that a spec implies: preconditions, postconditions, `on_failure` and `finally`.
+//!
+//! The scheduler only runs a graph of tasks, so conditions become `wait` tasks. If `load` has both kinds,
+//! `expand` changes the graph like this:
+//!
+//! ```text
+//! before   fetch -> load -> report
+//! after    fetch -> load-ready -> load -> load-check -> report
+//! ```
+//!
+//! `merge_handlers` runs earlier, before the graph is checked. It turns `on_failure` and `finally` into tasks
+//! with dependencies and a trigger rule, which says for which results of its dependencies a task runs.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +60,8 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
     let next_index = |all: &[TaskSpec]| u16::try_from(all.len()).unwrap_or(u16::MAX);
 
     for (Conditional { mut task, before, after }, first_member) in tasks.into_iter().zip(first_members) {
+        // Inserting tasks shifts positions. The tasks are in dependency order, so `indexes` already has the
+        // new position of every task that this one refers to.
         for earlier in &mut task.after {
             *earlier = indexes[usize::from(*earlier)].awaited;
         }
@@ -62,6 +75,9 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
                 unused_name(&task, &names, "ready"),
                 wait,
             );
+
+            // The wait task takes over the decision whether to run, so that nothing is awaited for a task
+            // that is skipped. An `if` that is evaluated for each item of an array has to stay on the array.
             ready.after = std::mem::take(&mut task.after);
             ready.trigger = std::mem::take(&mut task.trigger);
             if !task.flow.is_per_item() {
@@ -93,7 +109,8 @@ fn postcondition_task(task: &TaskSpec, position: u16, names: &[String], wait: Wa
     check.flow.setup = task.flow.setup;
     check.flow.allow_failure = task.flow.allow_failure.filter(|allowed| *allowed == AllowFailure::Always);
 
-    // One skipped item must not skip the check.
+    // By default, a task runs only if all its dependencies succeeded. If some items of an array are skipped,
+    // the postconditions must still be checked for the sake of the others.
     let can_skip_items = task.flow.is_per_item() || !task.flow.skip_exit_codes.is_empty();
     if task.count != Count::Single && can_skip_items {
         check.trigger = Trigger::NoneFailedMinOneSuccess;
@@ -142,6 +159,9 @@ pub(crate) fn merge_handlers(job: &mut JobFields) {
         let named = tasks.value.tasks.iter().filter(|task| task.value.boundary() != Some(Boundary::Entry));
         let before = Vec::from_iter(named.filter_map(|task| Some(task.value.name.value()?.0.clone())));
         let own = Vec::from_iter(handlers.iter().map(|task| task.value.full_name().to_owned()));
+
+        // Maps each name to whether its task is in a preceding list. This list's names are included, because
+        // a member of a group can shadow an earlier task with the same short name.
         let is_earlier = BTreeMap::from_iter(
             own.iter()
                 .map(|name| (name.as_str(), false))

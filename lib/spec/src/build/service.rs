@@ -1,4 +1,9 @@
 //! Builds services. Their tasks are checked and built like all others, and then get their service options.
+//!
+//! A service is a long-running task with ports, a health check and a restart policy. It is either an entry of
+//! a job's `services`, or a whole document of `kind: Service`. The parser first calls `extract` or
+//! `read_document`, which put the service in the list of tasks and set its service options aside. Once the
+//! job is built, `attach` adds them back by task name.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -171,11 +176,14 @@ fn service_task(fields: &ProcessFields, reader: &mut Reader<'_>) -> Option<Servi
     })
 }
 
-/// Returns the chosen name, or else that of the first port. The rules report a name that no port has.
+/// Returns the chosen name, or else that of the first port. `JobSpec::validate` later rejects an unknown
+/// name.
 fn port_name(chosen: Option<&String>, ports: &[ServicePort]) -> String {
     chosen.or(ports.first().map(|port| &port.name)).cloned().unwrap_or_default()
 }
 
+/// Returns the one check that the fields select, or a default that depends on the ports. Returns `None` after
+/// reporting an option that does not belong to the selected check.
 fn health_check(
     fields: &HealthFields,
     ports: &[ServicePort],
@@ -305,7 +313,7 @@ fn cron(expression: &Slot<FreeText>, timezone: &Slot<FreeText>, reader: &mut Rea
         timezone: timezone.value().map(|zone| zone.0.clone()).unwrap_or_default(),
     };
 
-    // The rules reject an expression that is too long to be worth compiling.
+    // Do not spend time compiling an overlong expression. `JobSpec::validate` rejects it later.
     if cron.expression.len() > PATTERN_BYTES_MAX {
         return Some(cron);
     }

@@ -1,4 +1,9 @@
 //! The task dependency graph: topological sort and cycle detection.
+//!
+//! The parser builds the graph from the tasks' `after` fields, and the job stores its tasks in the resulting
+//! order. Groups of tasks have been flattened by then: a group `etl` is an entry task, its members with full
+//! names such as `etl.load`, and an exit task. Members depend on the entry and the exit on the members, so
+//! depending on a group means depending on its exit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -68,7 +73,8 @@ impl Graph {
         self.positions.get(name).copied()
     }
 
-    /// Returns the position of the task that `reader` means by `name`.
+    /// Returns the position of the task that `name` refers to when it appears in the task `reader`. A name
+    /// can be relative to the groups around that task.
     pub(crate) fn resolve(&self, reader: &TaskFields, name: &str) -> Option<usize> {
         resolve_name(reader.full_name(), name, |name| self.position(name))
     }
@@ -139,6 +145,8 @@ fn check_roles(list: &TaskList, after: &[Vec<Edge>], reader: &mut Reader<'_>) {
             continue;
         }
 
+        // An `on_failure` or `finally` task must wait for something. Both `trigger_rule: always`, which is
+        // stored as `None`, and `after: []` would leave it without dependencies.
         let always = task.value.trigger_rule.valid().filter(|rule| rule.value.0.is_none());
         let empty = task.value.after.valid().filter(|after| after.value.is_empty() && list.complete);
         let culprit = always.map(|at| at.with("trigger_rule")).or(empty.map(|at| at.with("after")));
@@ -180,6 +188,8 @@ fn positions(list: &TaskList, reader: &mut Reader<'_>) -> BTreeMap<String, usize
     positions
 }
 
+/// Resolves the names in a task's `after`. An unknown name is reported only if the list is complete, because
+/// it could otherwise belong to a task that failed to parse.
 fn edges(
     list: &TaskList,
     task: &TaskFields,
@@ -225,7 +235,10 @@ fn topological_sort(after: &[Vec<Edge>], entries: &[Option<usize>]) -> Vec<usize
         }
     }
 
-    // The places in `order` of the entries around a task, outermost first, followed by a larger number for the task itself.
+    // The ready task with the smallest key comes next. A key lists the places in `order` of the entries of
+    // the enclosing groups, outermost first, and then the task's source position plus the number of tasks,
+    // which exceeds every place. With 10 tasks, task 7 in a group entered at place 2 has the key [2, 17], and
+    // precedes the top-level task 3 with [13, 0].
     let priority = |task: usize, places: &[usize]| {
         let around = std::iter::successors(entries[task], |entry| entries[*entry]).take(GROUP_DEPTH_MAX);
         let depth = around.clone().count();
@@ -272,6 +285,7 @@ fn find_cycles(after: &[Vec<Edge>], waiting: &BTreeSet<usize>) -> Vec<Vec<(usize
             task = edge.from;
         }
 
+        // The walk has reached a visited task. That is a new cycle only if this same walk visited it.
         if let Some(&begin) = on_walk.get(&task) {
             cycles.push(walk.split_off(begin));
         }

@@ -1,4 +1,8 @@
 //! Checks that tasks only reference the outputs of their upstream tasks.
+//!
+//! A reference such as `${tasks.count.outputs.rows}` has a value only once `count` has run. The task that
+//! uses it must therefore depend on `count`, directly or through other tasks. References occur in templates,
+//! in `if` and in `for_each`.
 
 use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::{Boundary, scope_of};
@@ -19,7 +23,7 @@ use crate::syntax::source::Span;
 /// A reference to a task's output.
 struct OutputRef<'a> {
     task: &'a str,
-    /// False if `task` has yet to be resolved in the scope of its reader.
+    /// False if `task` is as the user wrote it, and so may be relative to a group around the referring task.
     is_full_name: bool,
     variable: String,
     span: Span,
@@ -28,6 +32,8 @@ struct OutputRef<'a> {
 
 /// Reports references to tasks that do not exist or are not upstream.
 pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
+    // A group's `for_each` has been copied to its members and to its exit, the generated task that ends the
+    // group. Only the original is checked, so that a mistake is reported once.
     let is_inherited = |task: &TaskFields| {
         let group = scope_of(task.full_name()).and_then(|scope| graph.position(scope));
         task.boundary() == Some(Boundary::Exit)
@@ -86,6 +92,8 @@ impl Ancestors {
     fn new(graph: &Graph) -> Ancestors {
         let words = graph.order().len().div_ceil(WORD_BITS);
         let mut before = vec![vec![0u64; words]; graph.order().len()];
+
+        // In topological order, the ancestors of a task's dependencies are complete before they are needed.
         for &task in graph.order() {
             let mut own = vec![0u64; words];
             for from in graph.after(task) {
@@ -146,7 +154,7 @@ impl TaskFields {
     }
 }
 
-/// `is_inherited` is true if the task has the items of its group, which are checked there.
+/// Returns a task's references to other tasks. With `is_inherited`, its `for_each` is a copy and is left out.
 fn output_refs(task: &TaskFields, is_inherited: bool) -> Vec<OutputRef<'_>> {
     let mut found = Vec::new();
     for (template, span, path) in task.templates() {

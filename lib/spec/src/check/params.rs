@@ -22,8 +22,10 @@ fn check_defaults(job: &JobFields, reader: &mut Reader<'_>) {
         let Some(default) = fields.default.valid() else {
             let trigger =
                 job.schedule.valid().map(|at| at.key).or_else(|| job.after.valid().map(|at| at.key));
-            // In a template, each tenant can supply the value.
+            // A job with `for_each_tenant` is a template, for which each tenant can supply the value.
             let is_template = !matches!(job.for_each_tenant, Slot::Absent);
+
+            // If the map has an unknown key (`incomplete`), `default` may only be misspelled.
             let is_required = matches!(fields.default, Slot::Absent) && !fields.incomplete;
 
             if let Some(trigger) = trigger
@@ -68,6 +70,8 @@ fn check_defaults(job: &JobFields, reader: &mut Reader<'_>) {
 
 fn check_references(job: &JobFields, reader: &mut Reader<'_>) {
     let params = job.params.value().map_or(&[][..], |params| &params.0);
+
+    // A job that is triggered by `events` has an implicit parameter for them.
     let events_param = (!matches!(job.events, Slot::Absent)).then_some(EVENTS_PARAM);
     let names: Vec<&str> = params.iter().map(|(name, _)| name.as_str()).chain(events_param).collect();
 

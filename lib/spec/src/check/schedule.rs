@@ -1,4 +1,8 @@
 //! Checks that a schedule's expressions are valid and that it fires at least once.
+//!
+//! The calendar crate does the checking, and this module maps its findings to lines of the spec. It works on
+//! a `PartialSchedule`: the patterns that could be read, each with its location. One malformed pattern thus
+//! does not hide the errors in the others.
 
 use berth_calendar::{CompiledSchedule, Part, ScheduleDiagnostic, warnings};
 use berth_types::job_spec::{Missed, Overlap, PATTERNS_MAX, ScheduleOwner};
@@ -86,6 +90,9 @@ fn to_diagnostic(
 pub(super) fn check_concurrency(job: &JobFields, reader: &mut Reader<'_>) {
     let Some(at) = job.concurrency.valid() else { return };
     let has_schedule = !matches!(job.schedule, Slot::Absent);
+
+    // A job that declares datasets and has no other trigger gets a run for each time window whose inputs are
+    // ready.
     let is_input_triggered = !has_schedule
         && matches!((&job.after, &job.events), (Slot::Absent, Slot::Absent))
         && data::declared(job).is_some();

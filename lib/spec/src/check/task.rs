@@ -1,4 +1,11 @@
 //! Cross-field validation within a single task.
+//!
+//! Each field has already been read on its own into a `Slot`, which is absent, invalid or valid. The checks
+//! avoid follow-up errors: an invalid field has been reported, and in a map that is `incomplete`, an absent
+//! field may only be misspelled.
+//!
+//! A task's executor is the field that says what it runs, such as `exec` or `sql`. An array is a task with
+//! `count` or `for_each`, both of which are in `count` by now. A gang is an array whose tasks start together.
 
 use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{ExecutorKind, GANG_MAX, PlacementOptions, TaskFile, Trigger};
@@ -70,7 +77,8 @@ pub(super) fn check_partial_success<'a>(
     }
 }
 
-/// Requires an image. The layout cannot, because either the task or the job's `defaults` may omit it.
+/// Requires a container to have an image. The field cannot simply be declared as required, because the same
+/// definition is used for `container` in the job's `defaults`, which may omit it.
 fn check_image(task: &TaskFields, reader: &mut Reader<'_>) {
     if let Some(container) = task.container.valid()
         && matches!(container.value.image, Slot::Absent)
@@ -85,6 +93,7 @@ fn check_gang(task: &TaskFields, reader: &mut Reader<'_>) {
     let size = match task.count.value() {
         Some(CountShape::Fixed(count)) => *count as usize,
         Some(CountShape::Each(values)) => values.len(),
+        // A size that is only known at run time cannot be checked here.
         Some(CountShape::LengthOf { .. } | CountShape::Param(_)) | None => 1,
     };
 

@@ -1,4 +1,8 @@
 //! Renders a diagnostic for the terminal: message, location, underlined source excerpt, notes and help.
+//!
+//! The layout follows rustc's: `^^^` marks the primary span, and `---` the related ones. Three units are
+//! involved. Spans count characters, a long line is cut between grapheme clusters, and underlines are aligned
+//! in terminal columns, of which a wide or escaped character takes several.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -131,6 +135,7 @@ impl Diagnostic {
             columns = 1;
         }
 
+        // Masking and escaping change the width of the text, so measure the underline on what is appended.
         for (characters, cluster) in &clusters[first..] {
             if characters.contains(&start) {
                 excerpt.before = columns;
@@ -152,6 +157,7 @@ impl Diagnostic {
             }
         }
 
+        // A span beyond the end of the line is marked just after its last character.
         if line.chars().count() <= start {
             excerpt.before = columns;
         }

@@ -1,5 +1,17 @@
 //! Writes the corrected YAML for a program that is in the wrong place or has the wrong form, such as a `command`
 //! string at the top level of a job. The YAML is in flow style, so it can be pasted at any indentation.
+//!
+//! The map reader calls `Correction::find` when it meets unknown keys, which often come from the format of
+//! another tool. It then reports one error with a replacement, instead of one per key. In a task:
+//!
+//! ```text
+//! written     image: alpine
+//!             run: echo hi
+//! suggested   container: { image: "alpine", command: ["echo", "hi"] }
+//! ```
+//!
+//! Each key is mapped to the path of the field that it means, such as `container.image`. One executor (the
+//! field that says what a task runs) is chosen, and the values are collected in a `Fields` tree and printed.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +57,9 @@ impl<'n> Correction<'n> {
 
         let mut moved: Vec<(&'static str, &'n Entry)> =
             unknown.iter().filter_map(|entry| Some((task_path(&entry.key)?, *entry))).collect();
+
+        // In a job, a key that is a synonym of a job's field is left to that suggestion, unless it names a
+        // command. Elsewhere, keep only the fields that this kind of map accepts.
         moved.retain(|(path, entry)| {
             if is_job {
                 *path == COMMAND || layout.synonym(&entry.key).is_none()
@@ -149,6 +164,7 @@ fn plain_words(line: &str) -> Option<Vec<String>> {
         rest = &rest[token.len()..];
     }
 
+    // A leading variable assignment or a shell builtin needs a shell too.
     let program = words[0].as_str();
     if program.contains('=') || [".", "cd", "exec", "exit"].contains(&program) {
         return None;
@@ -210,11 +226,14 @@ fn join_command(parts: &[CommandPart]) -> Vec<String> {
 
     match parts {
         [Line(line), Line(arguments)] => split_command(&format!("{} {arguments}", line.trim_end())),
+        // The arguments become the script's positional parameters. Append `"$@"` unless it already uses them.
         [Line(line), Items(arguments)] if !arguments.is_empty() && plain_words(line).is_none() => {
             let reads_arguments = ["$@", "$*", "\"$1", "${1"].into_iter().any(|name| line.contains(name));
             let suffix = if reads_arguments { "" } else { " \"$@\"" };
             shell_command(&format!("{}{suffix}", line.trim_end()), arguments)
         }
+        // Only the arguments need a shell. Passing the program as `"$@"` keeps the shell from parsing its
+        // words.
         [Items(program), Line(arguments)] if plain_words(arguments).is_none() => {
             shell_command(&format!("\"$@\" {arguments}"), program)
         }
@@ -235,7 +254,8 @@ struct Fields {
 impl Fields {
     /// Sets the field at `path` to a value that the spec has under `key`.
     fn insert(&mut self, path: &str, key: &str, value: &Node) {
-        // Other entries may add to these maps, and their own keys may be wrong too.
+        // Insert these maps key by key. Another entry may add to the same map, as `cpu` does to `resources`,
+        // and a nested key may need correcting too, as in `resources: { mem: 1Gi }`.
         if ["exec", "container", "python", "resources", "retry"].contains(&path)
             && !value.entries().is_empty()
         {
@@ -306,7 +326,7 @@ fn command_part(key: &str, value: &Node) -> CommandPart {
     }
 }
 
-/// Converts a number of retries or of attempts, as `key` says, to attempts.
+/// Returns the value for `max_attempts`, which includes the first attempt: `retries: 3` gives 4.
 fn attempts(key: &str, value: &Node) -> Option<String> {
     let count: u64 = value.scalar()?.text.parse().ok()?;
     let omits_first = !normalize(key).ends_with("attempts");

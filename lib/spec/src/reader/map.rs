@@ -1,4 +1,8 @@
 //! Reads maps, validating their keys against a layout (the list of allowed fields).
+//!
+//! `Reader::open` checks the keys, and `Reader::slot` then reads each field. The rest of the file words the
+//! errors for unknown keys. One mistake should give one error, so a misspelled `nmae` is reported with a
+//! suggestion, and `name` is not also reported as missing.
 
 use std::collections::BTreeMap;
 
@@ -178,6 +182,8 @@ impl Reader<'_> {
             let diagnostic = correction.diagnostic(&self.context(layout));
             self.inside(&correction.first().key, |reader| reader.report(diagnostic));
             unknown.retain(|entry| !correction.covers(&entry.key));
+
+            // The correction for a job includes its `tasks`, so that field is not also reported as missing.
             suggested.push("tasks");
         }
 
@@ -192,12 +198,15 @@ impl Reader<'_> {
     }
 
     fn report_unknown_field(&mut self, entry: &Entry, layout: &Layout, map: &CheckedMap<'_>) {
+        // Advice for a known mistake takes precedence over a field with a similar name.
         let misuse = replacement_hint(&entry.key, layout)
             .or_else(|| service::misuse_hint(&entry.key, layout))
             .or_else(|| transfer::misplaced_option_hint(&entry.key, layout))
             .or_else(|| misplaced::hint(&entry.key, map, self.path(), layout));
         let suggested = layout.suggest(&entry.key).filter(|name| !map.fields.contains_key(name));
 
+        // An executor is a field that says what a task runs, such as `exec`. If the key seems to be meant as
+        // one, the message lists the executors instead of all fields.
         let executors: Vec<&str> = layout.names(Presence::Executor).collect();
         let resembles_executor = match suggested {
             Some(name) => executors.contains(&name),

@@ -2,6 +2,10 @@
 //!
 //! Many maps have fields with the same name and different meanings, so a name alone proves nothing. Only the keys of
 //! jobs, services, tasks and their programs get a hint.
+//!
+//! The map reader calls `hint` for each unknown key. For example, `memory` or `ram` directly in a task gets
+//! the suggestion `tasks.resources.memory`. A `Layout` lists the fields of one kind of map, and is identified
+//! by its title. An executor is the field that says what a task runs, such as `exec` or `container`.
 
 use crate::diagnostic::wording::{did_you_mean, normalize, quote};
 use crate::fields::service::{ProcessFields, ServiceFields, document_layout, entry_layout};

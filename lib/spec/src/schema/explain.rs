@@ -1,4 +1,8 @@
 //! Implements `berth explain` for spec fields, using the parser's field definitions.
+//!
+//! It walks the JSON Schemas of a job and of a service, which are generated from those definitions. A path
+//! names only fields and passes through lists and alternatives, so `tasks.retry` is `retry` in an item of
+//! `tasks`.
 
 use std::fmt::Write;
 

@@ -1,4 +1,8 @@
 //! Resource quantities, parsed exactly: memory in bytes, everything else in thousandths.
+//!
+//! The notation is that of Kubernetes: `512Mi` is 512 × 2^20 bytes, and both `500m` and `0.5` are 500
+//! thousandths. The `parse_` functions return `None` for bad syntax, and `Some(Err(_))` for a number that is
+//! too large or too fine for the unit. A negative number parses as 0, which the range check then rejects.
 
 use berth_types::job_spec::limits::{AMOUNT_MILLI, BYTES, Bounds, CPU_MILLI};
 use berth_types::name::NameKind;

@@ -1,4 +1,7 @@
 //! Values of the built-in task types: locations, waits, SQL statements and remote jobs.
+//!
+//! Each type implements `Shape`: `read` parses a YAML node of a job spec, or returns `None` once an error has
+//! been reported, and `schema` describes the accepted forms as JSON Schema.
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
@@ -46,6 +49,7 @@ pub(crate) struct ConditionShape(pub(crate) Condition);
 
 impl Shape for ConditionShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        // A bare string is a path, so `wait: 20s` would otherwise wait for a file called `20s`.
         if resembles_duration(node) {
             let error = reader.invalid_value(node.span, "a duration is not a condition");
             return reader.reject(
@@ -74,6 +78,8 @@ impl Shape for ConditionShape {
             (ConditionKind::Connection, &fields.connection),
         ];
 
+        // Exactly one subject must be set. If the map is `incomplete`, an unknown key or a syntax error has
+        // been reported, which is the likely cause.
         let mut given = subjects.into_iter().filter(|(_, slot)| !matches!(slot, Slot::Absent));
         let (Some((kind, subject)), None) = (given.next(), given.next()) else {
             if fields.incomplete {
@@ -96,6 +102,8 @@ impl Shape for ConditionShape {
             settings.into_iter().filter_map(|(name, value)| Some((name, OptionValue::Number(value?))));
 
         let mut subject = subject.value()?.0.clone();
+
+        // These two subjects are locations, so read them again with the rules for a location.
         if let ConditionKind::Exists | ConditionKind::Absent = kind {
             subject = read_location(node.get(kind.as_str())?, reader)?;
         }

@@ -1,4 +1,7 @@
 //! Control flow values of a task: conditions, tolerated failures and the members of a group.
+//!
+//! A group is an item of a task list that has `tasks` of its own, its members. Each type here implements
+//! `Shape`, whose `read` parses a YAML node, or reports an error and returns `None`.
 
 use berth_types::job_spec::{AllowFailure, Boundary, COUNT_MAX, GROUP_DEPTH_MAX, Predicate, Trigger};
 use serde_json::{Value, json};
@@ -11,6 +14,7 @@ use crate::shape::Shape;
 use crate::shape::job::TaskList;
 use crate::syntax::tree::{self, Node};
 
+/// The task fields that a group can have too.
 pub(crate) const GROUP_FIELDS: [&str; 10] = [
     "name",
     "after",
@@ -88,12 +92,14 @@ impl Shape for AllowFailureShape {
 #[derive(Debug)]
 pub(crate) enum Members {
     Listed(TaskList),
-    /// The members have moved to the job's list, and this entry of it is one of the two nodes of their group.
+    /// Set once groups are flattened: the members are then in the job's list, between an entry task and an
+    /// exit task, and this task is one of those two.
     Boundary(Boundary),
 }
 
 impl Shape for Members {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        // Each level of nesting adds `.tasks` to the path, as in `tasks[0].tasks[2].tasks`.
         if reader.path().matches(".tasks").count() > GROUP_DEPTH_MAX {
             let message = format!("groups can be nested at most {GROUP_DEPTH_MAX} levels deep");
             return reader.reject(reader.invalid_value(node.span, message));

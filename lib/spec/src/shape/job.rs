@@ -1,4 +1,7 @@
 //! Top-level values of a job: API version, kind, task list, parameters and notifications.
+//!
+//! Each type implements `Shape`: `read` parses a YAML node of a job spec, or returns `None` once an error has
+//! been reported, and `schema` describes the accepted forms as JSON Schema.
 
 use std::collections::BTreeMap;
 
@@ -139,7 +142,7 @@ pub(crate) fn is_service(root: &Node) -> bool {
 pub(crate) struct TaskList {
     /// The tasks, in source order.
     pub(crate) tasks: Vec<Spanned<TaskFields>>,
-    /// The role of each entry of `tasks`.
+    /// For each entry of `tasks`, whether the spec lists it under `tasks`, `on_failure` or `finally`.
     pub(crate) roles: Vec<TaskRole>,
     /// True if every task's name was parsed. Otherwise, an unresolved reference may point to a task that
     /// failed to parse.

@@ -1,4 +1,8 @@
 //! Bounded integers, factors and exact decimals.
+//!
+//! Numbers in a job spec never pass through floating point. A `Decimal` keeps `1.5` as 15 / 10, and converts
+//! it to a whole number of smaller units, such as 1500 thousandths. A remainder is an error and is never
+//! rounded.
 
 use std::ops::RangeInclusive;
 
@@ -123,6 +127,8 @@ pub(crate) fn read_integer(node: &Node, reader: &mut Reader<'_>, expected: &str)
 }
 
 /// Evaluates a number written with separators, an exponent or a radix prefix.
+///
+/// A spec does not accept these notations. The result is only used to suggest `1000` for `1e3` or `1,000`.
 fn evaluate(text: &str) -> Option<u64> {
     if let Some(hex) = text.strip_prefix("0x") {
         return u64::from_str_radix(hex, 16).ok();

@@ -1,4 +1,7 @@
 //! Values that describe a program: command, environment, files, ports and volumes.
+//!
+//! Each type implements `Shape`: `read` parses a YAML node of a job spec, or returns `None` once an error has
+//! been reported, and `schema` describes the accepted forms as JSON Schema.
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
@@ -151,6 +154,7 @@ impl Shape for FileMap {
     }
 }
 
+/// Reads one entry of `files`: either the file's text, or a map with exactly one source of its content.
 fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFile> {
     let path = path.to_owned();
     if !matches!(node.value, tree::Value::Map(_)) {
@@ -178,6 +182,7 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
         ([], Some(url), Some(checksum)) => {
             FileContent::Download { url: url.0.clone(), sha256: checksum.0.clone(), unpack }
         }
+        // An unknown key or a syntax error has been reported, and probably explains the missing source.
         ([], None, None) if fields.incomplete => return None,
         ([], Some(_), None) => {
             let diagnostic = reader.invalid_value(node.span, "a downloaded file requires a `checksum`");

@@ -1,4 +1,8 @@
 //! Values that determine when a job runs: schedules, catch-up policies, deadlines and upstream jobs.
+//!
+//! Each type implements `Shape`: `read` parses a YAML node of a job spec, or returns `None` once an error has
+//! been reported, and `schema` describes the accepted forms as JSON Schema. Most fields have a short form for
+//! the common case, and a map with all options.
 
 use berth_types::job_spec::limits::INTERVAL;
 use berth_types::job_spec::{CatchUp, Deadline, JoinPolicy, Overlap, PATTERN_BYTES_MAX, UpstreamResult};
@@ -113,6 +117,8 @@ pub(crate) struct ScheduleShape(pub(crate) ScheduleFields);
 
 impl Shape for ScheduleShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        // A cron expression has several fields or is a macro such as `@daily`. Anything else, such as `10m`,
+        // gets an error that shows the possible forms.
         let is_cron =
             |node: &Node| node.scalar().is_some_and(|scalar| scalar.text.contains([' ', '\t', '@']));
         let is_shorthand = match &node.value {
@@ -128,6 +134,8 @@ impl Shape for ScheduleShape {
         let value = OneOrMore::<Expression>::read(node, reader)?;
         let cron =
             Slot::Valid(Spanned { value, span: node.span, key: node.span, path: reader.spanned_path() });
+
+        // Reading an empty map gives all other fields their defaults.
         let defaults = ScheduleFields::read(&Node::default_value("{}", node.span), reader)?;
         Some(ScheduleShape(ScheduleFields { cron, ..defaults }))
     }

@@ -99,6 +99,8 @@ pub(crate) fn looks_like_secret(name: &str, value: &str) -> bool {
     secret_reason(name, value, true).is_some()
 }
 
+/// Returns why a value looks like a secret, if it does. `is_literal` means that it has no `${...}` variables.
+/// One that has may be a proper reference to a secret, so only known credential formats are flagged in it.
 fn secret_reason(name: &str, text: &str, is_literal: bool) -> Option<&'static str> {
     if is_known_secret(text) {
         Some("the value looks like an access key")

@@ -1,4 +1,8 @@
 //! Scheduling values of a task: array size, retry causes, constraints and spreading.
+//!
+//! An array is a task that runs several times: `count: 3` gives a number, and `for_each: [de, fr]` one value
+//! per index. Both are read into a `CountShape`. Each type here implements `Shape`, whose `read` parses a
+//! YAML node, or reports an error and returns `None`.
 
 use std::collections::BTreeMap;
 
@@ -89,6 +93,7 @@ impl Shape for CountShape {
                 let message = "`count` is 0, so the task would never run";
                 reader.invalid_value(node.span, message).help("remove `count`, or remove the task")
             }
+            // `number` is `None` for both negative and huge values, so the text has to tell them apart.
             _ if reader.source.slice(node.span).starts_with('-') => {
                 reader.invalid_value(node.span, format!("`count` must be between 1 and {}", max()))
             }

@@ -113,7 +113,7 @@ pub(crate) fn parse(text: &str, node: &Node, reader: &mut Reader<'_>) -> Option<
     while !reader.is_full() {
         match Template::parse(rest) {
             Ok(template) if rest.len() == text.len() => return Some(template),
-            // Only the text after an undefined variable is valid.
+            // The remainder is valid, but an undefined variable before it has been reported.
             Ok(_) => return None,
             Err(template::Error::Unclosed { at }) => {
                 let shown: String = rest[at..].chars().take(20).collect();

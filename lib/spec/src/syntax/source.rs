@@ -1,4 +1,8 @@
 //! The source text of a spec: size and encoding validation, and spans within it.
+//!
+//! Diagnostics locate text by line and character, but UTF-8 is sliced by byte. To convert without scanning a
+//! whole line, `Source` records the start of each line and the byte offset of every 64th character. Character
+//! 200, for example, is found 8 characters after checkpoint 3.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! The document tree. Every key and value has a source span.
+//!
+//! The YAML parser builds this tree, and the fields of a job spec are read from it. An alias (`*name`) shares
+//! its anchor's node through an `Arc`, so a small file can stand for a huge tree. Each node therefore records
+//! its expanded size, which lets limits be checked without walking it.
 
 use std::sync::Arc;
 

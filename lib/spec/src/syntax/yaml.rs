@@ -1,5 +1,12 @@
 //! YAML front end. Converts `saphyr_parser` events into a tree and its errors into diagnostics. No other
 //! module depends on the parser.
+//!
+//! Specs are untrusted, and nested aliases can make a small file expand exponentially (the "billion laughs"
+//! attack). An alias therefore shares its anchor's node, and the size that the tree would have if expanded is
+//! checked as each node is added.
+//!
+//! After a syntax error, the open lists and maps are closed and marked as truncated, so that the part before
+//! the error can still be validated.
 
 mod errors;
 
@@ -98,6 +105,8 @@ impl Builder<'_> {
             | Event::DocumentStart(_)
             | Event::DocumentEnd => Ok(()),
             Event::Alias(anchor) => {
+                // The parser rejects unknown anchors, and a collection is registered when it closes. A
+                // missing anchor thus belongs to a collection that is still open, and contains this alias.
                 let target = self.anchors.get(&anchor).cloned().ok_or_else(|| self.recursive_alias(span))?;
                 self.check_depth(target.depth, span)?;
                 self.repeated_bytes = self.repeated_bytes.saturating_add(target.bytes);
@@ -160,6 +169,8 @@ impl Builder<'_> {
         }
     }
 
+    /// Adds a finished node to the innermost open collection, or as a document if there is none. In a map,
+    /// nodes alternate between keys and values.
     fn add(&mut self, node: Arc<Node>, span: Span) -> Result<(), Fatal> {
         let Some(open) = self.stack.last_mut() else {
             let empty = node.scalar().is_some_and(|scalar| scalar.plain && scalar.text.is_empty());
@@ -218,6 +229,8 @@ impl Builder<'_> {
         Box::new(Diagnostic::new(Code::TooLarge, span, message).why(why))
     }
 
+    /// Converts a parser position to a span of one character. A position after the last line moves to that
+    /// line's end.
     fn marker_span(&self, mark: saphyr_parser::Marker) -> Span {
         let lines = self.source.lines();
         let line = count(mark.line());

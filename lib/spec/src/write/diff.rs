@@ -1,4 +1,14 @@
 //! Computes the differences between a spec and the version that is currently registered.
+//!
+//! Both jobs are converted to the tree from which their canonical YAML is printed, so the formatting of the
+//! original files does not matter. Job fields are compared as whole values. Tasks are matched by name and
+//! compared field by field. The result reads like this:
+//!
+//! ```text
+//! ~ priority: 50 -> 80
+//! ~ tasks.merge.resources.cpu: 1 -> 2
+//! + tasks.report
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -114,6 +124,7 @@ fn excerpt(value: &str, same: usize) -> String {
         fitting.last().map_or(end, |(start, _)| start)
     };
 
+    // Start shortly before the difference, or earlier if the rest of the value would not fill the width.
     let difference = value.grapheme_indices(true).nth(same).map_or(value.len(), |(start, _)| start);
     let from = rewind(difference, CONTEXT_COLUMNS).min(rewind(value.len(), VALUE_COLUMNS_MAX));
     let shown = truncate(&value[from..], VALUE_COLUMNS_MAX);
@@ -126,6 +137,8 @@ fn excerpt(value: &str, same: usize) -> String {
 /// Returns all differences, job-level fields first. Task order is ignored.
 pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     let mut changes = job_changes(before, after);
+
+    // A `kind: Service` has a single task, whose fields are at the top level of its document.
     if let (Some(old), Some(new)) = (before.instance_task(), after.instance_task()) {
         let old = service::document_fields(before, old, Purpose::Diff);
         let new = service::document_fields(after, new, Purpose::Diff);

@@ -1,4 +1,8 @@
 //! Serializes the fields of a task that do not depend on other tasks.
+//!
+//! The result is a tree that is either printed as YAML or compared in a diff, as `Purpose` says. The builder
+//! methods `optional`, `non_empty` and `flag` omit a field that is `None`, empty or false. Structs are
+//! destructured without `..`, so that a new field does not compile until it is written here.
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
@@ -224,6 +228,8 @@ fn file(TaskFile { path, executable, content }: &TaskFile, purpose: Purpose) -> 
 }
 
 /// Returns true if the text has several lines, and a block scalar preserves it exactly.
+///
+/// That requires printable text with no white space at either end, except for exactly one final newline.
 fn fits_block(text: &str) -> bool {
     let is_printable = text.split(['\n', '\t']).all(|part| escape(part) == part);
     is_printable && text.strip_suffix('\n') == Some(text.trim()) && text.trim().contains('\n')

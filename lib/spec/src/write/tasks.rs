@@ -1,4 +1,16 @@
 //! Serializes the tasks of a job as a user writes them: groups hold their members, and tasks their postconditions.
+//!
+//! This undoes the flattening that the parser does. In a `JobSpec`, all tasks are in one list and refer to
+//! each other by position. A group is a synthetic *entry* task and *exit* task around members with dotted
+//! names, and a task's postconditions are a separate task directly after it:
+//!
+//! ```text
+//! in the JobSpec                   as written
+//! 0  etl (entry)                   - name: etl
+//! 1  etl.load                        tasks:
+//! 2  the check of etl.load             - name: load
+//! 3  etl (exit)                          postconditions: ...
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -83,6 +95,8 @@ impl<'a> Tasks<'a> {
         let target = tasks.get(usize::from(position));
         let full = target.map_or("", |task| task.name.as_str());
 
+        // Names resolve from the reader's group outward. For `a.b.load`, try `load`, then `b.load`, and take
+        // the first that does not resolve to another task.
         let means_target = |name: &&str| {
             resolve_name(&reader.name, name, |name| self.by_name.get(name))
                 .is_some_and(|found| found.name == full)
@@ -112,6 +126,8 @@ impl<'a> Tasks<'a> {
         if self.purpose == Purpose::Diff {
             after.sort_unstable();
         }
+        // Tasks in `on_failure` and `finally` can have other default rules, so write theirs out even if it is
+        // `all_success`.
         let has_rule =
             task.trigger != Trigger::default() || (task.role != TaskRole::Main && !after.is_empty());
 
@@ -140,7 +156,8 @@ impl<'a> Tasks<'a> {
             .chain(task::fields(task, members, self.purpose))
     }
 
-    /// Returns a task's own items. A member of a mapped group has none.
+    /// Returns the value of a task's `count` or `for_each`. Returns `None` for a single task, and for a
+    /// member that only inherits the value from its group.
     fn items(&self, task: &TaskSpec) -> Option<Node> {
         let group = scope_of(&task.name).and_then(|scope| self.by_name.get(scope));
         if group.is_some_and(|group| group.count != Count::Single) {

@@ -1,4 +1,9 @@
 //! The parts of a connection that a task can receive, as in `${connections.crm.host}`.
+//!
+//! A connection is a tenant's stored endpoint and credentials for a database or another store. Its text
+//! consists of `name=value` settings followed by the secret. `value` derives from it what a task's own client
+//! library needs. For example, the endpoint `db:5432/crm` gives the fields `host`, `port` and `database`, and
+//! `url` combines them with the user, the password and the TLS mode.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -58,7 +63,7 @@ fn reject_machine_identity(store: Store, settings: &Settings) -> Result<(), Erro
         return Ok(());
     }
 
-    // Quoting the setting would get it masked, like every line of a connection.
+    // Every line of a connection is masked as a secret, so the message avoids the literal text `auth=NAME`.
     let message = format!(
         "a connection with `{}` authentication works only in `berth cp`; tasks need a node identity",
         auth.name()
@@ -155,7 +160,8 @@ fn url(store: Store, settings: &Settings, password: &str) -> Result<String, Erro
         Some(user) => format!("{user}:{}@", encode(password)),
     };
 
-    // A driver would look for the user in the URL's database, whereas a transfer looks in `admin`.
+    // By default, a MongoDB driver authenticates against the database in the URL, whereas Berth's own
+    // transfers use `admin`. Name that explicitly, so that the same credentials work for both.
     let lacks_source = store == Store::Mongodb && !credentials.is_empty() && !options.contains("authSource=");
     let source = if lacks_source { "authSource=admin" } else { "" };
 

@@ -10,6 +10,18 @@
 //! A type's default value (zero, empty or absent) is the only one that encodes to all zeros. Default fields
 //! are omitted, so old data remains readable after fields are added. Unknown and retired fields are rejected,
 //! never skipped: members that decoded different parts of a command would diverge.
+//!
+//! For example, a record with the fields 1 = 300, 2 = 0 and 3 = "a" takes five bytes:
+//!
+//! ```text
+//!   05      bitmap 0b101: fields 1 and 3 are present
+//!   ac 02   300
+//!   01 61   "a"
+//! ```
+//!
+//! *Members* are the servers of a cluster, which run different releases during an upgrade. A new field or
+//! variant is therefore marked with the *feature level* that introduced it (`since`), and a writer omits the
+//! fields above the level of its readers.
 
 use std::cell::Cell;
 
@@ -292,6 +304,9 @@ const fn varint_len(number: u64) -> usize {
 }
 
 /// A record that is being written.
+///
+/// The presence bitmap comes first but is known last. `width` zero bytes are reserved for it at offset
+/// `start`, and `end` fills them in.
 #[derive(Debug)]
 pub(crate) struct Fields<'a> {
     to: &'a mut Writer,

@@ -1,4 +1,12 @@
 //! Built-in task types that `berth-transfer` runs: transfers and waits for external conditions.
+//!
+//! `berth-transfer` is a program that nodes run in place of a user's command. This module has the tasks'
+//! settings, their validation and their default retry policies.
+//!
+//! A *location* is a local path, a URL, `pipe:COMMAND`, or a URI such as `s3://lake/bucket/key`. There,
+//! `lake` names a *connection*: an endpoint with credentials that the tenant has stored. Locations are
+//! templates, but a connection's name must be literal, so that the secrets that a task needs follow from its
+//! spec.
 
 use berth_transfer_spec::document::TransferAttempt;
 use berth_transfer_spec::options::{Mode, Options};
@@ -121,7 +129,8 @@ impl Transfer {
         self.options.get("rows")?.get(name)
     }
 
-    /// Returns the facts that all attempts have in common.
+    /// Returns the part of the input for `berth-transfer` that is the same in every attempt: whether to copy,
+    /// plan or verify, and which data version to verify against.
     pub fn base_attempt(&self) -> TransferAttempt {
         let (mode, data_version) = match &self.only {
             None => (Mode::Copy, None),
@@ -187,6 +196,8 @@ impl Transfer {
             initial: Millis::from_secs(5),
             factor_milli: 2000,
             max: Millis::from_secs(300),
+            // Invalid request, missing source, conflict with another writer, access denied, and rejected
+            // files.
             not_on: [64, 66, 73, 77, 79].map(FailureKind::Exit).into(),
             ..Retry::default()
         }
@@ -409,6 +420,7 @@ impl Wait {
             initial: Millis::from_secs(1),
             factor_milli: 1000,
             max: Millis::from_secs(1),
+            // 64 is an invalid request, and 77 is access denied.
             not_on: [64, 77, TIMED_OUT]
                 .map(FailureKind::Exit)
                 .into_iter()

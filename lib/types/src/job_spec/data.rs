@@ -1,4 +1,12 @@
 //! Declared inputs and outputs, and the external events that trigger a job.
+//!
+//! A job with `Data` is partitioned into time *windows*, such as days, and each run produces one window. Its
+//! inputs and outputs are URIs with a placeholder for the window, such as `/raw/${window:%Y/%m/%d}/`. They
+//! tell the scheduler which job produces another's input, and which windows are *stale* after an input has
+//! changed. A *repair* rebuilds windows.
+//!
+//! A job with `Events` runs for batches of named events, new files or queue messages. Files and queues are
+//! watched by a *poller*, a second job that `JobSpec::poller` generates.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -126,7 +134,8 @@ impl Uri {
     /// Returns an error message if the URI is invalid.
     pub fn validation_error(&self) -> Option<String> {
         let text = self.to_string();
-        // Without a secret, `abfss://` is a custom scheme like any other.
+        // Reject Azure's own URL forms only if they contain a credential. Without one, a URI such as
+        // `abfss://...` is accepted like any other custom scheme.
         if azure::has_secret(&text)
             && let Some(error) = azure::location_error(&text)
         {
@@ -237,6 +246,9 @@ impl JobSpec {
     }
 
     /// Estimates the size of one run's list of input URIs or of output URIs, whichever is larger.
+    ///
+    /// A URI is listed once for each of its own time units. A daily job with an hourly input and a `lookback`
+    /// of 1 reads 24 × 2 locations.
     fn uri_list_bytes(&self, data: &Data) -> u64 {
         let bytes = |uri: &Uri, back: u32| {
             let locations = uri.size().map_or(1, |part| data.size.parts(part) * (u64::from(back) + 1));
@@ -264,7 +276,10 @@ impl JobSpec {
         })
     }
 
-    /// Returns an error message if a run could succeed without writing an output, and nothing would show that.
+    /// Returns an error message if a successful run would not prove that an output was written.
+    ///
+    /// That is the case if the run can succeed without one of its tasks, and no task claims the output. The
+    /// task that was skipped or failed might then be the writer.
     fn unknown_writer_error(&self, data: &Data) -> Option<String> {
         // A single task is known to be the writer.
         if self.tasks.iter().filter(|task| task.can_write_data()).count() < 2 {

@@ -1,4 +1,11 @@
 //! Dependencies: trigger rules between the tasks of a job, and upstream jobs.
+//!
+//! Within a run, the results of a task's upstream tasks are tallied in `ResultCounts`, and `Trigger::decide`
+//! says whether the task starts. If not, the decision passes the cause downstream. With the default rule, a
+//! task after a failed one fails without running, and a task after a skipped one is skipped.
+//!
+//! Between jobs, `UpstreamJobs` starts a run when runs of other jobs finish. They are usually matched by
+//! *logical date*, the scheduled time that a run stands for.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -172,8 +179,10 @@ impl Trigger {
         matches!(self, Trigger::AllSuccess | Trigger::NoneFailed | Trigger::NoneFailedMinOneSuccess)
     }
 
-    /// Returns how the rule counts results whose failures are tolerated. A rule that forbids failures ignores them.
-    /// The others still see them, so that a fallback runs. No rule ignores a rejection.
+    /// Adjusts the results of an upstream task whose failures are covered by its `allow_failure`.
+    ///
+    /// A rule that forbids failures ignores them. Other rules see them unchanged, so that a fallback task
+    /// with `one_failed` runs. No rule ignores a rejected approval.
     pub fn tolerate(self, counts: ResultCounts) -> ResultCounts {
         if self.forbids_failure() { ResultCounts { failed: 0, not_run: 0, ..counts } } else { counts }
     }
@@ -205,7 +214,8 @@ impl Trigger {
             Trigger::AllSkipped => succeeded + failed + not_run + rejected == 0,
         };
 
-        // Whether the rule might have been met without a failure.
+        // An unmet rule fails the task only if an upstream failure may be why it is unmet. For `all_failed`,
+        // that is so if some tasks never ran and might have failed too, and none succeeded or was skipped.
         let is_failure_to_blame = match self {
             Trigger::AllFailed => not_run > 0 && succeeded + skipped == 0,
             Trigger::NoneSkipped | Trigger::AllSkipped => false,

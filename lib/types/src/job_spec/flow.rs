@@ -1,4 +1,11 @@
 //! Control flow of a task: its condition, its per-item dependencies, and how its failures are treated.
+//!
+//! A task with `count` or `for_each` is an array, and each index is an *item*. Normally the whole array waits
+//! for all of its upstream tasks. In a *mapped group*, a group of tasks that is repeated per item, each item
+//! waits only for the same item upstream.
+//!
+//! The condition is the task's `if`, an expression in the Common Expression Language (CEL) such as
+//! `tasks.check.succeeded && run.weekday == 1`. `Predicate` stores it, and `Operand` lists its variables.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -83,7 +90,8 @@ impl TaskSpec {
             && (self.control().is_none() || self.child_job().is_some())
     }
 
-    /// Corrects the results of this task. However an approval fails, it was not granted.
+    /// Counts the failures of an approval task as rejections, because an approval that fails for any reason
+    /// was not granted. The results of other tasks are returned unchanged.
     pub fn classify(&self, counts: ResultCounts) -> ResultCounts {
         if self.approval().is_some() {
             ResultCounts { failed: 0, rejected: counts.rejected + counts.failed, ..counts }
@@ -147,11 +155,13 @@ impl fmt::Display for AllowFailure {
     }
 }
 
-/// The `if` of a task. What it reads is stored beside its text, so that `apply` never parses CEL.
+/// The `if` of a task. What it reads is stored beside its text, so that the replicated state machine never
+/// has to parse CEL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Predicate {
     text: String,
     sources: BTreeSet<String>,
+    /// Whether it reads `task.index` or `task.value`, and must therefore be evaluated for each item.
     reads_item: bool,
     reads_results: bool,
 }
@@ -245,7 +255,9 @@ impl DateField {
             DateField::Whole => None,
             DateField::Month => Some(month),
             DateField::Day => Some(day),
-            // Day 0 was a Thursday. Weekdays repeat every 400 years, which keeps a local date in 1969 in range.
+            // Day 0, 1970-01-01, was a Thursday, three days after a Monday. A local date can be in 1969,
+            // which `days_from_civil` does not support, so add 400 years, after which the weekdays repeat
+            // exactly.
             DateField::Weekday => Some((crate::time::days_from_civil(year + 400, month, day) + 3) % 7 + 1),
         }
     }
@@ -256,6 +268,9 @@ impl Operand<'_> {
     /// Returns a message that lists the alternatives if the path is not a variable.
     pub fn of(path: &Path) -> Result<Operand<'_>, String> {
         let unknown = |remedy: &str| Err(format!("unknown variable `{path}`; {remedy}"));
+
+        // A task in a group has a dotted name, so the name is everything between `tasks` and the trailing
+        // field.
         let task = |field_parts: usize, field| Operand::Task(&path.0[1..path.0.len() - field_parts], field);
         Ok(match path.0.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["params", name] => Operand::Param(name),

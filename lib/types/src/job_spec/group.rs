@@ -5,6 +5,14 @@
 //! ```text
 //!   entry ──> every member ──> exit ──> the tasks after the group
 //! ```
+//!
+//! A job's tasks are one flat list, so these two synthetic tasks let the scheduler treat a group with
+//! ordinary dependencies. Code that builds a spec only names the tasks, and then calls `link_groups` to add
+//! the edges.
+//!
+//! A *mapped* group has `count` or `for_each`. Its members are arrays over the same *items*, and each item
+//! moves through the group independently: `etl.load[3]` waits for `etl.extract[3]`, not for all of
+//! `etl.extract`.
 
 use std::collections::BTreeMap;
 
@@ -65,6 +73,8 @@ pub fn is_full_name(name: &str) -> bool {
 
 /// Finds the task that `reader` means by `name`: in its own group, or else in the nearest one around it that has such
 /// a task, or else in the job. `find` looks up a full name.
+///
+/// For example, the reader `a.b.x` resolves `load` by trying `a.b.load`, `a.load` and `load`.
 pub fn resolve_name<T>(reader: &str, name: &str, find: impl Fn(&str) -> Option<T>) -> Option<T> {
     let mut means_itself = false;
     for scope in scopes_of(reader) {
@@ -153,6 +163,8 @@ pub fn link_groups(tasks: &mut [TaskSpec]) {
         return;
     }
 
+    // Assign each task to its group, and collect the members by the position of the group's exit. A nested
+    // group is represented among its parent's members by its exit.
     let mut members: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
     for (position, task) in (0..=u16::MAX).zip(tasks.iter_mut()) {
         let parent = scope_of(&task.name).and_then(|scope| groups.get(scope)).copied();
@@ -164,6 +176,7 @@ pub fn link_groups(tasks: &mut [TaskSpec]) {
         }
     }
 
+    // Add the edges: an exit waits for all members, and everything in a group waits for its entry.
     let mapped_entries: Vec<Option<u16>> =
         tasks.iter().map(|task| mapped_entry(task, tasks, &groups)).collect();
     for ((position, task), mapped) in (0..=u16::MAX).zip(tasks).zip(&mapped_entries) {
@@ -184,6 +197,7 @@ pub fn link_groups(tasks: &mut [TaskSpec]) {
     }
 }
 
+/// Pairs each exit with the entry of the same name. Unpaired ones are left out.
 fn find_groups(tasks: &[TaskSpec]) -> BTreeMap<String, Group> {
     let positioned = || (0..=u16::MAX).zip(tasks);
     let entries: BTreeMap<&String, u16> =
@@ -196,7 +210,8 @@ fn find_groups(tasks: &[TaskSpec]) -> BTreeMap<String, Group> {
         .collect()
 }
 
-/// Returns the position of the entry whose items a task shares, if it belongs to a group with `count` or `for_each`.
+/// Returns the position of the entry of the outermost mapped group that a task belongs to, if any. Tasks with
+/// the same result share their items.
 fn mapped_entry(task: &TaskSpec, tasks: &[TaskSpec], groups: &BTreeMap<String, Group>) -> Option<u16> {
     let own = task.boundary().map(|_| task.name.as_str());
     let names = own.into_iter().chain(scopes_of(&task.name).take(GROUP_DEPTH_MAX));

@@ -1,4 +1,7 @@
 //! The `python` task, which runs a script, a module or inline code with its dependencies (`docs/adr/0112`).
+//!
+//! This module defines and validates the task's settings. Paths refer to the *upload*, the directory that the
+//! client sends along with the job spec. The node installs the dependencies with uv.
 
 use super::upload::PINS_DIR;
 use super::{ExecutorKind, TEXT_BYTES_MAX, TaskFile};
@@ -113,7 +116,8 @@ impl Python {
             ));
         }
 
-        // uv checks the syntax. This only keeps the options of a requirements file out.
+        // uv checks the syntax later. This check only rejects lines such as `--index-url ...`, which a
+        // requirements file would treat as options.
         let is_specifier =
             |text: &String| is_line(text) && text.starts_with(|c: char| c.is_ascii_alphanumeric());
         if !self.requirements.iter().all(is_specifier) {

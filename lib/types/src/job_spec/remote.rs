@@ -1,4 +1,11 @@
 //! Remote jobs, which run in another system. A node submits and polls them over HTTP.
+//!
+//! This module validates the settings of such a task. For Livy and YARN the requests are built in. With
+//! `kind: http`, the spec describes them: `submit` starts the job, and `status` is polled until its state is
+//! one of `succeeded` or `failed`.
+//!
+//! A retry must not start the job twice if the response to `submit` was lost. The submission therefore has to
+//! contain a unique name, `{key}`, which either a `find` request looks up or the service deduplicates.
 
 use super::{FailureKind, OPTIONS_MAX, OptionTree, OptionValue, Retry, Transfer};
 use crate::encoding::canonical::canonical;
@@ -59,6 +66,7 @@ impl Remote {
     /// Returns the default retry policy: that of a transfer, except that a failure of the remote job itself
     /// is not retried. Permanent errors are not retried either (`executors/transfer/src/error.rs`).
     pub fn default_retry() -> Retry {
+        // 1: the remote job failed, 64: invalid request, 73: conflict with another writer, 77: access denied.
         Retry { not_on: [1, 64, 73, 77].map(FailureKind::Exit).into(), ..Transfer::default_retry() }
     }
 
@@ -100,6 +108,7 @@ impl Remote {
         if !self.get("url").is_some_and(|url| is_http_url(&url)) {
             return Err("`url` is not an HTTP URL: use `https://HOST:PORT`".to_owned());
         }
+        // A body that starts with `$` may be a template variable, whose value is not known yet.
         if !self.get("body").is_some_and(|body| body.trim_start().starts_with(['{', '$'])) {
             return Err(format!("`body` must be a JSON object for `kind: {kind}`"));
         }

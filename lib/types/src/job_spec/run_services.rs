@@ -1,4 +1,12 @@
 //! Which tasks of a job use which of its run-scoped services (`docs/adr/0117`).
+//!
+//! A run-scoped service is a helper process, such as a test database, that lives only within one run. The
+//! state machine stops it once no unfinished task uses it. Use is transitive: in the chain
+//! `db -> migrate -> test`, both `migrate` and `test` use `db`. Tasks are in topological order, so one pass
+//! over the spec computes each task's set from those of its direct dependencies.
+//!
+//! A `Footprint` measures the quota that tasks need. Services hold theirs while they wait for their users, so
+//! a run makes progress only if there is also room for a user.
 
 use std::ops::BitOr;
 
@@ -8,7 +16,7 @@ use crate::resources::NamedResources;
 /// The maximum number of run-scoped services per job.
 pub const RUN_SERVICES_MAX: usize = u32::BITS as usize;
 
-/// A subset of a job's run-scoped services.
+/// A subset of a job's run-scoped services. Bit `n` stands for the job's `n`th service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ServiceSet(u32);
 
@@ -25,8 +33,11 @@ impl BitOr for ServiceSet {
 /// An entry of `tasks` or `services` *uses* every service upstream of it. Tasks in `on_failure` and `finally` use none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RunServices {
+    /// The position of each service in the spec. Its index in this list is its bit in a `ServiceSet`.
     positions: Vec<u16>,
+    /// For each task, the services upstream of it.
     used: Vec<ServiceSet>,
+    /// For each task, the services whose failure would fail it.
     required: Vec<ServiceSet>,
     /// Enough room to start any task that uses a service and is not one itself.
     pub largest_user: Footprint,
@@ -41,6 +52,8 @@ impl RunServices {
 
         let mut services = RunServices::default();
         for (position, task) in (0u16..).zip(&spec.tasks) {
+            // Unites the task's direct dependencies that are services with those dependencies' own entries in
+            // `sets`.
             let inherit = |sets: &[ServiceSet]| {
                 if task.role != TaskRole::Main {
                     return ServiceSet::default();

@@ -356,7 +356,8 @@ impl VolumeMount {
     /// The only variable that a volume's name can contain.
     pub const INDEX: &'static str = "${instance.index}";
 
-    /// Returns true if `name` is a valid name for every instance.
+    /// Returns true if `name` is a valid name for every instance. The highest index gives the longest name,
+    /// so only that is checked.
     pub fn is_valid_name(name: &str) -> bool {
         NameKind::Object.is_valid(&name.replace(Self::INDEX, &(REPLICAS_MAX - 1).to_string()))
     }

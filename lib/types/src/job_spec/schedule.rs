@@ -1,4 +1,8 @@
 //! Schedules, their overlap and catch-up policies, and deadlines.
+//!
+//! A `Recurrence` says when a job is due. `Overlap` says what happens if earlier runs are in progress at that
+//! time, and `CatchUp` what happens to times that passed during an outage. This module only holds the
+//! settings. The times are computed by an implementation of `Calendar` in another crate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -124,7 +128,8 @@ canonical!(enum Overlap { 1: Skip, 2: AllowAll, 3: BufferOne, 4: BufferAll, 5: C
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RunLimit {
     pub runs: u32,
-    /// A default leaves out backfills and repairs, which have a limit of their own.
+    /// Whether the spec sets no limit itself. A default limit does not apply to backfills and repairs, which
+    /// have a separate one.
     pub is_default: bool,
 }
 
@@ -143,7 +148,8 @@ impl JobSpec {
             return None;
         }
 
-        // Time windows run in parallel, so that one whose external input is late does not block others.
+        // If the job partitions its data into time windows, several run in parallel, so that a window whose
+        // input is late does not block the others.
         let runs = if self.data.is_some() { PARALLEL_DEFAULT } else { 1 };
         Some(RunLimit { runs, is_default: true })
     }

@@ -1,4 +1,9 @@
 //! Additional privileges that a task requests. Only nodes whose policy allows them run the task.
+//!
+//! The scheduler treats a privilege as an ordinary placement constraint. A node advertises each `Permission`
+//! that it grants as an attribute that lists tenants, such as `allows.capabilities.NET_ADMIN` with the value
+//! `acme,ops`. `TaskSpec::effective_constraints` adds a constraint for each permission that a task needs,
+//! which holds only where that list includes the task's tenant.
 
 use super::{Constraint, ConstraintOp, ExecutorKind, Network, TaskSpec};
 use crate::encoding::canonical::canonical;
@@ -147,6 +152,9 @@ impl Permission {
     }
 
     /// Returns whether the value of an [attribute](Permission::attribute) includes a tenant, for a port if it lists ports.
+    ///
+    /// `grants` is a space-separated list of `TENANTS` or `FIRST-LAST:TENANTS`, where `TENANTS` is
+    /// comma-separated.
     pub(super) fn is_granted(grants: &str, tenant: &str, port: Option<u16>) -> bool {
         let has_port = |range: &str| {
             let (first, last) = range.split_once('-')?;

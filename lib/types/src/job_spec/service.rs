@@ -2,6 +2,10 @@
 //!
 //! [`ServiceTask`] describes one process, and applies both to the instances of a `kind: Service` and to a job's
 //! run-scoped `services`. [`ServiceSpec`] describes the set of instances of a `kind: Service`.
+//!
+//! A `kind: Service` keeps a number of copies of one task running, called *instances*. A *run-scoped* service
+//! is a helper inside a batch job, such as a test database, and stops once the tasks that use it have
+//! finished.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +35,10 @@ pub struct ServiceTask {
 canonical!(ServiceTask { 1: ports, 2: health, 3: restart, 4: metrics, 5: recycle_memory, 6: drain_timeout });
 
 impl ServiceTask {
-    /// Returns the longest that a drain takes. Without another instance to take the traffic, the service is unavailable
-    /// during the drain, so the default is short.
+    /// Returns how long a stopping instance may finish its open connections before it gets the stop signal.
+    ///
+    /// `has_alternative` says whether another instance can take new traffic. If none can, the service is
+    /// unavailable meanwhile, so the default is short.
     pub fn drain_limit(&self, has_alternative: bool) -> Millis {
         if self.ports.is_empty() {
             return Millis(0);
@@ -417,6 +423,7 @@ impl TaskSpec {
             return None;
         }
 
+        // All instances mount the same volume unless its name contains the instance's index.
         let mut shared = self.volumes.iter().filter(|volume| !volume.is_indexed());
         let volume = shared.find(|volume| volume.is_exclusive() || self.one_per_node)?;
         let conflict =

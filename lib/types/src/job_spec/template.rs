@@ -314,8 +314,10 @@ impl Variable {
         }
     }
 
-    /// Returns the name under which a node receives the value, if it is secret. No stored secret has a colon in
-    /// its name.
+    /// Returns the name under which a node receives the value, or `None` if it is not secret.
+    ///
+    /// A connection's field is named `connection:NAME:FIELD`. That cannot collide with a stored secret, whose
+    /// name never contains a colon.
     pub fn delivered_secret(&self) -> Option<String> {
         match self {
             Variable::Connection { name, field } => Some(format!("connection:{name}:{field}")),

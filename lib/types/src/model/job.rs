@@ -1,4 +1,12 @@
 //! Job records: registered specs, schedule cursors, the outcome of each logical date and event queues.
+//!
+//! These are part of the replicated state. A `Job` refers to a `SpecRecord`, which jobs and runs with
+//! identical specs share. The job's `Cursor` marks how far its schedule has been processed. Each scheduled
+//! time is a *logical date*, and its `Outcome` records whether it ran and succeeded, for the jobs that depend
+//! on it.
+//!
+//! Within a spec, a task is identified by its position in the task list. `after_each` lists the upstream
+//! arrays on which an array depends item by item, so that index 3 waits only for index 3.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -52,7 +60,7 @@ pub struct Job {
     /// The newest logical date for which a run has succeeded or failed. Runs for older dates do not affect
     /// `failing`.
     pub health_date: Timestamp,
-    /// The times that the job was due in vain since it last finished a run.
+    /// The consecutive times that the job was due without finishing a run, or `None` if there are none.
     pub misses: Option<Arc<MissStreak>>,
     /// Set if the job is an instance of a template.
     pub template: Option<Arc<TemplateLink>>,
@@ -106,7 +114,8 @@ impl Job {
     }
 }
 
-/// What an instance last took from its template.
+/// Links a child tenant's copy of a job (an instance) to the template that it was generated from, and records
+/// the template's state when the copy was last updated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TemplateLink {
     /// The template. Its record can be removed before the instance's.
@@ -196,11 +205,11 @@ pub struct Outcome {
     pub count: u32,
     /// Whether the run succeeded.
     pub succeeded: bool,
-    /// Set if `succeeded` does not describe each task: those that succeeded, among the tasks that downstream jobs
-    /// depended on when the run finished. It outlasts the run's steps.
+    /// The tasks that succeeded, among those that downstream jobs depended on when the run finished. `None`
+    /// if `succeeded` applies to all of them. It is kept here because the run's steps are deleted earlier.
     pub succeeded_tasks: Option<Arc<Vec<String>>>,
-    /// The run's values that a downstream job inherits once its other upstream jobs have succeeded, which can be after
-    /// the run is compacted. A failure has all values, so that it can be repeated.
+    /// The parameter values that a downstream job inherits. It may start only after this run's record is
+    /// gone, so they are kept here. For a failed run all values are kept, so that it can be repeated.
     pub params: Option<Arc<Values>>,
     /// Whether an upstream job has replaced the run's input since.
     pub stale: bool,
@@ -463,7 +472,8 @@ fn output_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
                 _ => None,
             });
         for name in in_templates.chain(task.flow.condition.iter().flat_map(Predicate::sources)) {
-            // The exit of a group follows its entry, and therefore replaces it here.
+            // The entry and the exit of a task group have the same name. The exit comes later, so it wins in
+            // the map.
             let positions = positions
                 .get_or_insert_with(|| spec.tasks.iter().map(|task| task.name.as_str()).zip(0..).collect());
             let source = resolve_name(&task.name, name, |name| positions.get(name).copied());
@@ -479,6 +489,9 @@ fn output_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
 }
 
 /// Removes the `(source, reader)` pairs that a chain of `after_each` connects, and returns them reversed.
+///
+/// In such a pair, each task of the reader sees only the output of the source's task with the same index.
+/// Tasks are in topological order, so one pass finds each task's ancestors along `after_each`.
 fn take_item_edges(spec: &JobSpec, edges: &mut BTreeSet<(u16, u16)>) -> BTreeSet<(u16, u16)> {
     let mut ancestors: BTreeMap<u16, TaskSet> = BTreeMap::new();
     for (position, task) in (0u16..).zip(&spec.tasks).filter(|(_, task)| !task.flow.after_each.is_empty()) {

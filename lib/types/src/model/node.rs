@@ -1,4 +1,9 @@
 //! Node records: reported inventory, scheduling state, and the volumes stored on a node.
+//!
+//! A node is a host that runs tasks. Its *agent* process registers it, reports its `NodeFacts`, and renews
+//! its *lease* with heartbeats. Whether it gets new tasks depends on four independent things, which
+//! `Node::unschedulable_reason` combines: its connection state, an operator's cordon or drain, its health,
+//! and its recovery after the cluster was restored from a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -119,6 +124,7 @@ impl NodeFacts {
             return None;
         }
 
+        // A wildcard entry such as `shop--*` covers `shop` and all tenants that are named after it.
         blocked.get(tenant).or_else(|| blocked.get(&berth_shares::wildcard(tenant))).map(String::as_str)
     }
 
@@ -276,7 +282,8 @@ pub struct Volume {
     pub exists: bool,
     /// The service that writes to the volume. It can be a deleted one, whose keys are kept with the volume (ADR 148).
     pub owner: Option<JobHandle>,
-    /// Where its index stood in [`Service::index_order`](super::Service::index_order) when its service was deleted.
+    /// For the volume of one instance of a deleted service, the position that the instance had in
+    /// [`Service::index_order`](super::Service::index_order), the order in which instances are started.
     pub rank: Option<u32>,
 }
 

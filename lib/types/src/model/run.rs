@@ -1,4 +1,12 @@
 //! Run records: state, cause, manual retries, the summary of a finished run, and the labels sent to agents.
+//!
+//! A run is one execution of a job, and has one *step* for each entry of the job's task list. It is `Waiting`
+//! until it is admitted, then `Active`, and finally `Ended`. A manual retry reopens the same run. Eventually
+//! a finished run is *compacted*: its records are deleted, and only a `RunSummary` remains.
+//!
+//! The *logical date* is the scheduled time that a run stands for, whenever it actually starts. A *batch* is
+//! a backfill or a repair, which requests runs for many dates. These records are part of the replicated
+//! state, and `canonical!` assigns the field numbers with which they are encoded and hashed.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -412,14 +420,15 @@ impl Run {
         self.retries.as_ref().filter(|retries| !retries.setup_failed)?.setup.first().copied()
     }
 
-    /// Returns whether the step at `position`, which has this role, may run now.
+    /// Returns whether a step, whose task has this role, may run now.
     pub fn allows(&self, step: &super::Step, role: TaskRole) -> bool {
         // A service that a retry has brought up must keep running during the rest of the setup.
         self.state.allows(role)
             && self.current_setup().is_none_or(|setup| setup == step.position || step.was_ready)
     }
 
-    /// Returns the name of the run directory on the nodes. It names its owner, because it can outlast the run's record.
+    /// Returns the name of the run directory on the nodes. It includes the tenant, so that the directory's
+    /// owner is known even after the run's record has been deleted.
     pub fn dir_name(&self, tenant: &Tenant) -> String {
         let owner = TenantKey::of(tenant);
         match self.retries.as_ref().map_or(0, |retries| retries.new_dirs) {

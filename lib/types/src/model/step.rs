@@ -1,4 +1,14 @@
-//! Step records.
+//! Step records: the progress of one entry of a job's task list within one run.
+//!
+//! A step has one *task* per array index, and each execution of a task is an *attempt*. The step is `Waiting`
+//! for its upstream steps, then `Open` while its tasks may run, and finally succeeded, failed or skipped.
+//!
+//! An array can have a million tasks, so the state machine tracks them with counters and creates task records
+//! lazily. The number of ready tasks is not stored, and is what remains of `size`:
+//!
+//! ```text
+//! size = ready + blocked + live + backoff + to_retry + succeeded + failed + skipped
+//! ```
 
 use std::sync::Arc;
 
@@ -278,7 +288,8 @@ impl Step {
             return 0;
         }
 
-        // Attempts that were recovered after a restore can exceed the limit.
+        // With `fail_fast`, a task that waits for a retry keeps its place. The subtraction saturates because
+        // attempts that were recovered after a restore can exceed the limit.
         let taken = self.live + if spec.flow.fail_fast { self.backoff } else { 0 };
         let free = spec.placement.max_parallel.map_or(u32::MAX, |limit| limit.saturating_sub(taken));
         self.ready().min(free)
@@ -329,7 +340,8 @@ impl Step {
         match reason {
             EndReason::Succeeded => {}
             EndReason::Skipped(skip) => self.skip_reason = self.skip_reason.or(Some(*skip)),
-            // A step's own failure says more than one that an item inherited.
+            // Keep the first failure, but replace `UpstreamFailed`, since a task's own failure is more
+            // informative.
             _ if matches!(self.first_failure, None | Some(EndReason::UpstreamFailed)) => {
                 self.first_failure = Some(reason.clone());
             }
@@ -344,6 +356,7 @@ impl Step {
         if self.skipped == 0 {
             self.skip_reason = None;
         }
+        // If no task has a failure of its own anymore, the recorded reason is out of date.
         if reason.is_failure() && self.failed == self.not_run {
             self.first_failure = (self.failed > 0).then_some(EndReason::UpstreamFailed);
         }
@@ -355,6 +368,7 @@ impl Step {
         self.update_counters(reason, |counter| *counter -= 1);
     }
 
+    /// Applies `update` to the counter for a result, and to the counter of its special case if there is one.
     fn update_counters(&mut self, reason: &EndReason, update: impl Fn(&mut u32)) {
         let (total, part) = match reason {
             EndReason::Succeeded => (&mut self.succeeded, None),
@@ -411,6 +425,9 @@ impl Step {
             return spec.classify(ResultCounts::one(self.single_result()));
         }
 
+        // Split `failed` into tasks that never ran, rejected approvals and real failures. `self.not_run`
+        // covers only tasks with a record, so add those without one if the step was stopped. The parts are
+        // capped, because during a retry they include tasks that `failed` no longer does.
         let is_stopped =
             matches!(self.first_failure, Some(EndReason::Cancelled(_) | EndReason::UpstreamFailed));
         let never_placed = if self.is_ended() && is_stopped { self.size - self.opened } else { 0 };

@@ -1,5 +1,9 @@
 //! Offsets, truncation and formats for a run's logical date, such as `run.date-1M/M:%Y%m%d`. The operators are those
 //! of date math in Grafana and Elasticsearch, and the formats are those of `strftime(3)`.
+//!
+//! The logical date is the scheduled time that a run stands for. Operations apply from left to right, in the
+//! run's time zone. For 2026-03-15, the example subtracts a month (`-1M`), rounds down to the start of that
+//! month (`/M`), and prints `20260201`.
 
 use std::fmt;
 
@@ -83,6 +87,7 @@ impl DateExpression {
             return Err(Error::Syntax);
         }
 
+        // In `run.date-1m`, the user most likely means a month, but `m` stands for minutes.
         if !has_time && math.contains(Unit::Minute.letter()) {
             return Err(Error::MinutesOfDate);
         }
@@ -120,6 +125,7 @@ impl DateExpression {
     }
 }
 
+/// Returns whether a format is short enough, and has at least one specifier and only supported ones.
 fn is_format(format: &str) -> bool {
     let is_specifier = |text: &str| {
         text.starts_with(":z")
@@ -195,7 +201,8 @@ impl Unit {
 
     /// Returns the start of the period that contains `time`.
     fn start(self, time: &Zoned) -> Result<Zoned, jiff::Error> {
-        // Subtracting elapsed time stays within the same occurrence of a repeated hour.
+        // When daylight saving time ends, a local time such as 02:00 occurs twice. Subtracting the elapsed
+        // seconds, instead of setting the clock fields, stays within the same occurrence.
         let rewind = |seconds| time.checked_sub(SignedDuration::new(seconds, time.subsec_nanosecond()));
         let date = time.date();
         let first_day = match self {

@@ -2,6 +2,9 @@
 //!
 //! A window is a range of absolute time, so a local day can contain 23 or 25 hours. Time zone offsets are
 //! replicated through the log, so all members compute the same ranges (`docs/adr/0044`).
+//!
+//! A window is identified by its number in a `Grid`, which converts between numbers, times, names and paths.
+//! In a grid of months, window 0 is January 1970 and window 13 is February 1971.
 
 pub mod format;
 #[cfg(test)]
@@ -93,14 +96,17 @@ impl<'a> Grid<'a> {
         self.offsets.is_empty() || !self.range(number).is_empty()
     }
 
+    /// Returns the instant at which a window begins.
     pub fn start(self, number: u32) -> Timestamp {
         let number = u64::from(number);
         let local = match self.size {
             Size::Minute | Size::Hour | Size::Day => number * self.size.length(),
             Size::Month => days_from_civil(1970 + number / 12, number % 12 + 1, 1) * DAY,
         };
-        // A time zone transition can occur at midnight, so local midnight may be skipped or repeated. The
-        // window starts at the first moment when local time reaches its nominal start.
+        // Converting local time to UTC needs the offset at the very instant that is sought. Try the offsets
+        // of a day earlier and a day later, which differ only near a transition. A transition can skip or
+        // repeat local midnight, so take the earlier candidate if the local clock has reached the window's
+        // start by then, and otherwise the later one.
         let [one, other] = [local.saturating_sub(DAY), local + DAY]
             .map(|near| Timestamp(local.saturating_add_signed(-self.offset_ms(Timestamp(near)))));
         if self.local(one.min(other)) >= local { one.min(other) } else { one.max(other) }
@@ -136,6 +142,9 @@ impl<'a> Grid<'a> {
     /// parent directory of the formatted path, or a file inside it.
     pub fn locate(self, format: &str, text: &str) -> Option<Range<Timestamp>> {
         let (local, size) = format::read(format, text)?;
+
+        // The format decides whether the time zone applies. An hourly format is in UTC, even if the path
+        // names only a day.
         let zone = Grid::new(format::size(format)?, self.offsets);
         let grid = Grid::new(size, zone.offsets);
         Some(grid.range(grid.at_local(local)))

@@ -1,4 +1,8 @@
-//! Conversions of tasks.
+//! Converts one task of a job spec between its protobuf form and the internal `TaskSpec`.
+//!
+//! `from_proto` handles input from clients. It fills in defaults and rejects values that the internal types
+//! cannot represent, naming the field at fault. The rules for a valid spec are checked later, on the whole
+//! job. Tasks refer to each other by their positions in the job's task list.
 
 use berth_types::job_spec::rules::Violation;
 use berth_types::job_spec::{
@@ -17,6 +21,8 @@ use crate::v1;
 pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
     let flow = flow_from_proto(&task)?;
     let program = required(task.program, "program")?;
+
+    // Protobuf nests the container options in the program, whereas `TaskSpec` has a separate field for them.
     let container = match &program {
         v1::task_spec::Program::Container(container) => {
             program::container_from_proto(container).map_err(|error| error.in_field("container"))?
@@ -127,6 +133,7 @@ pub(super) fn add_default_requests(task: &mut TaskSpec) {
         return;
     }
 
+    // These tasks mostly wait for another system, so they get smaller defaults unless they set any resources.
     let only_polls =
         matches!(task.program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
     let has_limits = task.memory_max.is_some()
@@ -139,6 +146,7 @@ pub(super) fn add_default_requests(task: &mut TaskSpec) {
     }
 
     for (name, default) in DEFAULT_REQUESTS {
+        // The default memory request must not exceed the task's own limit.
         let amount = match task.memory_max {
             Some(limit) if name == MEMORY => default.min(limit),
             _ => default,

@@ -1,4 +1,13 @@
-//! The query parser.
+//! Parses the queries with which users search logs.
+//!
+//! ```text
+//! job:acme/orders timeout OR "connection refused" -retry* since:2h
+//! ```
+//!
+//! The text is split into *parts* at whitespace outside quotes. A part is a word, a quoted phrase or a
+//! `field:value` filter. Parts joined by `OR` form one *clause*, and any other part is a clause by itself,
+//! which a leading `-` negates. A line must satisfy all clauses. There is no nesting. `since:` and `until:`
+//! are not clauses, and set the time range of the whole query.
 
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp, civil};
@@ -168,6 +177,7 @@ fn clause(alternatives: &[&str]) -> Result<Clause, Error> {
     Ok(clause)
 }
 
+/// Parses one part into alternatives. `level:error,warn` gives two terms, and mere punctuation gives none.
 fn terms(part: &str) -> Result<Vec<Term>, Error> {
     // Parentheses are redundant, because `OR` has the highest precedence.
     if let Some((name, values)) = part.trim_matches(['(', ')']).split_once(':') {
@@ -178,7 +188,8 @@ fn terms(part: &str) -> Result<Vec<Term>, Error> {
             return Err(Error::TimeInClause);
         }
 
-        // `error:`, `db:5432` and `https://host` are plain text.
+        // Report what looks like a misspelled filter, such as `jbo:orders`. In contrast, `error:`, `db:5432`
+        // and `https://host` are plain text.
         let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase());
         if is_name && values.starts_with(char::is_alphanumeric) && values.contains(char::is_alphabetic) {
             return Err(Error::UnknownField(name.to_owned()));
@@ -189,6 +200,8 @@ fn terms(part: &str) -> Result<Vec<Term>, Error> {
         return Err(Error::Not);
     }
 
+    // Folding normalizes the words and surrounds each with spaces, so a single space means that there are no
+    // words.
     let mut phrase = text::folded(part);
     if phrase == " " {
         return Ok(Vec::new());

@@ -1,8 +1,18 @@
-//! The chunk list of a segment: the position of each chunk and the streams that it contains. It can be
-//! rebuilt from the segment, so it is never fsynced.
+//! The chunk list of a segment: an index with which readers find logs without decompressing everything.
+//!
+//! A *segment* is a log file that consists of zstd frames, called *chunks*. A chunk holds pieces of many
+//! *streams*, each the stdout or stderr of one execution of a task. The list can be rebuilt from the segment,
+//! so it is never fsynced.
 //!
 //! Each chunk has one row per stream, followed by a row for the chunk itself. A row is five little-endian
-//! 64-bit integers.
+//! 64-bit integers, so the list can be read backward, newest first:
+//!
+//! ```text
+//! stream row   stream key   start << 32 | end   first stream offset   end stream offset   task tag
+//! chunk row    u64::MAX     start << 32 | end   weight                newest_ms           oldest_ms
+//! ```
+//!
+//! `start..end` is the chunk's byte range in the segment. The weight is the size that retention limits use.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,6 +55,9 @@ pub(crate) enum Row {
 
 /// Short hashes of the task that wrote a stream. They rule out most chunks when the stream's key is not known. Tags
 /// can collide, so readers also compare the sources in the chunk.
+///
+/// From the highest bit down, a tag has 32 bits for the run, 16 for the task's name and 16 for its array
+/// index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TaskTag(u64);
 

@@ -1,4 +1,11 @@
 //! Suggestions for unblocking a pending task.
+//!
+//! They are shown to the user with the explanation of why a *step*, a set of identical tasks, is waiting.
+//! `for_capacity` handles a step that fits on no node, starting from a `Survey` of what blocks each node.
+//! `for_excess` handles a step that would exceed a tenant's limit.
+//!
+//! A *gang* is a step whose tasks must all start together. A tenant's *guarantee* is capacity that it can
+//! take back by preempting *borrowers*, the tenants that use more than their own guarantees.
 
 #[cfg(test)]
 mod tests;
@@ -64,6 +71,7 @@ fn from_pools(state: &State, step: &Step, missing: u64) -> Vec<String> {
     advice.collect()
 }
 
+/// Returns two suggestions for a gang that lacks room for `missing` tasks: add capacity, or shrink the gang.
 fn for_gang(state: &State, handle: StepHandle, nodes: &[NodeHandle], missing: u64) -> [String; 2] {
     let step = state.step(handle);
     let max_tasks: u64 =
@@ -112,6 +120,7 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
             borrowers.map(|(other, (_, used))| used.get(resource).min(above_guarantee(*other))).sum()
         };
 
+        // Count the tasks that would fit on this node if all borrowed capacity were taken back.
         let mut slots = missing.min(size::node_fits(&node.facts, state.task_spec(step)));
         for (resource, requested) in request.iter() {
             slots = slots.min((free(resource) + borrowed(resource)) / requested);
@@ -133,6 +142,7 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
         return None;
     }
 
+    // The guarantee has to cover the tenant's current usage as well as the new tasks.
     let needed = |&resource| {
         (state.resource_name(resource).to_owned(), balance.used.get(resource) + requested.get(resource))
     };
@@ -169,6 +179,7 @@ fn exact(resource: &str, amount: u64) -> String {
     format!("{}{unit}", amount >> shift)
 }
 
+/// Returns whether the limit is a `max_running` of 0, which pauses a tenant.
 pub(super) fn is_paused(excess: &Excess<'_>) -> bool {
     excess.rule == Rule::Running && excess.limit == 0
 }
@@ -190,6 +201,7 @@ pub(super) fn for_excess(excess: &Excess<'_>) -> String {
         Rule::Lending => "raise the lending limits of other tenants, or add a node".to_owned(),
     };
 
+    // Waiting cannot help if the request alone exceeds the limit, or if nothing is running.
     if excess.requested > excess.limit || excess.used == 0 {
         change
     } else {

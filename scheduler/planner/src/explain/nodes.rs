@@ -1,4 +1,16 @@
 //! Finds out what keeps a task off each node, and puts that into words.
+//!
+//! This answers a user who asks why a *step* (a set of identical tasks of one run) is pending. A `Survey`
+//! finds the first `Blocker` of each node and groups the nodes by it. `explain` turns the groups into one
+//! line, and `Survey::advice` suggests a remedy for each:
+//!
+//! ```text
+//! 3 nodes: 1 draining, 2 have at most 400m cpu free (500m requested)
+//! ```
+//!
+//! A *tie* (`Affinity`) binds a task to the location of its run directory or of a volume. If that location is
+//! a single node, the task's *home*, only that node is described. A *gang* needs room for all of its tasks at
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -140,10 +152,14 @@ impl<'a> Survey<'a> {
     }
 
     /// Suggests how to make nodes eligible, easiest fix first.
+    ///
+    /// `has_pool` says that the caller already has advice about an autoscaling pool that could add a suitable
+    /// node.
     pub(super) fn advice(&self, state: &State, step: &Step, has_pool: bool) -> Vec<String> {
         let class = state.class(state.step_class(step));
         let mut suggestions = Vec::from_iter(self.timeout_advice(state, step));
 
+        // If the task can run on only one node, advice about the others would be useless.
         if let Some(home) = only_node(state, step)
             && let Some(node) = state.tables().nodes().get(home)
         {
@@ -184,6 +200,8 @@ impl<'a> Survey<'a> {
         text
     }
 
+    /// Suggests a timeout that is short enough for the task to use reserved capacity before its owner needs
+    /// it.
     fn timeout_advice(&self, state: &State, step: &Step) -> Option<String> {
         // One node may not be enough for a gang, and a service has no timeout.
         if state.placed_together(step) > 1 || state.task_spec(step).service.is_some() {

@@ -1,4 +1,8 @@
 //! Checks a submitted spec for tasks that could never be placed, and for names that match no node.
+//!
+//! The server runs these checks when a job is submitted, so that the user gets an error or a warning instead
+//! of a task that waits forever. They compare requests with total capacity and limits, and ignore current
+//! usage.
 
 use std::fmt;
 
@@ -70,6 +74,8 @@ fn no_node(state: &State, task: &TaskSpec) -> Option<Obstacle> {
     size::too_large(state, task).map(Obstacle::Nodes).or_else(|| large_gang(state, task))
 }
 
+/// Checks that the cluster can hold all tasks of a gang, which must run at the same time. A gang whose size
+/// is known only at run time is not checked.
 fn large_gang(state: &State, task: &TaskSpec) -> Option<Obstacle> {
     if !task.placement.gang {
         return None;

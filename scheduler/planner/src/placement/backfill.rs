@@ -1,8 +1,20 @@
 //! Backfilling, after EASY (Lifka, "The ANL/IBM SP Scheduling System", JSSPP 1995); see `docs/adr/0170`.
 //!
-//! A step that does not fit at its turn reserves the capacity that will be free first. A later task may use that
-//! capacity only if it is expected to finish before it is needed. Every pass chooses the nodes anew, within a budget.
-//! The state records a reservation so that it keeps its turn, and so that every server can explain it.
+//! A large task would starve if small ones took every bit of capacity as it became free. A *step* (a set of
+//! identical tasks) that does not fit therefore reserves the capacity that will be free first. A later task
+//! may use that capacity only if it is expected to finish before it is needed. If a reserved node will be
+//! free in 30 minutes, a task with a timeout of 20 minutes may start there, and one with an hour may not.
+//!
+//! Every placement pass has its own `Backfill`, and chooses the nodes anew within a budget. It reports the
+//! steps that do not fit with `add_blocked`, turns them into reservations with `reserve`, and checks later
+//! tasks with `refuse_quota` and `closed_to`.
+//!
+//! - A *hold* is a reservation within one pass.
+//! - A hold *keeps its turn* if it has turned a task away, or needs several running tasks to finish. It is
+//!   then *recorded* in the replicated state, so that later passes serve it first and every server can
+//!   explain it.
+//! - A hold is *stalled* if the tasks in its way may never finish. It then lets tasks of unknown duration in,
+//!   instead of keeping capacity idle indefinitely.
 
 mod forecast;
 mod history;
@@ -28,7 +40,8 @@ pub(crate) use recorded::Withholding;
 /// The bounds of the duration that is assumed for a task without a timeout.
 const PATIENCE_MIN: Millis = Millis::from_secs(600);
 const PATIENCE_MAX: Millis = Millis::from_secs(24 * 3600);
-/// Further reservations are made only while all together request at most one part in this many of a resource.
+/// Beyond the first reservation, all together may request at most a quarter of the cluster's total of a
+/// resource.
 const RESERVED_PARTS: u64 = 4;
 /// The maximum number of reservations of each [`HoldKind`]. Stalled ones count only within their top-level tenant.
 const RESERVATIONS_MAX: usize = 16;
@@ -99,7 +112,9 @@ pub(super) struct Waiter {
 
 impl Hold<'_> {
     /// The backfill rule: returns whether a task is expected to finish before the capacity is needed.
-    /// A start time that is certain is never put at risk for a task's `usual` duration.
+    ///
+    /// `usual` is the task's duration in earlier runs. That is only an estimate, so it is ignored if the
+    /// reservation has a certain start time, `free_at`, which an overrun would delay.
     fn admits(&self, now: Timestamp, timeout: Option<Millis>, usual: Option<Millis>) -> bool {
         let is_in_time = |duration| duration <= self.forecast.expected_wait;
         match (self.reservation.free_at, timeout) {
@@ -171,8 +186,10 @@ impl<'a> Backfill<'a> {
         holds.iter().flat_map(|at| &self.holds[*at].forecast.withheld)
     }
 
-    /// Updates the reservations that have admitted a step's assignments after the first `before`. What those are certain to
-    /// release in time need not be withheld.
+    /// Accounts for the tasks just assigned to reserved nodes, `pending.assigned[before..]`.
+    ///
+    /// If their timeout expires before a reservation needs the node, their resources will be back in time.
+    /// The reservation then withholds that much less of the capacity that is free now.
     pub(super) fn note_backfill(&mut self, pending: &PendingStep<'_>, before: usize) {
         let Some(timeout) = pending.group.timeout else { return };
         let ends_by = self.now + timeout;
@@ -236,7 +253,10 @@ impl<'a> Backfill<'a> {
         true
     }
 
-    /// Bounds the work of a pass, without letting one tenant's stalled reservations use up those of the others.
+    /// Returns whether the limits on the number of holds allow another one for this tenant.
+    ///
+    /// The limits bound the work of a pass. Stalled holds can last indefinitely, so those under other
+    /// top-level tenants do not count toward `RESERVATIONS_MAX`.
     fn has_room(&self, model: &ClusterModel<'_>, tenant: TenantHandle, kind: HoldKind) -> bool {
         let top = model.quotas.top(tenant);
         let holds = || self.holds.iter().filter(|hold| hold.kind == kind);
@@ -248,8 +268,11 @@ impl<'a> Backfill<'a> {
             && berth_shares::has_room(&model.state.tenant(tenant).name, owners, TENANT_HOLDS_MAX)
     }
 
-    /// Bounds the capacity that is held idle. A stalled reservation holds none, and neither does an ordinary backlog on
-    /// other nodes, so they cannot starve the step.
+    /// Returns whether another reservation would keep the idle capacity within bounds: one reservation per
+    /// tenant, and the fraction of the cluster given by `RESERVED_PARTS`.
+    ///
+    /// Two kinds of hold are ignored, because they keep nothing idle and could otherwise starve this step:
+    /// stalled ones, and those that do not keep their turn and wait for none of the `eligible` nodes.
     fn is_within_bounds(&self, model: &ClusterModel<'_>, group: &Group, eligible: &NodeSet) -> bool {
         let counts =
             |hold: &&Hold<'_>| !hold.is_stalled && (hold.keeps_turn || hold.eligible.intersects(eligible));
@@ -307,6 +330,8 @@ impl<'a> Backfill<'a> {
         let since = recorded.map_or(self.now, |recorded| recorded.since);
         let waited = self.now.since(since);
         let (forecast, is_stalled) = if kind == HoldKind::Quota {
+            // The step waits for a tenant limit, not for nodes. Unless timeouts free the quota soon, the hold
+            // alternates between periods in which it withholds the quota and periods in which it is stalled.
             let free_at = limit_owner.and_then(|owner| quota::free_at(model.state, owner, grants, self.now));
             let forecast = Forecast::without_nodes(free_at);
             let is_stalled = !ends_soon(free_at, self.now) && !quota::is_held_at(waited);
@@ -375,13 +400,18 @@ impl<'a> Backfill<'a> {
         may_move
     }
 
-    /// A task without a timeout is assumed to run as long as the longest recent one. It is therefore admitted only if the
-    /// attempts in the way have outlasted all of those, which suggests that they may never finish.
+    /// Returns whether a reservation of nodes should let in tasks of unknown duration.
+    ///
+    /// Such a task is assumed to run as long as the longest recent one, a duration called the *patience*. The
+    /// expected wait reaches that only if the attempts in the way have outlasted all recent tasks, which
+    /// suggests that they may never finish.
     fn is_stalled(&self, model: &ClusterModel<'_>, forecast: &Forecast, waited: Millis) -> bool {
         may_stall(forecast.free_at, waited, self.now)
             && forecast.expected_wait >= *self.patience.get_or_init(|| patience(model.state))
     }
 
+    /// Returns `nodes` without those that earlier holds have reserved. The nodes of stalled holds stay
+    /// available.
     fn unreserved(&self, nodes: &NodeSet) -> NodeSet {
         let mut nodes = nodes.clone();
         for hold in self.holds.iter().filter(|hold| !hold.is_stalled) {
@@ -416,6 +446,8 @@ impl<'a> Backfill<'a> {
         })
     }
 
+    /// Returns whether the step has its semaphore permits, and could start once all batch tasks have
+    /// finished.
     fn can_ever_start(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
         model.permits.allows(pending.group)
             && self.ever_fits(model, pending, nodes)
@@ -468,6 +500,7 @@ fn still_eligible<'a>(model: &mut ClusterModel<'a>, pending: &PendingStep<'a>, g
     eligible
 }
 
+/// Sums the requests of the services on each node. The `health` table lists every live attempt of a service.
 fn held_by_services(state: &State) -> BTreeMap<NodeHandle, Resources> {
     let mut held: BTreeMap<NodeHandle, Resources> = BTreeMap::new();
     for (attempt, _) in state.tables().health().iter() {

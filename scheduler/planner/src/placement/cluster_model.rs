@@ -1,5 +1,17 @@
 //! The cluster model on which a pass simulates its decisions: pending demand, free capacity per host, and
 //! quota usage.
+//!
+//! A *pass* is one round of scheduling. It works through the pending *steps*, each a set of identical tasks
+//! of one run, and every decision has to see the effects of the earlier ones. For each task, the pass calls:
+//!
+//! 1. `eligible`, for the nodes that may run the task.
+//! 2. `choose`, for the best of those that has room.
+//! 3. `assign`, which takes the node's capacity. `unassign` reverts that, for example if only part of a
+//!    *gang* (tasks that must start together) fits.
+//! 4. `charge`, which takes the tenant's quota and semaphore permits once the decision is final.
+//!
+//! The first task that writes a run's files *pins* the run: its other tasks that use files must go to the
+//! same node, or to one with the same shared directory. The model never changes the replicated state.
 
 mod capacity;
 pub(super) mod demand;
@@ -156,6 +168,8 @@ impl<'a> ClusterModel<'a> {
             .any(|(_, account)| account.tree.covers(requested) && !account.own.guarantee.is_empty())
     }
 
+    /// Returns a step's pending tasks, continuing from its entry in `served_early` if it has one. That entry
+    /// is removed, so a caller that serves the step out of order must put it back.
     pub(super) fn pending(&mut self, handle: StepHandle, group: &'a Group) -> PendingStep<'a> {
         self.served_early.remove(&handle).unwrap_or_else(|| PendingStep::new(self.state, handle, group))
     }
@@ -172,8 +186,11 @@ impl<'a> ClusterModel<'a> {
         None
     }
 
-    /// Assigns the capacity that services keep to at most `max` of their pending tasks, and returns those assignments.
-    /// Withholds the rest from other tasks. Only requests that `include` accepts are considered.
+    /// Restarts service tasks in the capacity that they kept when they stopped, and returns up to `max`
+    /// assignments.
+    ///
+    /// If a task cannot be placed in this pass, its capacity is allocated anyway, so that no other task takes
+    /// it. Only requests that `include` accepts are considered.
     pub(super) fn serve_kept_capacity(
         &mut self,
         max: usize,
@@ -216,8 +233,11 @@ impl<'a> ClusterModel<'a> {
         grants
     }
 
-    /// Chooses the node for a task that keeps capacity on `own`. It leaves a cordoned node if another has room. So does an
-    /// instance that keeps crashing, because its node may be the cause.
+    /// Chooses the node for a service task that has kept capacity on the node `own`.
+    ///
+    /// The task normally stays. If another node has room, it moves when `own` is cordoned, or when it keeps
+    /// crashing, since the node may be the cause. Returns `None` if it does not move and `own` is no longer
+    /// eligible.
     fn node_for_restart(&mut self, pending: &mut PendingStep<'_>, own: Slot) -> Option<Slot> {
         let keeps_crashing = pending.group.service.is_some()
             && self.state.crashes(pending.step.first_task) >= services::CRASHES_PER_NODE;
@@ -311,6 +331,9 @@ impl<'a> ClusterModel<'a> {
 
     /// Returns whether the step is eligible for fewer nodes than the other steps with the same placement
     /// requirements.
+    ///
+    /// That happens if this pass has pinned its run, or if it must avoid the nodes of its own sibling tasks.
+    /// When such a step does not fit, the others may fit nonetheless.
     pub(super) fn is_narrowed(&self, pending: &PendingStep<'_>) -> bool {
         let group = pending.group;
         let has_siblings = !pending.assigned.is_empty() || group.gang_size > 1 || group.service.is_some();
@@ -368,8 +391,11 @@ impl<'a> ClusterModel<'a> {
         self.hosts.best(nodes, pending.request)
     }
 
-    /// Returns the first of `nodes` that can run the next task or gang together, ignoring free capacity. All of them must be
-    /// eligible, and a node is listed once for each task that it can take.
+    /// Picks a node for each task of the next gang, or for the next single task, ignoring free capacity.
+    ///
+    /// `nodes` lists eligible nodes in order of preference, each once per task that it can take. Tasks that
+    /// share files must all be at one location, so the first location to collect enough entries wins. Returns
+    /// `None` if none does.
     pub(super) fn first_feasible(&self, pending: &PendingStep<'_>, nodes: Vec<Slot>) -> Option<Vec<Slot>> {
         let mut by_location: BTreeMap<Affinity, Vec<Slot>> = BTreeMap::new();
         for node in nodes {
@@ -391,6 +417,8 @@ impl<'a> ClusterModel<'a> {
         }
     }
 
+    /// Builds the state for the step's `spread` preference from the nodes that its sibling tasks already
+    /// occupy.
     fn spreader(&mut self, pending: &PendingStep<'_>, spread: &Spread) -> Spreader {
         let slots: Vec<Slot> = match self.instances_of(pending) {
             Some((instances, index)) => instances.others(index).collect(),
@@ -435,6 +463,7 @@ impl<'a> ClusterModel<'a> {
             }
         }
 
+        // If this step pinned the run and has no assignment left, the run's files may go anywhere again.
         if keep == 0 && self.pins.get(&pending.step.run).is_some_and(|(_, step)| *step == pending.handle) {
             self.pins.remove(&pending.step.run);
         }

@@ -1,4 +1,18 @@
 //! Weighted fair sharing: the order in which tenants and their pending tasks are served.
+//!
+//! The placement and preemption passes both call `serve_all`. It repeatedly offers one task of the tenant
+//! with the smallest *share*, and then sorts that tenant back into the queue. The share is that of Dominant
+//! Resource Fairness: the largest fraction of any resource that the tenant uses, divided by its weight. A
+//! tenant with weight 2 that uses 30% of the CPUs and 10% of the memory has a share of 0.15, and goes before
+//! one with weight 1 that uses 20% of the memory. Tenants form a tree, and only siblings are compared.
+//!
+//! `SortKey` refines that order:
+//!
+//! - A task within its tenant's *guarantee* of capacity goes before any task that has to borrow.
+//! - An *overdue* step (a set of identical tasks that has waited for hours) may go ahead of smaller shares.
+//! - Usage is left out if no *rival*, a sibling that waits for the same nodes, could have had it.
+//! - *Recent usage*, a decaying sum over the past hours, makes the weights hold over time when only a few
+//!   tasks fit at once (`docs/adr/0171`).
 
 mod contention;
 mod lottery;
@@ -61,7 +75,8 @@ pub(super) fn serve_all<'a>(
         let (position, pending) = cursor.first.as_mut().expect("a queued tenant has a pending task");
         let before = pending.assigned.len();
 
-        // A task that lacks permits is not demand for nodes, so it must not reserve or preempt anything.
+        // A task that waits for semaphore permits could not start even on a free node, so it must not reserve
+        // or preempt anything.
         let result = if model.permits.allows(pending.group) {
             serve(model, *position, pending)
         } else {
@@ -70,6 +85,8 @@ pub(super) fn serve_all<'a>(
         };
         let assigned = pending.assigned.get(before).copied();
 
+        // The steps of a group have the same requirements, so if one does not fit, skip them all. The
+        // exception is a step that is restricted to fewer nodes than the rest of its group.
         match result {
             ServeResult::Stop => return,
             ServeResult::Blocked if model.is_narrowed(pending) => cursor.skip_step(model),
@@ -137,9 +154,10 @@ struct Branch<'a> {
     weight: u64,
     /// The current usage that no waiting rival could have had.
     uncontended: Resources,
-    /// The current usage of private pools that all their other members match, in proportion to their weights.
+    /// The usage that is left out of the share because it is on nodes from which some rivals are barred.
     private: Resources,
-    /// The dominant share of the recent usage, in microseconds of the whole cluster.
+    /// The recent usage of the dominant resource, as the microseconds for which it would have filled the
+    /// cluster.
     recent_us: u64,
     /// Whether the recent usage exceeds the party's weighted part of that of its [`Rivals`].
     exceeds_fair_share: bool,
@@ -165,7 +183,8 @@ struct SortKey<'a> {
     /// guarantee, and otherwise only the usage above the guarantee. For a tenant that is ahead of its siblings, it
     /// includes the next task, so that capacity which cannot be divided by weight goes to the others.
     share: Share,
-    /// A tie goes to a tenant whose `share` adds its next task to running ones, because that task only restores a balance.
+    /// False only if `share` includes the next task on top of running ones. Such a tenant wins a tie: it
+    /// would merely draw level with the other tenant, whereas serving the other would widen the gap.
     loses_ties: bool,
     /// The recent usage divided by the weight.
     recent: Share,
@@ -238,12 +257,14 @@ impl<'a> FairQueue<'a> {
         fair_queue
     }
 
-    /// Compares each party with the siblings that wait for the same nodes.
+    /// Groups siblings that wait for overlapping nodes, and sets the fields of each branch that depend on its
+    /// group: `exceeds_fair_share`, `heaviest` and `private`.
     fn compare_rivals(&mut self, hosts: &mut Hosts, leaves: impl Iterator<Item = usize>) {
         if self.overdue.is_empty() && self.branches.iter().all(|branch| branch.recent_us == 0) {
             return;
         }
 
+        // A branch waits for all nodes that any tenant below it waits for.
         let mut wanted = vec![NodeSet::default(); self.branches.len()];
         for leaf in leaves {
             let (Party::Tree(tenant) | Party::Own(tenant)) = self.branches[leaf].party;
@@ -336,10 +357,14 @@ impl<'a> FairQueue<'a> {
         let balance = quotas.balance(party);
         let has_to_borrow = !balance.covers(next.request);
 
+        // A tenant that has recently had more than its part is ranked as if its next task were already
+        // running. Otherwise a tenant that runs nothing would always be first, whatever its weight.
         let mut used = Cow::Borrowed(&balance.used);
         if exceeds_fair_share {
             used.to_mut().add(&next.request.times(next.tasks));
         }
+        // Leave out the guarantee of a borrower, or the usage that rivals could not have had, whichever is
+        // larger.
         let counted = used.iter().map(|(resource, amount)| {
             let guaranteed = if has_to_borrow { balance.guarantee.get(resource) } else { 0 };
             let exempt = uncontended.get(resource).saturating_add(private.get(resource));
@@ -364,6 +389,8 @@ impl<'a> FairQueue<'a> {
     /// Returns since when a step has waited, if it goes first for its age.
     ///
     /// Age counts only while the party has less than it would get if it shared with just the heaviest of its rivals.
+    ///
+    /// For example, a party of weight 1 whose heaviest rival has weight 3 must be below a quarter.
     fn overdue_since(&self, branch: &Branch<'_>, step: StepHandle, balance: &Balance) -> Option<Timestamp> {
         let overdue = self.overdue.get(&step)?;
         let part = Share::new(branch.weight, branch.weight + branch.heaviest);
@@ -489,6 +516,10 @@ fn compare_large(mut left: (u128, u128), mut right: (u128, u128)) -> Ordering {
 }
 
 /// A cursor over one tenant's queue that skips blocked groups. Steps that are never reached cost nothing.
+///
+/// A group is a set of steps with the same placement requirements. The cursor merges the groups in queue
+/// order. A group's next step enters the merge only through `push_successor`, so omitting that call skips the
+/// rest of the group.
 pub(super) struct QueueCursor<'a> {
     queue: &'a Queue,
     heads: Peekable<btree_map::Iter<'a, Position, Arc<Group>>>,

@@ -1,4 +1,17 @@
-//! The placement pass: serves the steps that hold capacity or a turn, and then all others in fair-share order.
+//! The placement pass: decides which pending tasks start now, and on which nodes.
+//!
+//! The queue consists of *steps*, each a set of identical tasks of one run. To *serve* a step is to assign
+//! its next task to a node, or all of its tasks at once if it is a *gang*. Each assignment is a `Grant`.
+//! Steps are served in this order:
+//!
+//! 1. Preemptors: steps for which running tasks were stopped, and which are owed the freed capacity.
+//! 2. Restarting services, which have kept their capacity on a node.
+//! 3. Steps that did not fit in an earlier pass and have a recorded reservation, oldest first.
+//! 4. All others, in fair-share order between tenants.
+//!
+//! A step that does not fit may reserve capacity, so that smaller tasks cannot starve it. A later task may
+//! use reserved capacity only if it is expected to finish before the capacity is needed. `Backfill` keeps
+//! those reservations.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +32,7 @@ pub(super) struct Pass<'a> {
     max: usize,
 }
 
-/// What a placement pass would do now.
+/// The result of a dry run of the pass: the steps that it would place, and those that would reserve capacity.
 pub(super) struct Trial {
     pub(super) placed: BTreeSet<StepHandle>,
     pub(super) waiters: Vec<Waiter>,
@@ -77,7 +90,7 @@ impl<'a> Pass<'a> {
                 model.hosts.release(*node, pending.request);
             }
 
-            // An earlier reservation may have taken the permits.
+            // An earlier preemptor may have taken the semaphore permits that this step needs.
             if !model.permits.allows(pending.group) {
                 model.served_early.insert(pending.handle, pending);
                 continue;
@@ -107,7 +120,11 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Serves the steps that have kept their turn, oldest reservation first. Returns those that still have to wait.
+    /// Serves the steps that have a reservation from an earlier pass, oldest first. Returns those that do not
+    /// fit yet.
+    ///
+    /// A step gives up this head start if it would block a higher-priority task of its own tenant, or
+    /// displace a task within another tenant's guarantee. It then competes in the normal order.
     fn serve_waiting(&mut self, model: &mut ClusterModel<'a>) -> BTreeSet<StepHandle> {
         let mut waiting = BTreeSet::new();
         for (step, reservation, nodes) in reservations(model, ReservationKind::Waits) {
@@ -158,15 +175,17 @@ impl<'a> Pass<'a> {
         ServeResult::Assigned
     }
 
-    /// Moves the step's assignments after the first `before` out of capacity in which they would delay an earlier step.
-    /// If that is impossible, undoes them and returns false.
+    /// Ensures that the assignments just made, `pending.assigned[before..]`, delay no step with a
+    /// reservation, by moving them to other nodes if necessary. If that is impossible, undoes them and
+    /// returns false.
     fn avoid_reservations(
         &mut self,
         model: &mut ClusterModel<'a>,
         pending: &mut PendingStep<'a>,
         before: usize,
     ) -> bool {
-        // The blocked steps came first, so they reserve as if this step had not been assigned.
+        // Reservations are computed lazily, only once a later task fits. The blocked steps were ahead of this
+        // one, so take its assignments out of the model while they choose their nodes.
         if self.backfill.has_blocked() {
             let nodes = pending.assigned[before..].to_vec();
             model.unassign(pending, before);
@@ -212,7 +231,8 @@ impl<'a> Pass<'a> {
             return true;
         }
 
-        // A single task was also kept off every other reserved node on which it would have fit.
+        // Report the nodes that the task was refused, so that the reservations responsible get recorded. For
+        // a single task, those include every other reserved node on which it would have fit.
         if pending.group.gang_size == 1 {
             let eligible = model.eligible(pending);
             let reserved = self.backfill.withheld(&closed).map(|(node, _)| *node);
@@ -244,6 +264,7 @@ fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut Pending
         return false;
     }
 
+    // Collect the other tenants' first tasks that are within a guarantee and could start now.
     let mut rivals = Vec::new();
     for (&tenant, queue) in model.demand.queues() {
         if tenant == pending.group.tenant || !model.quotas.is_guaranteed(tenant) {
@@ -265,6 +286,8 @@ fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut Pending
     }
 
     let before = pending.assigned.len();
+
+    // Assign the step tentatively, and see whether one of those tasks no longer fits.
     if rivals.is_empty() || !assign(model, pending, &[]) {
         return false;
     }
@@ -282,7 +305,8 @@ fn fits_somewhere(model: &mut ClusterModel<'_>, pending: &PendingStep<'_>) -> bo
 
 /// Assigns a step's next task or whole gang to free capacity. Returns false and assigns nothing if it does not fit.
 fn assign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, preferred: &[Slot]) -> bool {
-    // The cache covers only schedulable nodes.
+    // Skip the search if identical requests are known to fit nowhere. That cache covers only schedulable
+    // nodes, so it does not apply to a task that may also use the draining node that holds its run.
     if pending.group.draining_home.is_none() && model.hosts.is_known_unfit(pending.group.class) {
         return false;
     }

@@ -1,4 +1,14 @@
 //! The entry point of placement: keeps the indexes up to date, and turns the passes' results into commands.
+//!
+//! The leader owns one `Planner` and uses it in three ways:
+//!
+//! - `observe` takes the events of applied commands. It *touches* the affected nodes and steps (sets of
+//!   identical tasks of one run), which marks them to be read from the state again before the next pass.
+//! - `pass` assigns pending tasks to free capacity.
+//! - `preemption_pass` reserves capacity for tasks that do not fit, and chooses running tasks to stop for
+//!   them.
+//!
+//! A pass never changes the replicated state. Its result takes effect when the leader commits it to the log.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +38,7 @@ pub struct Planner {
     hosts: Hosts,
     pub(super) demand: Demand,
     preemption: PreemptionState,
+    /// Set in the autoscaler's simulations, which use as few nodes as possible and make no new reservations.
     packs_only: bool,
 }
 
@@ -85,7 +96,8 @@ impl Planner {
                         self.touch_run(state, run);
                     }
                 }
-                // The state no longer shows which runs the volume has tied to the draining node.
+                // A draining node may accept tasks of runs whose volumes it holds. With the volume gone, the
+                // state no longer shows which runs those were, so rebuild the whole index.
                 StateEvent::VolumeRemoved(node)
                     if state.tables().nodes().get(node).is_some_and(|node| node.is_draining()) =>
                 {
@@ -189,7 +201,9 @@ impl Planner {
         let Some(step) = state.step_of(attempt.task) else { return };
         touch(&mut self.demand, step);
 
-        // The attempt's own class may be gone, if it has ended and its run was retried with another spec.
+        // The first attempt that uses a run's directory fixes its location, which restricts the nodes of the
+        // run's other steps. Look that up in the step's class: the attempt's own class may be gone, if it has
+        // ended and its run was retried with another spec.
         if self.demand.has_unbound() && state.class(state.step_class(state.step(step))).uses_run_dir {
             self.demand.touch_unbound(state.step(step).run);
         }

@@ -1,5 +1,17 @@
 //! The preemption pass: preempts attempts on behalf of tenants that are below their guarantee, and records
 //! the reservations of blocked steps.
+//!
+//! A *step* is a set of identical tasks of one run, and an *attempt* is a running task. A tenant's
+//! *guarantee* is capacity that it may take back from tenants that use more than theirs. A *reservation* sets
+//! nodes aside for a step, while the attempts there either are stopped (`Preempts`) or finish by themselves
+//! (`Waits`).
+//!
+//! The leader runs this pass every second. It starts no tasks, and only returns changes to reservations:
+//!
+//! 1. `check_preemptors` revalidates the reservations of *preemptors*, the steps that have already preempted.
+//! 2. `record_waiting` records the `Waits` reservations found by the *trial*, a dry run of the placement
+//!    pass.
+//! 3. `preempt` goes through the tenants with a guarantee in fair-share order, and picks attempts to stop.
 
 mod victims;
 
@@ -72,7 +84,8 @@ impl PreemptionPass {
 
         pass.check_preemptors(model);
         pass.record_waiting(model, trial);
-        // Kept capacity that is borrowed can be reclaimed, like that of a running attempt.
+        // A restarting service keeps its capacity on its node. Set that aside only if a guarantee covers it.
+        // Otherwise other tenants may reclaim it, as they could from a running attempt.
         model.serve_kept_capacity(usize::MAX, ClusterModel::covers);
         pass.preempt(model, carried);
         pass.changes
@@ -105,7 +118,10 @@ impl PreemptionPass {
         let state = model.state;
         let mut kept = trial.placed.clone();
 
-        // Time alone can admit a task. Recording a reservation again advances the state's time, and causes a pass.
+        // The trial ran at the current time, but a real placement pass uses the time of the last log entry,
+        // and runs only after a change. A task may thus have become placeable merely because time has passed.
+        // In that case, record even unchanged reservations again: the entry advances the time and triggers a
+        // pass.
         let needs_pass = !trial.placed.is_empty() && self.now > state.time();
         for waiter in &trial.waiters {
             let Some(key) = state.queue_key(waiter.step) else { continue };
@@ -118,6 +134,8 @@ impl PreemptionPass {
             if needs_pass || recorded != Some(&waiter.reservation) {
                 self.set_reservation(waiter.step, Some(waiter.reservation.clone()));
             }
+            // Protect an established reservation from `preempt`, unless it is stalled, meaning that its wait
+            // is expected to be so long that other tasks may use the capacity.
             if recorded.is_some() && !waiter.is_stalled {
                 self.waits_for.insert(key.tenant, (key.rank, key.step));
                 let nodes = waiter.reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node));
@@ -146,6 +164,8 @@ impl PreemptionPass {
                 return ServeResult::Stop;
             }
 
+            // A step must not overtake an earlier step of the same tenant that is waiting on a reservation,
+            // unless it is covered, that is, fits within a guarantee.
             let own = self.waits_for.get(&pending.group.tenant).copied();
             let is_covered = model.is_covered(pending);
             let is_behind_own = own.is_some_and(|reserved| reserved < position) && !is_covered;
@@ -166,7 +186,9 @@ impl PreemptionPass {
                 return ServeResult::Blocked;
             };
 
-            // Tasks that fit without victims need a reservation only if a placement pass might not give them the capacity.
+            // Record a reservation if the step has victims, or extend the one that its earlier tasks have
+            // made. A covered task without victims also needs one if the capacity only looks free, because a
+            // placement pass might not give it that capacity.
             let existing = found.iter().rposition(|change| change.step == pending.handle);
             if existing.is_some() || !victims.is_empty() || (is_covered && is_contended) {
                 let nodes = pending.assigned.iter().map(|node| model.hosts.handle(*node)).collect();

@@ -1,4 +1,9 @@
-//! Describes how new instances could help pending tasks.
+//! Describes what autoscaling could do for pending tasks, for the explanations shown to users.
+//!
+//! A pool is a group of nodes that grows by requesting machines, called instances, from a provider. Its
+//! *offer* is what its next instance is expected to have, and how many more it may add. Offers are matched
+//! against a *class*: the resources, executor and constraints that a task requests. Nothing here changes a
+//! pool's size.
 
 use berth_state::State;
 use berth_types::id::ClassHandle;
@@ -58,6 +63,7 @@ pub fn outlook(state: &State, known: &[String], class: ClassHandle) -> Option<St
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
+/// Says whether a suitable pool is at its maximum size, failing, able to grow, or already growing.
 fn progress(
     state: &State,
     known: &[String],

@@ -1,6 +1,15 @@
 //! Estimates the capacity that the queue needs by running the real scheduler on a copy of the state with
 //! hypothetical nodes. Tasks that are blocked by a quota, by their files or by the node type therefore
 //! trigger no scale-up.
+//!
+//! The autoscaler builds one `Simulation` per decision. A *pool* is a group of nodes, and an *instance* is a
+//! machine that a pool requests from its provider.
+//!
+//! 1. `new` places the pending tasks on the capacity that exists or is already starting.
+//! 2. `try_growth` measures, on a throwaway copy, how well a pool's instances would suit the remaining tasks.
+//! 3. `grow` adds instances to a pool and packs tasks onto them.
+//! 4. `demand_for` counts the added instances that were used. If ten were added and the tasks fit on three,
+//!    the pool needs three.
 
 use std::collections::BTreeMap;
 
@@ -163,7 +172,8 @@ impl Simulation {
                 return;
             }
 
-            // A `per_node` instance takes up capacity, but is no reason to have a node.
+            // A `per_node` service runs on every node, including the hypothetical ones. Its tasks take up
+            // capacity, but must not mark a node as needed.
             for placement in &placements {
                 let run = self.copy.step_of(placement.task).map(|step| self.copy.step(step).run);
                 if run.is_none_or(|run| self.copy.pinned_node(run).is_none()) {
@@ -182,17 +192,22 @@ impl Simulation {
 }
 
 /// Returns the expected inventory of a pool's next instance, or `None` if the pool does not autoscale.
+///
+/// It combines the *shape* that the operator declared with what the pool's latest instance actually reported.
 pub(super) fn expected(pool: &Pool, now: Timestamp) -> Option<NodeFacts> {
     let mut declared = pool.expected_facts()?;
     let Some(mut facts) = pool.observed.clone() else {
         declared.attributes.insert(level::ATTRIBUTE.to_owned(), level::MAX_SUPPORTED.to_string());
         return Some(declared);
     };
+
+    // A recent instance lacked part of the declared shape. During the backoff, trust only what was observed.
     if let Some((PoolFailureCause::Missing(_), _)) = pool.backoff(now) {
         return Some(facts);
     }
 
-    // The latest instance may have been an exception, so the shape gets another try.
+    // Otherwise expect at least the declared shape, because an instance that fell short may have been an
+    // exception.
     facts.attributes.extend(declared.attributes);
     facts.executors.extend(declared.executors);
     for (resource, amount) in declared.capacity {

@@ -9,6 +9,12 @@
 //! | pre-candidate | the configured timeout: a pre-vote does not increment the term |
 //! | candidate, voter, leadership transfer | like a follower, plus the time to write to the disks |
 //! | quorum check | twice a follower's, at most [`QUORUM_TIMEOUT_MAX`] |
+//!
+//! A short timeout gives a fast failover, but on overloaded hosts it causes one needless election after
+//! another. The timeout therefore *backs off*: it doubles whenever it has proved too short
+//! (`detect_failure`), and halves again after a period of timely heartbeats (`decay_backoff`). The *quorum
+//! check* makes a leader step down when a majority has stopped responding. All times are in ticks of the
+//! driver's clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -155,6 +161,9 @@ impl<O> Driver<O> {
 
         for ResponseAge { elapsed, .. } in leader_state.age.values_mut() {
             let total = elapsed.saturating_add(ticks);
+
+            // An age below `limit` stops there, which leaves the grace period before the quorum check fails.
+            // An age that has reached `limit` is already in its grace period, and gets no second one.
             *elapsed = if *elapsed < limit { total.min(limit) } else { total };
         }
     }
@@ -267,6 +276,8 @@ impl<O> Driver<O> {
             age.elapsed = age.elapsed.saturating_add(1);
         }
 
+        // The adaptive timeout ignores time in which this process did not run and so could not read
+        // responses. The fixed maximum includes that time, because leases granted by the leader rely on it.
         if self.quorum_response_age(|age| age.executed) >= self.quorum_timeout()
             || self.quorum_response_age(|age| age.elapsed) >= self.settings.ticks_in(QUORUM_TIMEOUT_MAX)
         {
@@ -298,6 +309,8 @@ impl<O> Driver<O> {
         self.out.responses.push(Response::Transfer { request, result });
     }
 
+    /// Starts a leadership transfer to `to`, or by default to the live voter that has replicated the most.
+    /// Returns the chosen successor without waiting for its election.
     pub(super) fn transfer(&mut self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
         if !self.is_leader() {
             return Err(TransferError::NotLeader { leader: self.leader() });

@@ -1,4 +1,13 @@
 //! Membership changes, members' addresses and the health of peers.
+//!
+//! The leader checks each requested change, appends it to the log, and responds once it is applied. Only one
+//! change is in progress at a time.
+//!
+//! Requests never set a member's *suffrage* (whether it votes). They only say whether it belongs to the
+//! active site, which should vote, or to the standby site, which should not. On every tick,
+//! `reconcile_suffrage` takes at most one step toward that goal. For example, after a switchover from members
+//! 1, 2 and 3 to members 4, 5 and 6, leader 1 promotes 4, 5 and 6, demotes 2 and 3, and transfers leadership.
+//! Its successor then demotes 1.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -137,6 +146,7 @@ impl<O> Driver<O> {
         Ok(())
     }
 
+    /// Validates a request against the membership and the peers' health, and returns the change to append.
     fn check_change(&self, change: &ChangeRequest) -> Result<Change, ChangeError> {
         self.check_can_change()?;
 
@@ -159,13 +169,17 @@ impl<O> Driver<O> {
                     }
                 }
 
-                // A standby beside the new voters would keep granting their lease during a partition.
+                // The whole standby site must switch. A leader holds a lease from the standbys so that it
+                // stops serving when the sites are partitioned. A standby left at the new leader's own site
+                // would keep renewing that lease.
                 if !self.membership.standbys().eq(to.iter().copied()) {
                     return Err(ChangeError::NotTheStandbys);
                 }
                 Ok(Change::SwitchOver { to: to.clone() })
             }
             ChangeRequest::SetFenceAfter { millis } => {
+                // Refuse a limit that would stop this leader at once, because the other site has not
+                // responded within that time.
                 if millis.is_some_and(|millis| !self.has_site_lease(Duration::from_millis(millis.into()))) {
                     return Err(ChangeError::WouldFence);
                 }
@@ -279,8 +293,9 @@ impl<O> Driver<O> {
 
         let Some(id) = ready.or_else(|| self.voter_to_demote()) else { return };
         if id == self.member {
-            // A successor cannot campaign until it has applied the last change. The pause also lets proposals
-            // through between transfers that fail.
+            // The leader is the last standby that votes. It hands over leadership, and its successor demotes
+            // it. Wait for an election timeout first, because a successor cannot campaign until it has
+            // applied the last change. The pause also lets proposals through between transfers that fail.
             if self.tick - self.members.last_step >= self.election_timeout() {
                 // If no successor is ready, a later tick retries.
                 let _ = self.transfer(None);
@@ -314,7 +329,8 @@ impl<O> Driver<O> {
         self.members.caught_up_since = caught_up.map(|id| (id, since(id))).collect();
 
         let wait = u64::from(self.settings.election_ticks) * 2;
-        // A member counts as live for a while after it has died, so require a response after the wait and the last step.
+        // `is_live` stays true for a while after a member has died, and promoting a dead member could cost
+        // the quorum. Require a response from after both the waiting period and the previous change.
         let Members { caught_up_since, last_contact, last_step, .. } = &self.members;
         for (id, since) in caught_up_since {
             let earliest = (since + wait).max(*last_step);
@@ -330,6 +346,9 @@ impl<O> Driver<O> {
     fn voter_to_demote(&self) -> Option<MemberId> {
         let membership = &self.membership;
         let voting = membership.active().filter(|id| membership.is_voter(*id) && self.is_live(*id)).count();
+
+        // Wait until a majority of the active site is live and votes, and no caught-up member awaits its own
+        // change.
         if voting <= membership.active().count() / 2 || !self.members.caught_up_since.is_empty() {
             return None;
         }
@@ -380,6 +399,7 @@ impl<O> Driver<O> {
         self.peers = Arc::new(peers);
     }
 
+    /// Returns whether a member is live and its log is within `promotion_lag_max` entries of the leader's.
     fn is_caught_up(&self, id: MemberId) -> bool {
         let last = self.raw.raft.raft_log.last_index();
         if !self.is_live(id) {
@@ -406,6 +426,7 @@ impl<O> Driver<O> {
         live.map(|(_, progress)| progress.matched.max(progress.pending_snapshot)).min()
     }
 
+    /// Returns whether `id` is this member, or has responded within the last two election timeouts.
     pub(super) fn is_live(&self, id: MemberId) -> bool {
         if id == self.member {
             return true;

@@ -1,4 +1,14 @@
 //! Proposal handling: admission checks, one append per turn, and a response once the entry is applied.
+//!
+//! A proposal is a client's request to add an entry to the log. On the leader it goes through three stages:
+//!
+//! 1. `on_propose` rejects it or queues it in memory.
+//! 2. `flush_proposals` appends the whole queue to the log. The driver calls it in each *turn*, that is,
+//!    after each batch of inputs. The proposal is now pending under its term and index.
+//! 3. `complete_proposals` responds with the state machine's result once that index is applied.
+//!
+//! An error before the append means that the proposal had no effect. After the append, the only error is
+//! `Unknown`, because another leader may or may not commit the entry.
 
 use std::collections::VecDeque;
 
@@ -49,8 +59,13 @@ impl<O> Driver<O> {
         self.proposals.queued.push(Queued { request, data });
     }
 
+    /// Checks that this member leads in `term`, the term that the proposer expects, and has room for the
+    /// entry.
     fn admit(&self, term: u64, bytes: usize) -> Result<(), ProposeError> {
         let settings = &self.settings;
+
+        // `leader_term` lags behind raft-rs until the next turn. A fenced leader has lost contact with the
+        // standby site, which may have taken over.
         if !self.is_leader() || self.term() != term || self.leader_term != Some(term) || self.is_fenced() {
             return Err(ProposeError::NotLeader { leader: self.leader() });
         }
@@ -60,6 +75,7 @@ impl<O> Driver<O> {
             return Err(ProposeError::TooLarge { bytes, max: settings.proposal_bytes_max });
         }
 
+        // Push back if replication or the state machine is falling behind, or during a leadership transfer.
         let full = self.proposals.in_flight() >= settings.pending_max
             || self.proposals.bytes + bytes > settings.pending_bytes_max
             || self.pipeline.lag_bytes > settings.apply_lag_bytes_max

@@ -1,7 +1,12 @@
-//! Linearizable reads using ReadIndex. One heartbeat round confirms all waiting reads.
+//! Linearizable reads using ReadIndex (Ongaro's Raft dissertation, section 6.4).
 //!
-//! Each round has a unique context. A round that times out fails and its context is never reused, because a
-//! late response does not prove current leadership.
+//! A leader may have been replaced without knowing it, so its state could be stale. For a read, it notes its
+//! commit index and confirms its leadership with a round of heartbeats. The response is that index: the
+//! caller may read once the state machine has applied it.
+//!
+//! One round runs at a time, and serves all reads that arrived before it began. Its heartbeats carry a unique
+//! byte string, the *context*, which the responses echo. A round that times out fails and its context is
+//! never reused, because a late response does not prove current leadership.
 
 use raft::ReadState;
 
@@ -40,6 +45,8 @@ impl Reads {
 }
 
 impl<O> Driver<O> {
+    /// Queues a read for the next round. A fenced leader, which has lost contact with the standby site,
+    /// rejects reads because that site may have taken over.
     pub(super) fn on_read(&mut self, request: u64) {
         let rejection = if !self.is_leader() || self.is_fenced() {
             Some(ReadError::NotLeader { leader: self.leader() })

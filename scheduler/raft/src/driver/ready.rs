@@ -1,4 +1,14 @@
 //! Converts raft-rs `Ready` batches into disk writes and apply work, and reports their completion back.
+//!
+//! A `Ready` is what raft-rs wants done next: entries and a vote to persist, messages to send, and committed
+//! entries to apply. Each has an increasing number. Writing and applying are asynchronous, so several can be
+//! in progress:
+//!
+//! 1. `take_ready` turns a `Ready` into a write batch with the same number. Messages that promise durability,
+//!    such as votes and acknowledgements, travel with the batch and are sent after its fsync.
+//! 2. `on_persisted` tells raft-rs that all batches up to a number are durable.
+//! 3. `release_work` passes committed entries and snapshots to the applier, which owns the state machine.
+//! 4. `on_applied` takes the applier's results and answers the waiting requests.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,10 +24,12 @@ use crate::storage::snapshots::Manifest;
 /// entries are already in memory.
 const DISPATCHED_MAX: usize = 4;
 
+/// The writes and the apply work that have been issued but have not completed.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
     /// Batches that are being written.
     pub(super) writes: VecDeque<PendingWrite>,
+    /// The number of the last batch that is known to be durable.
     persisted: u64,
     /// Latency of the last completed write in ticks, including time spent queued.
     last_write_ticks: u64,
@@ -25,7 +37,9 @@ pub(super) struct Pipeline {
     last_number: u64,
     /// Work waiting for a batch to become durable, or for the applier to have capacity.
     waiting: VecDeque<QueuedWork>,
+    /// The number of work items that the applier has received but not finished.
     dispatched: usize,
+    /// The number of entries that are committed but not yet applied. `lag_bytes` is their size.
     pub(super) lag_entries: u64,
     pub(super) lag_bytes: u64,
 }
@@ -73,6 +87,7 @@ fn is_not_vote_request(message: &Message) -> bool {
 }
 
 impl<O> Driver<O> {
+    /// Takes the next `Ready` from raft-rs, and queues its messages, its write and its apply work.
     pub(super) fn take_ready(&mut self) {
         let mut ready = self.raw.ready();
         let number = ready.number();
@@ -142,6 +157,8 @@ impl<O> Driver<O> {
         }
     }
 
+    /// If raft-rs has accepted a snapshot, restarts the log at the snapshot's index, both in memory and
+    /// through `batch`. Returns the manifest that the applier has to install.
     fn take_snapshot(
         &mut self,
         snapshot: &raft::eraftpb::Snapshot,
@@ -165,6 +182,10 @@ impl<O> Driver<O> {
         Some(manifest)
     }
 
+    /// Sends a batch to the log writer, or completes it at once if there is nothing to write or to wait for.
+    ///
+    /// A batch that needs no fsync and has no messages is dropped while earlier writes are pending. Reporting
+    /// its number as durable would tell raft-rs that those writes have finished too.
     fn queue_write(&mut self, batch: WriteBatch, must_sync: bool) {
         // Messages must not overtake the writes that are still in progress.
         let delays_messages = !self.pipeline.writes.is_empty() && !batch.messages.is_empty();
@@ -250,6 +271,8 @@ impl<O> Driver<O> {
         self.fail_overwritten_change(applied.entry);
         self.complete_proposals(applied.entry, applied.outcomes);
 
+        // A leader that has applied the first entry of its own term has also applied everything that earlier
+        // leaders committed, so its state is up to date.
         if self.is_leader() && applied.term_started == Some(self.term()) {
             self.leader_ready = Some(self.term());
         }

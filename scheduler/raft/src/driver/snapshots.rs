@@ -1,5 +1,15 @@
-//! Snapshot transfer. A Raft snapshot message carries only the manifest. The follower fetches the chunks and
-//! passes the message to raft-rs once it has all of them.
+//! Snapshot transfer, for a follower that needs entries which the leader has already deleted from its log.
+//!
+//! A Raft snapshot message carries only the *manifest*, which describes the snapshot. The data is downloaded
+//! separately, in chunks. On the follower:
+//!
+//! 1. `on_snapshot_message` holds the message back and requests the download.
+//! 2. `on_snapshot_fetched` passes the message to raft-rs once all chunks are on disk.
+//! 3. If raft-rs accepts the snapshot, it is *installing* until the state machine has been restored from it.
+//!    Newer snapshots wait meanwhile.
+//!
+//! The leader sends no entries to that follower during the transfer. It therefore tracks the follower's
+//! requests for chunks, and reports a failure to raft-rs if they stop.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +38,7 @@ pub(super) struct Snapshots {
 struct PendingFetch {
     entry: EntryId,
     message: Message,
+    /// Whether all chunks have arrived, so that `message` can be passed to raft-rs.
     fetched: bool,
 }
 
@@ -156,6 +167,8 @@ impl<O> Driver<O> {
         self.snapshots.fetching.take_if(|fetching| fetching.entry == entry && !fetching.fetched);
     }
 
+    /// Starts offering a snapshot that this member has written, and compacts the log. The retention policy
+    /// decides how many covered entries are kept for slow followers.
     pub(super) fn on_snapshot_built(&mut self, manifest: &Manifest) {
         let entry = manifest.header.entry;
         // A newer snapshot may have been fetched in the meantime.
@@ -172,6 +185,7 @@ impl<O> Driver<O> {
         }
     }
 
+    /// Restarts the timeout of a transfer, because the follower has just received a chunk.
     pub(super) fn on_snapshot_served(&mut self, peer: MemberId) {
         if let Some(since) = self.snapshots.receivers.get_mut(&peer) {
             *since = self.tick;

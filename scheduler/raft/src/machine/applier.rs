@@ -1,4 +1,11 @@
-//! Applies the log to the state machine.
+//! Applies committed log entries to the state machine, and decides when to take a snapshot.
+//!
+//! The Raft driver hands over entries in log order. An entry is a command for the state machine, a membership
+//! change, or the empty entry that a new leader appends at the start of its term. The returned `Applied`
+//! tells the driver the results, so that it can answer the proposers.
+//!
+//! A snapshot is due after a configured number of entries or bytes. It is written from an immutable view of
+//! the state, so the applier can continue meanwhile.
 
 use std::sync::Arc;
 
@@ -27,8 +34,12 @@ pub struct Applier<M> {
     bytes: u64,
     /// Minimum number of bytes to apply before the next snapshot. Grows with the size of the last one.
     bytes_min: u64,
+    /// Whether a snapshot is being written. Only one is written at a time.
     building: bool,
+    /// Whether to take the next snapshot without waiting for the policy's thresholds.
     requested: bool,
+    /// Records which entry is being applied, so that an entry that crashes the process can be identified
+    /// after the restart.
     guard: PoisonGuard,
 }
 
@@ -127,6 +138,8 @@ impl<M: StateMachine> Applier<M> {
         Ok(done)
     }
 
+    /// Applies one command, unless an operator has listed its index as one to skip because it crashes
+    /// servers.
     fn apply_or_skip(&mut self, id: EntryId, data: &[u8]) -> Result<Option<M::Outcome>, TooOldError> {
         self.guard.begin(id.index);
         if self.guard.skips(id.index) {
@@ -137,6 +150,8 @@ impl<M: StateMachine> Applier<M> {
             return Ok(self.machine.skip(id, data));
         }
 
+        // The previous process ended while applying this entry. Report the entry first, in case it crashes
+        // this process too.
         if let Some(suspect) = self.guard.suspect()
             && suspect.index == id.index
         {
@@ -199,7 +214,9 @@ impl<M: StateMachine> Applier<M> {
 
     /// Records that the snapshot has finished. `bytes` is its size, or 0 if writing failed.
     pub fn snapshot_finished(&mut self, bytes: u64) {
-        // Prevents a busy member with a large state from writing snapshots back to back.
+        // A busy member with a large state would otherwise write snapshots back to back. Require four bytes
+        // of log for each byte of the snapshot beyond its first MiB: after a snapshot of 11 MiB, the next one
+        // waits for 40 MiB of entries, or for `defer_bytes_max` if that is less.
         const LOG_TO_SNAPSHOT: u64 = 4;
         const SMALL: u64 = 1 << 20;
 

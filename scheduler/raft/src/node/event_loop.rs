@@ -1,4 +1,13 @@
 //! The event loop of the node thread: collects inputs, runs one turn of the driver, and dispatches its output.
+//!
+//! The `Driver` holds the consensus logic but has no clock and does no I/O. This loop supplies both. Each
+//! iteration, called a turn, does the following:
+//!
+//! 1. Waits for inputs (peer messages, client requests, completed writes) and passes them to the driver.
+//! 2. Advances the driver's clock if a tick is due.
+//! 3. Hands the driver's output to the transport, the log writer, the applier and the waiting clients.
+//!
+//! The writer and the applier run on other threads, and report their results as further inputs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,18 +45,21 @@ pub(super) struct EventLoop<O> {
     pub(super) fetcher: Fetcher,
     pub(super) transport: Transport,
     pub(super) member: MemberId,
+    /// Tells the applier to postpone new snapshots, because a follower is downloading the current one.
     pub(super) defer_snapshots: Arc<AtomicBool>,
     pub(super) snapshot_requested: Arc<AtomicBool>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) stop: threads::StopSignal,
     pub(super) tick: Duration,
     pub(super) pending: PendingRequests<O>,
+    /// Holds back proposals under load, so that several share one disk write.
     pub(super) batcher: ProposalBatcher<O>,
 }
 
-/// Requests that are awaiting a response from the driver.
+/// The reply channels of unanswered requests. The driver knows a request only by the ID assigned here.
 pub(super) struct PendingRequests<O> {
     last_id: u64,
+    /// The permit is held until the proposal is answered, which limits the proposals in flight.
     proposals: HashMap<u64, (oneshot::Sender<ProposeResult<O>>, Permit)>,
     reads: HashMap<u64, oneshot::Sender<Result<u64, ReadError>>>,
     changes: HashMap<u64, oneshot::Sender<Result<ChangeResult, ChangeError>>>,
@@ -194,6 +206,8 @@ impl<O: Send + 'static> EventLoop<O> {
         self.defer_snapshots.store(self.driver.is_sending_snapshot(), Ordering::Relaxed);
     }
 
+    /// Sends a message to a peer. If the transport drops it, tells the driver, so that Raft tries again
+    /// later.
     fn send(&mut self, message: &Message) {
         let to = message.to;
         if self.transport.send(to, encode_message(message)) {
@@ -207,6 +221,7 @@ impl<O: Send + 'static> EventLoop<O> {
         }
     }
 
+    /// Starts downloading a snapshot in the background. The result arrives as a later input.
     fn fetch(&mut self, fetch: Fetch) {
         let entry = fetch.manifest.header.entry;
         tracing::info!(peer = fetch.from, log.index = entry.index, "fetching a snapshot");
@@ -239,7 +254,8 @@ impl<O: Send + 'static> EventLoop<O> {
         }
 
         let removed = status.removed;
-        // The log positions change in almost every turn, so do not wake subscribers for them.
+        // The log positions change in almost every turn. Always store the new status, but wake the
+        // subscribers only if it differs in some other field.
         let at_old_positions =
             Status { applied: before.applied, commit: before.commit, last: before.last, ..status.clone() };
         let changed = before != at_old_positions;

@@ -1,5 +1,12 @@
 //! A single-threaded test cluster with a virtual clock, a seeded network and simulated disks. Links preserve
 //! message order but may drop messages.
+//!
+//! A test calls `Cluster::run`, which advances the clock in steps of 5 ms. Each step may inject a crash or a
+//! partition, and then lets every member receive its due messages, run its Raft driver, write to its disk and
+//! apply committed entries. The faults and delays are drawn from the seed, so a failure can be replayed.
+//!
+//! Safety is checked throughout by `InvariantChecker`. `Cluster::heal_and_check` checks at the end that the
+//! cluster recovers and has lost no acknowledged entry.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -47,8 +54,10 @@ pub(crate) struct Cluster {
     pub(crate) lost: Option<MessageFilter>,
     random: u64,
     settings: Settings,
+    /// The payloads of the unanswered proposals, by request ID.
     requests: BTreeMap<u64, Vec<u8>>,
     next_request: u64,
+    /// The proposals that were reported as successful, and must therefore survive every fault.
     pub(crate) acked: Vec<(EntryId, Vec<u8>)>,
     pub(crate) changes: Vec<Response<usize>>,
     pub(crate) reads: Vec<Response<usize>>,
@@ -56,7 +65,9 @@ pub(crate) struct Cluster {
     seed: u64,
 }
 
+/// A simulated machine. Its disks outlive crashes of the member that runs on it.
 pub(crate) struct Host {
+    /// The running process, or `None` between a crash and `restart_at`.
     pub(crate) member: Option<Member<TestMachine>>,
     pub(crate) log: SimDisk,
     snapshots: SimDisk,
@@ -274,6 +285,7 @@ impl Cluster {
         self.hosts.get_mut(&id).unwrap().fsync_ms = Some(millis);
     }
 
+    /// Starts the member's pending write, or completes it once `fsync_ms` have passed.
     fn write_slowly(&mut self, id: MemberId, fsync_ms: u64) {
         let machine = self.hosts.get_mut(&id).unwrap();
         let member = machine.member.as_mut().unwrap();
@@ -300,6 +312,7 @@ impl Cluster {
         machine.member = Some(member.unwrap());
     }
 
+    /// Transfers the next chunk of the snapshot that the member is downloading, if any.
     fn fetch(&mut self, id: MemberId, rates: &FaultRates) {
         let Some((from, entry, number)) = self.member(id).next_chunk() else { return };
         if self.is_partitioned(id, from) || self.random_below(1_000) < rates.loss {
@@ -314,6 +327,7 @@ impl Cluster {
         self.member(id).receive_chunk(entry, number, chunk.as_ref()).unwrap();
     }
 
+    /// Puts the member's outgoing messages on the network, and records its responses to clients.
     fn collect(&mut self, id: MemberId, rates: &FaultRates) {
         let status = self.member(id).status().clone();
         if status.role == Role::Leader {
@@ -325,12 +339,14 @@ impl Cluster {
             let to = message.to;
             let is_lost = self.lost.as_ref().is_some_and(|lost| lost(&message));
             if is_lost || self.is_partitioned(id, to) || self.random_below(1_000) < rates.loss {
+                // The sender notices only half of the losses.
                 if self.random_below(2) == 0 {
                     self.member(id).step(Input::Unreachable { peer: to });
                 }
                 continue;
             }
 
+            // A message never arrives before the previous one on the same link.
             let delay = 1 + self.random_below(20);
             let link = self.links.entry((id, to)).or_default();
             let due = link.back().map_or(0, |(due, _)| *due).max(self.now + delay);

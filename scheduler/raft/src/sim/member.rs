@@ -3,6 +3,10 @@
 //!
 //! The harness owns clock, network and disks. It feeds [`Member::step`], calls [`Member::turn`], and decides when
 //! [`Member::write`], [`Member::apply`], [`Member::build`] and the fetching of snapshots make progress.
+//!
+//! The driver is the Raft logic without any I/O. Each turn collects what it wants done: messages to send,
+//! batches to write, entries to apply and snapshots to fetch. Here that work waits in queues, so the harness
+//! can reproduce a slow disk, or a crash between any two steps, by choosing which queue to serve next.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -35,7 +39,9 @@ pub struct Member<M: StateMachine> {
     writes: VecDeque<WriteBatch>,
     /// The number of batches in the write in progress.
     writing: Option<usize>,
+    /// Committed entries and fetched snapshots that wait for `apply`.
     work: VecDeque<Work>,
+    /// The snapshot of this member's state that waits for `build`.
     job: Option<SnapshotJob<M::View>>,
     fetch: Option<Fetching>,
     messages: Vec<Message>,
@@ -68,7 +74,8 @@ impl<M: StateMachine> Member<M> {
         let awaiting_handshake = opened.start.awaiting_handshake.clone();
         let mut driver = Driver::new(opened.start).expect("raft-rs accepts the recovered state");
 
-        // The harness skips the handshake.
+        // An initial member does not campaign until it has completed a handshake with all other initial
+        // members. The simulated network has no handshakes, so report them as completed.
         for peer in awaiting_handshake {
             driver.step(Input::HandshakeCompleted { peer, incarnation: 0 });
         }
@@ -316,6 +323,7 @@ impl<M: StateMachine> Member<M> {
         Ok(())
     }
 
+    /// Queues a snapshot for `build` if the applier says that one is due and none is queued already.
     fn poll_snapshot(&mut self) {
         let defer = self.driver.is_sending_snapshot();
         if self.job.is_none() {

@@ -3,6 +3,16 @@
 //! Each call to [`LogStore::write`] commits one or more [`WriteBatch`]es in a single transaction, which
 //! survives any crash once the call returns. Corruption is detected on open and reported as
 //! [`Error::Corrupt`]. Errors are never retried.
+//!
+//! Raft is safe only if a member never forgets a vote or an entry that it has acknowledged. Checksums cannot
+//! show that intact data is out of date, so the store keeps three further records:
+//!
+//! - Transactions are numbered, and the last number is copied to a *commit marker* outside the database. If
+//!   redb rolls back a damaged transaction 42 on open, the database says 41 and the marker says 42.
+//! - Peers report their transaction counts. A peer that reported 900 and restarts with 700 has had its data
+//!   directory replaced with an older copy.
+//! - Each data directory has an ID, its *incarnation*. A peer that returns with a different incarnation has
+//!   lost its directory altogether.
 
 mod compaction;
 mod peers;
@@ -197,6 +207,9 @@ impl LogStore {
 
     /// Records the transaction count with which a peer's process started. Returns `false` if the peer
     /// previously reported a higher count, which means that it has lost acknowledged writes.
+    ///
+    /// `start` is an ID of the peer's process, and `written` is the count. A process that merely reconnects
+    /// presents its initial count again, so the counts are compared only when `start` changes.
     pub fn record_peer_start(&self, member: MemberId, start: u64, written: u64) -> bool {
         self.peers.record_start(member, start, written)
     }
@@ -304,6 +317,7 @@ impl LogStore {
             }
             self.compaction.advance(&mut rows, &mut meta, batches)?;
 
+            // Each hard state replaces the previous one, so only the last needs to be stored.
             match batches.iter().rev().find_map(|batch| batch.hard_state.as_ref()) {
                 Some(state) => {
                     put(&mut meta, HARD_STATE, &with_checksum(encode_hard_state(state)), OPERATION)

@@ -1,4 +1,13 @@
 //! Startup: opens a member's two databases, and either initializes them or recovers their state.
+//!
+//! A member is one server of the Raft cluster. It keeps its log in one database and its snapshots in another.
+//! `open` takes three steps:
+//!
+//! 1. If the log has no identity, the directory is new and is initialized as the `StartMode` says. Otherwise,
+//!    the mode serves only to check that the directory belongs to the expected member.
+//! 2. The state machine is loaded from the latest snapshot. A member that has just joined has none.
+//! 3. The log is aligned with that snapshot. No transaction spans both databases, so a crash can leave the
+//!    snapshot ahead of the log.
 
 use std::collections::BTreeSet;
 
@@ -220,6 +229,8 @@ fn align_log_with_snapshot(
         return Err(log::Error::Corrupt { reason }.into());
     }
 
+    // If the log has the snapshot's last entry, the entries after it are valid and must be kept. Otherwise
+    // the log is too short or conflicts with the snapshot, and is discarded (section 7 of the Raft paper).
     let log_continues_snapshot = snapshot.index == recovered.start.index
         || recovered.entries.iter().any(|entry| entry.index == snapshot.index && entry.term == snapshot.term);
     let state = &mut recovered.hard_state;

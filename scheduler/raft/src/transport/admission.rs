@@ -1,4 +1,14 @@
 //! Peer admission: verifies the cluster, epoch, ID and incarnation of each peer.
+//!
+//! A Raft member that has forgotten its votes or entries could vote twice in a term, or help elect a leader
+//! that lacks committed entries. The transport therefore checks a peer's identity before it accepts the
+//! peer's messages. The peer must belong to this cluster, must not have been removed, and must present:
+//!
+//! - The same *cluster epoch*. Restoring a cluster raises this number, which shuts out the former servers.
+//! - The *incarnation* that it first presented. This is the ID of its data directory, so a wiped disk changes
+//!   it.
+//! - After a restart, a count of log transactions no lower than it reported before. A lower count means that
+//!   its directory was replaced with an older copy.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -91,6 +101,7 @@ pub struct Admission {
     keys: Option<Arc<Credentials>>,
     log: Arc<LogStore>,
     status: watch::Receiver<Status>,
+    /// A cache of the incarnation that the log store has recorded for each peer.
     seen: Arc<Mutex<BTreeMap<MemberId, u64>>>,
 }
 
@@ -210,13 +221,15 @@ impl Admission {
             return Err(Rejection::OtherCluster);
         }
         let member = caller.member;
+
+        // A caller with this member's ID can only be running on another data directory.
         if member == self.own.member {
             return Err(Rejection::OtherIncarnation { member });
         }
         self.check_present(member)?;
 
-        // Even if the peer has never connected, the membership may already list its incarnation (data
-        // directory ID). Check against that first, to avoid persisting a wrong incarnation.
+        // Even if the peer has never connected, the membership may already list its incarnation (0 if not).
+        // Check against that first, to avoid persisting a wrong incarnation.
         let recorded = self.status.borrow().membership.get(member).map_or(0, |member| member.incarnation);
         if recorded == 0 || caller.incarnation == recorded {
             Ok(caller)

@@ -1,5 +1,10 @@
 //! Forwards requests to the leader. Queued requests are batched into one RPC, because the per-call overhead
 //! dominates. A single request is sent immediately.
+//!
+//! Only the leader can append to the log, so a follower passes its clients' requests on, as opaque bytes.
+//! Callers put them in a `RequestQueue`, which a `Forwarder` drains. No timer is involved: each call takes
+//! whatever has queued up, so batches grow with the load. On the leader, `handle_batch` returns one result
+//! per request, in the same order.
 
 use std::sync::Arc;
 

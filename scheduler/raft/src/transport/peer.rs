@@ -1,5 +1,10 @@
 //! The outbound Raft stream to one peer: connect, handshake, send. After any failure, it drops the queued
 //! messages and reconnects. While the peer does not respond, its other possible addresses are tried too.
+//!
+//! Each peer has one `Link`, which only sends; the peer's responses arrive over the peer's link to this
+//! member. In the handshake, the two exchange identities, including their *incarnations* (the IDs of their
+//! data directories). Every frame then carries the number of transactions in the sender's log. Together,
+//! these let a member recognize a peer whose disk was wiped or rolled back, and which must not vote again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,6 +62,7 @@ impl SendQueue {
         self.release(next)
     }
 
+    /// Subtracts a dequeued message from the queue's size in bytes, and passes the message through.
     fn release(&self, message: Option<Bytes>) -> Option<Bytes> {
         message.inspect(|message| self.queued.remove(message.len()))
     }
@@ -84,7 +90,9 @@ impl Link {
         loop {
             let started = Instant::now();
             let handshake = self.handshake(&self.address, timeout).await;
-            // This doubles a timeout that has expired, and resets it once the peer responds promptly.
+
+            // Allow the next handshake twice as long as this one took. Repeated timeouts thus raise the limit
+            // (3 s, 6 s, ...) until an overloaded peer can meet it, and a quick result resets it.
             timeout = (started.elapsed() * 2).clamp(HANDSHAKE_TIMEOUT, TIMEOUT_MAX);
 
             let failure = match handshake {
@@ -229,6 +237,8 @@ impl Link {
         Ok(checked.await.ok_or(Rejection::Unavailable)??)
     }
 
+    /// Informs the local member if the peer has rejected it for being removed or for having lost data. A log
+    /// that was rolled back is first marked as unusable, so that a restart cannot bring it back into service.
     async fn report_rejection(&self, failure: &LinkError) {
         let LinkError::Call(status) = failure else { return };
         let Some(rejection) = Rejection::from_status(status, self.shared.own.member_id) else { return };

@@ -1,7 +1,15 @@
 //! Streams the outputs of upstream tasks to the agent that is about to start an attempt (`docs/adr/0111`).
 //!
-//! The agent names only the attempt, so it gets exactly the blobs that the task's spec refers to. Pages are split into
-//! lines, and files are only hashed.
+//! An output is a list of values. A small list is stored inline in the replicated state. A large one is
+//! stored in *pages*, which are blobs (content-addressed files on the servers) with one value per line. A
+//! value can also refer to a file, which is a blob too.
+//!
+//! ```text
+//!   File, Data, Data, ...    for each input file: its position and name, then its contents
+//!   Launch                   last: how to start the attempt, with its templates rendered
+//! ```
+//!
+//! The agent names only the attempt, so it cannot read any blob that the task's spec does not refer to.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -57,7 +65,11 @@ impl InputSender {
         self.send(Part::Launch(stored::write(&launch, level).into())).await
     }
 
-    /// Sends a directory with the values and their files, or else the contents of the only value.
+    /// Sends the input at `position` in the launch's list of files.
+    ///
+    /// With `directory`, the input consists of `VALUES_FILE`, with one value per line, and of each file that
+    /// a value refers to, named by its digest. Otherwise, there is only one value, and the input is a single
+    /// file with that value or with the contents of the file that it refers to.
     async fn send_values(
         &self,
         position: u32,

@@ -1,8 +1,14 @@
-//! Keeps secrets out of attempt results before they enter the Raft log, from where viewers, notifications and
-//! lineage records get them.
+//! Keeps secrets out of the results that agents report, before those enter the Raft log. From there, they
+//! would reach viewers, notifications and lineage records.
 //!
-//! Text for people is masked. An output is data for other tasks, which asterisks would silently corrupt, so an
-//! output that contains a secret fails its attempt instead. A queue poller loses only the messages that contain one.
+//! A `Mask` finds the values of the secrets that a job's spec uses. What happens to a match depends on its
+//! place:
+//!
+//! - In text for people, such as an error or a progress note, it is replaced with asterisks.
+//! - A task's output is data for other tasks, which asterisks would silently corrupt. The output is discarded
+//!   instead, and the attempt (this execution of the task) fails.
+//! - The output of a task that polls an Azure queue lists unrelated messages. Only those with a secret are
+//!   dropped.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -215,7 +221,9 @@ impl<'a> Masks<'a> {
         })
     }
 
-    /// Returns false if a live attempt may have received a value that the state no longer has.
+    /// Returns whether the mask covers every secret value that the attempt may have received. It does not if
+    /// a secret was deleted while the attempt ran, or changed more often than the state keeps previous
+    /// values.
     fn knows_secrets_of(&self, handle: AttemptHandle) -> bool {
         let state = self.state;
         let Some(attempt) = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live()) else {
@@ -230,6 +238,9 @@ impl<'a> Masks<'a> {
 
 /// Removes the messages that contain a secret from a poller's report, and appends their IDs to its checkpoint, so that
 /// the next poll moves them to the poison queue. The poller cannot know a connection's earlier versions (ADR 98).
+///
+/// For example, if `hunter2` is a secret, the line `message=42 pw:hunter2` is removed, and the line
+/// `checkpoint=C` becomes `checkpoint=C 42`.
 fn reject_messages(report: &str, mask: &Mask) -> String {
     let mut accepted = Vec::new();
     let mut rejected = String::new();
@@ -264,6 +275,7 @@ fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
         progress.note = mask.text(&progress.note);
     }
 
+    // Masking preserves the length, so the first byte that differs in a masked copy locates the first secret.
     let mut masked = output.clone();
     mask.apply(&mut masked);
     if let Some(at) = output.iter().zip(&masked).position(|(plain, masked)| plain != masked) {

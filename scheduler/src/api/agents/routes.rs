@@ -2,6 +2,11 @@
 //!
 //! One task derives a snapshot from each view. Each stream sends the difference between what its node may know of
 //! the latest snapshot and what it has sent, so a slow agent skips snapshots and nothing queues up.
+//!
+//! A *route* tells a node's proxy which running attempts (its targets) serve a service's name and ports. A
+//! *peer* is a node to whose proxy connections can be passed. An operator can restrict a node to certain
+//! tenants, and the node then learns only their routes and the peers that may run them. A *view* is an
+//! immutable copy of the cluster state, published as log entries are applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -61,7 +66,8 @@ async fn publish(log: Log, sender: watch::Sender<Option<Arc<Snapshot>>>) {
         let started = Instant::now();
         let previous = sender.borrow().clone();
 
-        // A restored cluster does not know its attempts yet, so the nodes' own routes are better.
+        // After a restore, the state is frozen and lacks the attempts that started since the backup. Publish
+        // nothing meanwhile, so that the nodes keep their more recent routes.
         let derive = move || {
             if view.state.is_frozen() {
                 return None;
@@ -100,7 +106,10 @@ impl Snapshot {
             if let Some(run) = route.run {
                 let nodes = route.targets.iter().map(|target| target.node.clone());
                 snapshot.run_nodes.entry(run).or_default().extend(nodes);
-                // Most tasks of a large array have no name.
+
+                // Only the first tasks of an array have a name and an address. The others cannot be reached,
+                // so they are dropped as targets. Their nodes were recorded above, and still receive the
+                // route.
                 let named = route.instance_ips.len();
                 route.targets.retain(|target| target.index.is_some_and(|index| (index as usize) < named));
             }
@@ -153,6 +162,8 @@ impl Subscriber {
         let is_first = self.sent.is_none();
         let sent = self.sent.replace(Arc::clone(&latest)).unwrap_or_default();
 
+        // Send the new and changed routes. Each current route is taken out of `before`, which leaves the
+        // deleted ones.
         let mut updates = Vec::new();
         let mut before = sent.routes_for(&self.node);
         for (key, route) in latest.routes_for(&self.node) {
@@ -179,6 +190,7 @@ impl Subscriber {
     }
 }
 
+/// Returns whether a node may run a tenant's tasks. An empty list of tenants means that it is unrestricted.
 fn admits(peer: &ProxyPeer, tenant: &str) -> bool {
     peer.tenants.is_empty() || peer.tenants.iter().any(|own| own == tenant)
 }

@@ -1,4 +1,10 @@
 //! Selects the logical dates of a backfill, based on the state at the time of the request.
+//!
+//! A backfill runs a job for past scheduled times, which become the runs' *logical dates*. The `Backfill`
+//! handler calls `select`, which lists the job's dates in the requested range and filters them by mode. If a
+//! daily job succeeded on May 1, failed on May 2 and did not run on May 3, mode `missing` selects May 3,
+//! `failed` selects May 2 and 3, and `all` selects all three. Omissions that could surprise the user are
+//! explained in a note.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -84,6 +90,8 @@ pub(super) fn select(
     let range = from..=until.min(state.time());
     let candidates = dates_in_range(state, job, &timetable, range)?;
 
+    // The state retains only a job's recent outcomes. An older date would look as if it had never run, and
+    // would be repeated although the mode asks to leave successes alone.
     let mode = request.mode();
     let evicted_until = state.job(job).evicted_until;
     if mode != BackfillMode::All && candidates.first().is_some_and(|first| Some(*first) <= evicted_until) {
@@ -92,13 +100,16 @@ pub(super) fn select(
         return Err(invalid("from", message));
     }
 
+    // If the schedule has moved from 02:00 to 04:00, a day that succeeded at 02:00 has no outcome for 04:00.
+    // Find such dates, so that their days do not run twice.
     let moved = timetable
         .former_times(&mut ScheduleCache::default(), &candidates, format_date)
         .map_err(cannot_backfill)?;
 
     let mut selection = Selection { edit: timetable.edit_after(from), ..Selection::default() };
     for date in candidates {
-        // A backfill runs the defaults, whose success would hide this failure.
+        // A backfill uses the job's default parameters. If this date failed with other values, a success with
+        // the defaults would hide that failure, so give the user the command that repeats it instead.
         if mode != BackfillMode::All
             && let Some(command) = state.command_for_failed_values(job, date)
         {
@@ -111,6 +122,9 @@ pub(super) fn select(
             _ if state.is_backfilled(job, date, request.no_downstream) => {}
             _ if moved.contains_key(&date) => selection.moved += 1,
             (_, DateStatus::Unfinished(_)) => {}
+
+            // A date that has succeeded gets here if a downstream job lacks its run. The requested run is
+            // then skipped, but triggers that job.
             (_, DateStatus::Missing | DateStatus::Succeeded)
             | (BackfillMode::Failed, DateStatus::Failed(_)) => {
                 selection.dates.push(date);

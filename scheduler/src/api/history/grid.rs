@@ -1,4 +1,11 @@
-//! The grid of a job's runs by its tasks. A cell reads one step record, whatever the size of its array.
+//! Builds a job's history as a grid, with a column for each run (newest first) and a row for each task.
+//!
+//! The runs on a page may use different versions of the job, so the rows are the union of their task names. A
+//! column encodes its states as one character per row. With the rows `extract`, `load` and `report`, `sf-`
+//! means that `extract` succeeded, `load` failed, and the run had no task `report`.
+//!
+//! A cell is read from one *step*, the record that sums up all indexes of a task within a run. A large array
+//! therefore costs no more than a single task. An old run that was compacted to a summary has no cells.
 
 use std::collections::HashMap;
 
@@ -26,7 +33,8 @@ struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    /// Adds a row for each task of a spec whose name has none yet.
+    /// Adds a row for each task name that has none yet. Boundaries, the internal entry and exit points of
+    /// task groups, get no row.
     fn add(&mut self, state: &'a State, spec: SpecHandle) {
         self.by_spec.entry(spec).or_insert_with(|| {
             let mut rows = Vec::new();
@@ -113,7 +121,8 @@ fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
     }
 }
 
-/// See `GridColumn.states`.
+/// Returns a cell's character: `p` pending on other tasks, `w` waiting, `r` running, `s` succeeded, `f`
+/// failed, `t` tolerated failure, `u` upstream failed, `c` cancelled or `k` skipped.
 fn state_code(state: &State, step: &Step) -> char {
     match render::step_state(step) {
         v1::StepState::Unspecified | v1::StepState::Waiting => 'p',

@@ -1,7 +1,12 @@
-//! Samples resource usage periodically. Every server reads requests and limits from its own view, and the leader
-//! also polls the nodes for measurements.
+//! Samples CPU and memory usage periodically, for the usage history of tasks, services, nodes and tenants.
 //!
-//! A node chooses neither when it is sampled nor a sample's time, and can affect only its own attempts.
+//! Each *round* has one sample per *owner* (a tenant, node or service). Every server fills in the requests
+//! and limits from its copy of the state. The leader, to which the agents connect, also polls the nodes for a
+//! reading of each running attempt, and adds it to the attempt's node, service, tenant and the tenant's
+//! ancestors.
+//!
+//! Nodes are not trusted. The server decides when to poll and timestamps the samples, and it discards
+//! readings that are implausible or concern another node's attempts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -193,6 +198,8 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
         add_measured(&mut sample, measured);
         round.attempts.push((handle, index.quotas.top(tenant), sample));
 
+        // `and_modify` skips the owners that the round lacks: jobs that are not services, and owners beyond
+        // the limits.
         let tenants = index.quotas.path(tenant).map(|(tenant, _)| Owner::Tenant(tenant));
         for owner in tenants.chain([Owner::Node(attempt.node), Owner::Service(state.run(step.run).job)]) {
             round.owners.entry(owner).and_modify(|sum| add_measured(sum, measured));
@@ -204,6 +211,8 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
 
 /// Returns the CPU usage between two readings, or `None` if the node's clock or counter went backwards. The period
 /// counts as at least a second, because setting up the sandbox would dominate a shorter one.
+///
+/// Readings hold cumulative CPU time. An increase of 5 s within 10 s is 500 millicores.
 fn millicores(before: &Usage, after: &Usage) -> Option<u64> {
     let elapsed_ms = time::timestamp_ms(after.time).checked_sub(time::timestamp_ms(before.time))?.max(1000);
     let cpu_ms = time::duration_ms(after.cpu).checked_sub(time::duration_ms(before.cpu))?;

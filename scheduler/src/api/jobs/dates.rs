@@ -1,4 +1,11 @@
-//! Chooses the logical date of a manual run, and explains what the run does not count for.
+//! Chooses the logical date of a manual run, and writes the notes that tell the user about the consequences.
+//!
+//! A run's *logical date* is the scheduled time that it stands for. For a job that runs daily at 02:00,
+//! `--as-of 2027-05-01` means 02:00 on that day, and backfills and downstream jobs treat the run as that
+//! day's. A run without a date, or for a time that the schedule does not have, is *ad hoc* and replaces no
+//! scheduled run.
+//!
+//! A *draft* is a job that has been run but never applied, so its schedule is not active yet.
 
 use std::collections::BTreeSet;
 
@@ -70,8 +77,9 @@ pub(super) fn resolve(
             declare those parameters";
         notes.push(note.to_owned());
     } else if time > now && matches!(date, RunDate::Scheduled(_)) {
-        // Trying a draft must not use up a time of the version that is applied later. With downstream jobs, even an
-        // ad hoc run would be recorded for its date.
+        // A successful run for a future scheduled time replaces the run that is due then. Merely trying out a
+        // draft should not have that effect, so its run is made ad hoc. That does not help if the job has
+        // downstream jobs, because even an ad hoc run is then recorded for its date.
         submit.ad_hoc = is_draft && spec.schedule.is_some() && state.downstream_of(job).next().is_none();
         let effect = if submit.ad_hoc {
             "the job has not been applied, so this run does not replace the one that is due then"
@@ -151,7 +159,8 @@ pub(super) fn note_for_edit(state: &State, job: JobHandle) -> Option<String> {
     }
 }
 
-/// Names the downstream jobs that a run without a date leaves waiting for a failed one.
+/// Returns a note for each downstream job that is blocked by a failed run of `job`. A user may expect a new
+/// run to unblock it, but a run without a date does not replace the failed one.
 pub(super) fn notes_for_ad_hoc_run(state: &State, job: JobHandle) -> Vec<String> {
     if state.tables().jobs().get(job).is_none() {
         return Vec::new();

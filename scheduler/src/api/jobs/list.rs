@@ -1,4 +1,8 @@
 //! Lists jobs by tenant and name, or by their next scheduled time.
+//!
+//! A page token is the `TENANT/JOB` at which the next page starts. A list by scheduled time has only one
+//! page. Determining a job's health can require a search of schedules, so a `SearchBudget` bounds that work
+//! per request.
 
 use std::collections::BinaryHeap;
 
@@ -65,7 +69,7 @@ fn matches_filters(
         return false;
     }
 
-    // This comes last, because it uses up the budget.
+    // Check the health last, so that no search budget is spent on jobs that a cheaper filter excludes.
     !request.unhealthy_only || job_health(state, handle, budget).is_some_and(Health::needs_attention)
 }
 
@@ -105,7 +109,10 @@ pub(in crate::api) fn parse_selector(text: &str) -> Result<Option<Selector>, Sta
 pub(in crate::api) fn is_selected(state: &State, selector: Option<&Selector>, job: JobHandle) -> bool {
     let Some(selector) = selector else { return true };
     let spec = state.spec(state.job(job).spec);
-    // A poller has no labels, so a negated requirement would select it without the job that it belongs to.
+
+    // A poller is an internal job that watches for another job's trigger events. It has no labels, so a
+    // selector such as `team!=data` would match it even if it excludes that other job. Pollers are therefore
+    // never selected.
     selector.matches(&spec.metadata.labels) && !(spec.tasks.len() == 1 && spec.is_poller())
 }
 

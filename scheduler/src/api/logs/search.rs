@@ -1,4 +1,9 @@
 //! The `Search` service: searches the log store. Each query is restricted to the caller's scope.
+//!
+//! The store holds task output, events and audit records. The caller's *scope* is the set of tenants that it
+//! may see, and is enforced by adding clauses to the query. A response has one page of matching lines
+//! (*hits*), newest first, and a histogram and error groups over the matches. A search that runs out of time
+//! returns what it has found, and explains in `partial` what may be missing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,13 +46,16 @@ impl Search for Api {
         let query = Query::parse(&request.query, log.time().time.0);
         let mut query = query.map_err(|error| error_status(ErrorCode::Invalid, error.to_string()))?;
 
+        // Searches run one at a time. They queue by top-level tenant, so that one tenant cannot starve the
+        // others.
         let state = &log.latest().state;
         let caller = admitted.caller_scope().top().and_then(|tenant| state.tenant_named(tenant));
         let queue_key = caller.map(|tenant| state.index().quotas.top(tenant));
 
         // Restrict the query to what the caller may see.
         if *admitted.scope() != Scope::Everything {
-            // The IDs exclude earlier tenants with these names, and the names exclude other clusters' imported logs.
+            // Both ID and name must match. A name alone could match the logs of a deleted tenant that had the
+            // same name, and an ID alone could match logs that were imported from another cluster.
             let ids = admitted.scope().names(state).filter_map(|name| state.tenant_id(name));
             let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
             query.require(Field::TenantId, ids.iter().map(String::as_str));
@@ -80,8 +88,10 @@ impl Search for Api {
 
         let searcher = Arc::clone(&task_logs.searcher);
         let (sender, found) = oneshot::channel();
-        // The search has its own task. If this handler took the index's lock, it would keep it from the others while it
-        // waits for a thread behind its tenant's other requests.
+
+        // Search in a separate task. This handler is polled only when one of its tenant's few threads is
+        // free. If it acquired the index's lock itself, it could hold the lock while waiting for a thread,
+        // and block all tenants.
         tasks.spawn_until_stop("search", OnFailure::Log, async move {
             let reply = searcher.find(queue_key, search_request, move |catalog, search_request, tally| {
                 options.reply(catalog, &search_request.query, tally)

@@ -1,4 +1,9 @@
 //! Reads a log from the server's store when its node cannot serve it. Secrets were masked when it was stored.
+//!
+//! Nodes upload task output to the servers, so the stored copy can lag behind or have holes. Both copies use
+//! the same byte offsets. A response consists of stdout, then stderr, then an end marker, and reports missing
+//! ranges as *gaps*: if bytes 0..100 and 300..400 are stored, the client gets 100 bytes, a gap of 200, and
+//! 100 more bytes.
 
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::{Kind, Source};
@@ -47,7 +52,7 @@ pub(super) struct StoredLog {
     is_node_ready: bool,
 }
 
-/// A cursor over one stream.
+/// A cursor over stdout or stderr. The bytes at the offsets `next..until` have yet to be sent.
 struct StreamCursor {
     stream: Stream,
     locator: v1::LogLocator,
@@ -94,6 +99,7 @@ impl StoredLog {
         }
     }
 
+    /// Serves a whole request from the store. `node` and `reason` say why the node could not serve it.
     pub(super) fn read(
         &self,
         catalog: &Catalog,
@@ -108,6 +114,7 @@ impl StoredLog {
             UnavailableReason::Compacted => "the run was compacted".to_owned(),
         };
 
+        // Even a finished attempt may have output left to upload, if its node is only briefly disconnected.
         let may_grow = !self.is_finished || (reason == UnavailableReason::Disconnected && self.is_node_ready);
         self.open(catalog, request, &message, may_grow)
     }
@@ -164,7 +171,8 @@ impl StoredLog {
         let last: Vec<Result<v1::LogChunk, Status>> = if expects_more {
             vec![Err(error_status(ErrorCode::LogsUnavailable, message))]
         } else {
-            // Do not report a gap for an empty stream.
+            // A stream whose end was never stored may lack any amount of output, so it ends with a gap of
+            // unknown size. An empty stream gets no such gap.
             let with_gap = truncated.iter().filter(|cursor| !cursor.stream.is_empty());
             let gaps = with_gap.map(|cursor| cursor.chunk(cursor.stream.end(), Piece::GapBytes(UNKNOWN_GAP)));
             let piece = Some(Piece::End(v1::LogEnd { complete: self.is_finished }));

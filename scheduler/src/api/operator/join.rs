@@ -1,4 +1,12 @@
 //! The `Join` service: servers and agents exchange a join token for a certificate, and nodes renew theirs or leave.
+//!
+//! A joining host sends a public key, which the server signs with the cluster's CA. A node's certificate has
+//! the node's name, a *serial* that orders the certificates issued under that name, and the node's *binding*:
+//! the pool, attributes and tenants that an operator has assigned to it.
+//!
+//! A renewed certificate supersedes the old one only when it is first used, so a lost reply does not lock the
+//! node out. A server joins in two calls: `JoinServer` adds it to the cluster and issues its certificate,
+//! with which it then calls `ServerKeys` for the cluster's private keys.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +39,7 @@ use crate::raft_log::audit::audit_event;
 const P256_POINT_BYTES: usize = 65;
 /// The first byte of an uncompressed point (SEC 1, section 2.3.3).
 const UNCOMPRESSED_POINT_TAG: u8 = 4;
-/// How long `RenewNode` waits for a rotation.
+/// How long `RenewNode` holds a long poll open, so that the agent learns of a CA rotation at once.
 const RENEWAL_WAIT: Duration = Duration::from_secs(60);
 
 #[tonic::async_trait]
@@ -62,7 +70,10 @@ impl Join for Api {
             Some(own) if !own.is_expired(&admitted.server.log) => None,
             expired => {
                 let terms = join_terms(&admitted, state, &request.node)?;
-                // A host that proves with its expired certificate to be the node keeps the node's binding.
+
+                // Decide whether the host may take the name even if a node already has it. It may if the
+                // token was issued for this very name. It also may if it presents that node's expired
+                // certificate, in which case the binding `None` keeps the node's current one.
                 let (may_replace, binding) = match (terms.node, expired) {
                     (Some(_), _) => (true, terms.binding),
                     (None, Some(_)) => (true, None),
@@ -88,7 +99,8 @@ impl Join for Api {
         let mut keys = admitted.server.credentials()?.live();
         let issuer = Issuer::new(&admitted, &request.public_key)?;
 
-        // Only operators get here without a node certificate of their own.
+        // A node renews the certificate of its connection. A caller with the operator role has no node
+        // certificate there, and passes one in the request instead.
         let certificate = presented.filter(|certificate| matches!(certificate.identity, Identity::Node(_)));
         let certificate = certificate.or_else(|| issuer.keyring.verify(&request.certificate));
         let Some((node, certificate)) = certificate.as_ref().and_then(NodeCredential::of).zip(certificate)
@@ -118,7 +130,8 @@ impl Join for Api {
         let name = calling_node(&admitted)?;
         let drain = parse_drain(request.stop_after, request.force)?;
 
-        // The node polls with this method, and most of its calls change nothing.
+        // The node repeats this call until it is drained. Write to the log only if the request would stop the
+        // node's work sooner than its current drain does.
         let mut view = admitted.read(false).await?;
         let node = view.state.node_named(name).map(|node| view.state.node(node));
         if node.is_some_and(|node| drain.tightens(node.drain.as_ref(), view.state.time())) {
@@ -314,7 +327,8 @@ pub(in crate::api) async fn record_certificate(
 fn join_terms(admitted: &Authorized<'_>, state: &State, name: &str) -> Result<JoinTerms, Status> {
     let Some(hash) = admitted.token() else { return Ok(JoinTerms::default()) };
 
-    // Without this check, a token that was revoked a moment ago would join unbound.
+    // The token may have been revoked since the request was authenticated. Falling back to the default terms
+    // would let the host join without the token's restrictions.
     let Some(token) = state.tables().tokens().get(&hash) else {
         return Err(error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED));
     };
@@ -379,6 +393,10 @@ async fn renew(
 }
 
 /// Checks that a member cannot have a certificate yet, so that a join token cannot impersonate it.
+///
+/// An existing member gets a certificate in only two cases: it is still a learner and repeats its join from
+/// the same address, or the cluster is migrating to TLS and still accepts servers without certificates
+/// (`mixed`).
 fn check_needs_certificate(server: &Subsystems, id: MemberId, address: &str) -> Result<(), Status> {
     let member = server.log.node().status().borrow().membership.get(id).cloned();
     let Some(member) = member else {

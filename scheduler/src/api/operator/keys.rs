@@ -1,4 +1,11 @@
 //! The `Keys` service: rotation of the CA and of the key that encrypts secrets.
+//!
+//! Each server keeps the keys in a *keyring*, outside the Raft log. A rotation first *stages* the new key on
+//! every server and only then *activates* it, so that no server meets a certificate or ciphertext whose key
+//! it lacks. The old key stays usable, and a second step ends the dependence on it:
+//!
+//! - `RetireAuthorities` stops trusting the previous CAs, once the nodes have renewed their certificates.
+//! - `ReencryptSecrets` rewrites the stored secrets with the new key, one page per call.
 
 use std::iter;
 use std::sync::Arc;
@@ -163,6 +170,9 @@ fn parse_page_token(token: &str) -> Option<(TenantHandle, String)> {
 }
 
 /// Re-encrypts the secrets of one page. Also returns the token of the next page.
+///
+/// Each value carries the fingerprint of the ciphertext that it replaces, so that it cannot overwrite a value
+/// that a user sets in the meantime.
 fn reencrypt_page(
     state: &State,
     vault: &Vault,

@@ -1,4 +1,8 @@
 //! The `Notifications` service: lists and retries notifications, and tests channels.
+//!
+//! Notifications wait in a replicated queue, the *outbox*, from which the leader delivers them to *channels*
+//! such as webhooks. These handlers send nothing themselves: they only read the outbox or queue entries in
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -116,6 +120,8 @@ fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
             continue;
         }
 
+        // A sequence identifies notifications that must arrive in order. The scan goes back in time, so once
+        // it meets a delivered one, all further ones of that sequence are out of date.
         let sequence = Sequence::of(notification);
         if is_delivered(notification) {
             overtaken.extend(sequence);

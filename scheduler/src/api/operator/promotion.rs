@@ -1,4 +1,12 @@
 //! Decides whether this standby may take over from a lost site, and when it may resume (`docs/adr/0127`).
+//!
+//! A *standby* is a server at a second site that replicates the log but does not vote. To *promote* it, an
+//! operator has it restart as the only member of the cluster, which then starts no work until the operator
+//! *resumes* it.
+//!
+//! A lost site cannot be told from a network partition, so the danger is that both sites serve at once. If
+//! `fence_after` is set, the active site serves only while it holds a lease of that length, which the
+//! standbys renew. The promoted server refuses to resume until that lease must have expired.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -17,14 +25,17 @@ use super::recovery::resume_plan;
 use crate::api::authorize::Authorized;
 use crate::api::{Subsystems, error_status};
 
-/// Returns the time until the former servers have certainly stopped serving. Any of them that responds may be a
-/// standby that has just renewed their lease, so it restarts the wait.
+/// Returns the time until the old site's lease has certainly expired, which is zero without `fence_after`.
+///
+/// The wait restarts whenever a server from before the promotion responds, because that server may be another
+/// standby that has just renewed the lease.
 pub(super) fn remaining_wait(server: &Subsystems, state: &State) -> Duration {
     let fence_after = awaiting_resume(state).and_then(|promotion| promotion.fence_after);
     let wait = fence_after.map_or(Duration::ZERO, |fence_after| fence_wait(fence_after.into()));
     wait.saturating_sub(server.former_server_seen.borrow().elapsed())
 }
 
+/// Returns the record of the promotion if this server has been promoted but not resumed yet.
 fn awaiting_resume(state: &State) -> Option<Promotion> {
     state.restore().filter(|restore| restore.phase == RestorePhase::Waiting)?.promotion
 }
@@ -81,6 +92,8 @@ pub(super) async fn start(admitted: &Authorized<'_>, request: v1::PromoteRequest
 
     // Without a leader, there can be no audit event until the resume.
     tracing::warn!(by = admitted.subject(), "promoting this standby");
+
+    // Cancelling this token signals the process to stop the server and carry out the promotion.
     promotion.cancel();
     Ok(())
 }
@@ -105,6 +118,7 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
         ));
     }
 
+    // Ask every member for its last log entry. `None` means that the member did not respond.
     let ends = join_all(log.members().into_iter().map(async |id| (id, log.log_end_of(id).await))).await;
     let (mut site, other_site): (Vec<_>, Vec<_>) =
         ends.into_iter().partition(|(id, _)| membership.is_standby(*id) == membership.is_standby(own));
@@ -123,7 +137,9 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
     }
 
     site.retain(|(id, _)| membership.may_take_over(*id));
-    // All standbys break ties alike, so concurrent requests cannot promote two of them.
+
+    // The most up-to-date log wins, and among equal logs the lowest ID. All standbys apply this rule, so
+    // concurrent requests cannot promote two of them.
     let longest = site.iter().max_by_key(|(id, end)| (end.map(|end| (end.term, end.index)), Reverse(*id)));
     if let Some(&(id, _)) = longest.filter(|(id, _)| *id != own) {
         let address = log.address_of(id).await.unwrap_or_default();

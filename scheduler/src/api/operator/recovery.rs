@@ -1,4 +1,12 @@
 //! The `Recovery` service: backups, promoting a standby, resuming after a restore, and leadership transfer.
+//!
+//! After a backup is restored, or a standby (a non-voting server at a second site) is promoted, the state may
+//! be older than what the nodes have run. To avoid repeating that work, the cluster starts nothing while the
+//! nodes report their attempts. The operator examines the result with `PlanResume`, and restarts scheduling
+//! with `Resume`.
+//!
+//! `fence_after` is how long the active site may serve without hearing from a standby. After a promotion,
+//! `Resume` is refused until that time has passed, so that the two sites do not both serve.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,11 @@
 //! API messages that explain why tasks are waiting and where they would be placed.
+//!
+//! The planner works out the reasons. This module renders them for `berth why` and for dry runs. The reasons
+//! often involve other tenants, whose names are left out unless they are in the caller's `Scope`.
+//!
+//! A *step* is one task of a run's spec with all of its indexes. A tenant's *guarantee* is the capacity that
+//! it always gets on demand. Usage above it is *borrowed*, and can be preempted when another tenant reclaims
+//! its guarantee.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +40,7 @@ pub(in crate::api) fn why(
     let id = state.run(run).id;
     let tenant = state.job(state.run(run).job).tenant;
 
+    // Show the latest preemptions that made room for this run, or whose victim belongs to one of these steps.
     let is_related = |(attempt, preemption): &(&AttemptHandle, &Preemption)| {
         preemption.for_run == id
             || steps.binary_search(&state.task(state.attempt(**attempt).task).step).is_ok()
@@ -101,6 +109,8 @@ pub(in crate::api) fn plan(
     }
 }
 
+/// Explains one step, or returns `None` if it is not waiting. `ahead` lists the tenants that placement serves
+/// before the step's tenant.
 fn waiting(
     state: &State,
     scope: &Scope,
@@ -154,6 +164,8 @@ fn waiting(
 fn shares(state: &State, scope: &Scope, tenants: [TenantHandle; 2]) -> Vec<String> {
     let total = state.capacity();
     let mut listed = BTreeSet::new();
+
+    // Describes the dominant share: the resource of which `amounts` is the largest fraction of the cluster.
     let largest = |amounts: &Resources| {
         let parts = amounts.iter().filter(|(_, amount)| *amount > 0).filter_map(|(resource, amount)| {
             let per_mille = (u128::from(amount) * 1000).checked_div(u128::from(total.get(resource)))?;
@@ -202,6 +214,7 @@ fn holders(state: &State, scope: &Scope, all: BTreeMap<TenantHandle, (u64, Resou
     holders
 }
 
+/// Lists usage, guarantee and limit of each requested resource, for the tenant and its visible ancestors.
 fn quota(state: &State, scope: &Scope, tenant: TenantHandle, requested: &Resources) -> Vec<v1::QuotaUsage> {
     let lines = state.index().quotas.path(tenant).flat_map(|(owner, account)| {
         requested.iter().filter_map(move |(resource, _)| {
@@ -255,6 +268,8 @@ fn preemption(
 /// current tenant tree. Returns `None` if the preempting tenant has its own guarantee.
 fn guarantor(state: &State, record: &Preemption, victim: TenantHandle) -> Option<TenantHandle> {
     let quota_tree = &state.index().quotas;
+
+    // Walk up from the preempting tenant, and stop below the first ancestor that also contains the victim.
     let mut side = quota_tree
         .path(record.for_tenant)
         .take_while(|(ancestor, _)| !quota_tree.is_within(victim, Some(*ancestor)));

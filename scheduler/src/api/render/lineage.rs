@@ -1,4 +1,9 @@
 //! Renders datasets, their time windows and the lineage graph.
+//!
+//! A *dataset* is a job's declared output, partitioned into numbered *windows* such as hours or days. A run
+//! *materializes* one window, which becomes *stale* if an input changes afterwards. In the graph, a vertex is
+//! one materialization of a window, and an edge leads from an input to the result built from it. A vertex's
+//! depth is its distance from the queried windows, and is negative upstream.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -128,6 +133,7 @@ fn window(state: &State, vertex: Vertex) -> v1::WindowView {
         job: dataset.name.clone(),
         range: Some(window_range(state, window.dataset, &window.numbers())),
         state: status.into(),
+        // `ACCEPTED` is a placeholder for a window that a user marked as materialized without a run.
         run: materialized
             .filter(|materialized| materialized.run != Materialization::ACCEPTED)
             .map(|materialized| materialized.run.to_string())
@@ -141,6 +147,8 @@ fn window(state: &State, vertex: Vertex) -> v1::WindowView {
     }
 }
 
+/// Explains why a materialized window is stale, or what keeps a missing one (without `time`) from being
+/// built.
 fn status_reason(state: &State, vertex: Vertex) -> Option<String> {
     if vertex.is_replaced(state) {
         return None;
@@ -152,6 +160,7 @@ fn status_reason(state: &State, vertex: Vertex) -> Option<String> {
     }
 }
 
+/// Adds the locations that a window writes, and those of its inputs that no job produces.
 fn add_uris(state: &State, vertex: Vertex, view: &mut v1::WindowView) {
     let window = vertex.window;
     let revision = vertex.revision(state);

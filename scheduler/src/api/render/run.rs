@@ -1,4 +1,9 @@
 //! Renders runs, their summaries and their steps.
+//!
+//! These functions convert records of the replicated state to API messages. A *run* is one execution of a
+//! job. It has a *step* for each task of the spec. A step *opens* when its dependencies are met, and then has
+//! `size` *tasks*: one, or one per index of an array. Only the first `opened` of them have a record yet. An
+//! old run is *compacted* to a summary, which keeps the totals but no steps.
 
 use berth_planner::explain;
 use berth_proto::convert::reason;
@@ -97,7 +102,8 @@ fn describe_failure(state: &State, step: &Step) -> Option<String> {
     })
 }
 
-/// Returns the last progress note of a step's only task, or of the first task of an array that exited as the step did.
+/// Returns a task's last progress note, which often states why it failed. For an array, the note is that of
+/// the first task whose exit code equals the step's first failure.
 fn last_note<'a>(state: &'a State, step: &Step) -> Option<&'a str> {
     if step.size == 1 {
         return state.last_note(step);
@@ -266,7 +272,8 @@ fn log_gap(state: &State, step: &Step) -> Option<String> {
     ))
 }
 
-/// Explains the restrictions under which one of a step's containers has failed.
+/// Describes the container runtime's security restrictions, if a task has failed in a way that they can
+/// cause.
 fn restrictions(state: &State, step: &Step) -> Option<String> {
     if step.failed + step.backoff == 0 || state.tables().run_images().get(&step.run).is_none() {
         return None;
@@ -288,7 +295,7 @@ fn left_behind(state: &State, step: &Step) -> Option<String> {
         state.outputs_of(step).filter_map(|outputs| outputs.values(Outputs::LEFT_BEHIND_KEY).last());
     let first = lists.next()?;
 
-    // A task can write this output itself.
+    // Truncate the list, because a task can set this output to arbitrary text.
     let files = &first[..first.floor_char_boundary(LEFT_BEHIND_BYTES_MAX)];
     let others = match lists.count() {
         0 => String::new(),
@@ -324,6 +331,8 @@ fn skipped_tasks(state: &State, step: &Step) -> u32 {
     }
 }
 
+/// Explains why a step was skipped. If its whole task group was skipped, reports the cause recorded on the
+/// group's entry, the internal step that precedes all of the group's members.
 fn skip_cause(state: &State, step: &Step, reason: SkipReason) -> String {
     if reason == SkipReason::Upstream
         && let Some(entry) = state.entry_of(step)

@@ -1,4 +1,12 @@
 //! Renders a service, and decides for all clients whether a change to it has succeeded.
+//!
+//! A *service* is a job that keeps a desired number of long-running *instances*, each of which is a run. A
+//! *rollout* replaces them gradually with a new version, and is paused or reverted if it fails. "Leader" here
+//! means the instance that holds the service's leader lock, not the Raft leader.
+//!
+//! Two verdicts are derived. The *status* describes the service's present health. The *outcome* tells a
+//! client that polls after a change whether to keep waiting; `awaited_version` is the version that this
+//! client applied.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -158,7 +166,8 @@ impl<'a> ServiceSnapshot<'a> {
         pins.iter().map(|(name, pin)| image(name, pin)).collect()
     }
 
-    /// Explains the restrictions under which an instance that is not ready has failed.
+    /// Describes the container runtime's security restrictions, if an instance that is not ready has failed
+    /// in a way that they can cause.
     fn restrictions(&self) -> Option<String> {
         let unready = self.status.instances.iter().filter(|instance| !instance.is_ready());
         let mut attempts = unready.flat_map(|instance| self.state.instance_attempts(instance.run));
@@ -238,13 +247,17 @@ impl<'a> ServiceSnapshot<'a> {
         let job = self.state.job(self.job);
         let rollout = &self.record.rollout;
 
-        // An instance on a lost node may not finish for a long time.
+        // Wait for old instances to shut down, except those on lost nodes, which may not finish for a long
+        // time.
         let is_connected = |node| self.state.node(node).state == NodeState::Ready;
         let is_draining = self
             .status
             .instances
             .iter()
             .any(|instance| instance.is_draining() && instance.node.is_some_and(is_connected));
+
+        // Do not wait for `absent` instances, whose nodes are out of service, as long as one instance is
+        // ready.
         let is_available = self.status.ready + self.status.absent >= self.status.desired
             && (self.status.ready > 0 || self.status.desired == 0);
 
@@ -258,6 +271,8 @@ impl<'a> ServiceSnapshot<'a> {
             (Some(version), RolloutState::Reverting | RolloutState::Reverted)
                 if version == rollout.version =>
             {
+                // Report the failure once the previous version is back. With a crash loop, that may never
+                // happen.
                 let is_reverted = rollout.state == RolloutState::Reverted && !is_draining;
                 let has_finished = is_reverted || self.crash_loop().is_some();
                 return if has_finished {
@@ -528,7 +543,8 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
     }
 }
 
-/// Explains a lost instance. If only its node's grace period delays its replacement, names the override.
+/// Explains an instance whose node is disconnected. While the node is being given time to return, also names
+/// the command that replaces the instance at once.
 fn describe_loss(state: &State, status: &InstanceStatus) -> String {
     match status.node {
         Some(node) if status.is_in_grace_period() => format!(
@@ -539,7 +555,8 @@ fn describe_loss(state: &State, status: &InstanceStatus) -> String {
     }
 }
 
-/// Explains why an instance that is due keeps running, and names the override. Waiting for its turn needs none.
+/// Explains why an instance that should be replaced keeps running, and how to force its replacement. Returns
+/// `None` if nothing holds it up, or if it only waits for its turn in the rollout.
 fn describe_hold(state: &State, status: &InstanceStatus) -> Option<String> {
     let (reason, remedy) = match status.hold? {
         Hold::Turn => return None,

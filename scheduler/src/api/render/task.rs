@@ -1,4 +1,12 @@
 //! Renders tasks and their attempts.
+//!
+//! A *step* is one entry of a spec's `tasks` within a run, a *task* is one index of a step, and an *attempt*
+//! is one execution of a task. Arrays can have a million tasks, so the state holds a task in one of three
+//! forms:
+//!
+//! - No record, if its turn has not come. Its state is then inferred from its step.
+//! - A full record, which points to the latest attempt. Each attempt points to the previous one.
+//! - A compact `DoneTask`, if it succeeded on its first attempt and its run has finished.
 
 use berth_planner::explain::{self, Disconnection};
 use berth_proto::convert::{ProtoEnum, progress, reason};
@@ -42,6 +50,8 @@ pub(in crate::api) fn task(
         None | Some(TaskState::Blocked(_) | TaskState::Ready | TaskState::Backoff { .. }) => {
             (v1::TaskState::Waiting, None)
         }
+        // The servers carry out approvals and other control tasks, so there is no attempt to take the state
+        // from.
         Some(TaskState::Live) if spec.approval().is_some() => (v1::TaskState::Waiting, None),
         Some(TaskState::Live) if spec.control().is_some() => (v1::TaskState::Running, None),
         Some(TaskState::Live) => (live_state(state, record.map(|task| task.latest)), None),

@@ -1,5 +1,10 @@
 //! Lists runs, newest first, and finds a run by a prefix of its ID. Detailed runs and run summaries are
 //! merged into one list.
+//!
+//! To save memory, the state *compacts* an old run: it replaces the detailed record with a summary in another
+//! table. Detailed runs are keyed by a *handle*, which increases with each new run, and summaries have only
+//! the run's ID. A listing walks both tables backwards and always takes the newer run, like a merge sort. Its
+//! page token, `HANDLE/CREATED/ID`, holds the position in both.
 
 #[cfg(test)]
 mod tests;
@@ -129,6 +134,8 @@ pub(in crate::api) fn runs<'a>(
 
         if newest_is_detailed {
             let (handle, created) = detailed.next()?;
+
+            // Bounds are exclusive: `here` must include this run, whereas `cursor` moves past it.
             let here = Cursor { detailed: RunHandle(handle.0 + 1), ..cursor.not_after(created) };
             cursor.detailed = handle;
             return Some((FoundRun::Detailed(handle), here));

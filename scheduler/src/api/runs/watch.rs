@@ -1,4 +1,14 @@
 //! Watches runs: sends the current runs first, then every change. It reports a gap if changes are no longer available.
+//!
+//! ```text
+//!   Snapshot ... Mark    one snapshot per selected run; the mark says that they are complete
+//!   Event ...            the changes; an idle stream repeats the mark as a keepalive
+//!   Gap                  events were missed, so the snapshots start again
+//! ```
+//!
+//! Events come from a bounded buffer in the server's latest *view* (an immutable copy of the state). A watch
+//! only remembers its position there, so a slow client causes a gap rather than a growing queue. A client
+//! that reconnects passes its last event ID as `after`, which skips the snapshots.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -54,6 +64,8 @@ impl Selection {
             Some(crate::api::jobs::find_job(state, scope, &request.job)?)
         };
 
+        // `scope` has the tenant that the request names, and `visible` all that the caller may see. A job
+        // template needs the latter, because its runs belong to the child tenants.
         let spans_tenants = request.tenant.is_empty() || job.is_some_and(|job| state.is_template(job));
         let scope = if spans_tenants { visible } else { scope };
         let subtree = if spans_tenants { crate::api::allowed_tenants(visible, state)?.0 } else { None };
@@ -122,6 +134,7 @@ pub(in crate::api) fn until_ended(
         let run = match &reply.message {
             Some(Message::Snapshot(snapshot)) => snapshot.run.as_ref(),
             Some(Message::Event(v1::RunEvent { now: Some(run_event::Now::RunView(run)), .. })) => Some(run),
+            // At the start and after a gap, the run's snapshot precedes the mark, unless the run is gone.
             Some(Message::Mark(_)) if awaits_snapshot => {
                 return Some((Err(error_status(ErrorCode::UnknownRun, "the run no longer exists")), None));
             }
@@ -180,7 +193,8 @@ impl Watch {
                 continue;
             }
 
-            // An erasure can remove a run before its last event is rendered.
+            // Erasing a tenant can remove the watched run before its final event is sent. End the stream
+            // rather than wait forever.
             if let Some(run) = self.selection.run
                 && view.state.run_with_id(run).is_none()
                 && view.state.tables().summaries().get(&run).is_none()

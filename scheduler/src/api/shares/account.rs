@@ -1,7 +1,12 @@
-//! The slots that a caller's requests occupy on this server.
+//! Limits how much of this server one caller's requests can occupy at a time.
 //!
-//! A request takes its slots from its token's tenant and from every ancestor, and each level has three quarters of
-//! the slots of the level above. Child tenants therefore add nothing, and one of them cannot take all from its siblings.
+//! A *slot* is one unit of a limited resource, such as a request in progress or 1 KiB of buffer. Each tenant
+//! has a `Pool` with one semaphore per kind of slot. An `Account` lists the pools from which a caller's
+//! request must take its slots: that of its token's tenant, and those of all ancestors.
+//!
+//! Each level has three quarters of the slots of the level above. A top-level tenant may have 1,024 requests
+//! in progress, including those of its children, and each child 768. Creating children therefore gains a
+//! tenant nothing, and one busy child leaves 256 for the rest of the tree.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -93,7 +98,9 @@ impl Slot {
 struct Pool {
     sizes: [usize; Slot::ALL.len()],
     slots: [Arc<Semaphore>; Slot::ALL.len()],
-    /// The time up to which the pool's requests have used one core.
+    /// Meters CPU usage. Each poll of a request moves this time forward by the poll's duration, so it runs
+    /// ahead of the clock when the pool uses more than one core. Requests are delayed while it is too far
+    /// ahead.
     paid_until: Mutex<Instant>,
 }
 
@@ -178,7 +185,9 @@ impl Accounts {
             return Arc::clone(pool);
         }
 
-        // Removing idle pools only at these sizes spreads the cost of the scan.
+        // Remove idle pools only when the map's size is a power of two, to spread the cost of the scan. A
+        // permit can outlive its `Account`, so a pool is idle only if it has neither references nor taken
+        // slots.
         if machines.len().is_power_of_two() {
             machines.retain(|_, pool| Arc::strong_count(pool) > 1 || pool.is_used());
         }
@@ -219,7 +228,8 @@ impl Account {
         Ok(Permit { _slots: slots })
     }
 
-    /// Returns a charge for decoded requests, which holds their slots until it is dropped.
+    /// Returns the callback to which the gRPC codec reports a decoded request's size in bytes. The callback
+    /// takes slots for that size, and holds them until it is dropped.
     pub(super) fn decoding_charge(&self) -> Charge {
         let account = self.clone();
         let permits = RefCell::new(Vec::new());
@@ -239,7 +249,7 @@ impl Account {
         Permit { _slots: slots }
     }
 
-    /// Returns the time up to which the caller's top-level tenant has used one core.
+    /// Locks the CPU meter of the caller's top-level tenant, which all of its descendants share.
     pub(super) fn paid_until(&self) -> std::sync::MutexGuard<'_, Instant> {
         let top = self.pools.last().expect("an account has a pool");
         top.paid_until.lock().unwrap_or_else(PoisonError::into_inner)

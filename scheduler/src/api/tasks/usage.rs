@@ -1,4 +1,8 @@
 //! Resource usage and progress of running tasks.
+//!
+//! Live measurements are not in the replicated state. For each `Usage` request, the leader selects a page of
+//! running attempts from the state, queries their nodes concurrently, and masks secrets in the progress
+//! texts. A node that does not respond is named in the reply, and its tasks are listed without measurements.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,9 +89,11 @@ pub(super) async fn collect(
     })
 }
 
-/// Masks the secrets of each task's run. Its node knows only those of the task itself.
+/// Masks secrets in the progress texts. A task can print the secrets of any task in its run, but its node
+/// knows only those of the task itself.
 ///
-/// This runs on the caller's own threads, which bounds the number of masks that it has at a time.
+/// A mask can be large. This function runs on one of the few threads of the caller's tenant, which bounds the
+/// number of masks that a tenant can have in memory this way.
 fn mask_progress(state: &State, vault: &Vault, tasks: &mut BTreeMap<AttemptHandle, v1::TaskUsage>) {
     let mut masks = Masks::new(state, vault);
     for (attempt, task) in tasks {

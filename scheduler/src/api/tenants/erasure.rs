@@ -1,6 +1,12 @@
 //! Deletes and erases tenants, reports the progress, and releases their names (ADR 193).
 //!
-//! A deleted tenant is in no token's scope, so access is decided by its place in the tree of tenants.
+//! `delete` accepts only an empty tenant, whereas `erase` also destroys its contents. An erasure continues in
+//! the background: the state machine removes the tenant's records and then gives the erasure a number, after
+//! which every server and node deletes the tenant's files and confirms that number. The name stays reserved
+//! until an operator releases it, because policies outside the state may still grant access to it.
+//!
+//! A token's list of tenants omits deleted ones. Access is therefore decided by whether the deleted tenant
+//! lies below `top`, the caller's tenant, which is `None` for a cluster-wide caller.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +56,8 @@ pub(super) async fn erase(
     let tenants = view.state.tenants_to_delete(&request.name, scope, id, admin.as_deref());
     let reply = match tenants {
         Ok(tenants) => preview(&view.state, &tenants, top),
-        // The name may have been released since the first try, whose reply the write finds.
+        // This may be a retry of a request that succeeded, after which the name was released. Go on to the
+        // write, which finds the original reply by its idempotency key, or else rejects the request.
         Err(_) if key.is_some() && !request.dry_run => v1::EraseTenantReply::default(),
         Err(rejection) => return Err(failed(&from_rejection(&rejection))),
     };
@@ -133,7 +140,9 @@ fn preview(state: &State, tenants: &[TenantHandle], top: Option<TenantHandle>) -
     }
 }
 
-/// Warns of the templates within `top` that outlive these tenants, and have parameters for them in a retained version.
+/// Warns if a job template of a surviving tenant has parameter values for these tenants, in any retained
+/// version. Those values belong to the template, so they are not erased. Only templates within `top` are
+/// named.
 fn template_warning(state: &State, tenants: &[TenantHandle], top: Option<TenantHandle>) -> Option<String> {
     let names: BTreeSet<&str> = tenants.iter().map(|tenant| state.tenant(*tenant).name.as_str()).collect();
     let has_params = |spec: &JobSpec| {
@@ -168,7 +177,10 @@ fn template_warning(state: &State, tenants: &[TenantHandle], top: Option<TenantH
     ))
 }
 
-/// Warns if a restore has lost a tenant with one of these tenants' names, and a node has reported its volumes.
+/// Warns if a node has volumes of an unknown tenant with the same name as one of these.
+///
+/// That happens if a tenant was created after a backup, lost in the restore, and created again with a new ID.
+/// Files are erased by tenant ID, so the first tenant's volumes would remain.
 fn lost_namesake_warning(state: &State, tenants: &[TenantHandle]) -> Option<String> {
     let names: BTreeSet<&str> = tenants.iter().map(|tenant| state.tenant(*tenant).name.as_str()).collect();
     let dirs = state.tables().unknown_volumes().iter().flat_map(|(_, dirs)| dirs.iter());

@@ -1,4 +1,9 @@
-//! The `Secrets` service.
+//! The `Secrets` service: sets, lists and deletes tenants' secrets.
+//!
+//! A value is encrypted here, before it enters the Raft log, and no method returns it. Two other kinds of
+//! object are stored as secrets, under reserved name prefixes: *connections* (a data store's endpoint and
+//! credentials) and *channels* (destinations for notifications). Lists show a connection's non-secret
+//! settings.
 
 use berth_proto::time;
 use berth_proto::v1::secrets_server::Secrets;
@@ -57,7 +62,8 @@ async fn store_secret(
     };
     let sealed = vault.encrypt(&tenant, &name, &value, &request_key);
 
-    // The state machine cannot decrypt a connection, so the command carries what it has to know.
+    // The state machine cannot decrypt a connection, so the command carries the two facts that it needs in
+    // plaintext: the address of the data store, and whether that is a database.
     let store = facts::changed_store(vault, &tenant, &name, &sealed);
     let is_database = name.starts_with(CONNECTION_PREFIX) && {
         let settings = vault.settings(&tenant, &name, &sealed);

@@ -1,4 +1,7 @@
 //! The usage report: one row per tenant and UTC day (`docs/adr/0195`).
+//!
+//! Usage is allocation multiplied by time: 2 CPUs for an hour are 7,200 CPU-seconds. Deleted tenants are
+//! included, and a name may have been reused, so rows are ordered by tenant name, then tenant ID, then day.
 
 use std::ops::Range;
 
@@ -115,6 +118,8 @@ fn find_latest(state: &State, caller: Option<TenantHandle>, name: &str) -> Resul
     }
 }
 
+/// Converts the request's inclusive days to a half-open range of day numbers. The default is the week that
+/// ends today. Fails if the request reaches back before `oldest`, the first day whose usage is retained.
 fn requested_days(request: &v1::TenantUsageRequest, oldest: u64, today: u64) -> Result<Range<u64>, Status> {
     let last = parse_day("last_day", &request.last_day)?.unwrap_or(today).min(today);
     let default = (last + 1).saturating_sub(DAYS_DEFAULT).max(oldest);
@@ -170,6 +175,8 @@ fn render_row(state: &State, handle: TenantHandle, day: u64, usage: &DailyUsage)
 }
 
 /// Converts resource-milliseconds to whole units times seconds. All resources but memory are counted in thousandths.
+///
+/// For example, 500 millicores for 3,000 ms give a `sum` of 1,500,000, which is formatted as `1.5`.
 fn decimal_seconds(resource: &str, sum: u128) -> String {
     let text = if resource == MEMORY {
         format!("{}.{:03}", sum / 1_000, sum % 1_000)

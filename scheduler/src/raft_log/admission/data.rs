@@ -1,4 +1,12 @@
 //! Validates a spec's data and event declarations by registering the spec in a copy of the state.
+//!
+//! A job that declares outputs has a *dataset*, which is partitioned into time *windows* such as hours or
+//! days. Each run *materializes* one window. An input is *linked* to the job that writes its location (its
+//! *producer*), and is *external* if there is none. A job with `events` runs when events, such as new files,
+//! arrive.
+//!
+//! A small edit can silently break links or discard history. Comparing the state before and after the
+//! simulated registration reveals that without duplicating the state machine's rules.
 
 use berth_calendar::SearchBudget;
 use berth_planner::dry_run;
@@ -171,6 +179,8 @@ fn count_seen_files(state: &State, job: JobHandle) -> usize {
     state.tables().known_files().get(&job).map_or(0, |files| files.len())
 }
 
+/// Warns about outputs whose URI is coarser than the job's windows. For example, if an hourly job's URI
+/// contains only the day, 24 windows write to the same location.
 fn shared_locations(spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
     let outputs =
         spec.data.iter().flat_map(|data| data.outputs.iter().map(|output| (data.size, &output.uri)));
@@ -184,6 +194,8 @@ fn shared_locations(spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
     })
 }
 
+/// Warns if a job is triggered by events and one input location feeds several windows, because the input has
+/// a lookback or is coarser than the windows.
 fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
     let (Some(data), Some(_)) = (&spec.data, &spec.events) else { return None };
 

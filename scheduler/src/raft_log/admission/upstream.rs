@@ -1,4 +1,12 @@
 //! Warnings about job dependencies (`after`) that are valid but probably unintended.
+//!
+//! A job that runs after several upstream jobs is a *join*. A join by date starts when all of them have
+//! succeeded for the same *logical date*, the scheduled time that a run stands for. If one runs daily at
+//! 02:00 and another at 03:00, their dates never match, and the job silently never starts.
+//!
+//! The checks run when a spec is validated, on the graph of jobs as it would be afterwards. That includes the
+//! *batch*: the other jobs that the client applies together with this one. Searching schedules can be
+//! expensive, so it is bounded by a `SearchBudget`, and a search that exhausts the budget gives no warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,6 +172,8 @@ impl<'a> Graph<'a> {
         })
     }
 
+    /// Returns whether a job's triggers are inactive because it has never been applied, and it is not being
+    /// applied now.
     fn stays_draft(&self, name: &str) -> bool {
         let job = self.state.job_named(self.tenant, name);
         !self.changed.contains_key(name) && job.is_some_and(|job| self.state.has_inactive_triggers(job))
@@ -185,6 +195,9 @@ impl<'a> Graph<'a> {
     }
 
     /// Returns a message if the schedules from which a join gets its logical dates have no time in common.
+    ///
+    /// An upstream job without a schedule inherits its dates, so the search continues upstream until it finds
+    /// schedules. `None` means that there is no conflict, or that the question could not be decided.
     fn find_conflict(&mut self, name: &str) -> Option<String> {
         let after = self.join(name).filter(|after| after.jobs.len() > 1)?;
         let mut pending: Vec<&str> = after.jobs.iter().rev().map(String::as_str).collect();
@@ -217,6 +230,10 @@ impl<'a> Graph<'a> {
 
 /// Returns whether the schedules have a scheduled time in common, or `None` if one of them runs out of
 /// scheduled times during the search, or the budget does.
+///
+/// This is a leapfrog intersection. For schedules of every 4 and every 6 hours, starting at 01:00, the
+/// candidate moves to 04:00, 06:00, 08:00 and 12:00, which both accept. Schedules that have not met after
+/// `ITERATIONS_MAX` rounds are assumed never to meet.
 fn share_scheduled_time(
     plans: &[CompiledSchedule],
     now: Timestamp,

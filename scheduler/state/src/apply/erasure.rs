@@ -5,6 +5,11 @@
 //!                     StopTenant          EraseTenant                                     ConfirmErasures
 //! ```
 //! Until its erasure has a number, the tenant has exactly one of the two timers.
+//!
+//! Applying one log entry may do only a bounded amount of work, its *budget*. When that is spent, the erasure
+//! arms a timer (`StopTenant` or `EraseTenant`) for the current time, and continues in a later entry. When it
+//! has to wait, for example for tasks to stop, it arms the timer for the next poll instead. Erasures are
+//! numbered consecutively, so that a server or node can confirm with one number whose files it has deleted.
 
 use berth_types::command::reply::Reply;
 use berth_types::id::{EntryId, JobHandle, TenantHandle};
@@ -43,7 +48,8 @@ pub(super) fn delete_tenants(cx: &mut Change<'_>, mut tenants: Vec<TenantHandle>
     cluster::mark_deleted(cx, &tenants);
 
     for tenant in tenants.into_iter().rev() {
-        // A restored cluster has yet to learn what is running.
+        // Defer the tenant if the budget is spent, or if the cluster was just restored and does not know yet
+        // which of the tenant's tasks are running.
         if !cx.has_budget() || cx.state.is_frozen() {
             cx.arm(cx.now, new_pass(tenant));
         } else if has_jobs(cx.state, tenant) {
@@ -55,7 +61,11 @@ pub(super) fn delete_tenants(cx: &mut Change<'_>, mut tenants: Vec<TenantHandle>
     Reply::Done
 }
 
-/// Continues a pass that stops a tenant's jobs. Passes repeat until one finds no work, because runs refer to other jobs.
+/// Continues a pass that stops a tenant's jobs, starting at the job `from`. `is_idle` says whether all jobs
+/// that the pass has visited so far had no work.
+///
+/// Runs refer to other jobs, so no record may be removed while any job is active. Passes therefore repeat
+/// until one finds all jobs idle.
 pub(super) fn stop_work(cx: &mut Change<'_>, tenant: TenantHandle, mut from: JobHandle, mut is_idle: bool) {
     while let Some(job) = cx.state.index.next_job_record(tenant, from) {
         is_idle &= runs::stop_for_erasure(cx, job);
@@ -75,7 +85,7 @@ pub(super) fn stop_work(cx: &mut Change<'_>, tenant: TenantHandle, mut from: Job
 
 /// Removes a tenant's records while the budget lasts, and numbers its erasure when none is left.
 pub(super) fn erase_records(cx: &mut Change<'_>, tenant: TenantHandle) {
-    // The jobs of its children refer to its templates and uploads.
+    // Erase the children first, because their jobs refer to this tenant's job templates and uploaded files.
     if cluster::has_unerased_children(cx.state, tenant) {
         return poll(cx, Timer::EraseTenant(tenant));
     }
@@ -94,7 +104,8 @@ pub(super) fn erase_records(cx: &mut Change<'_>, tenant: TenantHandle) {
     cluster::mark_erased(cx, tenant);
 }
 
-/// Returns false if the budget ran out. It is checked after each step, so that every call makes progress.
+/// Calls each eraser until it has nothing left to remove. Returns false if the budget ran out first. The
+/// budget is checked after a removal rather than before, so that every call makes progress.
 fn run_erasers(cx: &mut Change<'_>, tenant: TenantHandle, erasers: &[Eraser]) -> bool {
     for erase in erasers {
         while erase(cx, tenant) {
@@ -139,6 +150,7 @@ pub(crate) fn deleted_tenants_are_erased(state: &State) -> Check {
     Ok(())
 }
 
+/// Returns whether anything of a tenant remains, in part by trying the erasers on a copy of the state.
 fn has_records(state: &State, tenant: TenantHandle) -> bool {
     let ledger = &state.index.ledger;
     let charges = [
@@ -152,7 +164,8 @@ fn has_records(state: &State, tenant: TenantHandle) -> bool {
         return true;
     }
 
-    // The blobs that another tenant has released since then are left to the ordinary collection.
+    // Ignore blobs. One that another tenant still used survives the erasure, and is left to the ordinary
+    // garbage collection once it is released.
     let mut copy = state.clone();
     let mut cx = Change::new(&mut copy, EntryId::default(), String::new());
     while cluster::erase_blob(&mut cx, tenant) {}

@@ -1,4 +1,11 @@
-//! Tokens, secrets and the audit log.
+//! Applies the commands that change tokens, secrets and the audit log in the replicated state.
+//!
+//! The state never sees a credential: it stores a token's hash and a secret's ciphertext. A secret also keeps
+//! a few previous values, so that they can still be masked in task logs.
+//!
+//! Tokens form trees. A token's *parent* is the token with which it was created. A child can neither outlive
+//! its parent nor cover more tenants, and is by default revoked with it. A thief therefore cannot keep access
+//! by creating further tokens.
 
 mod tokens;
 
@@ -99,6 +106,7 @@ fn check_room_for_token(cx: &Change<'_>, tenant: Option<TenantHandle>) -> Result
         return store::check_share(cx.state, tenant, SharedResource::Tokens, 1);
     }
 
+    // The ledger counts only tenants' tokens, so the remainder is cluster-wide.
     let all = cx.state.tables.tokens().len() as u64;
     if all.saturating_sub(cx.state.index.ledger.tokens.total()) >= CLUSTER_TOKENS_MAX {
         return Err(Rejection::Full { what: "cluster-wide tokens".into(), limit: CLUSTER_TOKENS_MAX });
@@ -203,6 +211,9 @@ fn remove_expired_tokens(cx: &mut Change<'_>) {
     }
 }
 
+/// Stores a new version of a secret. For a connection, `store` is the address of its data store and
+/// `is_database` says what kind that is. The API supplies both, because the state machine cannot decrypt
+/// `sealed`.
 pub(crate) fn set_secret(
     cx: &mut Change<'_>,
     tenant: &str,
@@ -268,6 +279,8 @@ pub(crate) fn erase_secret(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
     true
 }
 
+/// Replaces ciphertexts after a key rotation. They are matched by fingerprint, so a value that a user has set
+/// in the meantime is not overwritten.
 pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValue>) -> Reply {
     for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
         let Some(tenant) = cx.state.tenant_named(&tenant) else { continue };
@@ -283,6 +296,9 @@ pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValu
 }
 
 /// Appends an audit event. If the log of its kind is full, the payer that holds the most loses its oldest events.
+///
+/// The payer is the party to whom the event's size is charged. Evicting by payer keeps one busy tenant from
+/// pushing out the audit history of the others.
 pub(crate) fn record_audit_event(cx: &mut Change<'_>, audit_event: AuditEvent, from: String, payer: Holder) {
     let kind = audit_event.kind;
     let tenant_id = cx.state.name_holder(&audit_event.tenant).map(|tenant| cx.state.tenant(tenant).id);

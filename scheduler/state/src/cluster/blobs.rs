@@ -1,9 +1,16 @@
-//! Which blobs exist, who holds them, and what they cost (ADR 110).
+//! Reference counting for blobs, and their cost in disk space and memory (ADR 110).
+//!
+//! A blob is an uploaded file or a large task output. Its content is on the servers' disks, and the
+//! replicated state has only a record, keyed by tenant and SHA-256 digest. A manifest is a blob that lists
+//! the files of an uploaded directory. Specs, job versions and runs are the "holders" that keep blobs alive:
 //!
 //! ```text
 //!   spec, job version ──> manifest ──> files        run ──> outputs
 //! ```
 //! Each arrow counts as a user of the blob that it points to. A lease protects a blob until it has a user.
+//!
+//! A blob is reserved before its content is sent, which starts the lease, and committed once a majority of
+//! the servers has stored it. It is deleted when it has no users and its lease has expired.
 
 pub(super) mod commands;
 
@@ -69,7 +76,8 @@ impl State {
     /// Returns the next blob that is due for collection at `now`.
     pub fn expired_blob(&self, now: Timestamp) -> Option<BlobKey> {
         let (leased, key) = self.index.unused_blobs().get_min()?;
-        // The attempts that a restored cluster has yet to adopt may refer to any blob.
+        // After a restore from a backup, the cluster is frozen until it has learned from the nodes which
+        // tasks ran after the backup. Those tasks may refer to any blob, so nothing is collected meanwhile.
         (*leased + LEASE <= now && !self.is_frozen()).then_some(*key)
     }
 

@@ -1,4 +1,6 @@
 //! Invariants of nodes, blobs and the audit log.
+//!
+//! The property tests and the simulation run these checks after every command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +9,8 @@ use berth_types::model::{BlobHolder, Timer};
 use crate::State;
 use crate::store::{Check, Memory, ensure};
 
+/// Recounts the references to each blob, from holders and from manifests, and compares them with the stored
+/// reference counts. A referenced blob that is missing or not committed also makes the two maps differ.
 fn users_match_references(state: &State) -> Check {
     let tables = &state.tables;
     let held = tables.blob_holds().iter().map(|((_, key), ())| *key);
@@ -80,6 +84,9 @@ fn audit_log_is_bounded(state: &State) -> Check {
 pub(crate) fn epochs_and_reports_are_monotonic(before: &State, after: &State) -> Check {
     for (handle, was) in before.tables.nodes().unshared(after.tables.nodes()) {
         let Some(is) = after.tables.nodes().get(handle) else { continue };
+
+        // Each registration of an agent gives the node a higher epoch. Reports are numbered within the
+        // agent's journal (its on-disk record of attempts), so their numbers start over with a new journal.
         let same_registration = was.epoch == is.epoch;
         let forward = if was.journal == is.journal {
             was.epoch <= is.epoch && was.reported <= is.reported

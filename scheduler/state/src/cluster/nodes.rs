@@ -1,5 +1,17 @@
 //! The node lifecycle: `RegisterNode`, `DrainNode`, `RemoveNode` and `AdmitNode`. The submodules handle disconnected
 //! nodes and identities.
+//!
+//! A node is a host whose agent runs attempts, which are single executions of tasks. Three things identify
+//! it:
+//!
+//! - Its name, which another host can take over. The old record then stays as `Replaced` while it has
+//!   attempts.
+//! - The ID of its journal, the agent's on-disk record of its attempts. An agent that returns with the same
+//!   ID knows what it was running.
+//! - Its epoch, the Raft log index of its latest registration. Messages with an older epoch are rejected.
+//!
+//! Cordoning a node only closes it to new tasks. Draining also empties it: runs whose files are on the node
+//! may finish there, and at the drain's deadline, if it has one, the remaining attempts are stopped.
 
 pub(super) mod disconnect;
 pub(super) mod grace;
@@ -36,9 +48,12 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
         return Err(Rejection::NodeRemoved(registration.name));
     }
 
+    // The pool, attributes and tenants that an operator has set for this name override the agent's claims.
     registration.facts = cx.state.bound_facts(&registration.name, registration.facts);
 
-    // Reuse the record of the same agent, or else one with this name that has no attempts or files.
+    // Choose the record to reuse. A host that was replaced and has returned gets its old record back.
+    // Otherwise, the current holder of the name is reused if it is the same agent, or has no attempts or
+    // files to lose. A holder that is not reused is marked as replaced below.
     let state = &*cx.state;
     let holder = state.node_named(&registration.name);
     let same_journal = |handle: &NodeHandle| state.node(*handle).journal == registration.journal;
@@ -74,14 +89,18 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
     on_instance_registered(cx, node);
     stop_attempts_if_shutting_down(cx, node);
     if reused.is_none() {
-        // Do not wait for the timer, or the queue would fill the node before its `per_node` instances exist.
+        // Services with `per_node` need an instance on the new node. Create those now rather than on the
+        // services' timer, or queued tasks would fill the node first. Handle 0 starts at the first service.
         hooks::wake_node_dependent_services(cx, JobHandle(0));
     }
     Ok(Reply::Registered { node, epoch })
 }
 
-/// Treats a shutdown like the deadline of a drain. The agent stops the attempts in any case, but the rest of their gangs
-/// must be stopped too, before it fails for lack of them.
+/// Stops a node's attempts, as at the deadline of a drain, if its agent reports that the host is shutting
+/// down.
+///
+/// The agent stops them in any case. But an attempt may belong to a gang (tasks that must all run at once),
+/// whose members on other nodes must be stopped too, before they fail because a peer has disappeared.
 fn stop_attempts_if_shutting_down(cx: &mut Change<'_>, handle: NodeHandle) {
     let node = cx.state.node(handle);
     if node.facts.shutting_down && node.accepts_assignments() {
@@ -89,6 +108,7 @@ fn stop_attempts_if_shutting_down(cx: &mut Change<'_>, handle: NodeHandle) {
     }
 }
 
+/// Updates an existing node record from a new registration, and marks the node as ready.
 fn renew_node(cx: &mut Change<'_>, handle: NodeHandle, registration: Registration, capacity: Resources) {
     let epoch = NodeEpoch(cx.entry.index);
     let now = cx.now;

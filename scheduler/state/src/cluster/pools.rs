@@ -1,4 +1,8 @@
 //! Queries over pools and their instances.
+//!
+//! A pool is a named group of nodes. An autoscaled pool asks a provider, such as a cloud, for machines. Each
+//! requested machine is an instance, whose agent later registers as a node of the same name. A pool has a
+//! `failure` from the time that it fails to deliver a usable node until it next delivers one.
 
 pub(super) mod commands;
 
@@ -24,7 +28,8 @@ impl State {
 
     /// Returns a pool's instances by name, including recently terminated ones.
     pub fn pool_instances<'a>(&'a self, pool: &'a str) -> impl Iterator<Item = (&'a String, &'a Instance)> {
-        // Instance names start with the pool name.
+        // Instance names start with the pool name, so a range scan finds them. The scan for the pool `gpu`
+        // also finds the instances of `gpu-large`, which the filter removes.
         let from_here = self.tables.instances().range(pool.to_owned()..);
         from_here
             .take_while(move |(name, _)| name.starts_with(pool))
@@ -88,8 +93,10 @@ impl State {
     }
 }
 
-/// Returns whether an instance has begun or continued its pool's failure to deliver nodes by registering. A healthy one
-/// would have ended it.
+/// Returns whether an instance was unhealthy when it registered, as far as its pool's current failure shows.
+///
+/// This is inferred rather than stored. A healthy instance with the pool's current settings ends a `NoNode`
+/// failure by registering. If the failure has outlasted the registration, the instance was unhealthy.
 fn came_up_unhealthy(pool: &Pool, instance: &Instance) -> bool {
     let Some(failure) = &pool.failure else { return false };
     failure.cause == PoolFailureCause::NoNode

@@ -1,5 +1,16 @@
 //! Quota checks: decides whether a request fits within its tenant's limits. Placement, admission and
 //! explanations all share this logic.
+//!
+//! Tenants form a tree, and a request must fit the limits of its tenant and of every ancestor. A tenant's
+//! guarantee is capacity that it always gets on demand. Usage above the guarantee is borrowed from the idle
+//! capacity of others. A lending limit caps how much of a guarantee others may borrow. The rest is
+//! "unlendable", and while it is idle ("unlent") it counts toward the ancestors' limits as if it were in use.
+//!
+//! For example, a parent is limited to 10 CPUs and has two idle children. A is guaranteed 6 and lends at most
+//! 2, so 4 are unlent, and B can get at most 6. While B uses those 6, A can still start a task of 4 CPUs,
+//! because the parent has already counted them.
+//!
+//! Memory is checked twice: the requests, and the requests plus the "burst" that tasks may use beyond them.
 
 use std::fmt;
 
@@ -206,6 +217,9 @@ impl<'a> Quota<'a> {
             })
         };
 
+        // Walk from the tenant up to the root. `growth` is how much the request raises `used + unlent` at the
+        // current level. It shrinks at each tenant whose idle, unlendable capacity covers part of the
+        // request.
         let mut growth = requested;
         for (tenant, account) in self.quotas.path(self.tenant) {
             let [used, unlent, unlendable] =

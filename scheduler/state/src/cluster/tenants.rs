@@ -1,4 +1,9 @@
 //! The tenant hierarchy: `ApplyTenants`. A submodule deletes tenants.
+//!
+//! A tenant owns jobs, and has limits and a guarantee (capacity that it always gets on demand).
+//! `ApplyTenants` creates or updates several tenants, all or none. It also maintains the quota tree, a
+//! derived index that sums guarantees and usage over each subtree. Moving a tenant or changing a guarantee or
+//! lending limit rebuilds that tree, and most other changes update it in place.
 
 mod checks;
 pub(super) mod deletion;
@@ -15,6 +20,10 @@ use super::tables;
 use crate::store::{Change, QuotaTree, TENANTS_MAX};
 use crate::{Index, State, Tables, hooks};
 
+/// Creates or updates tenants. Each update sets only the fields in its mask.
+///
+/// `force` skips the checks against the cluster's current resources and usage. `admin` names the caller's
+/// tenant if the caller may manage only that part of the tree.
 pub(crate) fn apply_tenants(
     cx: &mut Change<'_>,
     updates: &[(TenantInTree, UpdateMask)],
@@ -56,6 +65,8 @@ pub(crate) fn apply_tenants(
     })
 }
 
+/// Writes the tenants' records, and rebuilds the quota tree if `rebuilds` is set. This can fail after
+/// modifying the state, so the caller must roll back.
 fn set_tenants(
     cx: &mut Change<'_>,
     tenants: Vec<TenantInTree>,
@@ -153,8 +164,9 @@ pub(crate) fn add_default_tenant(state: &mut State) {
 }
 
 impl State {
-    /// Returns true if these settings take time in proportion to the number of tenants. Adding a tenant without a
-    /// guarantee does not, and neither does changing limits.
+    /// Returns true if applying these settings rebuilds the quota tree, which takes time in proportion to the
+    /// number of tenants. Adding a tenant without a guarantee needs no rebuild, and neither does changing
+    /// limits.
     pub fn rebuilds_quota_tree(&self, tenant: &TenantInTree) -> bool {
         let before = self.tenant_in_tree(&tenant.spec.name);
         let moves = self.tenant_named(&tenant.spec.name).is_some() && before.parent != tenant.parent;

@@ -1,4 +1,14 @@
 //! Resolves URIs to canonical addresses, to detect when different jobs refer to the same data.
+//!
+//! Jobs declare the URIs that they read and write. Two jobs can name the same data differently, through
+//! different connections or mount paths. An address removes that difference, and keeps the time placeholders.
+//! If the tenant `shop` mounts its volume `data` at `/mnt`, then `/mnt/%Y-%m-%d` has the address
+//! `volume://shop/data/%Y-%m-%d`. Two addresses overlap if they are equal, or if one is a directory with a
+//! time placeholder that contains the other.
+//!
+//! A dataset is the output of one job, divided into time windows. A revision of a dataset is the job's
+//! declaration in resolved form, with each input linked to its producers: the datasets that write to an
+//! overlapping address.
 
 use std::collections::BTreeSet;
 
@@ -34,6 +44,8 @@ pub(super) fn datasets_near<'a>(
     tenant: TenantHandle,
     address: &'a str,
 ) -> impl Iterator<Item = (&'a str, DatasetHandle)> {
+    // Every overlapping address begins with the shortest directory of `address` that has a time placeholder,
+    // such as `s3://logs/%Y` for `s3://logs/%Y/%m/%d`. The index is sorted, so one range holds them all.
     let mut dirs = address.match_indices('/').map(|(at, _)| &address[..at]);
     let top = dirs.find(|dir| format::size(dir).is_some()).unwrap_or(address);
 
@@ -66,6 +78,9 @@ pub(super) fn resolve_revision(
             });
         let mut producers: Vec<DatasetHandle> = producers.collect();
 
+        // Count the edges of a window in whichever direction has more. A daily job that reads an hourly
+        // dataset with a lookback of 6 days has 24 * 7 = 168 inputs per window, and each hour has 1 + 6 = 7
+        // readers.
         let lookback = u64::from(input.lookback);
         for producer in &producers {
             let producer_size = state.dataset(*producer).size;

@@ -1,5 +1,10 @@
 //! Decides whether a run may start materializing a time window. The same rule determines the order of regular
 //! runs, backfills and repairs.
+//!
+//! A job that declares data produces it in time windows, such as hours or days, and each run writes
+//! ("materializes") one window. A run may start when no other run is writing its window, and every input
+//! window exists, is not being written and is not stale. A window is stale if it was marked as bad or one of
+//! its own inputs has changed. A repair rebuilds chosen windows and everything downstream of them.
 
 use berth_types::id::RunId;
 use berth_types::job_spec::{Condition, ConditionKind};
@@ -100,12 +105,16 @@ pub(super) fn blocker_excluding(
     inputs.find_map(|(input, read)| blocker_at(state, input, read)).or_else(other)
 }
 
+/// Returns why an existing run cannot start on `window`. `revision` is the version of the job's declared
+/// inputs that the run uses. Another run for the window is an obstacle only once it has started.
 pub(super) fn blocker(state: &State, window: Window, revision: u16) -> Option<Blocker> {
     let of_inputs =
         || inputs_of(state, window, revision).find_map(|(input, read)| blocker_at(state, input, read));
     busy(state, window).or_else(of_inputs)
 }
 
+/// Returns why one input window blocks its reader. An optional input may be missing, unless a repair is about
+/// to produce it.
 fn blocker_at(state: &State, input: Window, read: &DatasetInput) -> Option<Blocker> {
     let is_needed = || !read.optional || rebuilds_of(state, input).next().is_some();
     window_blocker(state, input).filter(|blocker| *blocker != Blocker::Missing(input) || is_needed())

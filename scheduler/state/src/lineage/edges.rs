@@ -1,4 +1,13 @@
 //! Derives lineage edges: which time windows a given window reads from, and which windows read from it.
+//!
+//! A dataset is the output of one job. Its grid divides time into numbered windows, and a run writes
+//! ("materializes") one of them. Edges between windows are not stored. They are computed by converting a
+//! window to a time range, and that range to windows of the other dataset. If a daily job reads an hourly
+//! dataset with a `lookback` of 1, its window for March 2 reads the 48 hours of March 1 and 2. Conversely,
+//! each hour of March 1 is read by the windows for March 1 and 2.
+//!
+//! A dataset gets a new revision when its inputs, their producers or its outputs change. Each materialization
+//! records its revision, so the edges of old windows can be computed as they were at the time.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -172,7 +181,8 @@ fn has_read(
         return false;
     }
 
-    // Ignore dependencies that had already been removed when the run started.
+    // `link` may come from any revision of the reader. Ignore its producer unless that was linked when the
+    // run started, or is linked now.
     built.producers().chain(current.producers()).any(|dataset| dataset == producer)
 }
 

@@ -1,4 +1,11 @@
 //! Computes the set of windows that a repair must rebuild. A dry run shows the plan, and `Repair` executes it.
+//!
+//! A job's output (its dataset) is divided into time windows, each written by one run. A repair rebuilds the
+//! windows that a user selects, and every window that was built from them, directly or indirectly. Repairing
+//! one hour of an hourly job thus also rebuilds the day and the month that were computed from that hour.
+//!
+//! The scope of a repair is the subtree of tenants whose jobs it may run, where `None` means all tenants.
+//! Affected windows outside the scope are part of the plan, but are only marked as stale.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -86,6 +93,8 @@ impl RepairPlan {
         scope: TenantScope,
     ) -> impl Iterator<Item = (Window, RebuildState)> {
         self.windows.keys().map(move |window| {
+            // If no job writes any longer to the location that a downstream window reads, the repaired data
+            // will not arrive there, and rebuilding the window would only read the old data again.
             let is_lost = window.dataset != self.dataset
                 && lost_input(state, *window, |input, _| self.windows.contains_key(&input)).is_some();
             let may_run = state.dataset(window.dataset).job.is_some()

@@ -1,4 +1,8 @@
 //! Resolves the subject of a lineage query (a job, a run or a URI) to windows.
+//!
+//! A job's output (its dataset) is divided into time windows, and a materialization is the record that a run
+//! has written one. `berth lineage` shows the graph around some windows, and this module finds the vertices
+//! to start from. Only the `datasets` that the caller passes are searched.
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
@@ -37,6 +41,7 @@ pub fn of_job(state: &State, selection: &WindowSelector, now: Timestamp) -> Resu
 /// Returns the materializations produced by runs with these IDs. This scans all windows, because an index
 /// would double their memory use.
 pub fn of_runs(state: &State, datasets: &[DatasetHandle], ids: &RangeInclusive<RunId>) -> Vec<Vertex> {
+    // `ACCEPTED` takes the place of the run ID when a user has marked a window as fresh without a run.
     let matches = |made: &Materialization| ids.contains(&made.run) && made.run != Materialization::ACCEPTED;
     let found = datasets
         .iter()
@@ -124,6 +129,8 @@ fn reading(state: &State, dataset: DatasetHandle, uri: &str) -> impl Iterator<It
     let numbers = state.current_revision(dataset).reads.iter().filter_map(move |read| {
         let numbers =
             newest_at(state, dataset, &read.uri, uri).or_else(|| windows_at(state, dataset, read, uri))?;
+
+        // With a lookback of n, the n following windows read the same data.
         Some(numbers.start..numbers.end + read.lookback)
     });
     numbers.flatten().map(move |number| Window { dataset, number })
@@ -135,6 +142,7 @@ fn newest_at(state: &State, dataset: DatasetHandle, location: &str, uri: &str) -
     (rest.is_empty() || rest.starts_with('/')).then(|| newest(state, dataset).numbers())
 }
 
+/// Returns a dataset's latest materialized window or, if it has none, the last window that has ended.
 fn newest(state: &State, dataset: DatasetHandle) -> Window {
     let made = state.materializations_in(dataset).next_back().map(|(window, _)| window);
     made.unwrap_or(Window { dataset, number: state.grid(dataset).before(state.time()) })

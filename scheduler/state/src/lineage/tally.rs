@@ -1,4 +1,7 @@
 //! Summarizes a repair per dataset: progress, blockers and estimated remaining time.
+//!
+//! A dataset is the output of one job, divided into time windows. A repair rebuilds some windows and
+//! everything downstream of them, with one run per window, so it usually spans several datasets.
 
 use std::collections::BTreeMap;
 
@@ -48,8 +51,11 @@ impl Tally {
         Millis(run_duration.0.saturating_mul(rounds))
     }
 
-    /// Returns a message that explains why windows have failed, are left stale, or are waiting for something
-    /// outside the repair. `id` identifies the repair.
+    /// Explains why windows have failed, are left stale, or are waiting for something outside the repair.
+    /// Only the first of these that applies is reported.
+    ///
+    /// `id` identifies the repair, and is `None` for one that is only planned. Inputs for which
+    /// `is_in_repair` holds are not reported as blockers, because the repair itself will rebuild them.
     pub fn note(
         &self,
         state: &State,

@@ -1,8 +1,20 @@
 //! Data lineage: links jobs by their declared inputs and outputs, records which time windows of each dataset
 //! are materialized, propagates staleness and runs repairs.
 //!
+//! A dataset is the output of one job, and a window is the hour, day or other period of it that one run
+//! writes ("materializes"). A window is stale if it was marked as bad or an input has changed since it was
+//! built. A revision is one version of a dataset's resolved inputs and outputs.
+//!
 //! A change to a window only enqueues work items, so a change that affects a million windows does not block other
 //! commands (`docs/adr/0045`).
+//!
+//! A work item is a queued piece of work in the replicated state. Each Raft log entry has a budget, and an
+//! item that exhausts it enqueues itself again with the position at which to continue. The main items are:
+//!
+//! - `MarkReaders` marks the windows that were built from a changed window as stale, and so on downstream.
+//! - `Wake` finds the windows that may have been waiting for an input, and enqueues the next two for them.
+//! - `Check` re-evaluates the runs and repairs that already exist for a window.
+//! - `Start` creates a run for a missing or stale window, if its job does that automatically.
 
 pub(super) mod erasure;
 pub(super) mod link;
@@ -128,6 +140,8 @@ fn wake_readers_later(cx: &mut Change<'_>, window: Window, starts: bool) {
 /// Marks a dataset's time window as stale, and enqueues a work item to propagate this to its downstream
 /// windows.
 fn mark_stale(cx: &mut Change<'_>, window: Window, stale: Stale) {
+    // Only a run that starts after `since` clears the mark, so the later time is the one to keep. If the
+    // window was already stale, the mark has already been propagated.
     let before = cx.state.tables.stale().get(&window).copied();
     if before.is_none_or(|before| before.since < stale.since) {
         tables::stale::insert(cx.state, window, stale);
@@ -160,7 +174,9 @@ pub(crate) fn wake_readers(cx: &mut Change<'_>, input: Window, starts: bool, fro
     }
 
     if let Some(job) = cx.state.dataset(input.dataset).job {
-        // These are the logical dates whose runs materialize the window.
+        // Also wake the jobs that depend on this one through `after`, which wait for logical dates rather
+        // than windows. A run writes the last window that has ended by its logical date, so those dates
+        // follow the window. Waking too many runs is harmless.
         let Range { start, end } =
             cx.state.grid(input.dataset).range_of(&(input.number + 1..input.number + 3));
         triggers::wake_downstream(cx, job, start..=end);

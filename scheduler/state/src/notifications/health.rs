@@ -2,6 +2,11 @@
 //!
 //! The API, the metrics and notifications all report [`State::job_health`]. `watchdog.rs` decides when a job has missed
 //! enough runs to count as stalled.
+//!
+//! A job can stop running without any run failing: a hung run makes it skip every scheduled time, or an
+//! upstream job (one that it lists in `after`) is paused. A "miss" is an occasion on which the job was due
+//! and made no progress. Only the streak of misses is stored. The run or upstream job to blame is looked up
+//! on each query.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -32,13 +37,19 @@ pub enum Health {
     Ended(JobHandle),
 }
 
+/// The cause of a stalled job's latest miss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stall {
+    /// This run has not finished, and later ones are skipped or pile up behind it.
     Unfinished(RunHandle),
+    /// The job's `overlap` policy or `deadline` cancels its runs before they finish.
     Cancelled,
+    /// Runs are skipped because there is no room for them.
     Full,
+    /// Scheduled times are skipped because the servers reach them too late.
     CatchUp,
     Upstream(IdleJob),
+    /// The upstream jobs succeed, but never for the same logical date.
     Unjoined,
 }
 
@@ -281,7 +292,8 @@ fn check_upstream(state: &State, upstream: JobHandle, downstream: JobHandle) -> 
     // The tasks that a downstream job depends on can succeed in a run that fails.
     let needs_whole_runs = required_tasks(state, upstream, downstream).is_empty();
 
-    // Once the job has run without its former schedule, something else evidently starts it.
+    // Removing a schedule is a problem only if the job has not run since. `health_date` is the date of its
+    // latest result, and a later one than the schedule's end shows that something else starts the job.
     let past = job.past_schedules.last();
     let last_ran_on_schedule = past.is_some_and(|past| past.when.is_some() && job.health_date <= past.until);
 

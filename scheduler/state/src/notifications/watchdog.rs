@@ -1,6 +1,17 @@
-//! A watchdog for jobs: counts the times that a job was due in vain, and declares it stalled (ADR 181).
+//! A watchdog that detects jobs that have silently stopped running (ADR 181).
 //!
-//! The job's own triggers drive it, so it needs no timer. A run that finishes resets it.
+//! Such a job has no failed run to report. For example, one run hangs and all later scheduled times are
+//! skipped. Other subsystems call the `observe_` functions when a job is due or a run ends. Each time that
+//! the job was due but made no progress is a "miss", and consecutive misses form a streak. Once `is_stalled`
+//! finds the streak longer than a healthy job would have, the job is stalled and its channels are notified,
+//! once.
+//!
+//! Suppose that an hourly job skips overlapping runs, and its longest recent success took 50 minutes. A run
+//! may then take 100. If the 10:00 run hangs, the skip at 11:00 is a miss, and the one at 12:00 stalls the
+//! job.
+//!
+//! The job's own triggers drive the watchdog, so it needs no timer. The streak ends when an automatic run
+//! succeeds or fails, or when its cause goes away.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -23,7 +34,7 @@ const BURST_GRACE: Millis = Millis::from_secs(3600);
 /// How long runs may execute side by side if no success shows how long they take.
 const PARALLEL_GRACE: Millis = Millis::from_secs(24 * 3600);
 
-/// An occasion on which a job was due in vain.
+/// An occasion on which a job was due but made no progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Miss {
     /// A scheduled time was skipped because of an unfinished run.
@@ -66,6 +77,8 @@ pub(crate) fn observe_due_run(cx: &mut Change<'_>, handle: RunHandle) {
     let miss = if run.cause.root() == RootCause::Schedule { Miss::ScheduledBacklog } else { Miss::Backlog };
     let is_alone = unfinished_runs(cx.state, job).all(|other| other == handle);
 
+    // A run that starts with no other in its way shows that the job works again. That is not so for a job
+    // that cancels its own runs, which can start one every time and never finish any.
     if !is_alone {
         record_miss(cx, job, miss);
     } else if has_started && !cancels_own_runs(spec_of(cx.state, job)) {
@@ -114,7 +127,8 @@ pub(crate) fn observe_skip(cx: &mut Change<'_>, job: JobHandle, reason: SkipReas
     }
 }
 
-/// A poller's run lasts until it finds an event, so it is stuck only if it does not start.
+/// Observes an overlap of a poller, the job that watches for another job's trigger events. Its run lasts
+/// until it finds an event, so overlaps are normal, and it is stuck only if its task does not start.
 fn observe_poller(cx: &mut Change<'_>, job: JobHandle) {
     let state = &*cx.state;
     let is_polling = running_runs(state, job).any(|run| has_started_tasks(state, state.run(run)));
@@ -138,14 +152,16 @@ pub(crate) fn observe_run_end(cx: &mut Change<'_>, handle: RunHandle, reason: &E
         _ => is_automatic(run),
     };
 
-    // Other runs do not show that the job's triggers work, but they may have been in the way.
+    // A manual, backfill or cancelled run does not show that the job's triggers work. But it may have caused
+    // the misses by being in the way, so its end resets the streak if no other run is in progress.
     let has_made_way = misses.cause == MissCause::Unfinished && running_runs(cx.state, job).next().is_none();
     if is_result || has_made_way {
         reset(cx, job);
     }
 }
 
-/// Observes the downstream jobs that a finished run releases, and those that a scheduled one cannot start.
+/// Updates the streaks of downstream jobs after a run has finished. Those that are no longer held up are
+/// reset. If the run was scheduled, the downstream jobs were due too, so those that cannot start get a miss.
 pub(crate) fn observe_downstream(cx: &mut Change<'_>, handle: RunHandle) {
     let upstream = cx.state.run(handle).job;
     release_downstream(cx, upstream);
@@ -284,13 +300,15 @@ fn is_stalled(cx: &mut Change<'_>, job: JobHandle, miss: Miss, misses: &MissStre
         Miss::CatchUp => is_repeated && elapsed > BURST_GRACE,
         // The upstream job has already had a streak of its own.
         Miss::Upstream(IdleReason::Stalled | IdleReason::Failing) => true,
-        // There may never be another miss.
+        // Nothing triggers the upstream job, so there may never be a second miss to wait for.
         Miss::Upstream(IdleReason::NotApplied | IdleReason::Unscheduled) => true,
         Miss::Cancelled | Miss::Full | Miss::Upstream(_) => is_repeated,
         Miss::Unjoined => is_repeated && elapsed > longest_gap(&recent_successes(cx, job)),
     }
 }
 
+/// Returns true if the runs that cause a job's skips have taken too long. If nothing shows how long a run
+/// should take, the number of skips decides.
 fn is_overlap_excessive(cx: &mut Change<'_>, job: JobHandle, misses: &MissStreak) -> bool {
     let Some(limit) = duration_limit(cx, job) else { return misses.overlaps >= STREAK_MIN };
 
@@ -308,6 +326,8 @@ fn backlog_grace(cx: &mut Change<'_>, job: JobHandle) -> Millis {
         return limit;
     }
 
+    // The usual duration is unknown. If a second run is executing tasks, the runs proceed side by side and
+    // may simply be long. Otherwise they are queuing up, and get no extra time.
     let Some(second) = running_runs(cx.state, job).nth(1) else { return Millis(0) };
     runs::spend_on_steps(cx, second);
     if has_started_tasks(cx.state, cx.state.run(second)) { PARALLEL_GRACE } else { Millis(0) }
@@ -381,11 +401,13 @@ fn channels_to_notify(state: &State, job: JobHandle, cause: MissCause) -> Vec<St
             return true;
         }
 
-        // Otherwise, a job whose runs all end at their timeout would report each of them.
+        // The channel already knows that the job is failing. Without this check, a job whose runs all hang
+        // until their timeout would be reported as stalled during each of them.
         if keeps_failing(state, job) && own.includes(NotificationTrigger::Failed) {
             return true;
         }
 
+        // If an upstream job is the cause, that job may have notified the same channel of its own problem.
         let Some(idle) = idle else { return false };
         let trigger = match idle.reason {
             IdleReason::Stalled => NotificationTrigger::Late,

@@ -1,5 +1,11 @@
 //! Dry run of `berth operator resume`. It applies the real commands to a copy of the state, so the prediction
 //! cannot diverge from the actual behavior.
+//!
+//! A cluster that was restored from a backup is frozen: it starts nothing, while its nodes report the
+//! attempts (executions of tasks) that they have run since the backup. Resuming "adopts" these recovered
+//! attempts into the state, and runs whatever work is left. The forecast tells the operator beforehand what
+//! will continue, what will be stopped, and what may run a second time. A promotion is a restore from a
+//! standby server's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
@@ -141,7 +147,8 @@ impl Forecast {
             {
                 let key = (after.tenant(job.tenant).name.clone(), job.name.clone());
                 let times = self.skipped.entry(key).or_insert_with(|| {
-                    // One decision can cover many times. Nodes may have reported runs for the earliest ones.
+                    // One decision can skip all scheduled times after `previous`, up to `last`. Nodes may
+                    // have reported runs for the earliest ones, so find the first time that has had no run.
                     let next = |at: &Timestamp| {
                         calendar.next_after(when?, after.schedule_owner(job.tenant, &job.name, when?), *at)
                     };
@@ -199,9 +206,13 @@ impl Forecast {
     }
 }
 
+/// Lists the tasks that a run would start after the resume, or returns `None` if it would start none.
 fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
     let starting = |step: &Step| {
         let open = after.index.open_tasks_of(step).map(|task| after.task(task));
+
+        // A task that was running at the time of the backup, and that no node has reported, may have to run
+        // again.
         let unrecovered = open.filter(|task| {
             task.state == TaskState::Live
                 && task

@@ -1,10 +1,20 @@
 //! Recovery after a restore from a backup. `RecordRecoveredAttempts` collects the attempts that agents
 //! report; `Resume` and `Adopt` add them to the state.
 //!
+//! A backup lacks the attempts (executions of tasks) that came after it, so the restored cluster would run
+//! those tasks again. To avoid that, it starts out "frozen", with schedules, placement and timers suspended,
+//! while agents report what they have run. When an operator resumes it, each recovered attempt is "adopted":
+//! replayed as if it had been placed and reported normally. The cluster is frozen in the first two phases. A
+//! node that reports only after them takes it through `AdoptingLate`.
+//!
 //! ```text
 //!   Waiting ── Resume ──> Adopting ── Adopt ──> Resumed <─────── Adopt ──────── AdoptingLate
 //!                                                  └── RecordRecoveredAttempts ──────^
 //! ```
+//!
+//! The table `recovered` holds the attempts that have yet to be adopted. `latest_recovered` is a lookup table
+//! over them, which maps the hash of a task, step, run or downstream job to its latest recovered attempt.
+//! `Restore::lost` is the range of attempt handles that may have been allocated after the backup.
 
 mod adopt;
 
@@ -81,6 +91,10 @@ pub(crate) fn adopt_all(cx: &mut Change<'_>) -> Reply {
         if !cx.try_spend() {
             return Reply::Done;
         }
+
+        // A task that its `if` skipped has left no attempt, so only evaluating the condition shows that its
+        // run had finished. Only the leader evaluates conditions, so pause here until `replay_conditions` is
+        // called.
         if let Some(replayed) = adopt(cx, &restore, first)
             && restore.is_frozen()
             && conditions::pending_in(cx.state, replayed.run).next().is_some()
@@ -172,7 +186,9 @@ fn adopt_volume(
     }
 
     store::check_share(cx.state, tenant, SharedResource::Volumes, u64::from(known.is_none())).ok()?;
-    // Never replace a volume that tasks may have used since the cluster resumed.
+    // A volume's number is the handle of the attempt that created it, so a higher one is newer. It replaces a
+    // known volume of the same name only while the cluster is frozen, because tasks may use that one
+    // afterward.
     let is_free = known.is_none_or(|known| known < number && restore.is_frozen());
     if !is_free || !restore.lost().contains(&AttemptHandle(number)) {
         return None;
@@ -249,6 +265,7 @@ pub(crate) fn store_recovered_attempts(
         store_recovered_attempt(cx, &restore, node, recovered);
     }
 
+    // The list of volumes marks the node's last batch.
     if let Some(mut volumes) = volumes {
         volumes.retain(|dir| is_volume_dir(dir));
         take_unknown_volumes(cx.state, node);
@@ -270,6 +287,8 @@ fn store_recovered_attempt(
 ) {
     let handle = recovered.attempt;
     let labels = &recovered.labels;
+
+    // The backup lacks the result only of attempts that were running when it was taken, or were placed later.
     let is_relevant = match cx.state.tables.attempts().get(handle) {
         Some(attempt) => attempt.node == node && attempt.is_live(),
         None => restore.lost().contains(&handle),

@@ -3,6 +3,16 @@
 //! Every run is created, or retried, in the waiting state. [`State::admission`] is evaluated against the current
 //! state at the moment the run would start, and `berth why` shows the same result. `runs/admission/admit.rs` acts on it
 //! (`docs/adr/0059`).
+//!
+//! A reason to wait is a `Hold`. `holds` checks for each in a fixed order, and the first one found is
+//! reported. The checks rely on these terms:
+//!
+//! - A run's logical date is the scheduled time that it stands for, and an outcome is a job's recorded result
+//!   for one date. An ad hoc run's date is merely the time of its request.
+//! - Upstream jobs are those in the spec's `after`. A run usually needs their success for its own date. With
+//!   `join: window`, it needs all their scheduled times in its "interval", which reaches back to its job's
+//!   previous scheduled time: a daily run needs 24 runs of an hourly job.
+//! - A batch is a backfill or a repair, each of which requests runs for many past dates.
 
 pub(super) mod admit;
 mod explain;
@@ -207,7 +217,10 @@ fn unmet_dates<'a>(
     required_dates(state, run, after, position).iter().filter_map(move |&date| {
         let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
         let input = input_of(state, run, upstream, date, &mut 0);
-        // The state of the data describes the date as a whole, and cannot make up for a failure with other values.
+        // `provides` judges the date as a whole, and accepts fresh data even if the date's run has failed.
+        // That is not enough if this run needs the result for particular parameter values, and the upstream
+        // run with those values has failed or is not the date's main outcome. That outcome itself must then
+        // have succeeded.
         let follows_data =
             input.is_none_or(|input| input.succeeded || input.params_key == ParamsKey::DEFAULTS);
         let is_provided = if follows_data && input == state.tables.outcomes().get(&(upstream, date)) {
@@ -220,7 +233,9 @@ fn unmet_dates<'a>(
         }
 
         let status = status_of(state, input);
-        // A run that its upstream jobs triggered must not get stuck when their outcomes are evicted.
+        // A missing date is acceptable in two cases. The upstream job has triggered this run, and the date
+        // has since been evicted from its bounded history. Or `allow_gaps` is set, and no run will come for
+        // the date.
         let is_evicted = Some(date) <= state.job(upstream).evicted_until;
         let allows_missing = (is_evicted && matches!(run.cause, RunCause::After(_)))
             || (after.allow_gaps && is_decided(state, upstream, date));
@@ -274,6 +289,8 @@ fn is_interval_empty(state: &State, run: &Run) -> bool {
     true
 }
 
+/// Holds a run that does the regular work for its logical date while another run for that date is in
+/// progress.
 fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
     let has_defaults = || params_key(state, run) == ParamsKey::DEFAULTS;
     let covers_date = match run.cause {
@@ -297,7 +314,9 @@ fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
 }
 
 fn pause_hold(state: &State, run: &Run) -> Option<Hold> {
-    // A user can still start a single run of a paused job, for example to test a fix.
+    // A user can still start or retry a single run of a paused job, for example to test a fix. `requested` is
+    // the time of the user's request, or `None` for an automatic run. Only a request during the pause is
+    // exempt.
     let requested = match (&run.retries, run.cause) {
         (Some(retries), _) if retries.automatic => None,
         (Some(retries), _) => Some(retries.at),

@@ -1,4 +1,13 @@
 //! Data affinity: run directories and volumes that restrict a step's tasks to certain nodes.
+//!
+//! A step is one entry of a job's `tasks` within a run. The run directory holds the files that the tasks of
+//! one run share, and a volume is a directory that outlives runs. Each is created on the node of the first
+//! task that uses it, and later tasks must go to that "home" node. A run directory on a shared file system is
+//! the exception, and is accessible from every node that has that file system.
+//!
+//! Such a run cannot move when its home is drained. The draining node therefore keeps accepting the run's
+//! tasks until the drain's deadline, and the drain waits for the run. A cordoned node makes no such
+//! exception.
 
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, TenantHandle};
 use berth_types::job_spec::VolumeMount;
@@ -52,7 +61,9 @@ impl State {
             let key = (tenant, name);
             let ((_, name), Volume { files, .. }) = self.tables.volumes().get_key_value(&key)?;
 
-            // Another step's volume matters only through the run directory, and a shared one pins nothing.
+            // Another step's volume constrains this step only because both need the same run directory. If
+            // the volume's node keeps run directories on a shared file system, they need not run on the same
+            // node.
             if !is_own && has_shared_run_dirs(self, files) {
                 return None;
             }
@@ -133,7 +144,8 @@ impl State {
             homes.push(home);
         }
 
-        // A volume outlives its runs, so a drain that also served later ones might never end.
+        // New runs can keep arriving for a volume, and a drain that waited for them might never end. Only the
+        // runs that began before the drain may finish.
         for home in volume_homes(self, run) {
             if draining_since(home).is_some_and(|since| has_begun_before(self, run, since)) {
                 homes.push(home);

@@ -1,5 +1,14 @@
 //! What jobs, specs and runs are charged, and whether a tenant has room for another run. These charges depend on several
 //! tables, so they are not declared with one.
+//!
+//! The replicated state is held in memory, so each tenant has a share of it, and records are charged at their
+//! estimated size. There are two accounts. Jobs and unfinished runs count toward the tenant's memory, which
+//! rejects new work when it is full. Finished runs have their own account, which is kept within its limit by
+//! compacting old runs to summaries.
+//!
+//! Most charges are not stored, but computed from the record. Callers therefore call `refund_*` before
+//! changing a record and `charge_*` afterward. Tenants are likewise charged for the names of their services,
+//! and for their classes (distinct sets of placement requirements).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,7 +106,10 @@ pub(crate) fn check_finished_runs(state: &State, tenant: TenantHandle) -> Result
     let has_room = if tenant == top {
         total <= limit
     } else {
-        // The runs that a sibling has in progress can take the total past the limit, so a part is always reserved.
+        // All tenants under one top-level tenant share the limit. A descendant may hold a multiple of what is
+        // still unused, so a heavy user is stopped before the others are. A sibling's runs in progress can
+        // use up the rest as they finish, so every tenant is also allowed a small amount regardless of the
+        // total.
         let reserved = limit / (2 * state.index.tenants().len() as u64);
         let unused = limit.saturating_sub(total);
         held <= reserved.max(unused.saturating_mul(store::CHILD_FACTOR))
@@ -128,6 +140,7 @@ impl Index {
         self.active_classes().contains_key(&(tenant, class))
     }
 
+    /// Returns the index of job templates or that of their instances, or `None` if the job is neither.
     fn jobs_with_tenancy_of(
         &mut self,
         tables: &Tables,

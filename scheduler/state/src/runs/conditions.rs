@@ -1,4 +1,12 @@
 //! Evaluates the `if` of tasks. Only the leader does so, and `apply` sees just the results (`docs/adr/0099`).
+//!
+//! A condition is a CEL expression over the run's parameters and the results and outputs of upstream tasks.
+//! Once those have finished, the state machine lists the condition as `Pending`. The leader calls `evaluate`
+//! on a snapshot of the state and proposes the verdicts through the Raft log, so replicas need not agree on
+//! how to evaluate CEL. Parsing, reading operands and evaluating all count toward one cost limit per
+//! condition.
+//!
+//! A step is one entry of a job's `tasks` within a run, and an item is one index of a step that is an array.
 
 use berth_expression::{COST_MAX, Error, Expression, VALUE_COST, Value};
 use berth_types::command::{ConditionResult, Verdict};
@@ -25,6 +33,7 @@ const MESSAGE_BYTES_MAX: usize = 256;
 pub(crate) struct Pending {
     tenant: TenantHandle,
     step: StepHandle,
+    /// The array index, or `None` if the condition is evaluated once for the whole step.
     index: Option<u32>,
 }
 
@@ -85,7 +94,7 @@ pub(crate) fn evaluate_each<'a>(
         };
 
         let result = ConditionResult { step: handle, index, retries: run.times_retried(), verdict };
-        // An evaluation that would exceed the limit is not carried out.
+        // Work is charged before it is done, so the part of the cost above the limit was never spent.
         (result, evaluation.cost.min(COST_MAX))
     })
 }
@@ -115,6 +124,7 @@ impl Evaluation<'_> {
         if self.cost > COST_MAX { Err(Error::TooExpensive) } else { Ok(()) }
     }
 
+    /// Looks up one variable of the expression. Returns `None` if it has no value.
     fn value(&mut self, operand: Operand<'_>) -> Result<Option<Value>, Error> {
         Ok(match operand {
             Operand::Param(name) => self.param(name)?,

@@ -1,4 +1,11 @@
 //! Queries over control tasks: which ones the leader should start, and what the live ones wait for.
+//!
+//! A control task is one that the servers carry out without a node: an approval, a delay, a wait for another
+//! job's run, or a `job` task, which starts a child run. The leader calls `starts` to render the templates of
+//! the ready ones, and proposes the result as one command.
+//!
+//! That command has a limited size, which is divided fairly. If two top-level tenants have ready tasks, one
+//! in a single tenant and the other in four descendants, the first gets a half and each descendant an eighth.
 
 pub(super) mod approval;
 mod awaited;
@@ -194,7 +201,10 @@ impl State {
     }
 }
 
-/// Explains why a step cannot start another child run yet (`docs/adr/0109`).
+/// Explains why a step cannot start another child run yet, or returns `None` if it can (`docs/adr/0109`).
+///
+/// This throttles an array of `job` tasks, whose child runs could otherwise fill the tenant's share of
+/// memory.
 fn child_hold(state: &State, tenant: TenantHandle, step: &Step) -> Option<String> {
     let name = &state.task_spec(step).child_job()?.name;
     let job = state.job_named(tenant, name)?;
@@ -202,7 +212,9 @@ fn child_hold(state: &State, tenant: TenantHandle, step: &Step) -> Option<String
         return Some(rejection.to_string());
     }
 
-    // Waiting is safe only for a run that can finish without this task.
+    // Waiting for memory must not deadlock, so wait only if the child job has a run that will finish and free
+    // some. That is not assured if this run or an ancestor belongs to that job, or holds a semaphore that it
+    // needs.
     state.index.active_runs_of(job).next()?;
     let chain = || with_waiting_ancestors(state, state.run(step.run));
     let holds_semaphore = |run: &Run| {

@@ -1,4 +1,9 @@
 //! Stops and removes the jobs, runs, volumes and semaphores of a deleted tenant, for `apply/erasure.rs`.
+//!
+//! A tenant can own more than one Raft log entry may remove. Each `erase_` function therefore does one small
+//! piece of work and returns true if it made progress, and the caller repeats it while the entry's budget
+//! lasts. Order matters: runs must have ended before their job is removed, and volumes go before jobs,
+//! because a volume refers to the service that owns it.
 
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::model::{FileLocation, Timer};
@@ -42,8 +47,12 @@ pub(crate) fn stop_for_erasure(cx: &mut Change<'_>, handle: JobHandle) -> bool {
     is_idle
 }
 
-/// Gives up a tenant's killed attempts that are overdue or on disconnected nodes while the budget lasts, but at least one.
-/// Nothing replaces them, so their disconnect timeouts do not matter. Their nodes confirm the erasure only once they have ended.
+/// Records a deleted tenant's killed attempts as lost, if their node is disconnected or `KILL_TIMEOUT` has
+/// passed. Stops when the budget runs out, but handles at least one.
+///
+/// Normally the servers first wait until an attempt must have stopped, so that it cannot overlap with its
+/// replacement. These attempts get no replacement, and their nodes confirm the erasure only once they have
+/// ended.
 pub(crate) fn abandon_killed_attempts(cx: &mut Change<'_>, tenant: TenantHandle) {
     let state = &*cx.state;
     let disconnected = state.index.disconnected();

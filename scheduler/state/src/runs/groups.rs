@@ -1,5 +1,16 @@
-//! Groups: the gate that an entry puts before its members, the result that an exit derives from them, and the limits on
-//! which items of a group or an array may start (`docs/adr/0136`).
+//! Task groups, and the limits on which items of a group or an array may start (`docs/adr/0136`).
+//!
+//! A run has one step for each task of its spec. A group adds two synthetic steps, its "boundaries", which
+//! execute nothing. The members may start only once the entry has succeeded. The exit waits for all members,
+//! and combines their results into the one that downstream tasks see.
+//!
+//! ```text
+//!   upstream ──> entry ──> member ──> member ──> exit ──> downstream
+//! ```
+//!
+//! A mapped group runs once for each item of a list. Its members and its exit are arrays, and each item
+//! passes through them independently, at its own index. An item is finished when the exit's task with that
+//! index is, so the exit is where `max_parallel` and `fail_fast` count items.
 
 use berth_types::job_spec::{Group, ResultCounts, StepResult, TriggerDecision};
 use berth_types::model::{Run, Step, StepState};
@@ -60,11 +71,15 @@ impl State {
 
     /// Returns the highest index that the `max_parallel` of a step's group admits, or `None` if it admits all.
     ///
-    /// The admitted items are the first unfinished ones. Unlike a counter, that also holds after a retry.
+    /// The admitted items are the first `max_parallel` unfinished ones. With a limit of 2, and items 0 and 2
+    /// finished, they are 1 and 3, and the result is 3. Unlike a counter of running items, this needs no
+    /// correction when a retry reopens an item.
     pub fn last_admitted_item(&self, step: &Step) -> Option<u32> {
         let limit = self.group_limit(step)?;
         let exit = limiting_exit(self, step).filter(|exit| !is_abandoned(exit))?;
 
+        // The exit's size is unknown until it opens. The items from `opened` on have no record, and are
+        // unfinished.
         let size = if exit.state == StepState::Waiting { u32::MAX } else { exit.size };
         let with_record = self.index.open_tasks_of(exit).map(|task| self.task(task).index);
         with_record.chain(exit.opened..size).nth(limit as usize - 1)
@@ -90,6 +105,8 @@ pub(super) fn exits_of<'a>(state: &'a State, step: &'a Step) -> impl Iterator<It
 
 /// Returns the result of a group, or of one of its items, whose tasks have all finished.
 pub(super) fn group_result(state: &State, exit: &Step, index: Option<u32>) -> EndReason {
+    // `all` counts the results of all members, and `blocking` only of those with a failure that is not
+    // tolerated.
     let mut all = ResultCounts::default();
     let mut blocking = ResultCounts::default();
     for member in upstream_steps(state, exit) {
@@ -98,7 +115,8 @@ pub(super) fn group_result(state: &State, exit: &Step, index: Option<u32>) -> En
             Some(index) => state.item_result(member, index).map(ResultCounts::one).unwrap_or_default(),
             None => member.results(spec),
         };
-        // That the group has started is no success of its work.
+        // The entry's success only means that the group has started. Counting it would make a group succeed
+        // whose members were all skipped.
         let counts = if spec.is_entry() { ResultCounts { succeeded: 0, ..counts } } else { counts };
         all = [all, counts].into_iter().sum();
 
@@ -179,7 +197,8 @@ pub(super) fn is_halted(state: &State, step: &Step, index: u32) -> bool {
         return false;
     }
 
-    // Only tasks that have run are compacted.
+    // An index below `opened` has had a record. If that is gone, it was compacted, which means that the task
+    // ran.
     let has_started = |step: &Step| {
         index < step.opened && state.tables.tasks().get(step.task(index)).is_none_or(|task| task.attempts > 0)
     };

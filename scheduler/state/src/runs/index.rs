@@ -1,4 +1,12 @@
 //! Lookups in the indexes of runs, and the upkeep of those that join several tables.
+//!
+//! Indexes are derived data, which snapshots omit. Those that follow from a single record are declared with
+//! its table and updated automatically. The others, called `joins`, are updated by explicit calls to this
+//! module, such as `track_run`, `requeue` and `reserve`. `derive_run_joins` rebuilds them when a snapshot is
+//! loaded, and must arrive at the same contents.
+//!
+//! Most indexes are ordered sets of tuples. A lookup fixes the leading fields and scans the rest from their
+//! lowest to their highest value, which is what bounds such as `RunHandle(0)` and `Timestamp::MAX` are for.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -71,8 +79,11 @@ impl Index {
         }
     }
 
-    /// Updates the queues of a run's job after the run has changed its state. They are not declared with the table, because a
-    /// run must not find itself in them during its first admission.
+    /// Updates the queues of a run's job after the run has changed its state.
+    ///
+    /// A new run is normally inserted in the state `Queued`. If the table maintained the queues
+    /// automatically, the run's first admission check would find a queued run, itself, and would wait behind
+    /// it.
     pub(in crate::runs) fn track_run(&mut self, tables: &Tables, handle: RunHandle) {
         let run = tables.runs().get(handle).expect("a tracked run exists");
         let key = (run.job, run.logical_date, handle);
@@ -162,6 +173,7 @@ impl Index {
 
     /// Returns the step of a task that has never been placed, and therefore has no record yet.
     pub fn step_of_unopened(&self, task: TaskHandle) -> Option<StepHandle> {
+        // A step's tasks have consecutive handles, so take the last step that begins at or before this one.
         self.open_steps().range(..=task).next_back().map(|(_, step)| *step)
     }
 

@@ -1,4 +1,13 @@
 //! Invariants of jobs, runs, steps, tasks and attempts.
+//!
+//! The property tests and the simulation run these checks after every command. A run has one step for each
+//! entry of its job's `tasks`, a step has one task for each array index, and an attempt is one execution of a
+//! task. There are three kinds of checks:
+//!
+//! - Consistency: cached counters agree with the records that they count.
+//! - Progress: whatever waits has a cause, or a timer or queued work item that will wake it.
+//! - Transitions: the states `before` and `after` a command differ only in legal ways. `unshared` skips the
+//!   records that the two copy-on-write tables have in common.
 
 mod control;
 mod details;
@@ -105,6 +114,9 @@ fn step_counters_match_tasks(state: &State) -> Check {
 fn state_counters_match(state: &State, handle: StepHandle, step: &Step, counts: TaskCounts) -> Check {
     let TaskCounts { blocked, ready, live, backoff, skipped, failed, .. } = counts;
     let succeeded = counts.succeeded + compacted_tasks(state, step);
+
+    // Records are created lazily, so the indexes from `opened` on have none. They count as waiting while the
+    // step is unfinished, and as failed once it has ended.
     let unopened = step.size - step.opened;
     let waits = if step.is_ended() { 0 } else { ready + unopened };
     let abandoned = if step.is_ended() { unopened } else { 0 };
@@ -112,6 +124,8 @@ fn state_counters_match(state: &State, handle: StepHandle, step: &Step, counts: 
     let waiting_match = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;
     let is_per_item = state.task_spec(step).flow.is_per_item();
     let ready_match = !is_per_item || step.ready() == ready;
+
+    // `to_retry` counts failed records that a retry has taken out of `failed`, but has not requeued yet.
     let started_match = (step.live, step.backoff, step.succeeded, step.failed + step.to_retry())
         == (live, backoff, succeeded, failed + abandoned);
 
@@ -148,6 +162,8 @@ fn kept_results_name_steps(state: &State) -> Check {
     Ok(())
 }
 
+/// Returns true if a run still has all its steps and tasks, because its compaction to a summary has not
+/// begun.
 fn has_details(state: &State, run: RunHandle) -> bool {
     state.tables.runs().get(run).is_some_and(|record| state.index.run_ids().get(&record.id) == Some(&run))
 }

@@ -1,5 +1,16 @@
 //! Job definitions. `Submit` and `StopJob` are here; the submodules pause and delete jobs, validate upstream jobs and
 //! retain versions.
+//!
+//! A job is a named, versioned spec. What `Submit` does depends on which of its fields are set:
+//!
+//! - `spec` alone applies the spec: it creates the job or a new version, and activates its triggers.
+//! - `start` alone starts a run of the existing job.
+//! - Both run the spec to try it out. A job that is created this way is a "draft", whose schedule and other
+//!   triggers stay inactive until it is applied.
+//!
+//! Stopping a job clears `enabled`, ends its schedule and cancels its runs. A job that is triggered by
+//! external events has a "poller", a companion job that watches for them, which is registered and stopped
+//! along with it.
 
 pub mod after;
 pub(super) mod control;
@@ -118,12 +129,15 @@ pub(super) fn register(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rej
     if spec.data.is_some() || spec.events.is_some() { cx.atomically(register) } else { register(cx) }
 }
 
+/// Validates a submission, stores its spec if it has one, and starts its run if it asks for one.
 pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(&submit.tenant)?;
     let existing = cx.state.job_named(tenant, &submit.job);
     check_submission(cx, tenant, existing, &submit)?;
 
     let before = existing.map(|job| current_version(cx.state, job));
+
+    // A run that comes with its spec is pinned to it. Others move to the latest version while they wait.
     let pinned = submit.spec.is_some();
     let is_apply = pinned && submit.start.is_none();
     let (job, mut changed) = match (existing, submit.spec.take()) {
@@ -300,6 +314,8 @@ pub(crate) fn disable_job(cx: &mut Change<'_>, job: JobHandle) {
 
     hooks::stop_backfills(cx, job);
     let by = cx.actor.clone();
+
+    // Cancelling can take several log entries. The bound spares the runs that are created in the meantime.
     let until = RunHandle(cx.state.tables.header.next.run);
     stop_runs(cx, job, Stopping { by, from: RunHandle(0), until });
 }
@@ -396,8 +412,8 @@ fn add_job(
     handle
 }
 
-/// Creates a new version if the spec differs. Only a stopped job can remain not `enabled`. Returns true if anything
-/// changed.
+/// Creates a new version if the spec differs, and returns true if anything changed. This cannot stop a job,
+/// so `enabled` may be false only if the job is already stopped.
 fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabled: bool) -> bool {
     let job = cx.state.job(handle);
     let before = job.spec;
@@ -461,7 +477,8 @@ fn replace_schedule(
             job.suspended_count = None;
         }
 
-        // Neither a schedule that is corrected before its first use nor that of a draft was ever in force.
+        // `past_schedules` tells which times were scheduled in the past. Leave out a schedule that was never
+        // in force: that of a draft, or one that is replaced before any date has come from it.
         if is_correction {
             job.past_schedules.clear();
         } else if old_when.is_some() && old_when != new_when && !job.draft {
@@ -470,7 +487,8 @@ fn replace_schedule(
 
         // The first schedule stays, because it also covers the time before the job existed.
         if job.past_schedules.len() > PAST_SCHEDULES_MAX {
-            // The next two merge into one period without a schedule, for which the job's history stands in.
+            // Merge the second and third into one period whose schedule is unknown. For that period, the
+            // dates in the job's history are taken as its scheduled times.
             job.past_schedules.remove(1);
             job.past_schedules[1].when = None;
         }

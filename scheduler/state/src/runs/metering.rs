@@ -1,6 +1,11 @@
 //! Usage metering: the resource-time that was allocated to each tenant's attempts, by UTC day (`docs/adr/0195`).
 //!
 //! An attempt is recorded once, when it ends. A [`UsageReport`] adds the attempts that are still live.
+//!
+//! An attempt is one execution of a task. It is charged its requested resources, multiplied by the time from
+//! its placement to its end. One with 2 CPUs from 23:00 to 02:00 adds 2 CPU-hours to the first day and 4 to
+//! the second. The sums are stored in `usage_weeks`, with one record of seven days for each week, tenant and
+//! resource.
 
 mod contention;
 mod guarantees;
@@ -63,8 +68,9 @@ impl Span {
         let start = attempt.placed;
         let AttemptState::Ended { at, .. } = attempt.state else { return Span { start, end: now } };
 
-        // The node's clock gives the end, because an outage can delay its report. If that clock is behind, the
-        // duration that it has measured is still right.
+        // `placed` is in cluster time, but `started` and `at` are from the node's clock. Use the node's end
+        // time, because an outage can delay its report. If the node's clock is behind, that end is too early,
+        // so charge at least the duration that the node has measured.
         let duration = at.since(attempt.started.unwrap_or(at));
         Span { start, end: at.max(start + duration).min(now) }
     }
@@ -119,7 +125,9 @@ pub(super) fn record_attempt(cx: &mut Change<'_>, handle: AttemptHandle, tenant:
         span.start = attempt.started.unwrap_or(span.end);
     }
 
-    // Retention pauses after a clock jump. Also record the days around the jump, in case the clock is reset.
+    // Record only the days that are retained, which are normally `recent`. After the clock has jumped ahead,
+    // `held_at` stays at the time before the jump for a while, in case an operator resets the clock. `held`
+    // adds the days around that time, without overlapping `recent`. It is empty if there was no jump.
     let recent = first_retained_day(now)..day_of(now) + 1;
     let held_at = cx.state.retention_time(now);
     let held = first_retained_day(held_at)..recent.start.min(day_of(held_at) + USAGE_RETENTION_DAYS);
@@ -164,8 +172,8 @@ fn remove_week(state: &mut State, key: WeekKey) {
     cluster::release_resource(state, resource);
 }
 
-/// Accounts for the waiting between the state's time and `now`, and deletes expired records. The first command in each
-/// second does this, so no timer is needed.
+/// Meters idle reservations and unmet guarantees up to `now`, and deletes expired records. The first command
+/// in each second does this, so no timer is needed.
 pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
     let seconds = (now.0 / 1000).saturating_sub(state.time().0 / 1000);
     if seconds == 0 {

@@ -1,8 +1,16 @@
 //! Queries over the outcome of each logical date of a job, and over dependencies between jobs.
 //!
-//! A run of any cause updates the outcome of its logical date, so "has this date succeeded?" has one answer for
-//! schedules, backfills and downstream jobs. A date has one outcome for each [`ParamsKey`], and one of them answers for readers
-//! that name no parameters: that of the defaults if they have run, and otherwise the worst.
+//! A logical date is the scheduled time that a run stands for. Its outcome records that it was skipped, or
+//! which run it had and whether that succeeded. A run of any cause updates the outcome, so "has this date
+//! succeeded?" has one answer for schedules, backfills and downstream jobs.
+//!
+//! A date can run with several sets of parameter values, and has one outcome for each [`ParamsKey`], the hash
+//! of the values that differ from the defaults. The "main" outcome, in the table `outcomes`, stands for the
+//! date as a whole, and the rest are in `other_outcomes`. It is that of the defaults if they have run, and
+//! otherwise the worst: if `region=eu` has succeeded and `region=us` has failed, the date has failed.
+//!
+//! Two kinds of runs are special. The date of an "ad hoc" run is merely the time of its request. A "variant"
+//! has other values than the job's automatic runs get, and never becomes the main outcome of a regular date.
 
 pub(super) mod join;
 pub(super) mod record;
@@ -94,8 +102,11 @@ impl State {
         Some(run_command(&self.job(job).name, date, values_of(self, job, outcome)))
     }
 
-    /// Returns true if a backfill has nothing to do for a date. If only the job's downstream jobs lack a run, the backfill
-    /// still requests one, which admission skips and which then triggers them.
+    /// Returns true if a backfill has nothing to do for a date.
+    ///
+    /// A date that has succeeded still needs work if its run did not trigger downstream jobs, and one of them
+    /// lacks the date. The backfill then requests a run, which is skipped as redundant but triggers those
+    /// jobs.
     pub fn is_backfilled(&self, job: JobHandle, date: Timestamp, no_downstream: bool) -> bool {
         let lacks_run = |downstream: JobHandle| {
             let record = self.job(downstream);
@@ -174,6 +185,8 @@ pub(crate) fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus 
         return DateStatus::Succeeded;
     }
 
+    // A run that ended without ever starting leaves its date missing. A run without a record was compacted,
+    // so it has finished, and the outcome says that it did not succeed.
     match state.run_with_id(id).map(|run| state.run(run)) {
         Some(Run { state: RunState::Ended { .. }, started: None, retries: None, .. }) => DateStatus::Missing,
         Some(Run { state: RunState::Ended { .. }, .. }) | None => DateStatus::Failed(id),
@@ -214,7 +227,9 @@ pub(crate) fn is_variant(state: &State, run: &Run) -> bool {
         return false;
     }
 
-    // Inherited values are the ordinary case after a job that has parameters and runs only on request.
+    // A triggered run inherits its values. If an upstream job has parameters and runs only on request,
+    // varying values are the normal way to use the pipeline. The run is a variant only if there is no such
+    // job.
     if matches!(run.cause, RunCause::After(_)) {
         return ancestors(state, run.job)
             .map(|job| state.spec(state.job(job).spec))
@@ -222,7 +237,8 @@ pub(crate) fn is_variant(state: &State, run: &Run) -> bool {
     }
 
     let spec = state.spec(run.spec);
-    // The children of one parent share a logical date.
+    // Chosen values make a variant only if other runs can have the same date: the job's automatic runs, or
+    // other children of the same parent run.
     let shares_date = spec.schedule.is_some() || spec.after.is_some() || run.cause.parent().is_some();
     run.cause.is_explicit() && shares_date
 }
@@ -233,8 +249,8 @@ pub(crate) fn is_dated_variant(state: &State, run: &Run) -> bool {
         return false;
     }
 
-    // A run that stood for its date still does after a retry with a version that has other defaults, and so does a
-    // run that repeats it.
+    // Changing a job's defaults can make an ordinary run's values look like a variant's. The run is not
+    // reclassified if it is already the date's main outcome, or repeats an outcome that was no variant.
     let main = state.tables.outcomes().get(&(run.job, run.logical_date));
     let repeated = outcome_for(state, run.job, run.logical_date, params_key(state, run));
     main.is_none_or(|main| main.kind != OutcomeKind::Run(run.id))

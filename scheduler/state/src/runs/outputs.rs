@@ -1,5 +1,14 @@
 //! Reads the outputs of a step. Sizing an array and rendering a template both go through `StepOutput`, so
 //! they agree on which values exist and which task each belongs to.
+//!
+//! A step is one entry of a job's `tasks` within a run, with a task for each array index. Each task can write
+//! a list of values for a key, and the step's output is those lists in index order. If three tasks write `a,
+//! b`, nothing and `c`, an array over the output has three tasks, and its index 2 gets value 0 of task 2.
+//! Small lists are "inline" in the state, and large ones are pages in the blob store.
+//!
+//! Every task of such an array has to find its value, and scanning the lists each time would be quadratic. An
+//! index therefore counts the values in aligned blocks of 64 and 4,096 tasks, which `position` skips as a
+//! whole.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -266,6 +275,8 @@ impl<'a> StepOutput<'a> {
             usize::try_from(count).unwrap_or(usize::MAX)
         };
 
+        // `length` is the number of values in the tasks before `task`. When not even one task can be skipped
+        // without passing `index`, that task has the value.
         let mut task = 0;
         let mut length = 0;
         while task < self.step.size {

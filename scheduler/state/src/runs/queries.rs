@@ -1,4 +1,12 @@
 //! Lookups of jobs, specs, runs, steps, tasks and attempts.
+//!
+//! A run is one execution of a job. It has a step for each entry of the spec's `tasks`, a step has a task for
+//! each array index, and an attempt is one execution of a task on a node. The accessors that return a plain
+//! reference panic if the record is missing, so they are for handles that come from the same state.
+//!
+//! Not every task has a record. Records are created in index order as they are needed, and `Step::opened`
+//! counts them. After a run has finished, successful array tasks may be compacted to a `DoneTask`. Retrying a
+//! whole step gives it new task handles, and `previous_tasks` leads to the old ones.
 
 use std::sync::Arc;
 
@@ -15,7 +23,8 @@ use berth_types::time::Millis;
 
 use crate::{State, hooks};
 
-/// How long an attempt may stay frozen. It keeps its memory and its locks in other systems meanwhile.
+/// How long a node that has lost contact with the servers may keep an attempt frozen (suspended) instead of
+/// stopping it. The attempt keeps its memory and its locks in other systems meanwhile.
 const FREEZE_LIMIT: Millis = Millis(3_600_000);
 
 impl State {
@@ -82,8 +91,10 @@ impl State {
         let job = self.spec(self.run(step.run).spec);
         let spec = &job.tasks[usize::from(step.position)];
         let rule = match &spec.program {
-            // The replacement rule decides when to give up on an instance.
+            // A service's instance keeps serving, and the service's reconciler decides when to replace it.
             _ if job.service.is_some() && !hooks::is_singleton(job) => OnDisconnect::KeepRunning,
+            // The destination has conditional writes, so an old attempt cannot overwrite its replacement's
+            // data.
             ProgramSpec::Transfer(transfer) if transfer.is_fenced() => OnDisconnect::Replace,
             // A wait task only polls for a condition, so running it twice is harmless.
             ProgramSpec::Wait(_) => OnDisconnect::Replace,

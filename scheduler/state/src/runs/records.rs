@@ -1,4 +1,8 @@
 //! The changes that other subsystems make to the records of jobs, runs, steps and tasks.
+//!
+//! Only the `runs` subsystem can write these tables. Notifications, services, triggers, lineage and the
+//! recovery after a restore from a backup keep some of their state in the same records, and change it through
+//! these functions.
 
 use std::sync::Arc;
 
@@ -63,7 +67,8 @@ pub(crate) fn renumber_attempt(cx: &mut Change<'_>, attempt: AttemptHandle, repo
 
     tables::tasks::update(cx.state, task, |task| {
         task.attempts = number;
-        // Nothing shows that a service's earlier attempts were consecutive crashes.
+        // `uncounted` attempts are not held against the task. Nothing shows that a service's earlier attempts
+        // were consecutive crashes, so exempt all of them.
         if is_service {
             task.uncounted = number - 1;
         }
@@ -132,6 +137,8 @@ pub(crate) fn assume_succeeded(cx: &mut Change<'_>, handle: StepHandle, downstre
 
     if !cx.state.step(handle).is_ended() {
         tables::steps::update(cx.state, handle, |step| {
+            // The counters must add up to the step's size, and tasks that never got a record count as failed.
+            // The step's state and its mark override that count.
             step.failed = step.size - step.succeeded - step.skipped;
             step.first_failure = None;
             step.blocked = 0;

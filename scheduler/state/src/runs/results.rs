@@ -1,6 +1,17 @@
 //! The evaluator: decides from the results of its upstream tasks whether a step or an item starts (`docs/adr/0135`).
 //!
 //! First runs, retries and marks all use `decide` and `decide_item`.
+//!
+//! A step is one entry of a job's `tasks` within a run, and an item is one index of a step that is an array.
+//! A step's trigger rule, such as `all_success` or `one_success`, maps the counts of its upstream results to
+//! a decision: start, or end without running. This module computes the counts, and changes nothing.
+//!
+//! `decide` says whether a step opens. If the step follows an array item by item (`after_each`), it opens as
+//! soon as that array has, and `decide_item` then applies the rule to each index.
+//!
+//! A group of tasks has two synthetic steps: an entry, which must succeed before its members start, and an
+//! exit, which combines their results. A failure is "tolerated" if `allow_failure` covers it, and a "mark" is
+//! a result that a user has set by hand.
 
 use berth_types::job_spec::{
     AllowFailure, ResultCounts, StepResult, TaskRole, TaskSpec, Trigger, TriggerDecision,
@@ -14,6 +25,9 @@ use crate::{State, hooks};
 /// Applies the trigger rule of a step that has not opened. Returns `None` while unfinished tasks can change the decision.
 pub(super) fn decide(state: &State, step: &Step) -> Option<TriggerDecision> {
     let spec = state.task_spec(step);
+
+    // A member of a group waits for the group's entry, and does not run unless that has succeeded. An entry
+    // with a result for each item is left to `decide_item`.
     if let Some(entry) = state.entry_of(step).filter(|entry| entry.has_one_result())
         && let Some(decision) = closed_gate(entry.result(state.task_spec(entry))?)
     {
@@ -39,7 +53,8 @@ pub(super) fn decide(state: &State, step: &Step) -> Option<TriggerDecision> {
             return Some(TriggerDecision::Start);
         }
     } else if step.waits_for > 0 && !is_skipped_without_services(state, step) {
-        // A failure in an unfinished array may yet be tolerated.
+        // Some upstream steps are unfinished, but the results so far may already decide the rule. A rule that
+        // fails on any failure must ignore unfinished arrays, because their failures may yet be tolerated.
         let known = dependency_steps(state, step)
             .filter(|upstream| is_settled(upstream) || !spec.trigger.forbids_failure());
         return spec.trigger.decide_early(known.map(|upstream| results_for(state, spec, upstream)).sum());
@@ -106,7 +121,8 @@ fn upstream_results(state: &State, step: &Step) -> ResultCounts {
 /// Tallies the results of a step's finished tasks as the trigger rule of `reader` counts them.
 pub(super) fn results_for(state: &State, reader: &TaskSpec, step: &Step) -> ResultCounts {
     if step.was_ready && reader.role == TaskRole::Main {
-        // A later failure of the service stops its users directly.
+        // The step is a service, and becoming ready is its success. If it fails later, the tasks that use it
+        // are stopped directly, not through their trigger rules.
         return ResultCounts::one(StepResult::Succeeded);
     }
 
@@ -124,7 +140,8 @@ pub(super) fn results_for(state: &State, reader: &TaskSpec, step: &Step) -> Resu
     if reader.role == TaskRole::OnFailure && spec.role == TaskRole::Main && spec.service.is_none() {
         results_for_failure_handler(state, step, counts)
     } else if spec.service.is_some() && reader.role != TaskRole::Main {
-        // The release of a service says nothing about the run's work.
+        // A service succeeds by being stopped when it is no longer needed. `on_failure` and `finally` tasks
+        // must not take that for successful work.
         ResultCounts { succeeded: 0, ..counts }
     } else if step.tolerated {
         reader.trigger.tolerate(counts)
@@ -140,7 +157,8 @@ fn results_of_checked_failure(state: &State, reader: &TaskSpec, step: &Step) -> 
         return None;
     }
 
-    // The check stands for the task, whose own failure must start a fallback.
+    // Downstream steps depend on the check instead of on the task. If the task has failed, the check has
+    // merely not run. Report the task's failure, so that a rule that responds to failures sees it.
     if step.is_ended() && checked.state == StepState::Failed && !checked.tolerated {
         return Some(ResultCounts::one(results_for(state, reader, checked).overall()));
     }
@@ -220,10 +238,11 @@ pub(super) fn has_item_failed(state: &State, step: &Step, index: u32) -> bool {
 
 /// Returns why the task with an index below `step.opened` ended, or `None` if it has not, or is about to be retried.
 pub(super) fn item_end_reason<'a>(state: &'a State, step: &Step, index: u32) -> Option<&'a EndReason> {
-    // Only successful tasks are compacted.
+    // A missing record was compacted, which happens only to successful tasks.
     let Some(task) = state.tables.tasks().get(step.task(index)) else { return Some(&EndReason::Succeeded) };
     let TaskState::Ended(reason) = &task.state else { return None };
 
+    // A retry requeues failed tasks in index order, over several log entries, and has got as far as `from`.
     let is_before_retry =
         step.retries.as_ref().is_some_and(|retries| retries.remaining > 0 && index >= retries.from);
     if is_before_retry && reason.is_failure() { None } else { Some(reason) }

@@ -1,5 +1,13 @@
 //! Retention of finished runs: its settings, compaction of runs and array tasks, and expiry of summaries.
 //!
+//! The replicated state is held in memory, so a finished run shrinks in three stages:
+//!
+//! 1. After a minute, `compact_step` replaces the records of successful array tasks with small `DoneTask`s.
+//!    The run can still be retried.
+//! 2. After its retention period, or earlier if finished runs use too much memory, `compact_run` replaces the
+//!    run and its "details" (steps, tasks and attempts) with a summary.
+//! 3. The summary is deleted after 90 days, or earlier if there are too many.
+//!
 //! Records are only ever deleted by replicated commands, so all members agree on which ones exist.
 
 #[cfg(test)]
@@ -111,6 +119,8 @@ pub(crate) fn compact_run(cx: &mut Change<'_>, handle: RunHandle) {
         spend_on_steps(cx, handle);
     }
 
+    // Delete from the end, lowering `Run::steps` and `Step::opened` along the way. They then tell a later log
+    // entry where to continue if this one runs out of budget.
     for step in run.step_handles().collect::<Vec<_>>().into_iter().rev() {
         if !remove_step(cx, handle, step) {
             cx.arm(cx.now, Timer::CompactRun(handle));
@@ -338,6 +348,9 @@ impl State {
     /// their memory limit, the tenant that holds the most loses its oldest successful runs first.
     pub(crate) fn next_to_compact(&self) -> Option<(Timestamp, RunHandle)> {
         let retention = self.retention();
+
+        // After a jump of the clock, expiry by age pauses, so that a wrong clock can be corrected before it
+        // deletes runs.
         let held_until = self.tables.header.clock.gap.map_or(Timestamp(0), TimeGap::held_until);
 
         let by_age = [(false, retention.succeeded), (true, retention.failed)];

@@ -1,6 +1,11 @@
 //! The `RetryRun` command: discards some results of a run, and lets the evaluator continue from the rest
 //! (`docs/adr/0135`). A finished run goes through admission again.
 //!
+//! A step is one entry of the job's `tasks` within a run, and an item is one index of an array. A retry
+//! changes the run in place. `Plan::new` first chooses an action for each step without modifying anything,
+//! and `restart_run` then carries them out. From there, the evaluator applies the same trigger rules as in a
+//! first run to decide what starts. The effect on each step is:
+//!
 //! ```text
 //!   step succeeded            unchanged
 //!   some of its tasks failed  reopens; only the failed tasks get new attempts
@@ -8,6 +13,10 @@
 //!   step never opened         waits for its upstream steps again
 //!   retried in full           also waits; its tasks get new records and its outputs are deleted
 //! ```
+//!
+//! An array can have more failed tasks than one Raft log entry may requeue. A reopened step therefore records
+//! how many are left (`to_retry`) and the index reached, and a timer calls `continue_retry` until none is
+//! left.
 
 mod kept;
 pub(super) mod mark;
@@ -297,6 +306,8 @@ fn discard_result(cx: &mut Change<'_>, step: StepHandle, index: u32) {
 fn reopen_step(cx: &mut Change<'_>, handle: StepHandle) {
     let is_per_item = cx.state.task_spec(cx.state.step(handle)).flow.is_per_item();
     tables::steps::update(cx.state, handle, |step| {
+        // `failed` includes the indexes from `opened` on, which never got a record. Resetting the counter
+        // makes those wait again. Only the failed tasks with a record have to be requeued one by one.
         let with_record = step.failed - (step.size - step.opened);
         step.state = StepState::Open;
         step.times = StepTimes::default();
@@ -416,8 +427,11 @@ pub(super) fn ready_failed_tasks(cx: &mut Change<'_>, handle: StepHandle) -> boo
     left == 0
 }
 
-/// Discards the results that an item got downstream of its failure in `origin`. Other failures of the item are left
-/// to the scans of their own steps. This is one unit of work, so that a cancellation leaves no stale result.
+/// Requeues an item in the arrays that follow `origin` item by item, because it is being retried in `origin`.
+///
+/// Only successes and skips are discarded here. Where the item has failed downstream too, that step's own
+/// `ready_failed_tasks` requeues it. This ignores the budget: if it were split over log entries, a
+/// cancellation in between could leave results that were derived from the discarded failure.
 fn repeat_item_downstream(cx: &mut Change<'_>, origin: StepHandle, index: u32) {
     let mut pending = item_dependents_of(cx, origin);
     while let Some(handle) = pending.pop() {

@@ -1,4 +1,9 @@
 //! Moves the timestamps in this subsystem's records back, for `ResetClock`.
+//!
+//! Cluster time normally only advances, so a leader with a wrong clock can leave it far in the future. An
+//! operator then resets it. `Shift` holds the new time (`to`) and the distance (`by`), and maps both the
+//! times of past events and pending deadlines. Logical dates, the scheduled times that runs stand for, are
+//! not moved.
 
 use std::sync::Arc;
 
@@ -12,8 +17,10 @@ use super::tables;
 use crate::hooks;
 use crate::store::{Change, Shift};
 
-/// A timeout that has fired may lie in the future again. It must then fire again, to end the tasks that were
-/// requeued in between.
+/// Arms the timeouts of the active runs again after a reset.
+///
+/// A timeout that has already fired may now lie in the future, so its run can requeue tasks. It must fire a
+/// second time to end those.
 pub(crate) fn rearm_run_timeouts(cx: &mut Change<'_>, now: Timestamp) {
     for (_, handle) in cx.state.index.active_runs().clone() {
         let run = cx.state.run(handle);
@@ -26,8 +33,11 @@ pub(crate) fn rearm_run_timeouts(cx: &mut Change<'_>, now: Timestamp) {
     }
 }
 
-/// Moves a schedule's cursor back, and forgets the future times that were skipped. Those that ran keep their
-/// outcomes, which is what prevents a second run. The cursor therefore stays after every evicted outcome.
+/// Moves a job's timestamps back, including its cursor, the last scheduled time that it has processed.
+///
+/// The schedule will pass the times after the new cursor again. Those that were skipped are forgotten, so
+/// that they can run. Those that ran keep their outcomes (recorded results), which is what prevents a second
+/// run. An evicted outcome cannot do that, so the cursor never moves before `evicted_until`.
 pub(crate) fn rewind_job(cx: &mut Change<'_>, handle: JobHandle, shift: Shift) {
     let job = cx.state.job(handle);
     let last = shift.to.max(job.evicted_until.unwrap_or_default());
@@ -43,7 +53,8 @@ pub(crate) fn rewind_job(cx: &mut Change<'_>, handle: JobHandle, shift: Shift) {
         }
     }
 
-    // The cursor passes these times again, which counts them again.
+    // A schedule with `count` fires a limited number of times. Give back the times that the cursor will pass
+    // again, or they would be deducted twice.
     let refund = |remaining: Option<u32>| Some(remaining?.saturating_add(passed).min(count?));
     update_schedule(cx, handle, |job| {
         if let Some(cursor) = job.cursor.filter(|cursor| cursor.last > last) {

@@ -2,6 +2,12 @@
 //! stopping, timeouts and user IDs.
 //!
 //! A run's ID is a hash of its cause, so a repeated request never creates a second run.
+//!
+//! A run is one execution of a job. Its cause is what requested it, such as a user, a schedule or an upstream
+//! job, and its logical date is the scheduled time that it stands for. `request_run` creates it in the
+//! waiting state, with one step for each entry of the spec's `tasks`, and admission decides when it starts.
+//! When its last step has finished, `end_run` records the result as the outcome of its date and wakes
+//! whatever waits for it. A cancelled run ends the same way, once its steps have stopped.
 
 pub(super) mod flow;
 pub(super) mod kill;
@@ -296,6 +302,8 @@ pub(crate) fn sweep_step(cx: &mut Change<'_>, handle: StepHandle, reason: &EndRe
                 }
                 end_task(cx, task, reason.clone());
             }
+
+            // A live task without an attempt is a control task, such as an approval or a child run.
             TaskState::Live if cx.state.task(task).latest_attempt().is_none() => {
                 let skips_finally =
                     matches!(cx.state.run(step.run).state, RunState::Cancelling { runs_finally: false, .. });
@@ -343,7 +351,7 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     cx.emit(StateEvent::RunEnded { run: handle, id });
     hooks::run_ended(cx, handle, &reason);
 
-    // An instance has no result that anything could depend on.
+    // A run that is an instance of a service has no result that anything could depend on.
     if cx.state.run(handle).cause.instance_index().is_some() {
         return;
     }
@@ -376,6 +384,8 @@ fn record_date_result(
 ) {
     match *reason {
         EndReason::Succeeded => record_run(cx, handle, true),
+        // The run was redundant. If it became the date's outcome while it waited, record the date as
+        // successful.
         EndReason::Skipped(SkipReason::AlreadySucceeded) if is_outcome(cx, handle) => {
             record_run(cx, handle, true)
         }

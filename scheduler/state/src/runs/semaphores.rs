@@ -2,6 +2,11 @@
 //!
 //! Holdings are part of the index. They are derived from the live attempts and the runs in progress, so no way of
 //! ending either can leak a permit.
+//!
+//! A semaphore is a named number of permits, which limits concurrency across a tenant's jobs. A run holds the
+//! permits that its job asks for while it is in progress, and an attempt (one execution of a task) holds
+//! those of its task. There is no separate acquire or release: run admission and task placement check
+//! `shortages` first, and the `track_` methods then mirror each change of state.
 
 pub(super) mod commands;
 

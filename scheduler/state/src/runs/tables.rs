@@ -1,4 +1,17 @@
 //! The tables that only `runs` writes, with the indexes and charges that follow from their records.
+//!
+//! In the `tables!` macro (`store/schema.rs`), each table begins with the permanent number under which
+//! snapshots store it. The closures return what one record contributes, and are evaluated automatically on
+//! every write:
+//!
+//! - `index` declares a secondary index, and `extend` adds entries to another table's index.
+//! - `charge` counts the record toward its tenant's share of a resource, such as memory.
+//!
+//! The indexes under `joins` depend on more than one record, and the code updates them explicitly.
+//!
+//! A run of a job has a step for each entry of the spec's `tasks`, a step has a task for each array index,
+//! and an attempt is one execution of a task. A finished run is eventually compacted, which leaves only a
+//! summary.
 
 use std::sync::Arc;
 

@@ -1,5 +1,17 @@
 //! The task and attempt lifecycle, including automatic retries. The submodules handle placements, agent reports,
 //! node failures and evictions.
+//!
+//! A task is one array index of a step (an entry of the job's `tasks` within a run), and an attempt is one
+//! execution of it on a node. A placement takes a task from `Ready` to `Live`. When the attempt ends,
+//! `attempt_ended` frees its resources, works out the real reason, and chooses the task's next state:
+//!
+//! - `Ended` after a success, if the run is stopping, or if no retry is left.
+//! - `Backoff`, and later `Ready`, after a failure that the retry policy covers.
+//! - `Ready` if the task was not to blame, as after a preemption or the loss of its node. Such an attempt is
+//!   "uncounted": only `attempts - uncounted` is compared with the retry limit.
+//!
+//! A gang is an array whose tasks must all run at the same time, so one that has to run again restarts them
+//! all.
 
 pub(super) mod eviction;
 mod failure;
@@ -267,6 +279,9 @@ pub(super) fn attempt_ended(cx: &mut Change<'_>, handle: AttemptHandle, result: 
     }
 
     let step = cx.state.task(task).step;
+
+    // `live` still includes this task, so 1 means that it is the last of a restarting gang to stop. This must
+    // be read first, because `set_task_state` may clear `restarting`.
     let has_gang_stopped = cx.state.step(step).restarting && cx.state.step(step).live == 1;
     gang::on_member_ended(cx, step, &next);
     set_task_state(cx, task, next);
@@ -327,12 +342,16 @@ fn effective_reason(cx: &mut Change<'_>, attempt: &Attempt, result: AttemptResul
     let is_service = || cx.state.task_spec(cx.state.step(cx.state.task(attempt.task).step)).service.is_some();
     match (&attempt.state, result.reason) {
         (_, EndReason::NodeLost) => EndReason::NodeLost,
-        // The host has shut down before it heard of the stop, which may be why a peer has failed.
+        // The gang is stopping because a peer has failed, but this attempt's host had shut down before it
+        // heard of that stop. The shutdown may have caused the peer's failure, so report a lost node, which
+        // excuses the peer.
         (AttemptState::Stopping(_), EndReason::Preempted)
             if gang::has_uncounted_failure(cx.state, attempt.task) =>
         {
             EndReason::NodeLost
         }
+
+        // A task that succeeded before the stop signal reached it keeps its success, unless it is a service.
         (AttemptState::Stopping(cause), reason) if result.stopped || !reason.is_success() || is_service() => {
             cause.clone()
         }
@@ -366,7 +385,8 @@ fn next_task_state(
 ) -> TaskState {
     let step = cx.state.step(cx.state.task(handle).step);
 
-    // However its process exits, a run-scoped service succeeds by being released.
+    // A service within a run is "released" and stopped once no task needs it. The reason for the stop is then
+    // its result, whatever its exit code.
     if (step.released || (reason.is_success() && step.was_ready))
         && let Some(cause) = stop_reason(cx, step)
     {
@@ -384,7 +404,8 @@ fn next_task_state(
     }
 
     if let Some(failure) = record_interrupted_start(cx, handle, &reason, source) {
-        // Retries would multiply the crashes. A service must outlive a bad node, so it restarts after its backoff.
+        // Agents have repeatedly died while starting this task, so it may be crashing them, and is not
+        // retried. A service must outlive a bad node, so it restarts after its backoff.
         let is_service = cx.state.task_spec(cx.state.step(cx.state.task(handle).step)).service.is_some();
         return if is_service { apply_retry_policy(cx, handle, failure) } else { TaskState::Ended(failure) };
     }
@@ -434,6 +455,8 @@ fn requeue_uncounted(cx: &mut Change<'_>, handle: TaskHandle) -> TaskState {
     TaskState::Ready
 }
 
+/// Returns the state of a task after a failure that counts toward its retry limit. The caller sets that
+/// state.
 pub(super) fn apply_retry_policy(cx: &mut Change<'_>, handle: TaskHandle, reason: EndReason) -> TaskState {
     tables::tasks::update(cx.state, handle, Task::reset_uncounted_failures);
 
@@ -488,7 +511,8 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
     let step = cx.state.task(handle).step;
     let run = cx.state.step(step).run;
 
-    // The state machine reads a poller's lists, and cannot read blobs.
+    // Large lists are stored as blobs, which the state machine cannot read. A wait task may be polling for
+    // trigger events, and the state machine has to read those from its output.
     if !outputs.large.is_empty()
         && matches!(cx.state.task_spec(cx.state.step(step)).program, ProgramSpec::Wait(_))
     {
@@ -504,7 +528,8 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
 
     let tenant = tenant_of(&cx.state.tables, handle);
     let memory = outputs.memory();
-    // A full share must not undo an approval.
+    // A user's approval must not fail because the tenant's share of memory is full, so it may overdraw the
+    // share.
     let room = if cx.state.task_spec(cx.state.step(step)).approval().is_some() {
         store::check_overdraft(cx.state, tenant)
     } else {

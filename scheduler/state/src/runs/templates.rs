@@ -1,5 +1,9 @@
 //! Job templates and their instances in child tenants (`docs/adr/0115`).
 //!
+//! A template is a job with `for_each_tenant`. It never runs itself, but each child of its tenant gets a
+//! copy, called an instance. The instance's `TemplateLink` records the version and the pause that it has last
+//! received.
+//!
 //! An instance is an ordinary job with the name of its template. This module compares the two, and `instances` removes the
 //! difference. Why an instance is blocked is not stored: readers find out by reconciling it in a copy of the state.
 
@@ -81,6 +85,7 @@ impl State {
     }
 }
 
+/// Returns the next change that a tenant's instance needs, or `None` if it matches its template.
 fn next_instance_action(state: &State, tenant: TenantHandle, name: &str) -> Option<Action> {
     // The erasure of a tenant also removes its instances.
     if state.tenant(tenant).is_deleted() {
@@ -107,6 +112,9 @@ fn next_instance_action(state: &State, tenant: TenantHandle, name: &str) -> Opti
     if link.paused != desired.pause.is_some() {
         return Some(Action::FollowPause { instance, template });
     }
+
+    // The link names another job if the template was recreated or the tenant has a new parent. The instance
+    // is then stopped first, and registered from the new template by the next action.
     if is_enabled && (!desired.enabled || link.job != template) {
         return Some(Action::Stop(instance));
     }

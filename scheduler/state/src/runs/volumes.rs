@@ -1,5 +1,13 @@
 //! Node-local volumes. A volume is bound to the node on which the first task that uses it is placed.
 //! The first service that writes to a volume becomes its owner, and any other writer must say `shared` (ADR 148).
+//!
+//! A volume is a tenant's named directory that outlives runs. Its record is created at placement, before the
+//! directory is, and two flags track what has happened since. `used` means that a task may have written to
+//! it. Until then, a failed start deletes the record, so that the volume is not stuck on a node where its
+//! task cannot run. `exists` means that a task is known to have started with it, so the node must not replace
+//! a missing directory with an empty one.
+//!
+//! A mount is "exclusive" if it is neither read-only nor `shared`.
 
 use std::collections::BTreeSet;
 
@@ -218,6 +226,9 @@ pub(crate) fn transfer_volumes(cx: &mut Change<'_>, from: JobHandle, to: Option<
 }
 
 /// Sets the rank of the volume that a service's index writes to, if it has one of its own, and returns the previous rank.
+///
+/// The rank is the index's place in the order that decides which instances a service keeps when it scales
+/// down. It is saved in the volume when the service is deleted.
 pub(crate) fn swap_volume_rank(
     cx: &mut Change<'_>,
     job: JobHandle,

@@ -1,4 +1,9 @@
 //! The `ControlService` and `DecideServices` commands. They only record what is wanted, and reconciliation does the rest.
+//!
+//! A service is a job whose runs are long-lived instances, each with a stable index. `ControlService` carries
+//! a user's request to scale, restart, promote or roll back. `DecideServices` carries the leader's own
+//! decisions: autoscaling and scheduled restarts. To promote an update is to let it continue past its canary
+//! instances or after a pause.
 
 use std::cmp::Reverse;
 
@@ -47,7 +52,8 @@ pub(crate) fn control_service(
                 return Err(reject("it has no instance with that index; `berth service show` lists them"));
             }
 
-            // A single instance keeps the digest, because it would otherwise differ from the others.
+            // Restarting the whole service resolves its image tag again. A single instance keeps the pinned
+            // digest, because it could otherwise run a different image than the others.
             if index.is_none() {
                 expire_images(cx, job);
             }
@@ -76,6 +82,8 @@ pub(crate) fn control_service(
     Ok(Reply::Done)
 }
 
+/// Applies the leader's decisions. They were made on an earlier state, so one is ignored if the number of
+/// replicas has changed since, the restart has already been requested, or the spec no longer has that policy.
 pub(crate) fn decide_services(cx: &mut Change<'_>, decisions: Vec<ServiceDecision>) -> Reply {
     for decision in decisions {
         if !cx.try_spend() {
@@ -138,7 +146,8 @@ pub(super) fn set_replicas(cx: &mut Change<'_>, job: JobHandle, replicas: u32) {
         (works, instance.leader, instance.is_ready(), !instance.stalled)
     };
     update_service(cx, job, |service| {
-        // A service that is down has no better order than the one that it had before.
+        // The service keeps the first `replicas` indexes of its order, so sort the best to the front. If no
+        // instance is working, their status says nothing about which to keep, and the previous order stays.
         if let Some(survey) = survey
             && survey.instances.iter().any(InstanceStatus::is_working)
         {
@@ -185,6 +194,9 @@ fn promote(cx: &mut Change<'_>, job: JobHandle) {
     });
 }
 
+/// Returns the version and spec to roll back to. Unless the user names one, that is the last stable version
+/// if its task differs from the current one, as during an update, and otherwise the stable version before
+/// that.
 fn rollback_target(
     cx: &Change<'_>,
     job: JobHandle,

@@ -1,9 +1,20 @@
-//! Service discovery: names, their virtual IP addresses, and the live attempts behind them (ADR 121).
+//! Service discovery: host names, their virtual IP addresses, and the live attempts behind them (ADR 121).
 //!
-//! The lower half of the address range belongs to a tenant's services, and is allocated in blocks. The upper half
-//! belongs to each run with services, and is divided among its steps according to its spec. In both halves, a name
-//! such as `web` has the first address, followed by `web-0`, `web-1` and so on. A service has two more in between,
-//! for `web-leader` and `web-replicas` (ADR 125).
+//! This module allocates the addresses, rejects specs whose names or ports are taken, and derives the routes
+//! by which nodes forward traffic. An address is a 16-bit host number, and the range has two halves.
+//!
+//! The lower half belongs to a tenant's long-running services. It is allocated in blocks of 16, which need
+//! not be adjacent. A service `web` that owns the blocks 5 and 9 has these addresses (ADR 125):
+//!
+//! ```text
+//!   name       web   web-leader   web-replicas   web-0 ... web-12   web-13
+//!   position   0     1            2              3     ... 15       16
+//!   host       80    81           82             83    ... 95       144
+//! ```
+//!
+//! The upper half serves the runs of jobs that bring their own `services`. Only the tasks of such a run see
+//! its names, so every run reuses the whole half, and nothing is stored. Each step (an entry of the spec's
+//! tasks) takes one address for its name, followed by one for each of its indexes.
 
 mod ports;
 
@@ -163,11 +174,15 @@ fn indexed_attempts<'a>(state: &'a State, step: &'a Step) -> impl Iterator<Item 
         .take(step.live as usize)
 }
 
+/// Converts live attempts, each paired with its index, to targets. Leaves out the attempts on nodes that have
+/// been replaced or declared dead.
 fn route_targets(state: &State, mut attempts: Vec<(u32, AttemptHandle)>) -> Vec<Target> {
     let node = |attempt| state.node(state.attempt(attempt).node);
     let is_stopping = |attempt| matches!(state.attempt(attempt).state, AttemptState::Stopping(_));
     attempts.retain(|(_, attempt)| node(*attempt).owns_name());
-    // The first attempt of each index gets its name, so prefer one that is on a ready node and is not stopping.
+
+    // An index can have two attempts during a replacement, but a name such as `web-0` leads to only one: the
+    // first in this order. Prefer an attempt that is on a ready node and is not stopping.
     attempts.sort_by_cached_key(|&(index, attempt)| {
         (index, node(attempt).state != NodeState::Ready, is_stopping(attempt), attempt)
     });
@@ -192,8 +207,11 @@ fn route_targets(state: &State, mut attempts: Vec<(u32, AttemptHandle)>) -> Vec<
     attempts.into_iter().map(target).collect()
 }
 
-/// Returns the versions whose ports and names a service holds: the stable one, the current one, and any other release that an
-/// instance still runs. Those with a ready instance are first. Each release has its latest settings.
+/// Returns every spec whose ports and names a service occupies.
+///
+/// During an update, these are the current spec, the last one that was fully rolled out (the stable one), and
+/// any other that an instance still runs. An instance's spec is left out if a listed spec has the same task.
+/// Specs with a ready instance come first, and the stable spec wins a tie.
 fn declared_specs(state: &State, job: JobHandle) -> impl Iterator<Item = &JobSpec> {
     let mut running = BTreeMap::new();
     for (_, run, _) in state.instances_of(job) {
@@ -265,7 +283,8 @@ pub(crate) fn check_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -
 
 /// Rejects a clash between one service's name and the name of another's instance, such as `web-1` beside `web`.
 fn check_instance_names(state: &State, tenant: TenantHandle, name: &str) -> Result<(), Rejection> {
-    // An instance's name is that of its service, a hyphen and digits. A colon sorts right after the digits.
+    // Only two kinds of service can clash with `web-1`: the shorter `web`, and longer ones such as `web-1-0`.
+    // A colon follows `9` in ASCII, so the range `-0` to `-:` covers every suffix that begins with a digit.
     let services = state.tables.address_blocks();
     let shorter =
         name.rsplit_once('-').and_then(|(base, _)| services.get_key_value(&(tenant, base.to_owned())));
@@ -282,7 +301,8 @@ fn check_instance_names(state: &State, tenant: TenantHandle, name: &str) -> Resu
     Ok(())
 }
 
-/// Rejects a new key for a lock that is held, because a second leader could acquire it at once.
+/// Rejects a change of `leader.lock` while an instance holds the old key. Another instance could lock the new
+/// key at once, and the service would have two leaders.
 pub(crate) fn check_leader_lock(
     state: &State,
     tenant: TenantHandle,
@@ -329,12 +349,17 @@ fn check_leader_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Re
     Ok(())
 }
 
-/// Rejects a port that another service of the tenant publishes. Another tenant's service is in the way only if a node
-/// grants the port to both, so publishing a port without a grant keeps nobody from it (ADR 132).
+/// Rejects a spec that publishes a port which another service already publishes.
+///
+/// Within a tenant, any such service conflicts. A service of another tenant conflicts only if some node
+/// permits both tenants to publish the port. Otherwise a tenant could block ports that it cannot even use
+/// (ADR 132).
 fn check_published_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
     let own = state.job_named(tenant, &spec.name);
     let mut wanted: BTreeSet<u16> = spec.published_ports().map(|(_, port)| port).collect();
-    // A node that joined later may grant a port to two services. Neither is then kept from being updated.
+
+    // Check only the ports that this update adds. A node that joined later may have put two existing services
+    // in conflict, and both must remain updatable.
     for (_, port) in own.iter().flat_map(|job| state.spec(state.job(*job).spec).published_ports()) {
         wanted.remove(&port);
     }
@@ -457,6 +482,8 @@ fn run_layout(spec: &JobSpec) -> impl Iterator<Item = (&TaskSpec, u32)> {
     })
 }
 
+/// Returns how many addresses a step takes: one for its name, and one per index. An array whose size is known
+/// only at run time reserves the maximum.
 fn address_count(task: &TaskSpec) -> u32 {
     1 + fixed_count(task).unwrap_or(REPLICAS_MAX).min(REPLICAS_MAX)
 }

@@ -1,4 +1,15 @@
-//! The attempts of service tasks, both instances and run-scoped: their health and retention.
+//! Tracks the health of the attempts of services, as their agents report it.
+//!
+//! Each live attempt of a service has a health record from its placement to its end. Its node restarts a
+//! crashed process within the same attempt, so the number of exits in a report identifies the process that it
+//! is about.
+//!
+//! Two kinds of service differ in what happens to an attempt that stays unready for too long:
+//!
+//! - A run-scoped service supports the tasks of one run. A timer in this module stops its attempt.
+//! - An instance (a replica of a `kind: Service`) has no such timer. Reconciliation replaces it instead.
+//!
+//! A service can be restarted indefinitely, so this module also deletes the records of its oldest attempts.
 
 use berth_types::command::HealthReport;
 use berth_types::command::event::StateEvent;
@@ -67,7 +78,8 @@ pub(crate) fn mark_ready_if_unchecked(cx: &mut Change<'_>, attempt: AttemptHandl
     let service = cx.state.task_spec(cx.state.step_of_attempt(attempt)).service.as_ref();
     let is_unchecked = service.is_some_and(|service| service.health.check == HealthCheck::Running);
 
-    // The report of a crash can overtake that of the start.
+    // The report of a crash can arrive before the report of the start. The late start must not mark the
+    // crashed process as ready.
     if is_unchecked && health.status.crashes.is_none() {
         set_health(cx, attempt, HealthStatus { ready: true, ..health.status.clone() });
     }
@@ -80,7 +92,8 @@ fn set_health(cx: &mut Change<'_>, attempt: AttemptHandle, mut status: HealthSta
         return;
     };
 
-    // A delayed report must not give an earlier process its access to locks back.
+    // Ignore a delayed report about an earlier process. Only the process that matches the recorded number of
+    // exits may use the service's locks, so that number must never decrease.
     if status.exits() < before.status.exits() {
         return;
     }
@@ -107,7 +120,11 @@ fn set_health(cx: &mut Change<'_>, attempt: AttemptHandle, mut status: HealthSta
     cx.emit(StateEvent::HealthChanged { attempt, node: cx.state.attempt(attempt).node });
 }
 
-/// Disarms the deadline of an unready attempt, or forgets the crashes before one that has been ready for long.
+/// Settles the period that an attempt's health record describes. Call this before replacing or deleting the
+/// record.
+///
+/// If the attempt was unready, its deadline is disarmed. If it was ready for at least `Restart::RESET_AFTER`,
+/// it has recovered, and its count of consecutive crashes is reset.
 fn end_health_period(cx: &mut Change<'_>, attempt: AttemptHandle) {
     if let Some(at) = health_deadline(cx.state, attempt) {
         cx.disarm(at, Timer::Health(attempt));
@@ -139,7 +156,10 @@ pub(crate) fn check_health_deadline(cx: &mut Change<'_>, attempt: AttemptHandle)
     }
 }
 
-/// Returns the end of a task's next backoff, if a restart would run a backup's spec on a newer version's volume.
+/// Returns until when a task must postpone its restart, or `None` if it may restart.
+///
+/// After a restore, an instance may run a version that is newer than the backup (`unknown_spec`). A restart
+/// would use the backup's older spec, which is unsafe on a volume that the newer version has written to.
 pub(crate) fn restart_hold(cx: &Change<'_>, task: TaskHandle) -> Option<Timestamp> {
     let step = cx.state.step(cx.state.task(task).step);
     let instance = cx.state.tables.service_instances().get(&(slot_of(cx.state.run(step.run))?, step.run))?;

@@ -1,4 +1,8 @@
 //! Invariants for services: unique indexes, the disruption budget, and no lost wakeups.
+//!
+//! The property tests and the simulation check them after commands. Each replica of a service has a stable
+//! index, and the run that fills an index is an instance. The run that replaces an instance is its successor.
+//! The disruption budget, `max_parallel`, limits how many indexes Berth itself may take down at once.
 
 mod kv;
 
@@ -19,6 +23,7 @@ use super::{
 use crate::State;
 use crate::store::{Check, ensure};
 
+/// Checks that this subsystem's tables have no missing or orphaned records.
 fn records_match(state: &State) -> Check {
     let tables = &state.tables;
     let jobs = tables.jobs().iter().filter(|(_, job)| !job.deleted && state.spec(job.spec).service.is_some());
@@ -74,12 +79,15 @@ fn instances_share_their_images(state: &State) -> Check {
 /// Checks that an index has at most one instance and one successor, which run together only if both allow it.
 fn indexes_are_unique(state: &State) -> Check {
     for (&((job, index), _), _) in state.tables.service_instances().iter() {
-        // A backup lists attempts as live that ended before their successors started.
+        // After a restore, ignore the runs that are being cancelled. The backup may list their attempts as
+        // live although they ended before their successors started.
         let counts = |run: &RunHandle| state.restore().is_none() || !is_draining(state, *run);
         let runs: Vec<_> =
             runs_of_index(state, job, index).filter(counts).map(|run| state.run(run)).collect();
 
         let started = || runs.iter().filter(|run| !matches!(run.state, RunState::Waiting(_)));
+
+        // Two runs must not overlap if either is a singleton, or if both write to a volume.
         let is_exclusive = started().any(|run| is_singleton(state.spec(run.spec)))
             || started().all(|run| state.spec(run.spec).tasks[0].writes_volume());
         let is_unique = runs.len() <= 2 && (started().count() <= 1 || !is_exclusive);
@@ -88,7 +96,8 @@ fn indexes_are_unique(state: &State) -> Check {
     Ok(())
 }
 
-/// Checks that the replacement rule has nothing to do for a service that nothing will wake.
+/// Checks for lost wakeups: if no work item or timer is going to reconcile a service, then reconciling it now
+/// must find nothing to do.
 fn idle_services_are_reconciled(state: &State) -> Check {
     if !state.tables.work_items().is_empty() || state.is_frozen() {
         return Ok(());
@@ -119,7 +128,8 @@ fn idle_services_are_reconciled(state: &State) -> Check {
     Ok(())
 }
 
-/// Checks that only a replacement interrupts a ready index, and that one with data leaves at most `max_parallel` down.
+/// Checks that a command takes down a ready index only to replace its instance. If the instance writes to a
+/// volume, at most `max_parallel` indexes may be down afterwards.
 pub(crate) fn disruptions_stay_within_budget(before: &State, after: &State) -> Check {
     for (&job, service) in after.tables.services().iter().filter(|(job, _)| before.service(**job).is_some()) {
         let limit = max_parallel(before, job).max(max_parallel(after, job));
@@ -130,6 +140,8 @@ pub(crate) fn disruptions_stay_within_budget(before: &State, after: &State) -> C
         }
 
         for (index, run, _) in after.instances_of(job).filter(|(index, ..)| wanted.contains(index)) {
+            // Cancelling a ready run is no interruption if it was itself a successor that is being withdrawn,
+            // or if a ready successor takes over.
             let is_interrupted = is_cancelled_while_ready(before, after, run)
                 && predecessor(before, run).is_none()
                 && successor(after, run).and_then(|successor| ready_attempt(after, successor)).is_none();

@@ -1,4 +1,14 @@
-//! Queries and rules for the sessions and keys of services (`docs/adr/0123`). `services/kv/commands.rs` changes them.
+//! A key-value store with sessions and locks for each service, modeled on Consul's (`docs/adr/0123`).
+//!
+//! The instances of a service use it to coordinate, for example to elect a leader. An instance creates a
+//! session and locks keys with it. When the session ends, its keys are unlocked or deleted. A service's
+//! sessions and keys together are its key space, whose size is limited.
+//!
+//! Each change to a key takes a revision from one cluster-wide counter, so that a reader can tell whether its
+//! result has changed. A deleted key leaves no tombstone. Instead, the key space remembers the revision of
+//! its last deletion, and reads of a prefix or of a missing key report at least that revision.
+//!
+//! This file has the reads and the storage primitives. `services/kv/commands.rs` applies the writes.
 
 pub(super) mod commands;
 
@@ -13,7 +23,8 @@ use berth_types::time::{Millis, Timestamp};
 use super::{leader_spec, slot_of, tables};
 use crate::{State, Tables};
 
-/// What a key or a session counts in addition to its text. This also bounds how many of them a command visits.
+/// The fixed size charged for each key or session, on top of its text. Because a key space has a size limit,
+/// this also bounds the number of records that a command can visit.
 const RECORD_BYTES: u64 = 512;
 /// After a restore, sessions that the backup lacks are assumed to have had at least this TTL. It is Patroni's default.
 const UNKNOWN_TTL: Millis = Millis::from_secs(15);
@@ -98,6 +109,8 @@ impl State {
         if self.are_locks_suspended(job, now) {
             return Err(Rejection::LocksSuspended);
         }
+        // A process with `n` predecessors is accepted only while exactly `n` exits are recorded. Recording an
+        // exit ends the sessions of the exited process, so a new process cannot inherit its locks.
         if restarts != self.exits(attempt) {
             return Err(Rejection::NotCurrentProcess);
         }
@@ -171,6 +184,7 @@ pub(super) fn lock_holder(state: &State, job: JobHandle, key: &str) -> Option<At
     state.tables.attempts().get(attempt)?.is_live().then_some(attempt)
 }
 
+/// Returns the revision at which a service last deleted a key, or 1 if it never has.
 fn last_deletion(state: &State, job: JobHandle) -> u64 {
     state.tables.key_space(job).deleted.max(1)
 }
@@ -252,6 +266,7 @@ fn insert_session(state: &mut State, job: JobHandle, session: Session) -> Sessio
 
 /// Ends the sessions of a service that `is_ending` selects, and releases or deletes the keys that they hold.
 fn remove_sessions(state: &mut State, job: JobHandle, is_ending: impl Fn(SessionId, &Session) -> bool) {
+    // Collect the keys that the ending sessions hold, each with its unlocked entry, or `None` to delete it.
     let held = state.tables.keys_of(job, "").filter_map(|(key, entry)| {
         let id = entry.session?;
         let session = state.tables.sessions().get(&(job, id)).filter(|session| is_ending(id, session))?;
@@ -280,6 +295,7 @@ pub(crate) fn end_restored_sessions(state: &mut State) {
         remove_sessions(state, job, |_, _| true);
         tables::services::update(state, &job, |service| {
             if service.leadership.holder.take().is_some() {
+                // Proxies use `since` as the leader's term, so it must increase with every change.
                 service.leadership.since = now.max(service.leadership.since + Millis(1));
             }
         });

@@ -1,4 +1,11 @@
-//! Queries for placing services (`docs/adr/0119`).
+//! Read-only queries about where the tasks of services may run (`docs/adr/0119`).
+//!
+//! Several of them concern kept capacity: room that is set aside on a node for a service's task that is about
+//! to start or restart there, so that queued tasks cannot take it first. The step (the entry of a run's
+//! tasks) for which the room is set aside is its keeper.
+//!
+//! An instance is the run that fills one replica index of a service. A cordoned node accepts no new
+//! placements, but its services may restart in place.
 
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, StepHandle};
 use berth_types::model::Step;
@@ -29,6 +36,7 @@ pub(super) fn has_room(state: &State, step: &Step, node: NodeHandle) -> bool {
 impl State {
     /// Returns true if a live attempt belongs to an instance or to a run-scoped service.
     pub fn is_service_attempt(&self, attempt: AttemptHandle) -> bool {
+        // Exactly the live attempts of services have a health record.
         self.tables.health().get(&attempt).is_some()
     }
 
@@ -37,8 +45,10 @@ impl State {
         self.is_service_attempt(attempt) && self.pinned_node(self.step_of_attempt(attempt).run).is_some()
     }
 
-    /// Returns true if `distinct` keeps a step's tasks off a node. An instance conflicts with the other indexes of its
-    /// service, but not with the run that it replaces.
+    /// Returns true if a step allows only one task per node (`distinct`), and this node already has one.
+    ///
+    /// An instance conflicts with the other indexes of its service, but may share a node with the run that it
+    /// replaces, which has the same index. Any other task conflicts only with tasks of the same step.
     pub fn violates_distinct(&self, step: &Step, node: NodeHandle) -> bool {
         let run = self.run(step.run);
         let conflicts = |other: &Step| match run.cause.instance_index() {

@@ -1,6 +1,17 @@
-//! Reconciles services: carries out the replacement rule, and maintains the records of instances.
+//! The reconciliation loop of services, which creates and stops instances until a service matches its spec.
 //!
-//! Every event that concerns a service queues one [`WorkItem::Reconcile`], whose cost is linear in its instances.
+//! An instance is the run that fills one replica index of a service. Every event that concerns a service
+//! queues one [`WorkItem::Reconcile`]. That calls `reconcile_service`, whose cost is linear in the number of
+//! instances:
+//!
+//! 1. Take a `Survey`, a snapshot of the desired and the actual instances.
+//! 2. Record the progress of instances and of the current update. If that changes anything, the survey is out
+//!    of date, so queue the service again and stop.
+//! 3. Carry out the actions that `replacement::plan` derives from the survey.
+//! 4. Arm a timer for the next deadline.
+//!
+//! "Budget" in this file is the work that one log entry may do. Loops that exhaust it continue in a later
+//! entry.
 
 use std::collections::BTreeMap;
 
@@ -96,11 +107,15 @@ pub(crate) fn reconcile_later(cx: &mut Change<'_>, job: JobHandle) {
     }
 }
 
+/// Schedules a pass over all services. The time is rounded up, so that a burst of node events arms the same
+/// timer.
 fn wake_node_dependent_services_later(cx: &mut Change<'_>) {
     cx.arm(Timestamp(cx.now.0.next_multiple_of(NODE_CHANGES_MS)), Timer::PerNodeServices(JobHandle(0)));
 }
 
 /// Queues the services that any node can concern: those that are `per_node`, or that have an instance to place.
+///
+/// The pass begins at the job `from`. If the budget runs out, a timer resumes it at the next job.
 pub(crate) fn wake_node_dependent_services(cx: &mut Change<'_>, from: JobHandle) {
     let services = cx.state.tables.services().clone();
     for (&job, _) in services.range(from..) {
@@ -143,8 +158,10 @@ pub(crate) fn reconcile_service(cx: &mut Change<'_>, job: JobHandle) {
     cx.spend_on_reads(survey.reads);
 }
 
-/// Marks healthy instances as proven, and gives up on the lost instances that are no longer needed. Returns true if
-/// anything changed.
+/// Marks instances that have become healthy as `proven`, and stops waiting for cancelled instances on lost
+/// nodes.
+///
+/// Returns true if the caller needs a new survey, because something changed or the budget ran out.
 fn record_progress(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) -> bool {
     let mut changed = false;
     for instance in &survey.instances {
@@ -157,7 +174,9 @@ fn record_progress(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) -> bool
             && instance.may_abandon
         {
             runs::lose_attempt(cx, attempt);
-            // A replaced node is removed with its last attempt.
+
+            // If another host has taken over the node's name, the node is removed once its last attempt has
+            // ended. Have the timer check for that.
             cx.arm(cx.now, Timer::Evacuate(node));
         } else if instance.healthy && !instance.proven {
             update_instance_record(cx, instance.run, |record| record.proven = true);
@@ -196,7 +215,9 @@ fn carry_out(cx: &mut Change<'_>, job: JobHandle, survey: &Survey, action: Actio
             runs::check_room_for_run_of(cx.state, job)?;
             if let Some(new) = create_instance(cx, job, index, survey.slots[&index], None) {
                 runs::admit(cx, new);
-                // Queued tasks must not fill a new node first.
+
+                // Reserve room for the first `per_node` instance on a node. Otherwise queued tasks could fill
+                // a new node before the instance is placed.
                 if let Some(node) = survey.slots[&index].node
                     && predecessor(cx.state, new).is_none()
                 {
@@ -205,7 +226,8 @@ fn carry_out(cx: &mut Change<'_>, job: JobHandle, survey: &Survey, action: Actio
             }
         }
         Action::Replace { index, old, cause, overlap, replaces_ready_on } => {
-            // A replacement needs room only for a while, and a full share must not block a drain.
+            // A replacement may exceed the tenant's share of state memory somewhat. The second run is
+            // temporary, and a tenant at its limit must not block the drain of a node.
             store::check_overdraft(cx.state, tenant)?;
             runs::check_finished_runs(cx.state, tenant)?;
 
@@ -375,7 +397,11 @@ pub(crate) fn update_leader(cx: &mut Change<'_>, job: JobHandle) {
     cx.emit(StateEvent::LeaderChanged { job, index });
 }
 
-/// Returns the order of indexes that a deleted service has left with its volumes, so that a new one starts on the current ones.
+/// Returns the order in which a new service should fill its indexes.
+///
+/// `remove_service` stores each index's rank on its volumes, with the last leader first. If the service is
+/// created again, this reads and clears those ranks, so that it starts on the volumes with the current data.
+/// The result is empty if no volume has a rank.
 pub(super) fn recover_index_order(cx: &mut Change<'_>, job: JobHandle) -> Vec<u32> {
     let ranks: BTreeMap<u32, u32> = (0..REPLICAS_MAX)
         .filter_map(|index| Some((index, runs::swap_volume_rank(cx, job, index, None)?)))
@@ -437,7 +463,10 @@ pub(crate) fn may_adopt_run(cx: &Change<'_>, job: JobHandle, cause: RunCause, is
         && runs_of_index(cx.state, job, index).all(is_older)
 }
 
-/// Makes a recreated run, which `node` has run with `version`, the instance of its index.
+/// Makes a run that was recovered after a restore the instance of its index, and cancels the older instances.
+///
+/// `node` has reported the run with the job version `version`. If the backup lacks that version, the rollout
+/// is paused, so that the instance is not automatically replaced with the backup's older spec.
 pub(crate) fn adopt_instance(cx: &mut Change<'_>, handle: RunHandle, node: NodeHandle, version: u64) {
     let run = cx.state.run(handle);
     let RunCause::Instance { index, serial } = run.cause else { return };

@@ -1,11 +1,24 @@
-//! The replacement rule: which instances to create and stop, and which have to wait.
+//! The replacement rule: decides which instances of a service to create and stop, and which have to wait.
 //!
-//! The disruption budget limits only the ready instances that Berth stops (ADR 147). A broken one is replaced at once.
+//! Reconciliation calls `plan`, a pure function of a `Survey` of the service. Each replica has an index, with
+//! one instance (a run), or two during a replacement: the old one and its successor. A `slot` here is the
+//! list of one index's instances, oldest first. The survey describes an instance in these terms:
 //!
-//! An index has one instance, or two during a replacement. The rule keeps no memory of its own, so a replacement
-//! whose cause disappears, because an update is reverted or a node returns, is simply withdrawn.
+//! - due: it has a cause to be replaced, such as an update or the drain of its node.
+//! - healthy: it has been ready for `min_healthy`. It is proven if that was ever the case.
+//! - working: stopping it would be a disruption, usually because it is ready.
+//! - stalled: it is not about to become ready, for example because it keeps crashing.
+//! - stranded: nothing can be done about it until a node that is out of service returns.
+//! - draining: its run is being cancelled.
 //!
-//! A working leader is replaced after the others, so that its lock passes to an instance that stays (ADR 125).
+//! The disruption budget, `max_parallel`, limits only the working instances that Berth replaces (ADR 147).
+//! For example, take an update with `max_parallel: 1`, in which indexes 0 and 1 are ready and index 2 keeps
+//! crashing. With overlap, one plan starts successors for 2 and 0, and holds 1 until the replacement of 0 has
+//! finished.
+//!
+//! A working leader is replaced after the others, so that its lock passes to an instance that stays (ADR
+//! 125). The rule keeps no state, so a replacement whose cause disappears, because an update is reverted or a
+//! node returns, is simply withdrawn.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +68,7 @@ pub(super) fn plan(survey: &Survey) -> Plan {
     let surplus = surplus.into_iter().flatten().filter(|instance| !instance.is_draining());
     plan.actions.extend(surplus.map(|instance| stop(instance, ReplaceCause::ScaleDown)));
 
+    // Continue the replacements that are in progress, and collect the instances that need a new one.
     let mut budget = Budget::of(survey, &kept);
     let mut due = Vec::new();
     for slot in kept {
@@ -79,12 +93,15 @@ pub(super) fn plan(survey: &Survey) -> Plan {
                 continue;
             }
 
-            // The successors of broken instances use no budget, but must also show that the version works.
+            // Nothing is left to replace before the leader, but it waits for the replacements in progress. In
+            // an update, it also waits for the successors of broken instances: they use no budget, but have
+            // yet to show that the new version works.
             is_leader_next = budget.replacing_besides(old) > 0
                 || (cause == ReplaceCause::Update && survey.by_index().any(is_proving_version));
         }
 
-        // Later causes wait with the leader, or they could keep the budget in use forever.
+        // While the leader waits for its turn, hold the less urgent instances after it too. Otherwise they
+        // could keep starting replacements, and the leader's turn would never come.
         let decision = if is_leader_next { Err(budget.turn) } else { budget.begin(old, cause) };
         plan.add(old, decision);
     }
@@ -100,8 +117,11 @@ impl Plan {
     }
 }
 
-/// Returns true if an instance must be replaced before a leader that is due for `cause`. Causes that recur or that wait for
-/// a node count only among themselves, so that neither recycling nor maintenance can hold up an update.
+/// Returns true if an index must be replaced before a leader that is due for `cause`.
+///
+/// A follower goes first if it is due for the same cause, an update or a restart, unless its successor has
+/// stalled. Other causes recur (recycling) or wait for a node (drains), and must not hold up the leader's
+/// update.
 fn precedes_leader(slot: &[InstanceStatus], cause: ReplaceCause) -> bool {
     let instance = &slot[0];
     !instance.leader
@@ -182,12 +202,17 @@ impl Budget {
         }
     }
 
+    /// Returns the number of replacements in progress on other indexes. `only` is the only instance of its
+    /// index.
     fn replacing_besides(&self, only: &InstanceStatus) -> usize {
         self.replacing - usize::from(is_replacing(std::slice::from_ref(only)))
     }
 
-    /// Begins to replace the only instance of an index.
+    /// Begins to replace the only instance of an index and charges the budget, or returns why the instance
+    /// must wait.
     fn begin(&mut self, old: &InstanceStatus, cause: ReplaceCause) -> Result<Action, Hold> {
+        // A repair bypasses the budget. A requested restart of an unready instance is also treated as one,
+        // provided that no replacement is in progress.
         let is_repair =
             !old.is_working() || (cause == ReplaceCause::Restart && !old.is_ready() && self.replacing == 0);
         if !is_repair && (self.is_shrinking || self.replacing_besides(old) >= self.max_parallel) {
@@ -206,7 +231,8 @@ impl Budget {
         } else if old.proven {
             None
         } else {
-            // A series of bad versions must not take down one more index each.
+            // `old` never became healthy, so its successor inherits its claim on the budget. Otherwise each
+            // of a series of bad versions would free the budget, and take down one more index.
             old.replaces_ready_on
         };
 
@@ -221,7 +247,8 @@ impl Budget {
 
     /// Accounts for stopping a working instance before its successor is healthy.
     fn interrupt(&mut self, old: &InstanceStatus, cause: ReplaceCause) -> Result<(), Hold> {
-        // Without a quorum to keep, a stalled index holds up only drains and periodic recycling.
+        // Indexes that are already down normally use up the budget. Stalled ones may stay down indefinitely,
+        // so an urgent replacement ignores them, unless the service has data and could lose its quorum.
         let is_urgent = matches!(cause, ReplaceCause::Update | ReplaceCause::Restart | ReplaceCause::Memory);
         let ignored = if is_urgent && !self.has_data { self.stalled } else { 0 };
         let others = self.unavailable - usize::from(!old.healthy);
@@ -237,12 +264,16 @@ impl Budget {
     /// Stops one of two overlapping instances, once it is clear which.
     fn conclude(&mut self, old: &InstanceStatus, new: &InstanceStatus) -> Result<Action, Hold> {
         let Some(cause) = old.due else {
-            // The cause is gone. If that is because the old instance was evicted or crashed, the new one is ahead.
+            // The old instance is no longer due, so normally the successor is withdrawn. Keep the successor
+            // instead if the old instance waits for placement, or has crashed while the successor is starting
+            // or ready.
             let is_viable = new.due.is_none() && matches!(new.phase, Phase::Starting | Phase::Ready);
             let keeps_new = old.phase == Phase::Waiting || (old.phase == Phase::Backoff && is_viable);
             return Ok(stop(if keeps_new { old } else { new }, ReplaceCause::Withdrawn));
         };
 
+        // Normally the successor must be healthy first. An instance on a lost node goes sooner: once the
+        // successor is ready, or needs the quota that the lost instance occupies.
         let is_lost = cause == ReplaceCause::NodeLost;
         if new.healthy || (is_lost && (new.is_ready() || new.lacks_quota)) {
             return Ok(stop(old, cause));

@@ -1,7 +1,12 @@
-//! Counts the crashes of service tasks, which their nodes restart (`docs/adr/0177`).
+//! Counts the crashes of service tasks, and decides when to stop restarting them (`docs/adr/0177`).
 //!
-//! The servers start no process in place. They only end an attempt that should move or give up, and schedule a new one
-//! when an attempt has ended.
+//! A service restarts at two levels. Its node restarts a crashed process in place, within the same attempt,
+//! and reports cumulative counts. The servers end an attempt that should move to another node or give up, and
+//! schedule a new attempt after a backoff. A task's count of consecutive crashes is the sum of both levels:
+//! one failed attempt, followed by two crashes within the live attempt, makes three.
+//!
+//! A replica of a `kind: Service` (an instance) restarts forever. A run-scoped service, which supports the
+//! tasks of one run, fails after `CRASH_LOOP` consecutive crashes.
 
 use berth_types::id::{AttemptHandle, NodeHandle, TaskHandle};
 use berth_types::injected_bugs::{Bug, is_injected};
@@ -41,6 +46,7 @@ impl State {
     }
 }
 
+/// Returns a task's consecutive crashes, on the assumption that its latest attempt has failed too.
 fn crashes_with_latest_attempt(state: &State, handle: TaskHandle) -> u32 {
     let attempts = state.tables.tasks().get(handle).map_or(0, |task| task.attempts - task.uncounted);
     let in_place = state.tables.task_crashes().get(&handle).map_or(0, |record| record.consecutive);
@@ -60,7 +66,9 @@ pub(super) fn record_crashes(
         end_sessions_of(cx, attempt);
     }
 
-    // The node also sees the recoveries that happen while it is disconnected.
+    // The node resets its consecutive count once a process has stayed ready, even while it is disconnected.
+    // If the count is lower than the new crashes imply, such a recovery has happened, so reset the task's
+    // count too.
     let without_recovery = new_crashes.saturating_add(before.map_or(0, |before| before.consecutive));
     if reported.consecutive < without_recovery {
         forget_crashes(cx, task);
@@ -120,7 +128,8 @@ fn can_move_to(state: &State, step: &Step, handle: NodeHandle) -> bool {
         && !state.violates_distinct(step, handle)
 }
 
-/// Keeps the crash for which an attempt was stopped from counting twice, because its end counts too.
+/// Subtracts one crash if an ending attempt was stopped because of its last crash. That crash would otherwise
+/// be counted twice: as reported by the node, and as a failed attempt.
 pub(super) fn discount_final_crash(cx: &mut Change<'_>, handle: AttemptHandle) {
     let attempt = cx.state.attempt(handle);
     let task = attempt.task;

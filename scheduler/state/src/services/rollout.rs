@@ -1,11 +1,19 @@
-//! The progress of an update.
+//! The state machine of a service's rolling update.
 //!
 //! ```text
 //!   Rolling ──> Canary ── promote ──> Rolling ──> Done
 //!      └───────────┴── failure ──┬──> Reverting ──> Reverted
 //!                                └──> Paused
 //! ```
-//! A new version begins at `Rolling`, whatever the state of the previous update.
+//!
+//! Applying a spec calls `begin_rollout`, which starts at `Rolling` whatever the state of the previous
+//! update. Each reconciliation then calls `advance_rollout` with a survey of the instances, to see whether
+//! the update has succeeded or failed. Other modules replace the instances.
+//!
+//! The current version is the job's latest, and the stable version is the last one that was rolled out
+//! completely. Until an update is promoted, only the canaries get the current version. An update that needs
+//! no canaries is promoted from the start. With `auto_revert`, a failure submits the stable spec again as a
+//! new version.
 
 use std::sync::Arc;
 
@@ -110,7 +118,9 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
     }
     let Rollout { state, promoted, .. } = service.rollout;
 
-    // An index that was broken before, perhaps by its node, says nothing about a version that another index can test.
+    // An excused instance neither fails the update nor holds it up. That applies to one that waits for a node
+    // that is out of service (`stranded`). It also applies to one whose index was broken before the update,
+    // perhaps by its node, provided that another index can test the version.
     let can_verify_elsewhere =
         service.stable.is_some() && promoted && !survey.has_data && has_index_to_test(survey);
     let is_excused = |instance: &InstanceStatus| {
@@ -130,7 +140,10 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
         let slot = || survey.instances_at(*index);
         slot().all(|instance| !instance.outdated) && slot().any(|instance| instance.healthy)
     };
-    // These are the canaries until the promotion. At least one must show that the version works.
+
+    // The targets are the indexes that should get the current version: the canaries before the promotion, and
+    // all indexes after it. They cannot all be excused, because at least one must show that the version
+    // works.
     let targets = || survey.slots.iter().filter(|(_, slot)| slot.is_updated).map(|(index, _)| index);
     let are_targets_updated = || {
         targets().all(|index| is_updated(index) || survey.instances_at(*index).any(is_excused))
@@ -156,6 +169,8 @@ pub(super) fn advance_rollout(cx: &mut Change<'_>, job: JobHandle, survey: &Surv
 fn has_index_to_test(survey: &Survey) -> bool {
     let ready = survey.instances.iter().filter(|instance| instance.is_ready()).count();
     let can_test = |other: &InstanceStatus| {
+        // A leader is replaced last, so it is not next. Nor is the only ready instance, unless its successor
+        // can start beside it.
         let is_next = other.is_ready() && !other.leader && (other.may_overlap || ready > 1);
         let is_testing = !other.outdated && (other.is_ready() || other.replaces_ready_on.is_some());
         !other.stranded && (is_next || is_testing)
@@ -200,6 +215,8 @@ fn failure_of(cx: &Change<'_>, job: JobHandle, instance: &InstanceStatus) -> Opt
     Some(RolloutFailure { run: cx.state.run(instance.run).id, reason })
 }
 
+/// Reverts a failed update, or pauses it if `auto_revert` is off, there is no different stable version, or
+/// that version is rejected. Sends a notification in either case.
 fn fail_rollout(cx: &mut Change<'_>, job: JobHandle, mut failure: RolloutFailure) {
     let Some(Service { stable, rollout, .. }) = cx.state.service(job).cloned() else { return };
     let version = rollout.version;

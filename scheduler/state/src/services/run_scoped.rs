@@ -1,8 +1,14 @@
-//! Queries about run-scoped services, and the three guards against services that hold the capacity which their own
-//! users need (`docs/adr/0117`):
+//! Queries about run-scoped services, and guards against the deadlocks that they can cause (`docs/adr/0117`).
 //!
-//! 1. A job is rejected if a task and its services cannot fit its tenant's limits together.
-//! 2. A run is not admitted while the services of its tenant's other runs leave too little room.
+//! A run-scoped service, such as a test database, runs for as long as the tasks of its run that use it. It
+//! holds resources while those users wait for placement. With a limit of 4 CPUs, two runs whose services take
+//! 2 CPUs each would leave nothing for their tasks, and neither would ever finish. Three guards prevent or
+//! end that:
+//!
+//! 1. A job is rejected if a task and its services cannot fit its tenant's limits together
+//!    (`check_services_fit`).
+//! 2. A run is not admitted while the services of its tenant's other runs leave too little room
+//!    (`service_rival`).
 //! 3. Services that stall their run anyway fail after [`State::stall_timeout`].
 
 pub(super) mod lifecycle;
@@ -86,11 +92,15 @@ pub(crate) fn check_services_fit(
     Ok(())
 }
 
-/// Returns a run that must release its services before `run` starts. Runs cannot block each other as long as all of
-/// their services leave room for any one of their tasks. Adds the number of records visited to `reads`.
+/// Returns a run that must release its services before `run` starts, or `None` if `run` need not wait.
+///
+/// Runs cannot deadlock if all of their services fit together with the largest task that uses any of them,
+/// because their tasks can then run one at a time. Adds the number of records visited to `reads`.
 pub(crate) fn service_rival(state: &State, run: &Run, reads: &mut usize) -> Option<RunId> {
     run_services(state, run)?;
-    // The services in a child run's way may be its parent's, which wait for it.
+
+    // A child run never waits. The services in its way may belong to its parent, which releases them only
+    // after the child has finished.
     if run.is_forced_start() || matches!(run.cause, RunCause::Parent { .. }) {
         return None;
     }
@@ -113,7 +123,9 @@ pub(crate) fn service_rival(state: &State, run: &Run, reads: &mut usize) -> Opti
     let mut rival = None;
     for other in runs {
         let services = run_services(state, other);
-        // An instance of a `kind: Service` has one step. It takes room, but there is no point in waiting for it.
+
+        // A run without run-scoped services may be an instance of a `kind: Service`, whose only step is
+        // step 0. Its resources are added, but it is never the rival, because it does not finish.
         let steps =
             services.map_or(&[0][..], RunServices::positions).iter().map(|at| state.step(other.step(*at)));
         *reads += steps.len();

@@ -1,4 +1,18 @@
-//! Reads what a service should have and what it has, including which instances are due for replacement and why.
+//! Takes a read-only snapshot of a service: the instances that it should have, and the status of those that
+//! it has.
+//!
+//! Reconciliation bases its decisions on this `Survey`. Each replica of a service has an index, and an
+//! instance is a run that fills one. During a replacement, an index has two: the predecessor and its
+//! successor. A release is a version with its spec. The current release is the latest, and the stable one is
+//! the last that was fully rolled out. A survey is built in four steps:
+//!
+//! 1. `wanted_indexes` lists the indexes that should have an instance.
+//! 2. `slots` chooses the release that each of them should run.
+//! 3. `observe` derives each instance's status from its run, its health and its node.
+//! 4. `due` decides whether the instance should be replaced, and why.
+//!
+//! Many conditions are timeouts. The survey records the earliest one that is still ahead in `expires`, for
+//! the caller's timer. It also counts its `reads`, for the caller to charge to the log entry's work budget.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,13 +170,15 @@ struct Surveyor<'a> {
     now: Timestamp,
     expires: Cell<Option<Timestamp>>,
     reads: Cell<usize>,
+    /// Caches `has_same_task` for each pair of specs, because comparing specs is expensive.
     compared: RefCell<BTreeMap<(SpecHandle, SpecHandle), bool>>,
     /// Whether a node that could run an instance is out of service.
     lacks_nodes: OnceCell<bool>,
 }
 
 impl Surveyor<'_> {
-    /// Every comparison with the clock goes through here, so that no deadline lacks a timer.
+    /// Returns true if a deadline has passed, and otherwise makes the survey expire by then. Every comparison
+    /// with the clock must use this, or nothing would wake the service at the deadline.
     fn has_passed(&self, deadline: Timestamp) -> bool {
         if deadline > self.now {
             self.expire_at(deadline);
@@ -259,19 +275,22 @@ impl Surveyor<'_> {
             && matches!(last.state, AttemptState::Ended { at, .. } if self.has_passed(at + PLACEMENT_WAIT))
     }
 
-    /// Returns true if a node that is out of service explains why an instance is not placed. It does not if the node that
-    /// the instance's ready predecessor used is still in service, because then the new version may be too large.
+    /// Returns true if an unplaced instance is waiting for a node that is out of service, so that its version
+    /// is not to blame.
     fn waits_for_node(&self, run: &Run, record: &ServiceInstance) -> bool {
         let state = self.state;
         let is_out =
             |node| state.tables.nodes().get(node).is_none_or(|node| node.unschedulable_reason().is_some());
 
+        // If the instance is bound to one node, only that node matters.
         let affinities = state.affinities(state.step(run.first_step));
         let home = record.node.or_else(|| affinities.iter().find_map(|affinity| affinity.home()));
         if let Some(node) = home {
             return is_out(node) && !state.may_restart_on(state.step(run.first_step), node);
         }
 
+        // A successor that was never placed could use its predecessor's node. If that node is in service, the
+        // new release may simply be too large, unless another instance already runs it there.
         if let Some(node) = record.replaces_ready_on
             && task_of_instance(state, run).is_none()
             && !self.runs_release_on(node, run.spec)
@@ -346,6 +365,8 @@ impl Surveyor<'_> {
             return Slot { release: self.current, node, is_updated: true };
         }
 
+        // The index is not being updated. It keeps the release of its instance, and falls back to the stable
+        // release and then to the current one.
         let mut runs = runs_of_index(self.state, self.job, index).map(|run| self.state.run(run));
         let own =
             runs.find(|run| !is_draining(run)).map(|run| Release { version: run.version, spec: run.spec });
@@ -384,6 +405,12 @@ impl Surveyor<'_> {
         let lacks_room = (has_waited(PLACEMENT_WAIT) && !self.has_kept_place(run))
             || (phase == Phase::Waiting && task.is_some_and(|task| self.cannot_restart(task)));
 
+        // An instance is stranded if it has to wait for a node. There are three cases:
+        // - Its node is lost, and it cannot be given up, because it is tied to the node or must never run
+        //   twice, or because a maintenance window is open.
+        // - It is tied to a node on which no successor could start (`is_cut_off`). A drain is an exception
+        //   for an instance that is not `per_node`, because the drain must be able to stop it.
+        // - It cannot be placed because a node is out of service.
         let is_lost = host.is_some_and(|host| host.state != NodeState::Ready);
         let is_cut_off = is_tied
             && host.is_some_and(|host| {
@@ -402,6 +429,8 @@ impl Surveyor<'_> {
         let overdue = match attempt {
             Some(attempt) => self.is_attempt_overdue(attempt, phase, record, start_timeout),
             None => {
+                // Without an attempt, only the successor of a ready instance can be overdue. It gets the time
+                // after which its predecessor makes room, plus the time to start.
                 let is_late = record.replaces_ready_on.is_some()
                     && !stranded
                     && has_waited(CAPACITY_WAIT + start_timeout);
@@ -420,7 +449,8 @@ impl Surveyor<'_> {
             && record.replaces_ready_on.is_none()
             && !is_tied
             && self.has_passed(since + REPAIR_WAIT);
-        // The next version is not to blame for an index on which even the stable one fails.
+        // If even the stable version fails on this index, the next version is not to blame for failing there.
+        // Clearing `replaces_ready_on` below marks the index as one that was broken already.
         let fails_anyway = outdated
             && is_failing
             && self.service.stable.is_some_and(|stable| self.has_same_task(run.spec, stable.spec));
@@ -538,7 +568,8 @@ impl Surveyor<'_> {
                 let is_due = status.may_abandon && !self.in_maintenance() && !self.expects_return(status);
                 return is_due.then_some(ReplaceCause::NodeLost);
             }
-            // The replacement would get the older spec from the backup.
+            // The instance runs a version that a restored backup lacks, so a replacement would downgrade it.
+            // Only an explicit restart may do that.
             _ if record.unknown_spec && !slot.is_updated => {
                 return record.restart.filter(|cause| *cause == ReplaceCause::Restart);
             }
@@ -585,8 +616,11 @@ impl Surveyor<'_> {
         state.connected_nodes() == 0 || !self.has_passed(grace_end)
     }
 
-    /// Returns true if an instance is due for `recycle.age`. When the leader is, so are those more than half as old,
-    /// which would otherwise take over and soon be recycled in turn.
+    /// Returns true if an instance is due for `recycle.age`.
+    ///
+    /// Once the leader is due, so are the instances that were created less than half of `age` after it.
+    /// Otherwise one of them would become the leader and soon be recycled in turn, which would cause a second
+    /// failover.
     fn is_old(&self, run: &Run, age: Millis) -> bool {
         let has_aged = |run: &Run| {
             self.has_passed(run.created + age + Millis(age.0 / AGE_JITTER_DIVISOR).jitter(run.id.0))
@@ -599,6 +633,8 @@ impl Surveyor<'_> {
         run.created < leader.created + Millis(age.0 / 2) && has_aged(leader)
     }
 
+    /// Returns true during a maintenance window. The survey then expires within `POLL`, in case the window
+    /// ends early.
     fn in_maintenance(&self) -> bool {
         let window = self.state.tables.header.maintenance;
         window.is_some_and(|window| !self.has_passed(window.until.min(self.now + POLL)))

@@ -1,8 +1,16 @@
-//! The work budget of a log entry, and its division between tenants.
+//! Limits the work of applying one log entry, and divides that budget fairly between tenants.
 //!
-//! Loops check the budget before each unit of work, and leave the rest to a timer or a work item. A unit, such as
-//! creating the steps of one run, is never split, so an entry can exceed its budget by one unit. The charges decide
-//! which entry makes a change, so they must be the same in all releases that share a feature level.
+//! One command can cause a long cascade of changes, which would hold up all later entries. Every server must
+//! stop at the same point, so work is measured in record reads and state transitions, not in time.
+//!
+//! Loops check the budget before each unit of work, and leave the rest to a timer or a queued work item. A
+//! unit, such as creating the steps of one run, is never split, so an entry can exceed its budget by one
+//! unit. The charges decide which entry makes a change, so they must be the same in all releases that share a
+//! feature level.
+//!
+//! `take_turns` divides the budget along the tenant tree. If the top-level tenant `a` and two children of the
+//! top-level tenant `b` have work, `a` gets half, and each child a quarter. What one leaves unused goes to
+//! the others. A `Holder` is the tenant that owns a queue, or `None` for work that belongs to no tenant.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -85,6 +93,8 @@ impl Change<'_> {
             return self.round_robin(depth, queues, |cx, (_, queue)| serve(cx, queue));
         }
 
+        // Group the queues by their tenant's ancestor at this depth. The common parent's own queue has no
+        // such ancestor, so it forms the group `None`, and competes with the children as an equal.
         let mut subtrees: BTreeMap<Holder, VecDeque<(Holder, Q)>> = BTreeMap::new();
         for (holder, queue) in queues {
             let subtree = holder.and_then(|tenant| self.state.index.quotas.ancestor_at(tenant, depth));
@@ -107,7 +117,8 @@ impl Change<'_> {
         mut serve: impl FnMut(&mut Self, &mut Q) -> bool,
     ) -> VecDeque<Q> {
         if queues.len() > 1 {
-            // One unit of work can use up the whole budget, so no queue may always go first.
+            // One unit of work can use up the whole budget, so a fixed order could starve the later queues.
+            // Hashing the log index varies the first queue, in the same way on every server.
             let first = hash::checksum(&self.entry.index.rotate_right(depth)).below(queues.len() as u64);
             queues.rotate_left(usize::try_from(first).expect("the remainder is less than a length"));
         }

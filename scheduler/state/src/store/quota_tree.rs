@@ -1,4 +1,14 @@
 //! The hierarchical quota tree: usage and guarantees per tenant.
+//!
+//! A guarantee is capacity that a tenant always gets on demand. Usage above it is borrowed, and can be
+//! preempted. An idle guarantee is lent to other tenants, up to the tenant's `lending_limit`. The rest of it
+//! is unlendable, and the part of that which is idle is withheld from everyone outside the tenant's subtree.
+//!
+//! For example, a guarantee of 10 CPUs with a lending limit of 4 makes 6 unlendable. While the tenant uses 2,
+//! it withholds 4, which appear as `unlent` in its parent's account. Once it uses 6, it withholds nothing.
+//!
+//! The tree is derived from the tenants and their live attempts. Each allocation or release updates the
+//! accounts on the path to the root, so that queries need not add up subtrees.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -83,6 +93,9 @@ impl Balance {
 
 impl Account {
     /// Returns the idle capacity in this subtree that is not lent to outside tenants.
+    ///
+    /// A tenant's guarantee includes those of its descendants, so this is the larger of what the tenant and
+    /// what its descendants withhold, not the sum.
     pub(crate) fn withheld(&self) -> Resources {
         let mut withheld = self.unlent.clone();
         for (resource, unlendable) in self.unlendable.iter() {
@@ -164,7 +177,8 @@ impl QuotaTree {
         }
     }
 
-    /// Follows the deletion of a tenant that has no guarantee. What it holds still counts toward its ancestors.
+    /// Removes a deleted tenant, which must have no guarantee, from its parent's children. Its account keeps
+    /// the link to the parent, so that its remaining usage is still charged to its ancestors.
     pub(crate) fn delete_tenant(&mut self, tenant: TenantHandle) {
         let account = self.account_mut(tenant);
         account.has_limits = false;
@@ -296,6 +310,9 @@ impl QuotaTree {
     /// Returns the branch of the tenant tree that contains the jobs of `tenant` but not those of `rival`,
     /// from the bottom up to the point where the two tenants diverge. It is empty if the tenants are the
     /// same.
+    ///
+    /// For example, if `a` and `b` are siblings and `a1` is a child of `a`, then `side(a1, b)` yields
+    /// `Own(a1)`, `Tree(a1)` and `Tree(a)`.
     pub fn side(&self, tenant: TenantHandle, rival: TenantHandle) -> impl Iterator<Item = Party> {
         let apart =
             self.path(tenant).take_while(move |(ancestor, _)| !self.is_within(rival, Some(*ancestor)));

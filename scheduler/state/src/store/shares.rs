@@ -1,10 +1,13 @@
-//! Per-tenant shares of the replicated state (`docs/adr/0078`).
+//! Keeps one tenant from filling the replicated state, which every server holds in memory (`docs/adr/0078`).
 //!
-//! The index records what each tenant holds of everything that tenants have in common. Usage adds up along the
-//! tenant tree, so a tenant gains nothing by spreading over child tenants. There are two kinds of resources:
+//! A ledger records how much of each shared resource every tenant holds. Usage adds up along the tenant tree,
+//! so a tenant gains nothing by spreading over child tenants. There are two kinds of resources:
 //!
-//! - A [`SharedResource`] cannot be taken back, so its growth is limited by a `Tally`.
+//! - A [`SharedResource`] cannot be taken back, so commands call `check_share` before they add to it.
 //! - A cache, such as the audit log, may fill up, and then evicts from whoever holds the most (`FairCache`).
+//!
+//! Shares are not configured. A top-level tenant may hold as much as remains free (see `Tally`). Of 512 MiB,
+//! the first tenant can take 256 MiB and the next one 128 MiB, so something is always left for a newcomer.
 
 pub(super) mod cache;
 pub(super) mod ledger;
@@ -204,13 +207,16 @@ pub(crate) fn has_memory(state: &State, tenant: TenantHandle) -> bool {
     state.share(tenant, SharedResource::Memory).room > 0
 }
 
-/// Checks that a tenant may add a control task to a run. Only finishing its runs frees memory, so it may exceed its
-/// share as if the capacity were a quarter larger.
+/// A lenient check of a tenant's memory, for what running work needs in order to continue.
+///
+/// A tenant at its limit frees memory by finishing runs, which may first need a few more records, such as
+/// that of an approval. It may therefore exceed its share as if the capacity were a quarter larger.
 pub(crate) fn check_overdraft(state: &State, tenant: TenantHandle) -> Result<(), Rejection> {
     let capacity = state.state_memory().saturating_add(state.state_memory() / 4);
     if state.index.ledger.memory.share(&state.index.quotas, tenant, capacity).room > 0 {
         return Ok(());
     }
+    // The regular check fails too, and its rejection names the tenant's real share.
     check_share(state, tenant, SharedResource::Memory, 1)
 }
 

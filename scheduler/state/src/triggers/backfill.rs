@@ -1,4 +1,12 @@
 //! Backfills: batches that run one job for a list of past logical dates.
+//!
+//! A logical date is the scheduled time that a run stands for. Each date of a backfill goes from `Pending`
+//! through `Running` to a result, or is skipped if it needs no run. `advance_backfill` requests one run and
+//! queues itself again, until `max_parallel` runs are in progress. Each run that finishes queues it once
+//! more.
+//!
+//! Resuming a backfill makes its failed dates pending again and starts a new round. The round is part of a
+//! run's ID, so the second run for a date does not collide with the first.
 
 use std::sync::Arc;
 
@@ -67,14 +75,17 @@ pub(super) fn advance_backfill(
     }
 
     let at_limit = if runs::depends_on_past(cx.state, job) {
-        // Keep one more date waiting, so that no newer run gets in between. Runs for later dates do not count,
-        // because they wait for the next one.
+        // Each date waits for the previous one, so `max_parallel` does not apply. Allow two runs, one active
+        // and one waiting, so that no newer run of the job gets in between. Ignore the runs for dates after
+        // the first pending one: they are waiting for that date, and must not keep it from starting.
         let earlier = backfill.dates.iter().take_while(|(_, state)| *state != DateState::Pending);
         earlier.filter(|(_, state)| *state == DateState::Running).count() > 1
     } else {
         running >= batch.max_parallel as usize
     };
-    // A backfill that has no run left to wake it exceeds the job's limit of waiting runs by one.
+
+    // Respect the job's limit of waiting runs only while the backfill has a run in progress. Without one,
+    // nothing would wake the backfill again, so it exceeds the limit by one run.
     let is_full = at_limit || (running > 0 && runs::has_too_many_waiting(cx.state, job));
     if batch.state == BatchState::Paused || is_full || backfill.count(DateState::Pending) == 0 {
         return batch.state;
@@ -121,7 +132,8 @@ pub(crate) fn track_backfill_run(cx: &mut Change<'_>, handle: RunHandle) {
     };
 
     update_backfill(cx, id, |backfill| {
-        // An adopted run can be from a round that the backup lacks. Repeating that round would reuse the run's ID.
+        // A run that was recovered from a node after a restore can be from a later round than the backup
+        // knows. Catch up, because repeating that round would reuse the run's ID.
         backfill.round = backfill.round.max(round);
         for (other, state) in Arc::make_mut(&mut backfill.dates) {
             if *other == date {

@@ -1,4 +1,12 @@
 //! What backfills and repairs have in common: their records and limits, and the `ControlBatch` command.
+//!
+//! A batch requests many runs, a few at a time. It is either a backfill, which runs one job for a list of
+//! past dates, or a repair, which rebuilds time windows of a dataset and everything downstream of them. A
+//! queued `WorkItem::Batch` calls `advance_batch`, which delegates to the code for that kind. Repairs belong
+//! to a higher layer, and are reached through `hooks`.
+//!
+//! Users can pause, resume and cancel a batch. Resuming also retries what has failed. Finished batches are
+//! retained until their total weight exceeds `RETAINED_MAX`.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +82,8 @@ pub(crate) fn control_batch(cx: &mut Change<'_>, id: u64, action: BatchAction) -
         |cause: &str| Err(Rejection::Invalid(format!("cannot {} batch {id}: {cause}", action.as_str())));
 
     match (batch.state, action) {
+        // A backfill that has succeeded can still be cancelled, to stop the runs that it has triggered
+        // downstream.
         (BatchState::Succeeded, _) if action != BatchAction::Cancel || !has_downstream_runs() => {
             return invalid("it has already succeeded");
         }

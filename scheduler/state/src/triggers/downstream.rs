@@ -1,5 +1,20 @@
-//! Downstream jobs: the command that finishes a run decides what that means for the jobs directly after it. Whatever
-//! could affect jobs further downstream (a new run, a retry or a skip) becomes a work item.
+//! Triggers, skips or wakes the jobs that run `after` another job, when a run or a task of that job finishes.
+//!
+//! The downstream job's `join` policy says how the successes of its upstream jobs are combined:
+//!
+//! - `same_run`: it runs once all of them have succeeded for the same logical date (the scheduled time that a
+//!   run stands for). If one fails, the date is skipped.
+//! - `latest`: it runs once each has succeeded since the last trigger, whatever the dates. These unused
+//!   successes are kept as a bitmask. With `after: [a, b]`, the successes `a`, `a`, `b` trigger one run and
+//!   clear the mask.
+//! - `window`: it has its own schedule, and each of its runs waits for the upstream runs of an interval.
+//!
+//! Successes are matched separately for each set of parameter values. A variant is a run with other values
+//! than the job's automatic runs get, so its result says nothing about its date as a whole. An ad hoc run is
+//! outside the job's sequence of dates. A downstream run becomes outdated if its input succeeds again.
+//!
+//! The command that finishes a run handles only the jobs directly after it. Whatever could cascade further (a
+//! new run, a retry or a skip) is queued as a work item.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -30,6 +45,8 @@ pub(crate) struct DateJoin {
     pub(crate) job: JobHandle,
     pub(crate) logical_date: Timestamp,
     pub(crate) ad_hoc: bool,
+    /// Whether the upstream run has just produced this success, which makes existing downstream runs
+    /// outdated.
     pub(crate) is_new: bool,
 }
 
@@ -73,7 +90,8 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
             _ if matches!(reason, EndReason::Skipped(_)) => {}
             // A run with other parameters than the defaults must not cause its whole date to be skipped.
             (UpstreamResult::Succeeded, _) if is_variant && !(reason.is_success() && tasks.is_empty()) => {}
-            // The success of tasks was passed on at once, unless the dependency was added since.
+            // The job depends on particular tasks. `trigger_task_dependents` has already passed on their
+            // success, unless the dependency was added after they finished. Joining again covers that case.
             (_, JoinPolicy::SameRun) if !tasks.is_empty() => {
                 if !runs::are_tasks_done(cx.state, job, logical_date, tasks) {
                     skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
@@ -153,6 +171,9 @@ pub(crate) fn wake_downstream(cx: &mut Change<'_>, job: JobHandle, dates: RangeI
     for downstream in cx.state.downstream_of(job).collect::<Vec<_>>() {
         let after = cx.state.spec(cx.state.job(downstream).spec).after.as_ref();
         let needs_same_date = after.is_some_and(|after| after.join == JoinPolicy::SameRun);
+
+        // With `same_run`, only runs for these dates are affected. Otherwise a run for any later date may be,
+        // if its interval reaches back far enough.
         let until = if needs_same_date { last } else { Timestamp::MAX };
 
         cx.spend_on_reads(1);
@@ -207,7 +228,8 @@ fn join_key(
     let run = cx.state.run(upstream);
     let key = runs::latest_join_key(cx.state, job, after, run);
 
-    // An ad hoc run of the only upstream job uses up no other success, and settles no date.
+    // An ad hoc run of the only upstream job is accepted with any values: it cannot consume another job's
+    // success, and its downstream run does not stand for a scheduled date.
     let is_isolated = run.ad_hoc && after.jobs.len() == 1;
     let counts = is_isolated || key == runs::params_key(cx.state, run) || !runs::is_variant(cx.state, run);
     counts.then_some(key)
@@ -268,7 +290,11 @@ pub(crate) fn resume_join(cx: &mut Change<'_>, join: DateJoin) {
     }
 }
 
-/// Records that a date may lack runs: as a skip, or by marking the run that stands for the date as outdated.
+/// Gives up on a join that cannot be evaluated, and leaves a trace so that the missing runs do not go
+/// unnoticed.
+///
+/// A date without a run is recorded as skipped. If it has a run and the success is new, that run becomes
+/// outdated.
 fn abandon_join(cx: &mut Change<'_>, join: DateJoin) {
     let DateJoin { job, logical_date, ad_hoc, is_new, .. } = join;
     let main = cx.state.tables.outcomes().get(&(job, logical_date));
@@ -349,6 +375,7 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
 
 /// Drops the oldest join for other values than the defaults if a job has too many, and records its date as skipped.
 fn limit_open_joins(cx: &mut Change<'_>, job: JobHandle) {
+    // Starting at key 1 leaves out `ParamsKey::DEFAULTS`, whose join is never dropped.
     let open = cx.state.tables.joins().range((job, ParamsKey(1))..=(job, ParamsKey::MAX));
     let open = Vec::from_iter(open.map(|(key, join)| (join.logical_date, join.ad_hoc, *key)));
     cx.spend_on_reads(open.len());

@@ -1,6 +1,14 @@
 //! Finds due work: scheduled times that need a decision, and other timers. The leader calls these functions
 //! with its own clock and calendar, and proposes the results. No other member computes scheduled times, so
 //! members may have different time zone data.
+//!
+//! Each schedule has a cursor at the last time that was run or skipped. A `Fire` lists the decisions for the
+//! times after it, and applies only if the cursor has not moved meanwhile. One decision runs one time, or
+//! skips a range of consecutive times.
+//!
+//! A command is limited both in decisions and in calendar evaluations, which measure the cost of finding the
+//! times. Both limits are divided between tenants, so that one tenant's backlog cannot delay the others.
+//! Whatever does not fit stays due for the next command.
 
 mod decisions;
 mod intervals;
@@ -32,8 +40,10 @@ pub const DECISIONS_MAX: usize = 100;
 const EVALUATIONS_MAX: usize = 50_000;
 /// Minimum share of [`EVALUATIONS_MAX`] for one tenant.
 const TENANT_EVALUATIONS_MIN: usize = 1_000;
-/// A single calendar call can exceed a tenant's share many times over. That does not reduce the shares of the other
-/// tenants until this many have used [`EVALUATIONS_MAX`] each.
+/// A command stops taking further tenants after this many times [`EVALUATIONS_MAX`].
+///
+/// A calendar call cannot be interrupted, and may far exceed a tenant's share. Each tenant is charged at most
+/// `EVALUATIONS_MAX`, so a single expensive schedule cannot cost the other tenants their turns.
 const OVERDRAFTS_MAX: usize = 4;
 /// Maximum number of due timers or runs that are divided among their tenants for one command.
 const SCANNED_MAX: usize = 16 * TRANSITIONS_MAX;
@@ -107,6 +117,10 @@ struct Turn<T> {
 
 /// Groups items by tenant. Top-level tenants get equal shares, which their descendants divide. Small trees and tenants
 /// come first, so that the others can use what they leave of their shares.
+///
+/// For example, if one tree has only the tenant `a` and another has `b` and `c`, their `parts` are 2, 4 and
+/// 4, and their `parts_left` are 2, 2 and 1. If `a` uses only 10 of 100 decisions, `b` may use 45, and `c`
+/// the rest.
 fn shortest_first<T: Copy>(
     state: &State,
     items: impl Iterator<Item = T>,
@@ -258,6 +272,7 @@ fn end_skip_before_runs(
         return fire;
     }
 
+    // Walk through the range again from the cursor, to find its last time without a run.
     let times = successors(Some(fire.expected), |at| evaluator.next(when, owner, *at)).skip(1);
     let Some((count, last)) = (1..range.count).zip(times).filter(|(_, at)| !has_run(*at)).last() else {
         return fire;

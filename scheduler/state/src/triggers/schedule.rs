@@ -1,5 +1,13 @@
 //! Schedules: maintains each schedule's cursor and timer, and applies the `Fire` command, which creates or
 //! skips the runs that are due.
+//!
+//! The state machine never evaluates a calendar. The leader does, and proposes a `Fire` with its decisions,
+//! each of which runs one scheduled time or skips a range of them. The cursor holds the last time that was
+//! decided, and a generation that increases whenever a schedule begins. A `Fire` names the cursor that it was
+//! computed from, so a duplicate or outdated one is rejected.
+//!
+//! If a schedule ends while some of its times are due, it is kept in the job's `superseded` list until the
+//! leader has decided those too. No scheduled time disappears without a record.
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
@@ -49,6 +57,9 @@ pub(crate) fn begin_schedule(
         let left = job.suspended_count.take();
         job.cursor = schedule.map(|schedule| {
             let left = left.or(schedule.count);
+
+            // `next == last` means that the leader has yet to compute the next time, and `None` that there is
+            // none.
             let next = if left == Some(0) { None } else { Some(last) };
             Cursor { generation, last, next, remaining: left }
         });
@@ -68,6 +79,8 @@ pub(crate) fn fire_all(cx: &mut Change<'_>, fires: Vec<Fire>) -> Reply {
     Reply::Fired { rejected }
 }
 
+/// Applies as many of one schedule's decisions as possible, and advances its cursor. Returns false if none
+/// was considered, because the job is gone, the cursor has moved or the work budget is exhausted.
 fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
     if !cx.has_budget() {
         return false;
@@ -93,7 +106,8 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
         }
         // The clock may have been set back since the leader made this decision.
         if decision.due() > cx.now || !cx.try_spend() {
-            // A range does not name its first time, so the leader has to compute that again.
+            // This decision stays due. A skipped range names only its last time, so set `next` to `last`,
+            // which has the leader compute the first one again.
             next = Some(if decision.count > 1 { last } else { decision.due() });
             break;
         }
@@ -185,6 +199,9 @@ fn decide(
     following: Option<Timestamp>,
 ) {
     let FireDecision { logical_date, skip, count, moved_to } = decision;
+
+    // After the promotion of a standby site, the former servers may have run this time without replicating
+    // that.
     let may_have_fired = cx.state.restore().is_some_and(|restore| restore.skips(decision.due()));
     let skip = if may_have_fired { Some(SkipReason::Promotion) } else { skip };
 

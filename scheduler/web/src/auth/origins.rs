@@ -1,5 +1,10 @@
 //! `Host` and `Origin` checks that block cross-origin requests and DNS rebinding. Any website can make a
 //! browser send requests to this listener, including under the site's own host name.
+//!
+//! In DNS rebinding, an attacker points their own host name at this listener's address. The browser then
+//! treats the requests as same-origin, but `Host` has the attacker's name, so only known hosts are accepted.
+//! An ordinary cross-origin request has the right `Host` and a foreign `Origin`. A request without `Origin`,
+//! such as one from `curl`, needs only a known host.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -36,6 +41,9 @@ impl Origin {
     /// host.
     pub(crate) fn cookie_name(&self) -> String {
         let port = self.host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+
+        // Browsers accept a `__Host-` cookie only over HTTPS and without a `Domain`, so no sibling domain can
+        // set it.
         let prefix = if self.secure { "__Host-" } else { "" };
         format!("{prefix}berth{}", port.map(|port| format!("-{port}")).unwrap_or_default())
     }

@@ -1,5 +1,10 @@
 //! Golden tests for the list of REST paths and the method reference. Run with `UPDATE_GOLDEN=1` to regenerate
 //! them.
+//!
+//! The first test fails if a path in `tests/paths.txt` is no longer served, even when regenerating. The
+//! second renders `docs/reference/methods.md` from the protobuf descriptors and the route table. The rest of
+//! this file is that renderer: a section for each method, followed by one for each type that the methods
+//! refer to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};

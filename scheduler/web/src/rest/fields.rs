@@ -1,5 +1,9 @@
 //! Builds a protobuf message from JSON, using its descriptor. Scalars and lists may also be given as strings,
 //! as they are in a query.
+//!
+//! The REST gateway uses this to turn an HTTP request into a gRPC request. Unlike in protobuf's standard JSON
+//! mapping, timestamps and durations are integers, and a job spec is written as in a spec file. Unknown
+//! fields are rejected.
 
 use berth_json::{TimeType, enum_values, key, unit_ms};
 use berth_proto::convert::job_spec;
@@ -54,7 +58,10 @@ pub(super) fn message(
     Ok(message)
 }
 
-/// A time follows the rule for integers: 0 means unset, unless the field is `optional` or in a `oneof`.
+/// Returns true if a JSON value leaves its field unset.
+///
+/// Times are messages in protobuf but integers in JSON, so they follow protobuf's rule for integers: 0 means
+/// unset, unless the field is `optional` or in a `oneof`.
 fn is_unset(field: &FieldDescriptor, json: &Json) -> bool {
     // Protobuf represents `optional` as a `oneof` with one variant.
     let is_plain_time = TimeType::of(field).is_some() && field.containing_oneof().is_none();

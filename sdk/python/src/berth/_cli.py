@@ -2,6 +2,11 @@
 
 The function's arguments are in `DIR/request.json`. `DIR/reply.json` receives `{"Ok": result}`, or
 `{"Err": message}` if the dependencies or the fields of a job are at fault.
+
+The CLI is a Rust program, so it runs this module for three things: `interpreter` chooses the Python that can
+import a job file, `export` imports the file and returns its specs, and `pin` resolves dependencies to exact
+versions. Any other error, such as one in the user's code, prints a traceback and exits with 1, without a
+reply.
 """
 
 from __future__ import annotations
@@ -44,7 +49,8 @@ def interpreter(file: str, environments: str) -> str:
     if not uv.program:
         return sys.executable
 
-    # Only the job can tell which directory it uploads, so every path is acceptable for now.
+    # The resolver rejects local packages outside the uploaded directory. That directory is unknown until the
+    # job has been imported, so use `/`, which contains every path.
     root = Path("/")
     declaration = Declaration(
         script=_project.ENTRY_POINT, dependencies=_project.manifest(path, project, root)
@@ -76,6 +82,7 @@ def export(file: str) -> dict[str, Any]:
         raise GraphError(f"cannot import {path}: another module is named `{name}`; rename the file")
     __import__(name)
 
+    # Leave out the jobs of other modules that the file imports.
     jobs = [job for job in _context.defined_jobs if job._module is vars(sys.modules[name])]
     roots = {job.upload for job in jobs if job.upload} or {root}
     if len(roots) > 1:

@@ -1,4 +1,10 @@
-"""The async client. The synchronous client wraps it."""
+"""The async client. The synchronous client wraps it.
+
+Each method builds a protobuf request and hands it to `Pool`, which retries and fails over between servers.
+Writes go through `_write`, which adds an idempotency key so that a retry cannot apply them twice. They are
+enclosed in `_writing`, which keeps two errors apart: `Unavailable` means that the write had no effect, and
+`OutcomeUnknown` that it may have been applied.
+"""
 
 import asyncio
 import copy
@@ -570,6 +576,7 @@ class AsyncClient:
         if replace:
             request.update_mask.paths.append("*")
         elif clear:
+            # An explicit mask changes exactly the listed paths, and resets those that have no value.
             request.update_mask.paths.extend([*_present_paths(spec), *as_list(clear)])
 
         with _writing(idempotency_key):
@@ -784,6 +791,7 @@ class AsyncClient:
         `Keys.RotateSecretsKey` and `Events.EmitSigned` take no key, so they are sent once, and
         raise `OutcomeUnknown` if the response is lost.
         """
+        # `None` means that the request has no such field, and empty bytes that the caller has not set it.
         own_key: bytes | None = getattr(request, "idempotency_key", None)
         if own_key is None:
             if idempotency_key:
@@ -928,7 +936,11 @@ def _warn_about_dates(reply: jobs_pb2.SubmitReply, job: str) -> None:
 
 @contextmanager
 def _writing(key: str | None = None) -> Iterator[None]:
-    """Encloses a write and the lookups before it. `key` is the caller's idempotency key."""
+    """Encloses a write and the lookups before it.
+
+    Rejects a write at the top level of a module that the CLI or a task is importing. If the caller has chosen
+    the idempotency `key`, also turns `Unavailable` into `OutcomeUnknown`.
+    """
     # Checked before any request, because a connection error in a task would hide the remedy.
     if _context.defined_jobs is not None:
         raise GraphError(

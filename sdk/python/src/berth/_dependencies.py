@@ -5,6 +5,12 @@ to the uploaded directory, the root. Comments at the top name the required versi
 declared the packages. Empty pins mean that the task needs no environment.
 
 Clients resolve, and nodes install. The agent embeds this file, so it imports only Python 3.9's own modules.
+
+`pin` is the client's entry point. For each task's declaration, a `Resolver` finds the manifest, the file that
+lists the packages. A script with inline metadata or a uv project is resolved with `uv export` (`_export`),
+and a requirements file with `uv pip compile` (`_compile`). If the client cannot resolve, for example because
+only tasks have the index's password, it warns and leaves that to each node. `install` builds an environment
+from pins.
 """
 
 from __future__ import annotations
@@ -205,6 +211,8 @@ class Resolver:
         self._scratch = scratch
         self._is_universal = is_universal
 
+        # The upload of a job with task functions contains a copy of the SDK, which must not be installed as
+        # well.
         ships_sdk = (root / ".berth").is_dir() or declaration.script == ".berth/run.py"
         self._excluded = _SDK_NAMES if ships_sdk else ()
         self._python: str | None = None
@@ -253,7 +261,8 @@ class Resolver:
         comments = [f"# {name}: {value}" for name, value in fields.items() if value]
         pins = "".join(f"{line}\n" for line in comments + lines)
 
-        # An index can add files, and so hashes, to a version at any time.
+        # An index can add files, and so hashes, to a version at any time. Keep the previous pins in that
+        # case, so that an unchanged job stays unchanged.
         previous = self._declaration.previous
         return previous if _are_same_packages(pins, previous) else pins
 
@@ -325,6 +334,7 @@ class Resolver:
         self._python = _lookup(project, "requires-python")
         self._add_inputs(pyproject)
 
+        # Some pyproject.toml files only configure tools. `declares` is true if this one concerns packages.
         has_dynamic_dependencies = "dependencies" in str(_lookup(project, "dynamic"))
         lists_packages = _lookup(project, "dependencies") or has_dynamic_dependencies
         is_package = "build-system" in document and _has_package(directory, project, poetry)
@@ -378,6 +388,7 @@ class Resolver:
         options = [*(target or ["--no-dev"]), *(f"--prune={name}" for name in self._excluded)]
 
         def export(kept: Sequence[str], *arguments: str) -> list[str]:
+            """Runs `uv export` with the versions in `kept` fixed, and adds the hashes that an index omits."""
             constraints = [f"--upgrade-package={line}" for line in kept]
             output = uv(
                 "export", "--no-header", "--no-annotate", *options, *arguments, *constraints, cwd=copy.parent
@@ -402,6 +413,7 @@ class Resolver:
             return export(kept, *group)
 
         def export_unlocked(kept: Sequence[str], minor: int | None) -> list[str]:
+            """Resolves a manifest that has no lock file, for Python 3.`minor` and later if that is given."""
             # Without a bound, uv would resolve only for this machine's version of Python and later ones.
             bound = rf"\g<0>\n{'# ' if is_script else ''}requires-python = '>=3.{minor}'"
             copy.write_text(
@@ -416,13 +428,15 @@ class Resolver:
         if not lock.is_file():
             return self._search(export_unlocked)
 
+        # `--frozen` reads the lock file as it is, and `--locked` fails if uv would change it.
         self._add_inputs(lock)
         locked = export([], "--frozen")
         self.has_started = True
         try:
             export([], "--locked")
         except DependencyError:
-            # The lock may only have been made for another index.
+            # uv also rejects a lock file that was merely made for another index. Resolve again with its
+            # versions fixed, and accept it if that gives the same packages.
             script_option = f" --script {manifest.name}" if is_script else ""
             stale = f"{lock} is out of date; run `uv lock{script_option}`"
             try:
@@ -446,7 +460,11 @@ class Resolver:
         return re.sub(r"(?<=://)[^/\s]+@", "", text)
 
     def _with_hashes(self, line: str, lock: Path, settings: str) -> str:
-        """Hashes a package's files, unless nodes know its source. They could take another of that name."""
+        """Adds hashes to a pin that has none, by downloading the package's files.
+
+        This is skipped if `settings` names the package's index, because nodes then use the same one.
+        Otherwise a node could install an unrelated package with the same name and version from its own index.
+        """
         for package in _read_toml(lock).get("package", []):
             source = _lookup(package, "source", "registry")
             if not source or line.split()[0] != f"{package['name']}=={package['version']}":
@@ -479,7 +497,12 @@ class Resolver:
         return self._hashes[url]
 
     def _shadow(self, directory: Path, lock: Path) -> Path:
-        """Returns a writable stand-in for a directory, with symlinks to what is in it and around it."""
+        """Returns a mirror of a directory in which uv can edit files without touching the project.
+
+        Each directory on the path from `/` is recreated and filled with symlinks to the real entries, so that
+        relative paths such as `../lib` still work. The lock file is copied, and `.python-version` is left
+        out.
+        """
         for level in [*reversed(directory.parents), directory]:
             shadow = self._scratch / "shadow" / level.relative_to("/")
             shadow.unlink(missing_ok=True)
@@ -530,7 +553,12 @@ class Resolver:
         return self._search(run)
 
     def _search(self, attempt: Callable[[Sequence[str], int | None], list[str]]) -> list[str]:
-        """Returns the first solution, preferring the previous versions and then the oldest Python."""
+        """Calls `attempt(kept, minor)` until it finds a solution.
+
+        `kept` has the versions to keep: first those of the previous pins, and then none. `minor` is the
+        oldest Python 3 to support. It rises from the lowest, or is `None` if the Python version is already
+        determined.
+        """
         self.has_started = True
         minors: Sequence[int | None] = [None]
         if self._is_universal and not self._python:
@@ -578,6 +606,10 @@ class Resolver:
             )
 
     def _local(self, path: Path, marker: str) -> str:
+        """Returns the pin for a local package, such as `-e ./lib`.
+
+        `marker` is its environment marker, if any.
+        """
         self._check_uploaded("dependency", path)
         # These are the files after which uv itself rebuilds an editable package.
         self._add_inputs(path, *(path / name for name in (PYPROJECT, "setup.py", "setup.cfg")))

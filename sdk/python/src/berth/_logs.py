@@ -1,4 +1,9 @@
-"""Reads the logs of all attempts of a run. Yields each line exactly once, even across a failover."""
+"""Reads the logs of all attempts of a run. Yields each line exactly once, even across a failover.
+
+`LogReader` polls the run for attempts (executions of its tasks), and starts a reader for the stdout and the
+stderr of each. The readers feed one bounded queue, which `lines` drains. Each keeps its byte offset in its
+request, so a stream that is reopened on another server continues where the last one broke off.
+"""
 
 import asyncio
 import codecs
@@ -100,7 +105,7 @@ class LogReader:
         delay_s = _POLL_INTERVAL_S
         while True:
             run = await _runs.get(self._pool, self._run)
-            # A read that has begun outlasts an outage, even without `follow`.
+            # The first request has succeeded. From now on, wait through outages, even without `follow`.
             self._pool = self._pool.reconnecting()
 
             async for task in _runs.tasks(self._pool, run.id, self._task, with_outputs=False):
@@ -146,6 +151,7 @@ class LogReader:
         )
 
         failures = 0
+        # While `is_final` is set, an unavailable log is reported as missing instead of being retried.
         is_final = not self._follow
         while True:
             started = monotonic()
@@ -171,6 +177,8 @@ class LogReader:
 
                 # Nodes need time to find a new leader. A failure after a long read counts as a new outage.
                 failures = 1 if monotonic() - started > self._pool.timeout_s else failures + 1
+                # The retries have lasted a whole timeout. Make the next failure final, unless the attempt is
+                # being followed and still runs.
                 if failures * _POLL_INTERVAL_S > self._pool.timeout_s:
                     failures = 0
                     is_final = not (self._follow and await self._is_running(source))

@@ -1,4 +1,12 @@
-"""Sends requests to a cluster, with failover between its servers."""
+"""Sends requests to a cluster, with failover between its servers.
+
+All requests go through `_request`, which treats a unary call as a stream of one message. It starts with the
+server that answered last. `_attempt` makes one try, and after a failure `RetryState` picks the next server or
+raises the final error.
+
+A stream is resumable if its caller keeps the request up to date with its position, so that it can be sent
+again at any time. Any other stream cannot be repeated once it has yielded a message.
+"""
 
 import asyncio
 import copy
@@ -149,6 +157,7 @@ class Pool:
                     deadline = monotonic() + self.timeout_s
                     continue
 
+                # With no time remaining, `on_failure` raises the final error instead of retrying.
                 remaining_s = deadline - monotonic() if can_repeat else 0
                 try:
                     next_attempt = retry.on_failure(address, failure, remaining_s)
@@ -158,7 +167,8 @@ class Pool:
                         raise
 
                     await self._pause_for(outage)
-                    # Hung servers at the start of the list must not use up every deadline.
+                    # Start over in a random order. Otherwise hung servers at the start of the list could use
+                    # up each new deadline before a working one is tried.
                     addresses = random.sample(self._configured, len(self._configured))
                     address = addresses[0]
                     retry = RetryState(addresses, key)
@@ -176,6 +186,11 @@ class Pool:
     async def _attempt(
         self, address: str, method: Method[Request, Reply], request: Request, limit_s: float, resumable: bool
     ) -> AsyncGenerator[Reply, None]:
+        """Sends a request to one server, and yields its responses.
+
+        `limit_s` covers a whole unary call, but only the headers of a stream. A `TransportError` tells
+        whether the request was `sent`, in which case the server may have applied it.
+        """
         streaming = isinstance(method, StreamingMethod)
         now = asyncio.get_running_loop().time()
         connect_by = now + min(_CONNECT_TIMEOUT_S, limit_s)
@@ -224,6 +239,11 @@ class Pool:
             raise TransportError(str(error) or "connection lost", sent=sent) from None
 
     async def _next(self, address: str, call: Stream[Request, Reply], resumable: bool) -> Reply | None:
+        """Returns a stream's next message, or `None` at its end.
+
+        Silence may mean that the server has hung. To find out, a resumable stream is reopened, and for any
+        other the server is probed with a separate request.
+        """
         idle_s = min(_RESPONSE_TIMEOUT_S, self.timeout_s / 3)
         message = asyncio.create_task(call.recv_message())
         try:

@@ -1,4 +1,9 @@
-"""Finds the directory that is uploaded with a job, and the names under which nodes import its modules."""
+"""Finds the directory that is uploaded with a job, and the names under which nodes import its modules.
+
+Three directories matter for a job file. Its project is the nearest directory above it that declares
+dependencies. The top is where the search for the project stops, usually the Git work tree. The root is what
+gets uploaded: the project, or the uv workspace around it.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +32,7 @@ _SHIPPED = ("__init__", "_context", "_decorators", "_errors", "_project", "_spec
 
 
 def runtime_files() -> dict[str, str]:
+    """Returns the entry point and the copy of the SDK that are added to an upload, as text by path."""
     files = {ENTRY_POINT: _ENTRY_POINT_TEXT}
     for path in sorted(path for pattern in _SHIPPED for path in _PACKAGE.glob(f"{pattern}.py")):
         files[f".berth/berth/{path.relative_to(_PACKAGE).as_posix()}"] = path.read_text("utf-8")
@@ -76,6 +82,7 @@ def manifest(file: Path, project: Path, root: Path) -> str | None:
 
 
 def _package_parent(file: Path, root: Path | None = None) -> Path:
+    """Returns the directory that contains a file's outermost package, but none above `root`."""
     return next(path for path in file.parents if path == root or not (path / "__init__.py").is_file())
 
 
@@ -101,6 +108,7 @@ def file_of(module: dict[str, Any]) -> Path | None:
 
 
 def is_installed(file: Path) -> bool:
+    """Tests whether a file belongs to the standard library, an installed package or this SDK."""
     is_library = any(file.is_relative_to(path) for path in (sysconfig.get_path("stdlib"), _PACKAGE))
     return is_library or not {"site-packages", "dist-packages"}.isdisjoint(file.parts)
 

@@ -1,4 +1,11 @@
-"""Retry policy: picks the next server after a failure, and decides when to stop. Mirrors the Rust SDK."""
+"""Retry policy: picks the next server after a failure, and decides when to stop. Mirrors the Rust SDK.
+
+A round tries each server once without delay, and follows a redirect to the leader first. Rounds are separated
+by an exponential backoff with jitter.
+
+The state also remembers whether any attempt may have been applied, for example because its response was lost.
+A write that runs out of time then raises `OutcomeUnknown`, and otherwise `Unavailable`.
+"""
 
 import random
 from dataclasses import dataclass
@@ -48,7 +55,10 @@ class NextAttempt:
 
 
 def resume_delay_s(failure: TransportError | GRPCError) -> float | None:
-    """Returns when to ask again, if the resume of a restored cluster may recover the missing object."""
+    """Returns the delay before asking a restored cluster again, or `None` for any other failure.
+
+    Until such a cluster is resumed, an object that its backup lacks may still be recovered.
+    """
     detail = failure.details if isinstance(failure, GRPCError) else None
     if isinstance(detail, wire.ErrorDetail) and detail.error == wire.ERROR_CODE_AWAITING_RESUME:
         return detail.retry_after.ToTimedelta().total_seconds() or _BACKOFF_MAX_S
@@ -70,6 +80,7 @@ class RetryState:
         self._tried_since_backoff: set[str] = set()
         self._backoff_s = _BACKOFF_INITIAL_S
         self._maybe_applied = False
+        # The code of a final `Unavailable`: E901 for unreachable, E902 for no leader, or E903 for overloaded.
         self._code = "E901"
 
     def failed_permanently(self) -> bool:
@@ -128,7 +139,9 @@ class RetryState:
         raise self._rejected(from_detail(detail)) from None
 
     def _rejected(self, error: Error) -> Error:
-        # These come from a bug or from a check before the Raft log, so an earlier attempt may have applied.
+        # Most rejections prove that no earlier attempt was applied, because the server would have returned
+        # that attempt's response. These two can arise before the idempotency key is looked up, so they prove
+        # nothing.
         if isinstance(error, Full | Internal) and (self._key or self._send_once) and self._maybe_applied:
             return self._final_error()
         return error

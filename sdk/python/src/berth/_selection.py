@@ -1,4 +1,15 @@
-"""Decides which files are uploaded, by the rules of `sdk/rust/src/jobs/upload/selection.rs`."""
+"""Decides which files are uploaded, by the rules of `sdk/rust/src/jobs/upload/selection.rs`.
+
+For each path, the first of these that matches decides:
+
+1. The `.berthignore` files, the nearest first. They have the syntax of gitignore(5).
+2. The built-in exclusions, such as caches and virtual environments.
+3. Git's index: a tracked file is uploaded even if Git's patterns match it.
+4. The `.gitignore` files, the nearest first, then the repository's and the user's excludes.
+
+A symlink is uploaded as its target's content, so the target must be selected too, or be tracked elsewhere in
+the repository. Any other symlink, and any `.env` file, needs a `!` pattern in `.berthignore` that names it.
+"""
 
 from __future__ import annotations
 
@@ -69,6 +80,10 @@ class Selection:
         return bool(self._git("--literal-pathspecs", "ls-files", str(target)))
 
     def _visit(self, directory: Path, berth: _Rules, git: _Rules, is_in_ignored: bool) -> Iterator[Path]:
+        """Yields the selected files under a directory, and sets symlinks aside until all targets are known.
+
+        `is_in_ignored` is true in a directory that Git ignores, which is visited for its tracked files.
+        """
         berth = berth + _read(directory, directory / ".berthignore")
         git = git + _read(directory, directory / ".gitignore")
 
@@ -125,6 +140,7 @@ def _read(directory: Path, file: Path) -> _Rules:
 
 
 def _names(pattern: gitmatch.Pattern[str], path: Path) -> bool:
+    """Tests whether a matching pattern spells out the file's name, or at least its `.env`."""
     last = pattern.pattern.lstrip("!").rstrip("/").rpartition("/")[2]
     return last.startswith(".env") or last == path.name
 

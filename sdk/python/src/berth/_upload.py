@@ -1,4 +1,8 @@
-"""Hashes the files that are uploaded with a spec. `docs/reference/api.md` specifies the manifest."""
+"""Hashes the files that are uploaded with a spec. `docs/reference/api.md` specifies the manifest.
+
+The servers store each file as a blob, named by its SHA-256 digest. One more blob, the manifest, has a record
+`DIGEST SIZE MODE PATH` for each file, sorted by path. The manifest's digest thus identifies the whole upload.
+"""
 
 from __future__ import annotations
 

@@ -68,6 +68,7 @@ def decode_amounts(amounts: Mapping[str, int]) -> dict[str, float]:
 
 
 def _encode_amount(resource: str, amount: float | str) -> int:
+    """Converts an amount to the API's unit: bytes for memory, and otherwise thousandths (`0.5` is 500)."""
     parts = re.fullmatch(r"(\d+(?:\.\d+)?)([a-zA-Z]*?)B?", str(amount))
     if not parts or parts[2] not in _FACTORS:
         raise Invalid(f"invalid amount {amount!r} of {resource}; use a number, or text such as 500m or 8Gi")

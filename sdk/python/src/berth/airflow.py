@@ -36,7 +36,7 @@ class BerthOperator(BaseOperator):
         **kwargs: Any,
     ) -> None:
         super().__init__(**kwargs)
-        # Airflow calls a template field that is callable, as a `Job` is.
+        # Airflow would call a template field that is callable, as a `Job` is, so keep the object elsewhere.
         self.job = job.name if isinstance(job, Job) else job
         self._definition = job if isinstance(job, Job) else None
         self.job_params = job_params
@@ -80,7 +80,11 @@ class BerthOperator(BaseOperator):
             self.log.error("The run may overlap with the next try: %s", error)
 
     def _start(self, client: Client, context: Context) -> str:
-        """If the response is lost, `on_kill` finds the run by repeating the request with the same key."""
+        """Starts the run, and returns its ID.
+
+        `_active` is set before the request is sent, because the run may start although the response is lost.
+        `on_kill` then repeats the request with the same idempotency key, to learn which run to cancel.
+        """
         key = secrets.token_hex(16)
         as_of = context.get("logical_date")
         job = self.job if self._definition is None else self._definition

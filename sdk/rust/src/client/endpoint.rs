@@ -1,4 +1,8 @@
 //! A server address and its gRPC channel.
+//!
+//! The address does not say whether to use TLS. A token has the form `SECRET.FINGERPRINT`, and the client
+//! trusts the certificate authority with that fingerprint. Without a fingerprint or a configured dialer, the
+//! connection is unencrypted, and a token may then only be sent to the same host.
 
 use std::sync::OnceLock;
 

@@ -1,4 +1,8 @@
 //! The client's known servers and the order in which they are tried.
+//!
+//! All clones of a client share one pool. A request starts at the preferred server, which is the configured
+//! one that responded last. After a failure, it follows the server's hint about the leader, or moves on in
+//! round-robin order.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -106,6 +110,8 @@ impl EndpointPool {
             return;
         }
 
+        // The count of responses stands still during an outage, so it identifies the outage. Of all requests
+        // that fail with the same count, only the first reports it.
         if self.reported_outage.swap(responses_before, Ordering::Relaxed) != responses_before {
             on_outage(error);
         }

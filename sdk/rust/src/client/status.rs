@@ -1,4 +1,11 @@
 //! Classifies a gRPC status as a final rejection, a reason to fail over, or a reason to retry later.
+//!
+//! The client's retry loop calls `classify` after each failed attempt. A Berth server attaches an
+//! `ErrorDetail` with a precise code. Without one, the verdict follows from the transport error or the plain
+//! gRPC code.
+//!
+//! A failover also records whether the request may have been applied: a refused connection proves that it was
+//! not, but a lost response does not. That decides whether a write that gives up reports an unknown outcome.
 
 use std::error::Error as _;
 use std::io;

@@ -1,5 +1,12 @@
 //! Agent connections. Each has two ordered streams that stall during a partition and still deliver messages
 //! after the sender has died.
+//!
+//! This models TCP. `Up` leads from the agent to the server, and `Down` back. Sending queues an item with an
+//! arrival time, and each stream has at most one scheduled event that polls it. While the receiver is paused
+//! or partitioned, the poll repeats every `RETRY_MS`, until the oldest item is `TIMEOUT_MS` late.
+//!
+//! A connection records the generation (the count of process starts) of both ends, so that nothing is
+//! delivered to a process that has started since.
 
 use std::collections::VecDeque;
 
@@ -40,6 +47,7 @@ struct Stream<T> {
     items: VecDeque<(u64, T)>,
     /// The latest arrival time so far. No later message arrives before it.
     last: u64,
+    /// Whether an event that polls this stream is in the event queue.
     scheduled: bool,
 }
 

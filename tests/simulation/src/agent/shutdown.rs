@@ -1,4 +1,8 @@
 //! Orderly shutdowns: the agent stops its attempts and reports them, and then its host reboots.
+//!
+//! A shutdown is not a task's fault, so its attempt must be handed back: the servers learn that it has ended,
+//! but count it neither as a success nor against the task's retries. This module injects the shutdown, polls
+//! until the agent is done, and checks that. If the agent times out, the host reboots without the checks.
 
 use berth_agent::supervisor::Input;
 use berth_state::State;
@@ -116,11 +120,14 @@ pub(crate) fn has_counted(before: &State, after: &State, handle: AttemptHandle) 
         return false;
     }
 
+    // A task that has succeeded may have been compacted into `done_tasks` by the same entry.
     let Some(task) = after.tables().tasks().get(attempt.task) else {
         return after.tables().done_tasks().get(attempt.task).is_some();
     };
     if let TaskState::Ended(reason) = &task.state {
         return reason.is_success();
     }
+    // `uncounted` is the number of attempts that used no retry. If it has not grown, this attempt has used
+    // one.
     task.uncounted <= before.task(attempt.task).uncounted
 }

@@ -1,4 +1,8 @@
 //! Checks of the final state, after all faults have ended.
+//!
+//! The event loop runs until `is_idle` holds, and fails with `describe_pending_work` if that takes too long.
+//! `check_final_state` then verifies that all servers have the same state, that no acknowledged write was
+//! lost, and that no work ran twice. `history` is the simulation's own record of what any server has applied.
 
 use berth_calendar::ScheduleCache;
 use berth_state::{State, due, invariants, snapshot};

@@ -1,4 +1,12 @@
 //! Checks that every scheduled time is decided (run or skipped) exactly once.
+//!
+//! After each log entry, `Fires::check` adds the entry's decisions to its own record, and rejects any that is
+//! early or repeated. For each job that the entry has changed, it then recomputes the scheduled times from
+//! the calendar, to verify that the decisions leave no gap and that the schedule's cursor (its last decided
+//! time) ends where they do.
+//!
+//! One decision can skip several times. It is recorded at the last of them, with their count: for an hourly
+//! schedule whose cursor was at 09:00, a decision for 12:00 must have a count of 3.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +22,8 @@ use berth_types::time::Timestamp;
 #[derive(Debug, Default)]
 pub(crate) struct Fires {
     decided: BTreeSet<(JobHandle, Timestamp)>,
+    /// The scheduled times that have had a run. Unlike `decided`, this is not cut back when the clock is
+    /// reset.
     pub(crate) runs: BTreeSet<(JobHandle, Timestamp)>,
     plans: ScheduleCache,
 }
@@ -32,7 +42,8 @@ impl Fires {
         events: &[StateEvent],
     ) -> Result<(), String> {
         if before.tables().header.clock.rewound != after.tables().header.clock.rewound {
-            // The cursors have moved back, and pass these times again.
+            // The cluster's clock was reset, which has moved the cursors back. Times after the new present
+            // may be decided again.
             self.decided.retain(|(_, at)| *at <= after.time());
             return Ok(());
         }
@@ -104,6 +115,7 @@ impl Fires {
                 return Err(format!("{handle:?} has no outcome for {logical_date:?}"));
             };
 
+            // Advancing by the decision's count must arrive exactly at its date.
             for _ in 0..outcome.count {
                 let mut next = self.plans.next_after(when, owner, last);
                 while let Some(passed) = next.filter(ran_earlier) {

@@ -1,4 +1,11 @@
 //! Records the entries that every member applies, and checks the invariants at each log index.
+//!
+//! All simulated servers (the Raft members) share one `History`, which survives their crashes. The first to
+//! apply a log index calls `first_applied`, which runs the checks and stores hashes of the entry and the
+//! resulting state. Every later application of that index goes to `compare`. A different entry reveals a bug
+//! in replication, and a different state reveals nondeterminism.
+//!
+//! Only the first violation is kept. The event loop collects it after each event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +49,7 @@ pub(crate) struct Backup {
     usage: Usage,
 }
 
-/// An entry as it was first applied by any member.
+/// The term and the hash of an entry, and the hash of the state after it, as first applied by any member.
 #[derive(Debug, Clone, Copy)]
 struct Record {
     term: u64,

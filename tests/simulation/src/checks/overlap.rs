@@ -1,4 +1,11 @@
 //! Checks that no attempt ran twice, and that attempts of one task overlapped only where the spec allows it.
+//!
+//! An attempt is one try of a task on a node. When a node is cut off, the servers may start another attempt
+//! elsewhere, and the task's `on_disconnect` policy says whether both may run at once. This check runs at the
+//! end of a simulation, and uses what the hosts really executed, not what the servers believe.
+//!
+//! Services may overlap during a replacement, except for singletons. Their executions are grouped by service
+//! and replica index instead of by task.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +93,8 @@ impl Simulation {
         policy: Option<OnDisconnect>,
         mut executions: Vec<AgentExecution>,
     ) -> Result<(), String> {
-        // An attempt that starts after its disconnect timeout is frozen or stopped at once.
+        // Ignore executions of zero length. An attempt that starts after its disconnect timeout is frozen or
+        // stopped at once, and does no work.
         executions.retain(|entry| entry.execution.ended != Some(entry.execution.started));
         executions.sort_by_key(|entry| entry.execution.started);
         executions.windows(2).try_for_each(|pair| self.check_overlap(policy, pair[0], pair[1]))
@@ -111,6 +119,7 @@ impl Simulation {
 
         let allowed = match policy {
             Some(OnDisconnect::Replace) => true,
+            // The agent enforces `stop_after`, which it cannot do while it is down or paused.
             Some(OnDisconnect::StopAfter(_)) => had_no_agent,
             Some(OnDisconnect::KeepRunning) | None => false,
         };

@@ -1,4 +1,8 @@
 //! Checks that the pipelines neither lose nor repeat work.
+//!
+//! The pipelines are the fixed jobs that `client/pipelines.rs` operates with backfills, repairs, events and
+//! approvals. Each request has its own dates or ID, so its effects can be counted. `Successes::check` runs
+//! after every log entry, and `check_pipelines` once at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +44,8 @@ impl Successes {
                         self.0.insert(task, attempt);
                     }
                 }
-                // A frozen cluster only adopts what has already happened.
+                // A restored cluster is frozen while it records what the nodes have run. Its events then
+                // describe past work, not a repetition.
                 _ if before.is_frozen() => {}
                 StateEvent::AttemptPlaced { attempt, .. } => {
                     if let Some(first) = task_of(after, attempt).and_then(|task| self.0.get(&task)) {
@@ -65,7 +70,8 @@ impl Successes {
     }
 }
 
-/// Returns `None` if a user has retried the run, which may repeat any of its tasks.
+/// Identifies an attempt's task by its run and position. Returns `None` if the attempt's record is gone, or
+/// if a user has retried the run, which may legitimately repeat any of its tasks.
 fn task_of(state: &State, attempt: AttemptHandle) -> Option<(RunId, u16)> {
     state.tables().attempts().get(attempt)?;
     let step = state.step_of_attempt(attempt);
@@ -102,6 +108,8 @@ fn check_effect(state: &State, command: &Command, reply: &Reply) -> Result<(), S
             .iter()
             .try_for_each(|date| check_batch(state, *id, [ARCHIVE, REPORT], *date)),
         (Command::Repair(request), Reply::BatchStarted { id }) => {
+            // The request names the start of an hourly window, and the logical date of its run is the
+            // window's end.
             check_batch(state, *id, [RAW, CLEAN], timestamp(&request.windows.text) + HOUR)
         }
         (Command::Emit(emit), _) => {

@@ -2,6 +2,13 @@
 //!
 //! The checks share no code with the replacement rule, and ignore its bookkeeping. They derive everything from runs,
 //! attempts, reported health and the spec.
+//!
+//! Each replica of a service has an index, and an instance is a run that fills one. The disruption budget,
+//! `max_parallel`, limits how many ready instances are replaced at once. With `overlap`, the successor starts
+//! before the old instance stops.
+//!
+//! A `Snapshot` shows a service after the entry, and `Observed` remembers its runs from before. Comparing the
+//! two reveals which replacements the entry has begun, and which instances it has stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -270,6 +277,9 @@ impl Observed {
     /// waited for a node that is out of service. If the new run fails after `min_healthy`, Berth has not caused that outage.
     fn check_replacements(&mut self, service: &Snapshot<'_>, counts: &mut Counts) -> Result<(), String> {
         let policy = service.spec.update;
+
+        // Forget the replacements that no longer use the budget. The loop below adds those that this entry
+        // has begun.
         self.replacements.retain(|index, run| {
             let runs = service.indexes.get(index).map(Vec::as_slice).unwrap_or_default();
             let new = runs.iter().find(|instance| instance.run == *run && !instance.is_stopping);

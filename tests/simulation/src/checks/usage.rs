@@ -1,4 +1,8 @@
-//! Checks that the reported usage equals the sum over the attempts, which is kept apart from the state.
+//! Checks the state's usage accounting against an independent sum over the attempts.
+//!
+//! An attempt is charged its requested resources from its placement to its end, split at midnight UTC. For
+//! example, 500 millicores for 2 seconds add 1,000,000. `record` adds each attempt as a log entry ends it.
+//! `check` adds the live attempts up to now, and compares the total with the usage report.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +29,8 @@ impl Usage {
         command: Option<&Command>,
         events: &[StateEvent],
     ) -> bool {
-        // A large reset corrects only the attempts that the state still has, so the sum continues from its result.
+        // When the clock is set far back, the state corrects its usage, but only for the attempts that it
+        // still retains. This model does not reproduce that, and continues from the state's corrected totals.
         let rewound = |state: &State| state.tables().header.clock.rewound.0;
         if rewound(after) >= rewound(before) + CORRECTED_LEAD_MIN.0 {
             *self = Usage::recorded_in(after);
@@ -39,7 +44,8 @@ impl Usage {
                 [before, after].into_iter().find(|state| state.tables().attempts().get(attempt).is_some());
             let Some(state) = known else { continue };
 
-            // The entry that ends an attempt may also compact or erase it.
+            // The entry that ends an attempt may also delete its record. The times then come from the node's
+            // report.
             let kept = after.tables().attempts().get(attempt).map(|record| (record.started, &record.state));
             let (started, ended) = match (kept, reported_end(before, command, attempt)) {
                 (Some((started, AttemptState::Ended { at, .. })), _) => (started, *at),
@@ -47,6 +53,8 @@ impl Usage {
                 (_, None) => (None, after.time()),
             };
 
+            // The node's clock may differ from the cluster's. Charge at least the duration that the node has
+            // measured, but never beyond the present.
             let ran_ms = started.map_or(0, |started| ended.since(started).0);
             let earliest = state.attempt(attempt).placed.0 + ran_ms;
             self.add(state, attempt, ended.0.max(earliest).min(after.time().0));

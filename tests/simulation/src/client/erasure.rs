@@ -1,4 +1,7 @@
 //! An operator who erases a tenant while its users keep working, releases its name and creates it again.
+//!
+//! Erasing a tenant deletes its records and its files on all hosts. Its name stays reserved until it is
+//! released.
 
 use berth_state::State;
 use berth_types::command::{Command, DeleteScope};
@@ -43,6 +46,10 @@ impl Simulation {
     }
 }
 
+/// Derives the operator's next step from the state, or returns `None` to wait.
+///
+/// The cycle is: create the tenant by setting its limit, add its semaphores, delete it, and release its name
+/// once its records are gone. `is_quiet` is true after the faults have ended.
 fn next_command(state: &State, is_quiet: bool) -> Option<Command> {
     let Some(handle) = state.name_holder(TENANT) else { return Some(limit(TENANT, 100_000)) };
     let tenant = state.tenant(handle);
@@ -57,6 +64,10 @@ fn next_command(state: &State, is_quiet: bool) -> Option<Command> {
     }
 
     let contents = state.tenant_contents(handle);
+
+    // During the faults, wait until the tenant is busy, so that the erasure races with its work. Afterwards,
+    // erase it only if that has not happened yet, so that every simulation covers an erasure and then
+    // finishes.
     let is_due =
         if is_quiet { state.last_erasure() == 0 } else { contents.jobs >= 3 && contents.active_runs > 0 };
     is_due.then(|| Command::DeleteTenant {

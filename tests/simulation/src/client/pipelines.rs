@@ -1,5 +1,10 @@
 //! Users who operate a fixed set of jobs. Each backfill, repair and event has its own dates or ID, so the checks can
 //! tell exactly which runs it must cause.
+//!
+//! After a staged setup, the users take a turn every `TURN_MS`. A turn has one action of the current round,
+//! and a random part of the follow-ups (such as approving a task) and interventions (such as pausing a
+//! backfill). Round `n` backfills and repairs hour `n` after the start of `FIRST_DAY`, so that no two rounds
+//! share a date.
 
 mod setup;
 
@@ -94,6 +99,7 @@ impl Pipelines {
         Pipelines { random, setup, round: 0, actions: Vec::new(), is_finished: !options.has_pipelines() }
     }
 
+    /// Returns true once a whole round of actions has been taken, or if there is nothing left to do.
     pub(crate) fn has_tried_everything(&self) -> bool {
         self.is_finished || self.round > 1
     }
@@ -153,7 +159,8 @@ impl Pipelines {
             Action::RetryNotifications => {
                 vec![Command::RetryNotifications(state.index().notifications_due(Timestamp::MAX).collect())]
             }
-            // The checks use timestamps to tell what has happened before a restore.
+            // The checks compare timestamps to tell what preceded a restore, which a clock reset would
+            // confuse.
             Action::ResetClock if scenario == Scenario::Restore => Vec::new(),
             Action::ResetClock => vec![Command::ResetClock(now - Millis(random.below(4_000)))],
         }

@@ -1,5 +1,10 @@
 //! The servers' wall clocks. Each server polls its peers' clocks as in production, and occasionally one clock
 //! is set wrong.
+//!
+//! Servers put timestamps on log entries, so a wrong clock could fire schedules early. The production `Clock`
+//! guards against that by comparing samples of the peers' clocks. This module carries the samples over the
+//! simulated network, and stores each new calibration in the server's `frame`, through which the time is
+//! read.
 
 use berth_scheduler::clock::{BootTime, Reading, StateTime};
 use berth_types::time::Timestamp;

@@ -1,4 +1,9 @@
 //! Drives the production [`Leader`] and handles client requests, as the server does, in virtual time.
+//!
+//! The `Leader` places tasks, fires timers and talks to agents, but does no I/O itself. It exists only while
+//! its server leads a Raft term. Besides ticks, it has three kinds of input: views (snapshots of the applied
+//! state), the outcomes of its proposals, and events on agent connections. A turn feeds it all pending
+//! inputs, and `perform` carries out its outputs. As a fault, some of the agents' reports are proposed late.
 
 use std::sync::Arc;
 
@@ -55,6 +60,8 @@ impl Simulation {
     }
 
     /// Creates the leader once the first entry of its term is applied, and drops it when the term ends.
+    ///
+    /// `ready` is the term in which this server is ready to lead, or `None` if it is not.
     pub(crate) fn update_leadership(&mut self, id: u64, ready: Option<u64>) {
         let now = self.leader_now(id);
         let idle_heartbeat_above_nodes = if self.options.idle_heartbeats { 0 } else { usize::MAX };
@@ -213,6 +220,7 @@ impl Simulation {
         }
     }
 
+    /// Timestamps a request and proposes it to Raft in `term`. `waiting` says who gets the outcome.
     pub(crate) fn propose(&mut self, id: u64, term: u64, request: Request, waiting: Waiter) {
         let reading = self.reading(id);
         let Some(time) = self.cluster_time(id) else { return };

@@ -1,4 +1,8 @@
 //! The replacement of members. The host of a removed member joins again with empty disks and a new Raft ID.
+//!
+//! A simulated host keeps its server ID, but its `member_id` in Raft changes with each replacement. A fault
+//! calls `remove_member`. The periodic `replace_members` then acts as an operator would: it wipes the host,
+//! asks the leader to add its address, and starts it once the membership lists the new ID.
 
 use berth_raft::driver::{ChangeRequest, Input, Status};
 use berth_raft::sim::disk::SimDisk;

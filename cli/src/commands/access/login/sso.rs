@@ -1,4 +1,9 @@
 //! `berth login --sso`: signs in with a browser, and receives the redirect on the loopback interface (RFC 8252).
+//!
+//! 1. The CLI listens on a local port, and asks a Berth server for the identity provider's sign-in URL.
+//! 2. The user signs in, and the provider redirects the browser to that port with an authorization code. The
+//!    `state` parameter ties the redirect to this sign-in.
+//! 3. The CLI sends the code and the PKCE verifier to a server, which redeems them and issues a Berth token.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -68,7 +73,7 @@ impl Options {
                 "cannot listen for the redirect: {error}; choose another port with --port"
             ))
         })?;
-        // Entra ID accepts any port only for this name, not for the address.
+        // Entra ID allows an arbitrary port in a redirect URI only with `localhost`, not with `127.0.0.1`.
         let redirect_uri = format!("http://localhost:{}/sso", listeners[0].local_addr()?.port());
 
         let begun =
@@ -84,7 +89,9 @@ impl Options {
         }
 
         session.output.info(&format!("Sign in with a browser on this host:\n{}", begun.url));
-        // Keeps the redirect file alive. If no browser opens, the user has the link.
+        // The browser is opened on a temporary HTML file that forwards to the URL, hence the escaping.
+        // `_opened` keeps that file from being deleted. A failure is ignored, because the user also has the
+        // printed link.
         let _opened = (!self.no_open).then(|| ui::open(&begun.url.replace('&', "&amp;")));
 
         let redirects = listeners.iter().map(|listener| Box::pin(receive_redirect(listener, &begun.state)));
@@ -129,7 +136,8 @@ fn saved_fingerprint(context: &Context, servers: &[String]) -> Option<String> {
     fingerprint.map(str::to_owned)
 }
 
-/// The URL comes from the server, and is printed and written to an HTML file.
+/// Returns true if a URL from the server is HTTPS, and cannot inject anything into a terminal or an HTML
+/// file.
 fn is_safe_to_open(url: &str) -> bool {
     url.starts_with("https://") && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>".contains(&byte))
 }

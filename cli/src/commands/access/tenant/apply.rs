@@ -1,4 +1,9 @@
-//! `berth tenant apply`
+//! `berth tenant apply`: creates tenants or changes their settings.
+//!
+//! The request carries an *update mask*, which lists the fields that the server should write. With flags, it
+//! names only what was given, such as `weight` or `limit.cpu`, so concurrent changes to other settings
+//! survive. With `--file` it is `*`, which replaces all settings. The tenants are read first, to check the
+//! flags against them and to print what has changed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -146,7 +151,8 @@ impl Apply {
 
 /// Returns the message that changes only `paths` of a tenant.
 fn to_update(tenant: &TenantInTree, paths: &[String]) -> TenantSpec {
-    // Without a mask, the server would write every field that is set.
+    // With an empty mask, the server writes every field that is set. Send only the name, so that the settings
+    // that were just read are not written back.
     if paths.is_empty() {
         return TenantSpec { name: tenant.spec.name.clone(), ..TenantSpec::default() };
     }
@@ -206,6 +212,7 @@ impl Settings {
     }
 }
 
+/// Sets or removes the amounts of resources. `setting` names the map in error messages.
 fn set(setting: &str, amounts: &mut NamedResources, changes: &[Amount]) -> Result<(), Failure> {
     for (at, (name, amount)) in changes.iter().enumerate() {
         if changes[..at].iter().any(|(earlier, _)| earlier == name) {

@@ -1,4 +1,8 @@
 //! `berth tenant erase | erasures | release`
+//!
+//! An *erasure* irreversibly deletes a tenant's records, and then its files on every server and node, which
+//! continues in the background. The tenant's name stays reserved until it is *released*, because grants
+//! outside the cluster's state go by name and would pass to a new tenant with that name.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -52,7 +56,7 @@ impl Erase {
             return session.output.data(|| view::preview(&preview), || json::render(&preview));
         }
 
-        // Whoever is asked must see what will go, whatever the output format.
+        // A user who is asked to confirm must see what would be erased, even with JSON output.
         let is_asked = !self.yes && io::stdin().is_terminal();
         if is_asked || !session.output.is_json() {
             to_stderr(&view::preview(&preview));

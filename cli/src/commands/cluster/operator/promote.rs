@@ -1,4 +1,15 @@
 //! `berth operator standby promote` and `berth operator standby fence-after`
+//!
+//! A *standby* is a non-voting server at a second site. After the loss of the active site, `promote`:
+//!
+//! 1. Finds the standby with the longest log, and shows what may be lost or run twice.
+//! 2. After a confirmation, has that standby restart as the only server of a cluster whose scheduling is
+//!    paused.
+//! 3. Waits for the nodes to report the tasks that they ran, and then resumes scheduling.
+//!
+//! If the command is repeated after the second step, it continues with the third. `fence-after` guards
+//! against a split brain: it makes the active site stop serving once it has not heard from any standby for a
+//! given time.
 
 use std::time::{Duration, Instant};
 
@@ -60,7 +71,8 @@ pub(crate) struct Promote {
 
 impl Promote {
     pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
-        // Fail after the normal timeout if no server responds.
+        // Planning uses a timeout of several minutes. Make a quick request first, to fail early if no server
+        // responds.
         client.with_stale_reads().members().await?;
         let plan = resume::for_forecasts(client)?.plan_promotion(self.resume.catch_up).await?;
 
@@ -111,7 +123,8 @@ impl Promote {
         Ok(exit)
     }
 
-    /// Promotes the standby and waits until it leads. Its restart can swallow the reply, but the request is idempotent.
+    /// Promotes the standby and waits until it leads, which a successful `members` call shows. The standby
+    /// may restart before it has replied, so the request is repeated. That is safe, because it is idempotent.
     async fn promote(&self, standby: &Client, member: u64) -> Result<(), Failure> {
         let started = Instant::now();
         loop {

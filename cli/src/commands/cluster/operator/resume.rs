@@ -1,4 +1,9 @@
-//! `berth operator resume`
+//! `berth operator resume`: restarts scheduling after a restore from backup or the promotion of a standby
+//! server.
+//!
+//! Such a cluster may lack its latest history, and could run finished work again. It therefore stays paused
+//! while the nodes report what they have run. This command prints the *forecast*, the server's preview of
+//! what resuming would start, stop and skip, and resumes once the operator has confirmed it.
 
 use std::time::Duration;
 
@@ -68,7 +73,9 @@ impl Resume {
         Ok(Exit::Ok)
     }
 
-    /// Returns the forecast. Unless this is a dry run, it first waits until the former servers are fenced.
+    /// Returns the forecast. After a promotion, the old site may keep serving until its `fence_after`
+    /// timeout. Unless this is a dry run, waits for that first, so that the two sites never schedule at the
+    /// same time.
     async fn forecast(&self, session: &Session, client: &Client) -> Result<PlanResumeReply, Failure> {
         loop {
             let forecast = client.plan_resume(self.catch_up).await?;

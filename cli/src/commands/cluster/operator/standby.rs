@@ -1,4 +1,8 @@
 //! `berth operator standby`
+//!
+//! *Standbys* are servers at a second site that replicate the Raft log but do not vote. A *switchover* is a
+//! planned exchange of roles between the two sites. The servers carry it out; the CLI starts it, and then
+//! polls by repeating the request until the reply has nothing left in `waiting_for`.
 
 use std::time::{Duration, Instant};
 
@@ -107,7 +111,8 @@ impl SwitchOver {
     }
 }
 
-/// Names the target, because the bare command would switch back if the switchover has completed meanwhile.
+/// Returns the command that continues to wait for a switchover. It has `--to`, because the default target is
+/// the current standbys, which would switch back if the switchover has completed in the meantime.
 fn resume_command(to: &[u64]) -> String {
     format!("berth operator standby switch-over --to {}", view::member_ids(to))
 }

@@ -1,4 +1,9 @@
 //! Converts each entry of a crontab to a job, following crontab(5) of Vixie cron and cronie.
+//!
+//! Each entry becomes a `Draft`: the fields of a job spec as JSON, plus a list of what would behave
+//! differently. Cron runs a command directly on the host, whereas a task runs in a sandbox on any node, so
+//! `differences` scans the command for what it would miss there. An `Unsupported::new` item must be resolved
+//! by the user before the spec can be applied, and an `Unsupported::note` only informs.
 
 mod lines;
 
@@ -186,8 +191,11 @@ fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
     found
 }
 
-/// Returns true if the command looks like a user name followed by a program. That this host lacks a program proves
-/// nothing, because the crontab may come from another.
+/// Guesses whether the command really starts with the user column of a system crontab, as in
+/// `backup /usr/bin/dump`.
+///
+/// It is not enough that the first word is no program on this host, because the crontab may come from another
+/// one. Unless that word is a well-known account, the second word must also look like the start of a command.
 fn may_start_with_user(entry: &Entry<'_>) -> bool {
     let mut words = entry.command.split_whitespace();
     let (Some(first), Some(second)) = (words.next(), words.next()) else { return false };

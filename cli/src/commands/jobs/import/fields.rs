@@ -1,5 +1,10 @@
 //! Destructive JSON accessors. Each read removes the value, so whatever remains afterward was not converted
 //! and can be reported.
+//!
+//! The importer reads another scheduler's job definition through these functions, which replace what they
+//! take with null, and finally calls `leftovers`. No setting is thus dropped silently, even one that the
+//! importer does not know. A leftover is either *blocking*, so that the user must resolve it before applying
+//! the spec, or a note.
 
 use std::str::FromStr;
 
@@ -107,6 +112,9 @@ pub(super) fn leftovers(value: &Value, path: &str, reasons: &Reasons) -> Vec<Uns
     let field = |(name, value): (&String, &Value)| {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let nested = leftovers(value, &path, reasons);
+
+        // If anything remains of a field with a known reason, report it once as a whole, instead of each
+        // nested value.
         match reasons.explain(name, &with_value(&path, value)) {
             Some(unsupported) if !nested.is_empty() => vec![unsupported],
             _ => nested,
@@ -128,7 +136,8 @@ fn is_unset(value: &Value) -> bool {
     value.is_null() || boolean(value) == Some(false) || *value == "" || *value == 0.0
 }
 
-/// Describes a field and what remains of its value, so that the spec keeps it.
+/// Formats a field with its unconverted value, so that the user finds the value in the generated spec's
+/// notes. Leaves out a value that may contain credentials.
 fn with_value(path: &str, value: &Value) -> String {
     let mut rest = value.clone();
     if let Value::Array(items) = &mut rest {

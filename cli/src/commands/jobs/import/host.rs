@@ -1,6 +1,12 @@
 //! Finds the files and services of its host that a command uses, and that a default sandbox hides.
 //!
-//! Such a command does not always fail: `tar cf - /var/log | gzip` succeeds with an empty archive.
+//! The importers for cron and Chronos use this to warn about commands that used to run directly on a host.
+//! Such a command does not always fail in a sandbox: `tar cf - /var/log | gzip` succeeds with an empty
+//! archive.
+//!
+//! The checks are heuristics over a scanned `Script`, in whose words each shell expansion has become a bare
+//! `$`. They look for paths that are hidden or read-only, for connections to localhost, and for programs that
+//! need the host's daemons or another user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -122,6 +128,8 @@ fn report(paths: BTreeSet<String>, has_localhost: bool) -> Option<Unsupported> {
     Some(Unsupported::new(format!("the host's {}", names.join(", ")), reason))
 }
 
+/// Returns the paths that would not work in a sandbox: those read outside of `SYSTEM_DIRS`, and all that are
+/// written, except for `SPECIAL_FILES`. Follows `cd` in order to resolve relative paths.
 fn hidden_paths(script: &Script, env: &BTreeMap<&str, &str>) -> BTreeSet<String> {
     let mut read: Vec<String> = env.values().copied().flat_map(absolute_paths).map(str::to_owned).collect();
     let mut written = Vec::new();
@@ -129,7 +137,8 @@ fn hidden_paths(script: &Script, env: &BTreeMap<&str, &str>) -> BTreeSet<String>
 
     for command in &script.commands {
         for word in possible_paths(command) {
-            // Only the root directory is visible while some of its contents are not.
+            // A relative read matters only after `cd /`. Any other directory is either visible with all of
+            // its contents, or hidden and already reported.
             let is_in_root =
                 directory.as_deref() == Some("/") && (word.contains('/') || ROOT_ENTRIES.contains(&word));
             read.extend(resolve(word, is_in_root.then_some("/")));
@@ -149,6 +158,8 @@ fn hidden_paths(script: &Script, env: &BTreeMap<&str, &str>) -> BTreeSet<String>
     read.into_iter().chain(written).filter(|path| !is_under(path, &SPECIAL_FILES)).collect()
 }
 
+/// Returns true if `path` is one of `dirs` or inside one. A path with `..` could lead out again, and never
+/// is.
 fn is_under(path: &str, dirs: &[&str]) -> bool {
     !path.contains("/..") && dirs.iter().any(|dir| Path::new(path).starts_with(dir))
 }
@@ -183,7 +194,8 @@ fn written_operands(command: &Command) -> &[String] {
     }
 }
 
-/// Returns true if these arguments make `find` change files. It succeeds even if a program that it runs fails.
+/// Returns true if these arguments make `find` change files. A failure to do so could go unnoticed, because
+/// `find` can succeed even if the program that it runs fails.
 fn has_writing_action(arguments: &[String]) -> bool {
     let runs_writer = |pair: &[String]| {
         ["-exec", "-execdir"].contains(&pair[0].as_str()) && !READERS.contains(&file_name(&pair[1]))
@@ -201,6 +213,9 @@ fn possible_paths(command: &Command) -> Vec<&str> {
         return words;
     }
 
+    // Skip the arguments that only look like local paths: the pattern in `sed /x/d`, the remote command of
+    // `ssh`, the slash in `cut -d /` or `cd /`, and the script of `sh -c`, whose commands are scanned
+    // separately.
     let inner_script = command.inner_script();
     let mut expects_pattern = ["awk", "egrep", "grep", "sed"].contains(&program);
     let mut previous = "";
@@ -227,7 +242,7 @@ fn absolute_paths(word: &str) -> Vec<&str> {
         return if rest.starts_with('/') { vec![rest] } else { Vec::new() };
     }
 
-    // A short option needs more than a slash, which is a delimiter in `-d/`.
+    // Strip the option from `-o/a`, but not from `-d/`, where the lone slash is a delimiter and not a path.
     let has_short_option = word.starts_with('-') && word.len() > 3;
     let value = if has_short_option { word.get(2..).unwrap_or(word) } else { word };
     let parts = value.split(['=', '\'', '"', '@']).filter(|part| part.starts_with(['/', '$']));

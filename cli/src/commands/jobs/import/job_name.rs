@@ -1,4 +1,8 @@
 //! Derives valid job names from commands or from the source scheduler's names.
+//!
+//! A crontab entry has no name, so the importer names it after its main program. For example,
+//! `cd /srv && nice python3 report.py` in the file `daily` becomes `daily-report`: `cd` only sets things up,
+//! and `nice` and `python3` only run something else.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
 //! Validates the drafts of all importers, writes their specs and reports what was not converted.
+//!
+//! An importer turns each job of another scheduler into a `Draft`: unvalidated spec fields, and a list of
+//! differences in behavior. A *blocking* difference is written to a `todo` list in the spec, which cannot be
+//! applied until the user has deleted that list. Any other is a *note*, and becomes a YAML comment.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +31,8 @@ pub(super) struct Outcome {
     unsupported: Vec<Unsupported>,
 }
 
+/// Parses each draft as a job spec. One that is invalid, or whose name is taken, yields an outcome without a
+/// job.
 pub(super) fn check(drafts: Vec<Draft>, files: &Files) -> Vec<Outcome> {
     let mut names = BTreeSet::new();
     let check = |Draft { source, name, fields, mut unsupported }| {

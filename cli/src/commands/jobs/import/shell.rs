@@ -1,6 +1,17 @@
 //! Finds what a shell script expects of its surroundings: variables, a working directory, and processes that
 //! outlive it. This is a scan of POSIX shell syntax, not a full parser, and it does not look into the programs
 //! that the script starts.
+//!
+//! The job importers use it to warn about commands that would behave differently as tasks. One pass splits
+//! the text into a flat list of simple commands, recursing into substitutions and `sh -c` scripts. Control
+//! flow is ignored. Along the way it tracks which variables are set, and a variable that is read while unset
+//! is *inherited* from the environment:
+//!
+//! ```text
+//! script:    A=1; cp "$A/x" $B > log
+//! commands:  [A=1], and [cp, $/x, $] with the output `log`
+//! inherited: B
+//! ```
 
 use std::collections::BTreeSet;
 use std::iter::{self, Peekable};
@@ -298,8 +309,11 @@ impl Script {
         command
     }
 
-    /// Applies the last word of an incomplete command. Leading assignments last only if no program follows
-    /// them, so `names` holds the variables to unset when one does.
+    /// Updates the set variables after a word has been added to `command`.
+    ///
+    /// `A=1` alone sets `A` for the rest of the script, but `A=1 program` sets it only for that program. A
+    /// leading assignment is therefore recorded tentatively, remembered in `names`, and undone if a program
+    /// follows.
     fn track_prefix(&mut self, command: &Command, names: &mut Vec<String>) {
         if !command.argv().is_empty() {
             for name in names.drain(..) {
@@ -341,6 +355,7 @@ impl Script {
         }
     }
 
+    /// Consumes one word, and returns it without quotes and with each expansion replaced by `$`.
     fn scan_word(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) -> String {
         let mut word = String::new();
         let mut is_quoted = false;
@@ -403,6 +418,8 @@ impl Script {
         let (name, rest) = text.split_at(name_len);
         let rest = rest.trim_start_matches(':');
 
+        // A form such as `${NAME:-word}` copes with an unset variable, so it is no dependency. `HOME` is an
+        // exception, because a task has it set, but to a different directory.
         let fallback = rest.strip_prefix(['-', '=', '+']);
         if fallback.is_none() || name == "HOME" {
             self.read(name);
@@ -411,7 +428,8 @@ impl Script {
             self.read("HOME");
         }
 
-        // `${NAME:=word}` sets the variable, and `${NAME:+word}` expands the word only if it is set.
+        // `${NAME:+word}` expands the word only if the variable is set, so treat it as set while scanning the
+        // word, as in `${A:+-x $A}`. `${NAME:=word}` sets the variable for the rest of the script.
         let is_guard = rest.starts_with('+') && self.assigned.insert(name.to_owned());
         self.scan_text(rest, depth + 1);
         if is_guard {

@@ -1,4 +1,11 @@
-//! `berth job apply`
+//! `berth job apply`: registers the jobs that files and directories define.
+//!
+//! All specs are validated before any is applied. They are then submitted one at a time in dependency order,
+//! so a failure leaves the earlier ones applied.
+//!
+//! A job that comes from a directory argument (a `Checkout`) records its repository and file as its *source*.
+//! That is how `--prune` finds *orphans*, the jobs that the directory once defined but no longer does. It
+//! also reveals a *takeover*, in which a spec replaces a job of the same name from another repository.
 
 pub(super) mod services;
 
@@ -170,8 +177,11 @@ fn print_text(session: &Session, text: &str) -> Result<(), Failure> {
     if session.output.is_json() { Ok(()) } else { session.output.raw(text.as_bytes()) }
 }
 
-/// Checks the specs that come from directories against the registered jobs. Warns about those that stay stopped, which
-/// is no change. Also warns about those that were last applied from another repository, and returns them as JSON.
+/// Compares the specs that come from directories with the registered jobs. Warns about takeovers, and returns
+/// them as JSON.
+///
+/// Applying a directory does not start a job that someone has stopped. For such a job, this adds a warning to
+/// the spec, and corrects its validation to report a change only if the spec itself differs.
 async fn compare_sources(
     session: &Session,
     client: &Client,
@@ -267,6 +277,8 @@ async fn submit(
 /// Computes what applying a spec would change. Returns the output as text and as JSON.
 async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(String, Value), Failure> {
     let spec = &spec.parsed.job;
+
+    // A draft is a job that has been run from a file but never applied. Applying it activates its triggers.
     let (registered, activates) = match client.job(&spec.tenant, &spec.name, 0).await {
         Ok(job) => (registered_spec(&job)?, job.draft && spec.has_triggers()),
         Err(Error::NotFound { .. }) => (None, false),

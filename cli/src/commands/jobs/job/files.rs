@@ -62,7 +62,8 @@ impl SpecFiles {
             output.info(&skipped_note(&batch.skipped));
         }
 
-        // A name that matches nothing may belong to a file that failed to load.
+        // Apply `--job` only if all files have loaded. Otherwise the named job may be in a broken file, and
+        // an error about an unknown name would hide the real one.
         if !self.jobs.is_empty() && batch.failures.is_empty() {
             spec_file::select(&mut batch.specs, &self.jobs)?;
         }
@@ -105,7 +106,8 @@ fn find_candidates(dir: &Path) -> Result<Vec<String>, Failure> {
         }
 
         let is_candidate = [".yaml", ".yml", ".py"].iter().any(|extension| name.ends_with(extension));
-        // A symlink to a directory could form a cycle. A dangling one is kept, so that it fails to load.
+        // Do not follow symlinks to directories, which could form a cycle. Keep a dangling symlink with a
+        // spec's extension, so that it causes an error instead of being silently ignored.
         if path.is_dir() && !path.is_symlink() {
             files.extend(find_candidates(&path)?);
         } else if is_candidate && (path.is_file() || !path.exists()) {

@@ -1,4 +1,9 @@
 //! `berth job apply --prune`: deletes the jobs that a directory no longer defines.
+//!
+//! The servers record from which repository and file each job was applied. `find` lists the jobs whose file
+//! was within one of the given directories (the *checkouts*), and subtracts those that are defined now. The
+//! rest are *orphans*. An orphan is not deleted if it has an *obstacle*: its file was merely skipped or not
+//! checked out, another job depends on it, or it has unfinished work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -48,7 +53,9 @@ pub(super) async fn find(
             let Some(source) = job.source else { continue };
             let Some(file) = checkout.file_of(&source) else { continue };
 
-            // One directory can be applied to several tenants, which must not prune each other's jobs.
+            // One directory can be applied once per tenant with `--tenant`, and those deployments must not
+            // prune each other's jobs. Without the flag, consider only jobs whose file named their tenant, or
+            // that are in the default one.
             let is_candidate = match tenant {
                 Some(tenant) => job.tenant == tenant,
                 None => source.sets_tenant || job.tenant == default_tenant(),
@@ -58,7 +65,8 @@ pub(super) async fn find(
                 continue;
             }
 
-            // The tenant that a file names can depend on the environment or the branch.
+            // The tenant that a file names can depend on the environment or the branch. If no current spec
+            // uses this job's tenant, the job may belong to another deployment, so only report it.
             if tenants.contains(key.0.as_str()) {
                 gone.insert(key, file);
             } else {
@@ -128,7 +136,8 @@ fn unfinished_work(spec: &JobSpec, job: &JobView, pending_events: u64) -> Option
     None
 }
 
-/// Sorts orphans for deletion. One that has to stay is an obstacle for its upstream jobs.
+/// Sorts orphans so that each is deleted before the jobs that it depends on. If one cannot be deleted, those
+/// jobs get an obstacle too.
 fn downstream_first(orphans: Vec<Orphan>) -> Result<Vec<Orphan>, Failure> {
     let mut sorted: Vec<Orphan> = Vec::new();
     for mut orphan in specs::sort_by_dependencies(orphans, |orphan| &orphan.spec)?.into_iter().rev() {

@@ -1,4 +1,9 @@
-//! `berth job run`
+//! `berth job run`: starts a run of a registered job or of a spec file, and optionally waits for it.
+//!
+//! Running a file also registers its spec. A job that has only ever been registered that way is a *draft*,
+//! and the next run may overwrite it. A job that was *deployed* with `berth job apply` must not be replaced
+//! just because someone tries out an edit. The edited file then runs as a *trial*: a separate job named
+//! `NAME-trial`, without triggers or notifications.
 
 use std::collections::BTreeSet;
 
@@ -234,7 +239,7 @@ async fn dating_schedule(client: &Client, job: &JobSpec) -> Result<Option<Schedu
     Ok(None)
 }
 
-/// Turns a spec into a job of its own, if it would replace a job that has been applied. Returns true if it has.
+/// Rewrites `spec` as a trial if submitting it would change a deployed job. Returns true if it did.
 async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Failure> {
     let job = &mut spec.parsed.job;
     let deployed = match client.job(&job.tenant, &job.name, 0).await {
@@ -243,7 +248,9 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
     };
     let Some(current) = registered_spec(&deployed)? else { return Ok(false) };
 
-    // Only one job can write a dataset. The servers reject that spec.
+    // A draft may be overwritten, and an identical spec changes nothing. A job that declares data cannot have
+    // a trial, because only one job may write a dataset. Its spec is submitted as it is, for the servers to
+    // reject.
     if deployed.draft || job.data.is_some() || current == *job {
         return Ok(false);
     }
@@ -276,7 +283,8 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
         spec.warnings.push(format!("the trial starts a real run of the registered job `{child}`"));
     }
 
-    // A trial is never applied, so its schedule does not fire.
+    // The trial keeps a schedule so that it gets the same dates and time zone as the deployed job. That
+    // schedule never fires, because the trial remains a draft.
     let schedule = Box::pin(dating_schedule(client, job)).await?;
     *job = JobSpec {
         name,

@@ -1,4 +1,12 @@
 //! Sorts loaded specs in dependency order, validates them against the cluster, and submits them.
+//!
+//! A *batch* is the set of specs that one command has loaded. Jobs can depend on each other in two ways: a
+//! job runs `after` its *upstream* jobs, and a *caller* has a task that runs another job as a child or waits
+//! for it.
+//!
+//! The whole batch is validated before any of it is submitted, but the servers check each spec against the
+//! jobs that are registered now. Complaints that the batch itself will resolve, such as a missing upstream
+//! job that is about to be created, are therefore filtered out here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +35,8 @@ impl Spec {
             return Ok(validation);
         }
 
+        // The missing jobs may be in the batch, so validate again without those. Keep `changes` from the
+        // first answer, which was about the real spec.
         let Some(spec) = without_batch_dependencies(&self.parsed.job, batch) else { return Ok(validation) };
         let revalidated = Box::pin(client.validate_in_batch(&job_spec::to_proto(&spec), &triggers)).await?;
         Ok(Validation { changes: validation.changes, ..revalidated })
@@ -107,7 +117,8 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &BatchTriggers) -> Option<J
     Some(JobSpec { depends_on_past: false, after, ..spec.clone() })
 }
 
-/// Removes the violations about callers that are in `batch`. Returns true if there were any.
+/// Removes the violations that say that `spec` would break a registered caller, if the batch replaces that
+/// caller too. Returns true if there were any.
 fn drop_batch_callers(validation: &mut Validation, spec: &JobSpec, batch: &BatchTriggers) -> bool {
     let before = validation.violations.len();
     validation.violations.retain(|violation| {
@@ -173,7 +184,8 @@ impl Batch {
 
         let batch = BatchTriggers::of(&specs);
         let mut results = Vec::new();
-        // These jobs can change only after the jobs that run them as children have.
+        // The servers would reject these specs until their callers have been updated. They go at the end, in
+        // reverse dependency order, so that callers come first among them too.
         let mut last = Vec::new();
         for spec in specs {
             let mut checked = spec.check(client, &batch).await;
@@ -219,7 +231,9 @@ pub(super) fn is_needed_by(other: &JobSpec, job: &JobSpec) -> bool {
         || (other.tenant == job.tenant && job.called_jobs().any(|name| *name == other.name))
 }
 
-/// Stable topological sort: each job comes after its upstream jobs and, unless that is a cycle, after those that it calls.
+/// Stable topological sort: each job comes after its upstream jobs and after the jobs that it calls. If no
+/// job can go next under both rules, calls are ignored for that pick. Only a cycle of upstream jobs is an
+/// error.
 pub(super) fn sort_by_dependencies<T>(
     mut remaining: Vec<T>,
     job: fn(&T) -> &JobSpec,

@@ -1,4 +1,7 @@
-//! `berth job validate`
+//! `berth job validate`: checks specs without registering them.
+//!
+//! Loading a file performs the offline checks. The cluster then checks what depends on its state. If a
+//! request to it fails, that spec and all later ones get only the offline checks, and the output says so.
 
 use std::time::Duration;
 
@@ -78,7 +81,8 @@ impl Validator {
         pinner: &mut Pinner,
     ) -> Result<Value, Failure> {
         if let Validator::Cluster(client) = self {
-            // Any failure to reach the cluster is reported below.
+            // Resolve the dependencies of Python tasks, as applying would. Only an invalid spec is an error
+            // here, because `validate_remotely` handles an unreachable cluster.
             let pinned = Box::pin(pinner.pin(client, &mut spec)).await;
             if let Err(failure) = pinned
                 && failure.exit() == Exit::InvalidSpec

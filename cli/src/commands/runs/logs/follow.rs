@@ -100,8 +100,10 @@ impl<'a> Follower<'a> {
         let mut status_ticker = tokio::time::interval(STATUS_INTERVAL);
         status_ticker.reset();
 
-        // The watch does not replay earlier attempts, so they are fetched separately. `synced` records that
-        // this has been done.
+        // The watch does not replay earlier attempts, so `catch_up` lists them. That happens at the watch's
+        // first `Mark`, when it is known to be established, so that no attempt can start unseen between the
+        // two. A `Gap` means that events were lost, and clears `synced` so that the next mark repeats the
+        // listing.
         let mut synced = false;
         let mut finished = false;
         loop {
@@ -175,6 +177,7 @@ impl<'a> Follower<'a> {
         self.step.as_ref().is_none_or(|step| *step == task.name) && self.index.is_none_or(|i| i == task.index)
     }
 
+    /// Records a task's latest state, and queues the task if it now needs a log stream.
     fn observe(&mut self, task: TaskView) {
         let key = (task.name.clone(), task.index);
         let cursor = self.tasks.entry(key.clone()).or_default();
@@ -225,6 +228,7 @@ impl<'a> Follower<'a> {
     /// Handles the end or failure of an attempt's stream.
     fn on_stream_end(&mut self, key: TaskKey, result: Result<(), Failure>) -> Result<(), Failure> {
         if let Some(progress) = self.tasks.get_mut(&key) {
+            // If later attempts of the task have started in the meantime, queue it again for the next one.
             progress.busy = !progress.next.is_empty();
             if progress.busy {
                 self.queue.push_back(key.clone());

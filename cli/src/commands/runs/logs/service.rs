@@ -1,4 +1,9 @@
 //! `berth logs SERVICE`: prints the output of the instances, and follows them across restarts and replacements.
+//!
+//! Each instance of a service is a run with one task, and each attempt of that task has its own log.
+//! Replacing an instance creates a new run and moves the old one to the service's `history`. `follow` polls
+//! the service, remembers the highest attempt number that it has opened for each run, and opens a stream for
+//! every later one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -71,12 +76,14 @@ async fn follow(
     selection: &mut Selection,
     logs: &Logs,
 ) -> Result<Exit, Failure> {
+    // Fail now if the named instance does not exist.
     if selection.index.is_some() {
         selection.choose()?;
     }
 
     let ServiceView { tenant, name, .. } = selection.service.clone();
-    // For each run, the last attempt that has been opened or that is not wanted.
+    // `opened` maps each run to the last attempt that needs no new stream. Start it so that past instances
+    // are skipped entirely, and current ones begin with their latest attempt.
     let finished = selection.service.history.iter().map(|instance| (instance.run.clone(), ALL_ATTEMPTS));
     let earlier = selection
         .instances()
@@ -106,6 +113,8 @@ async fn follow(
 
             for previous in done..latest {
                 let (printer, query) = reader(session, selection, logs, instance);
+
+                // `--tail` and `--since` apply only to the attempts that existed at the start.
                 let from = if is_first_pass { query.from } else { LogFrom::Beginning };
                 let printed = printer.print(client, LogQuery { attempt: Some(previous + 1), from, ..query });
                 let name = instance.name.clone();
@@ -131,6 +140,7 @@ async fn follow(
                 Err(Error::NotFound { .. }) => is_stopped = true,
                 Err(error) => return Err(error.into()),
             },
+            // The service has stopped, and all streams have ended.
             else => break,
         }
     }

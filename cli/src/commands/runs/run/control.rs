@@ -42,7 +42,8 @@ impl Cancel {
             let selector = self.selector.clone();
             let filter = RunFilter { tenant, selector, active_only: true, ..RunFilter::default() };
 
-            // The newest come first, so a queued run is cancelled before an older one makes room for it.
+            // The list has the newest runs first. Cancelling in that order keeps a queued run from starting
+            // when the cancellation of an older one frees its place under the job's concurrency limit.
             client.runs(filter).collect().await?
         } else {
             self.runs.find(client).await?

@@ -1,4 +1,8 @@
 //! `berth run files ls | cat | get`
+//!
+//! The files are read from the node that ran the task. All three commands use one streaming request, whose
+//! reply is a sequence of entries. If contents were requested, the entry of each file is followed by its data
+//! in chunks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,4 +1,8 @@
-//! A session on `oracledb`, and the classification of its errors.
+//! Runs SQL on Oracle through the `oracledb` driver, and gives each of its errors a kind and a remedy.
+//!
+//! Callers of `Session` expect autocommit: a statement takes effect at once, unless they have called `begin`.
+//! Oracle instead starts a transaction implicitly, and the driver never commits it. So `begin` only sets a
+//! flag, and while that is not set, `settle` commits or rolls back after each statement.
 
 use std::cell::Cell;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -26,7 +30,7 @@ const CHECK_ENDPOINT: &str = "check the server, and the connection's `endpoint`,
 /// A session over Oracle Net, the database's network protocol.
 pub(super) struct Net {
     connection: oracledb::Connection,
-    /// The driver never commits by itself.
+    /// True between `begin` and the next `commit` or `roll_back`.
     in_transaction: Cell<bool>,
 }
 
@@ -188,6 +192,7 @@ impl Session for Net {
             .and_then(|builder| builder.exclude_from_cache().fetch_lobs().build());
         let cursor = statement.and_then(|statement| statement.query(&[])).map_err(failure)?;
 
+        // The rows have the layout of the catalog's: name, type, collation, and whether NULL is refused.
         let describe = |column: &Metadata| {
             let is_required = u8::from(!column.nullable()).to_string();
             vec![Some(column.name().to_owned()), Some(type_name(column)), None, Some(is_required)]

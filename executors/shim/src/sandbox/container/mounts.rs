@@ -3,6 +3,13 @@
 //! The tenant controls the image and its symlinks. The sources are therefore opened in advance, and the targets are
 //! resolved only once the image is the root directory. Whatever is created there is created by root in the
 //! container, who has no privileges on the host.
+//!
+//! `Mounts::plan` opens each source as a detached mount (open_tree(2)), and `Mounts::attach` puts it in
+//! place.
+//!
+//! On the host, the container's initial user is `task_user`. Its other users get IDs from a range that starts
+//! at `first_lent`, and is lent to it only while it runs. Directories that outlive the container are
+//! therefore ID-mapped (mount_setattr(2)), so that their files are stored with permanent owners.
 
 use std::fs::{self, File};
 use std::io;
@@ -86,6 +93,7 @@ impl Mounts {
             mounts.add_tmpfs(path, ids, "");
         }
 
+        // A user other than root cannot chown a volume, so it is made to appear as the volume's owner.
         let unprivileged = (container.user.user != 0).then_some(Owner::both(ids.task_user));
         for volume in &sandbox.volumes {
             let detached = DetachedMount::container_volume(volume, ids.for_files(VOLUME_OWNER), unprivileged)
@@ -140,7 +148,9 @@ impl Mounts {
             return Ok(());
         }
 
-        // The lent IDs pass to other tenants later, so they must never be stored.
+        // The map leads from the owners on disk to those that the container sees. Lent IDs must never reach
+        // the disk, because another tenant that gets them later would own the files. Instead, the task's user
+        // is stored as the tenant's UID, and the other users in the tenant's own range.
         let mut map = IdMap::identity().without(ids.first_lent, RANGE_LEN);
         if let Some(tenant) = sandbox.writable_paths_owner {
             map = map.with_exchange(tenant, ids.task_user);
@@ -153,7 +163,9 @@ impl Mounts {
         let data_dir = sandbox.root.parent().unwrap_or(&sandbox.root).canonicalize()?;
         for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
             self.bind_mapped(path, &mapping)?;
-            // The task could not traverse the agent's directory to reach its own.
+
+            // If the path contains the agent's data directory, cover that with a tmpfs. The task has no
+            // permission to traverse the real one, but its own directory is mounted below it.
             if let Ok(relative) = data_dir.strip_prefix(path.canonicalize()?) {
                 self.add_tmpfs(&path.join(relative), ids, "");
             }
@@ -211,7 +223,7 @@ impl Mounts {
             fs::create_dir_all(dir)?;
         }
 
-        // The init reports a working directory that it cannot enter.
+        // Ignore a failure to create the working directory, because the container's init reports it later.
         if !self.work_dir.exists() && fs::create_dir_all(&self.work_dir).is_ok() {
             chown(&self.work_dir, Some(self.user.user), Some(self.user.group))?;
         }
@@ -225,7 +237,7 @@ impl Mounts {
             let _ = mount.create_target();
         }
 
-        // Docker provides these files too. An image that is in their way runs without them.
+        // Create what Docker also provides. If the image's own files prevent that, it runs without.
         for dir in &self.image_volumes {
             let _ = fs::create_dir_all(dir);
         }

@@ -1,5 +1,10 @@
 //! Fills an empty volume with the image's files at its mount point, as Docker does for named volumes. This code
 //! runs as root in the container.
+//!
+//! A half-filled volume is no longer empty, so a crash could leave it incomplete forever. The files are
+//! therefore copied into a staging directory in the volume, synced, and renamed into place. That directory is
+//! removed last, and a task that finds it repeats the copy. A lock on the volume serializes tasks that start
+//! at the same time.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -47,13 +52,15 @@ pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) 
     for entry in fs::read_dir(staged)? {
         let entry = entry?;
         match renameat_with(CWD, entry.path(), CWD, entry.file_name(), RenameFlags::NOREPLACE) {
-            // A task has used the volume since an interrupted copy, and its files come first.
+            // The entry dates from an interrupted copy, or a task has written it since. Keep it, because it
+            // may hold that task's data.
             Err(rustix::io::Errno::EXIST) => {}
             moved => moved?,
         }
     }
 
-    // A user other than root keeps the volume, because it could not otherwise write to it.
+    // The volume takes the owner of the image's directory only if the task runs as root. Any other user could
+    // otherwise lose write access to it.
     let top = fs::metadata(source)?;
     if user.user == 0 {
         lchown(".", Some(top.uid()), Some(top.gid()))?;

@@ -3,6 +3,10 @@
 //! One process per container relays the traffic. It has the task's user and cgroups, so the task pays for it and
 //! it ends with the task. Unlike NAT rules, it reserves its ports, serves the host's loopback interface and other
 //! tasks, and is unaffected by a restart of the agent or a reload of the firewall.
+//!
+//! The relay is a single poll(2) loop. Each accepted TCP connection is paired with a new one to the
+//! container. Each UDP client gets a socket of its own to the container, which identifies the client that a
+//! reply is for.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -227,6 +231,8 @@ struct Connection {
     flows: [Flow; 2],
 }
 
+/// The state of one direction of a connection: waiting until its source is readable, waiting until its
+/// destination is writable, or closed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Flow {
     AwaitsData,

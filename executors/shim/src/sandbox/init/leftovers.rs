@@ -1,5 +1,11 @@
-//! Finds what a finished task has left in its namespaces. Nothing is cleaned up for the next task: any leftover ends the slot,
-//! and so does any error. See proc(5).
+//! Decides whether a sandbox can be reused, by finding what a finished task has left in it. See proc(5).
+//!
+//! The tasks of one run can follow each other in one sandbox, called a slot, but none may notice its
+//! predecessor. After each task, the sandbox's init (PID 1) therefore looks for processes, IPC objects,
+//! sockets and traces of network traffic. It also checks that the task has not altered the processes from
+//! which the next one would inherit: the init, and the preloader, which forks Python tasks.
+//!
+//! Nothing is cleaned up for the next task. After any leftover or error, it gets a new sandbox.
 
 use std::fs::{self, Permissions};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -27,7 +33,8 @@ pub(super) struct Leftovers {
     has_own_network: bool,
     /// The init's original attributes, if it has the same user as its tasks.
     attributes: Option<Attributes>,
-    /// In that case, its tasks also own `/dev/pts`.
+    /// The original modes of `/dev/pts` and `/dev/pts/ptmx`, which tasks can change if they have the init's
+    /// user.
     terminal_modes: [Option<Permissions>; 2],
 }
 
@@ -42,7 +49,10 @@ impl Leftovers {
         }
     }
 
-    /// The kernel frees a namespace in the background, and until then its queues would count against their user's limit.
+    /// Deletes the POSIX message queues of a sandbox that is about to end.
+    ///
+    /// The kernel frees a namespace in the background, and until then its queues would count against their
+    /// user's limit.
     pub(super) fn remove_message_queues(&self) {
         let Some(queues) = self.list_message_queues() else { return };
         for queue in queues.flatten() {

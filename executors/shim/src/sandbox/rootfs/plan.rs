@@ -1,4 +1,12 @@
 //! Plans the directories and mounts of a root filesystem, in the order of their creation.
+//!
+//! A task's root is built between clone and exec, where nothing may allocate. So the methods of `Plan` decide
+//! everything in advance, and append operations with ready-made C strings to a `Rootfs`. The child later
+//! executes them on an empty tmpfs, and pivots into that. If the tmpfs is at `/x`, the sandbox's `/usr` has
+//! the staged path `/x/usr` until then.
+//!
+//! A path is visible if an already planned mount provides it. Mount points need to be created only for other
+//! paths.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -17,6 +25,9 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
 
 /// The phase of the plan that an operation belongs to.
+///
+/// The phases run in this order. The tree is remounted read-only after the first, so mount points are created
+/// in that one. It is remounted `nodev` after the second, so devices come last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     ReadOnly,
@@ -25,6 +36,7 @@ pub(super) enum Phase {
 }
 
 pub(super) struct Plan {
+    /// The host directory in which the root file system is assembled.
     at: PathBuf,
     /// The directories that the plan creates.
     created: BTreeSet<PathBuf>,
@@ -135,7 +147,8 @@ impl Plan {
 
     /// Mounts a file of the host, or `replacement` in its place.
     fn bind_host_file(&mut self, default_path: &Path, replacement: Option<&Path>) -> io::Result<()> {
-        // The host's file is often a symlink to a file that is not visible in the sandbox.
+        // The host's file is often a symlink to a file outside the sandbox, such as one in `/run`. If the
+        // sandbox sees that symlink, mount the file at its target, so that it does not dangle.
         let Ok(file) = fs::canonicalize(default_path) else { return Ok(()) };
         let at = if self.is_visible(default_path) { &file } else { default_path };
         if replacement.is_none() && self.is_visible(at) {

@@ -1,4 +1,8 @@
 //! The server side of the control socket. It never blocks on a peer; a stalled peer is dropped.
+//!
+//! The agent uses this Unix socket to query or stop a task. The server runs in the shim, the process that
+//! supervises the task, whose event loop polls `descriptors` and then calls `serve`. A frame is a
+//! little-endian `u32` length, followed by that many bytes: a version, a kind and the body.
 
 use std::fs;
 use std::io::{self, Read, Write};

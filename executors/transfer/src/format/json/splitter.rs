@@ -1,4 +1,8 @@
 //! Finds the records of a JSON file without holding more than one in memory.
+//!
+//! A file can be one array of objects, one object per line (NDJSON), or a sequence of objects that may span
+//! lines. A leading `[` means an array; otherwise the file's `Format` decides. Each call of `advance` copies
+//! the text of one record into a buffer, for the caller to parse.
 
 use std::io::{self, BufRead, Read};
 

@@ -1,5 +1,9 @@
 //! The extracted entries of an archive, as the source of a transfer.
 //!
+//! The tar and ZIP readers add each entry to `Contents`, and an ordinary file transfer then copies the
+//! entries to the destination. Archives are untrusted, so this is where their paths, symlinks, modes and
+//! sizes are checked.
+//!
 //! All file content goes into one unnamed temporary file. No name from the archive is ever used as a local
 //! path, so staging cannot be led outside its directory or through a symlink.
 
@@ -67,6 +71,7 @@ pub(super) struct Contents {
     buffer: Vec<u8>,
     /// Number of bytes that may still be extracted.
     pub(super) bytes_left: u64,
+    /// Number of bytes of memory that further entries of `members` may take.
     memory_left: u64,
     pub(super) report: Report,
 }
@@ -215,7 +220,9 @@ impl Source for Contents {
             let mut entry = Entry { mode: attributes.mode, modified: attributes.modified, ..Entry::at(path) };
             match content {
                 Content::File { size, digest, .. } => {
-                    // Archives often give all versions of a file the same time.
+                    // The version decides whether an existing copy is current. It is derived from the content
+                    // and the mode, because archives often give different versions of a file the same
+                    // modification time.
                     entry.version =
                         format!("{:x} {:o}", u128::from_be_bytes(*digest), entry.mode.unwrap_or(0));
                     entry.size = *size;
@@ -269,6 +276,8 @@ fn normalize(name: &[u8]) -> Result<Vec<u8>, Error> {
 
 /// Returns `true` if a symlink cannot lead out of the extracted tree. `..` is accepted only at the start of
 /// the target, because after another symlink it could lead anywhere.
+///
+/// For a link at `a/b/link`, the target `../../c` is accepted, whereas `../../../c` and `c/../d` are not.
 fn stays_inside(path: &[u8], target: &[u8]) -> bool {
     let is_parent = |part: &&[u8]| *part == b"..";
     let parents = components(target).take_while(is_parent).count();

@@ -32,6 +32,8 @@ pub(super) fn is_header(block: &[u8]) -> bool {
 
 /// Adds all entries of an uncompressed archive to `contents`.
 pub(super) fn read(mut from: impl Read, contents: &mut Contents) -> Result<(), Error> {
+    // The library reads long names and extended headers into memory, so its reads are limited by a budget.
+    // `add` lifts the limit for an entry's content, and it is restored before the next entry's headers.
     let budget = Cell::new(MAX_HEADER_BYTES);
     let mut archive = tar::Archive::new(Guard { from: &mut from, budget: &budget });
     for entry in archive.entries().map_err(corrupt)? {
@@ -53,8 +55,10 @@ pub(super) fn read(mut from: impl Read, contents: &mut Contents) -> Result<(), E
     if rest.limit() == 0 { Err(rejected("too much padding follows the end of the archive")) } else { Ok(()) }
 }
 
-/// Limits how much the library reads, and fails at the end of the stream, which a complete archive never
-/// reaches before its end marker.
+/// A reader that fails once the `tar` crate has used up its `budget` of bytes.
+///
+/// It also turns the end of the stream into an error. In a complete archive, the crate stops earlier, at the
+/// end marker, so reaching the end means that the archive is truncated.
 struct Guard<'a, R> {
     from: R,
     budget: &'a Cell<u64>,
@@ -83,7 +87,8 @@ fn add(
     let pax =
         Pax::of(entry).ok_or_else(|| entry_error(&name, "has an extended header that cannot be parsed"))?;
 
-    // The size of the content is limited when it is stored.
+    // The headers have been read. The content needs no budget, because `Contents` enforces its own size
+    // limit.
     budget.set(u64::MAX);
     let name = pax.sparse_name.clone().unwrap_or(name);
     if pax.has_attributes {
@@ -183,6 +188,10 @@ fn truncate_fraction(number: &str) -> &str {
 }
 
 /// The content of a sparse file, with zeros in its holes.
+///
+/// The archive stores only the regions that have data, and a map of their offsets and lengths. A file of
+/// 1,000 bytes with the map `100, 50` has the boundaries 100, 150 and 1,000: it consists of 100 zeros, 50
+/// bytes from the archive, and 850 zeros.
 struct Sparse<R> {
     from: R,
     /// The offsets at which holes and data alternate, last one first. The file starts with a hole.

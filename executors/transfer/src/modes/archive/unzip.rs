@@ -30,7 +30,9 @@ pub(super) fn read(mut from: impl BufRead + Seek, contents: &mut Contents) -> Re
         error => rejected(format!("it is not a ZIP or tar archive, or it is truncated: {error}")),
     })?;
 
-    // The library takes the last index that it finds, which in a truncated file can be that of a nested archive.
+    // A ZIP file's index (the central directory) is at its end. If that was cut off, the library may find the
+    // index of a ZIP file inside the archive, and skip all before it as a self-extracting program. Such a
+    // program would not start with an entry's signature.
     if starts_with_entry && archive.offset() > 0 {
         return Err(corrupt("its first entries are not in its index"));
     }
@@ -87,7 +89,8 @@ fn add(name: &[u8], entry: &mut ZipFile<'_, impl Read>, contents: &mut Contents)
     }
 
     let content = match mode.map(|mode| mode & TYPE_BITS) {
-        // What `zip` reads from a pipe has the type of a FIFO, but also has content.
+        // The `zip` tool marks data that it has read from a pipe as a FIFO. So only an empty entry is a
+        // special file, and one with content is extracted as a regular file.
         Some(FIFO) if entry.size() == 0 => Content::Special("FIFO"),
         Some(CHARACTER_DEVICE | BLOCK_DEVICE) if entry.size() == 0 => Content::Special("device"),
         _ => {

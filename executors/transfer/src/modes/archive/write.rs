@@ -101,7 +101,8 @@ impl Tree<'_> {
             return Err(io::Error::other(rejected(reason)));
         }
         if entry.kind == EntryKind::Directory {
-            // A read-only directory could not be deleted afterwards.
+            // Make the directory writable, so that the temporary tree can be deleted afterwards. The archive
+            // still gets the original mode, which is already in `entry`.
             let dir = self.dir.join(path(entry.path_bytes()));
             fs::set_permissions(dir, Permissions::from_mode(0o700))?;
         }

@@ -1,7 +1,14 @@
 //! Reads the source, stores its pieces and writes the manifest.
 //!
-//! Workers read, hash and upload one piece at a time. Their results arrive in the order of the listing, and
-//! are assembled into records. A file that has changed since the listing is examined and read again.
+//! A backup stores each file as *pieces* of up to 8 MiB, named by their hashes. The *manifest* has one record
+//! per entry, with the digests of its pieces. Workers read, hash and upload one piece at a time. Their
+//! results arrive in the order of the listing, and are assembled into records.
+//!
+//! The source may be in use, so a file can *drift* from its listed version. If it has only grown, as logs do,
+//! its listed length is stored. After any other change, `settle` looks it up and reads it again, up to three
+//! times. The last of those reads accepts modifications in place. As a last resort, a file smaller than one
+//! piece is stored as a single read finds it. A file that still cannot be captured makes the backup
+//! incomplete.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,6 +41,7 @@ pub(super) struct Capture<'a> {
     pieces: &'a Pieces,
     counts: &'a Counts,
     rate_limiter: RateLimiter,
+    /// The source is an object store rather than a file system.
     has_objects: bool,
     started: Timestamp,
 }
@@ -52,6 +60,7 @@ enum Job {
         record: Box<Record>,
         is_new: bool,
     },
+    /// Reads and stores the piece of `file` with this number.
     Read {
         file: Arc<Entry>,
         number: u64,
@@ -166,9 +175,12 @@ impl<'a> Capture<'a> {
         let known =
             |record, is_new| Box::new(std::iter::once(Job::Known { record: Box::new(record), is_new }));
 
-        // Reading back relies on no version, so it also reads the whole source.
+        // With `verify: read_back`, an unchanged version is not trusted, and every file with content is read
+        // again.
         let trusts_version = self.spec.options.verify != Verify::ReadBack || entry.size == 0;
         match earlier.filter(|earlier| trusts_version && is_unchanged(&entry, earlier, self.pieces)) {
+            // An unchanged file keeps its recorded properties. Those of an object are fetched again by
+            // `work`.
             Some(Record { entry: Entry { properties, .. }, digests }) if !self.has_objects => {
                 known(Record { entry: Entry { properties, ..entry }, digests }, false)
             }
@@ -214,6 +226,8 @@ impl<'a> Capture<'a> {
         };
 
         if reading.drift > *tolerated {
+            // The piece is not stored. Report at least `Changed`, so that `settle` does not accept the file
+            // without it.
             reading.drift = reading.drift.max(Drift::Changed);
         } else if !buffer.is_empty() {
             reading.digests.push(self.pieces.store(&buffer)?);
@@ -221,6 +235,8 @@ impl<'a> Capture<'a> {
         Ok(reading)
     }
 
+    /// Reads one piece into `buffer`, along with the file's properties if it is the first. If the listed
+    /// version is gone, this reads the file's current content instead, and classifies the change.
     fn read(&self, file: &Entry, number: u64, buffer: &mut [u8]) -> Result<Reading, Error> {
         let offset = number * PIECE_SIZE;
         let (is_read, properties) = if read_count(file) == 1 {
@@ -327,7 +343,10 @@ impl<'a> Capture<'a> {
         Ok(reading)
     }
 
-    /// Returns `true` if the version consists of times that are too coarse to reveal a write just after the read.
+    /// Returns `true` if the file could be written again without getting a new version.
+    ///
+    /// Some file systems keep only whole seconds. A file that is written at 10.1 s, read at 10.5 s and
+    /// written again at 10.9 s keeps its time, so the next backup would take it to be unchanged.
     fn is_racy(&self, file: &Entry) -> bool {
         let is_recent = |time: Timestamp| self.started.duration_since(time) < COARSE_TICK;
         let time = file.changed.or(file.modified);
@@ -352,6 +371,8 @@ impl<'a> Capture<'a> {
         }
 
         if is_counted(entry) {
+            // `pieces.contains` answers from the listing made before this capture, so a file counts as copied
+            // only if some of its content was not stored yet.
             let is_new =
                 is_new && (entry.size == 0 || !record.pieces().all(|piece| self.pieces.contains(piece)));
             tally.copied += u64::from(is_new);

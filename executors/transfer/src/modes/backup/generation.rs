@@ -1,4 +1,15 @@
 //! The identity of a generation, and the rules that select generations for a restore and for deletion.
+//!
+//! A *generation* is the result of one backup, and its `Trailer` holds its metadata. Three values in it
+//! matter here:
+//!
+//! - `time_ms` is the time that the generation is *dated*: the run's scheduled time, or else the backup's
+//!   start.
+//! - `finished_ms` is when the source had been *read*. For a delayed run, that can be much later.
+//! - `sequence` orders backups by their start without relying on clocks.
+//!
+//! A generation is *incomplete* if some entry was unreadable, and *damaged* if its trailer cannot be read. A
+//! run that is retried can write several generations, and several sources can share one backup location.
 
 use std::collections::HashSet;
 
@@ -55,6 +66,9 @@ pub(super) fn is_future(time_ms: i64, observer: &Trailer) -> bool {
 ///
 /// If a later backup found a generation dated in the future, one of their clocks was wrong. Whichever it was,
 /// that generation is the older one, so it is placed before that backup.
+///
+/// For example, if backup 7 is dated 2036, and backup 8 starts in 2026, then 7 is sorted with the date of 8,
+/// and precedes it by its sequence number. Otherwise, it would remain the latest for ten years.
 pub(super) fn sort(generations: &mut [Generation]) {
     let trailers: Vec<Trailer> = generations.iter().map(|generation| generation.trailer.clone()).collect();
     generations.sort_by_cached_key(|Generation { trailer, .. }| {
@@ -165,6 +179,7 @@ impl Selector {
         location: &str,
     ) -> Result<&'a Generation, Error> {
         let matching = generations.iter().filter(|generation| self.matches(generation));
+        // Of several generations with the best rank, `max_by_key` returns the last, which is the newest.
         let rank = |it: &&Generation| (it.trailer.complete || it.is_damaged, !self.is_read_late(it));
         matching.max_by_key(rank).ok_or_else(|| {
             let newest: Vec<&str> =
@@ -180,6 +195,8 @@ impl Selector {
 }
 
 /// Returns the end of the period that a time denotes, from a year down to a second. The default offset is UTC.
+///
+/// The end is exclusive: `2026-01` gives `2026-02-01T00:00:00Z`.
 fn end_of(text: &str) -> Option<Timestamp> {
     const YEAR_START: &str = "0000-01-01T00:00:00";
     if let Ok(time) = text.parse::<Timestamp>() {
@@ -203,9 +220,11 @@ fn end_of(text: &str) -> Option<Timestamp> {
 
 /// Returns the generations of a sorted list that retention deletes.
 ///
-/// The complete generations of the newest `retain` runs stay, so a retry neither replaces nor displaces one.
-/// Incomplete ones are counted separately, and stay only until their run has a newer or a complete one.
-/// `own`, the name of the generation that was just written, always stays, and so do those of other sources.
+/// - All complete generations of the newest `retain` runs stay. Runs are counted instead of generations, so
+///   that the retries of one run cannot push out older backups.
+/// - Up to `retain` incomplete generations stay in addition: the newest one of each run without a complete
+///   one.
+/// - The generation named `own`, which was just written, always stays, and so do those of other sources.
 pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str) -> Vec<&'a Generation> {
     let Some(own) = generations.iter().find(|generation| generation.name == own) else { return Vec::new() };
 
@@ -216,7 +235,8 @@ pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str)
 
     let mut kept_runs: HashSet<&String> = HashSet::new();
     let mut expired = Vec::new();
-    // Once enough complete generations exist, nothing older than the last of them is of use.
+    // Go from the newest to the oldest twice, first over the complete generations. If that finds `retain`
+    // runs, `horizon` becomes the position of the last, and all incomplete generations before it expire.
     let mut horizon = 0;
     for complete in [true, false] {
         let mut kept = 0;

@@ -1,11 +1,18 @@
 //! Leases that keep the deletion of unreferenced objects apart from running backups (ADR 69).
 //!
-//! A process writes its own lease and then lists the others, so of two processes at least one sees the other.
+//! A running backup relies on objects that no manifest names yet, which a concurrent *sweep* would delete as
+//! garbage. So each of them announces itself with a file in the backup location. A process writes its own
+//! lease and then lists the others, so of two processes at least one sees the other. A backup then waits for
+//! the sweep, whereas a sweep is skipped.
 //!
 //! ```text
 //! leases/backup.HOST.PID.ID         never changes; another process breaks the lease by deleting it
 //! leases/backup.HOST.PID.ID.alive   rewritten while the process works
 //! ```
+//!
+//! A lease may be broken if its holder has exited, or has not renewed it for five minutes. Renewals go to the
+//! second file, so a holder that was only paused cannot recreate a broken lease, and finds out that it has
+//! lost it.
 
 use std::fs;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -26,7 +33,8 @@ const HEARTBEAT_SUFFIX: &str = ".alive";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after the last renewal at which others may break a lease.
 const EXPIRY: SignedDuration = SignedDuration::from_mins(5);
-/// Time after the last renewal at which the holder stops deleting. The rest is for requests in flight.
+/// Time after the last renewal at which a sweep stops deleting. The margin until `EXPIRY` lets its requests
+/// in flight finish before anyone can break the lease.
 const VALIDITY: SignedDuration = SignedDuration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -52,7 +60,8 @@ impl Purpose {
 pub(super) struct Lease {
     directory: Directory,
     name: String,
-    /// The wall clock, unlike the monotonic one, advances while the machine is suspended.
+    /// When the lease was taken or last renewed. This is wall-clock time, because the monotonic clock stops
+    /// while the machine is suspended.
     renewed: Mutex<Timestamp>,
 }
 
@@ -73,7 +82,8 @@ impl Lease {
             let _stop = stop;
             scope.spawn(move || {
                 while stopped.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    // The holder checks its lease before it relies on it.
+                    // A failed renewal is not fatal here. The holder calls `ensure_unbroken` or
+                    // `ensure_fresh` before it relies on the lease.
                     if let Err(error) = lease.renew() {
                         tracing::debug!(kind = ?error.kind, "cannot renew the backup's lease");
                     }
@@ -117,7 +127,8 @@ impl Lease {
             files.iter().filter(|file| lease_of(file) == name).filter_map(|file| file.modified).max()
         };
 
-        // Both times are by the store's clock, so the holders' clocks need not agree.
+        // Use the modification time of this process's own lease as the current time. All times then come from
+        // the store's clock, so the holders' clocks need not agree.
         let now = renewed(&self.name).ok_or_else(lost)?;
 
         let mut has_other_holder = false;

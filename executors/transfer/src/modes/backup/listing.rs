@@ -1,4 +1,8 @@
 //! Lists what a backup selects, and pairs it with the records of an earlier generation.
+//!
+//! A *generation* is the result of one backup, and its manifest has one record per entry, sorted by path.
+//! `select` yields the source's entries in the same order, so a `Cursor` can find each entry's previous
+//! record in a single pass, without holding either side in memory.
 
 use std::iter::Peekable;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,7 +33,8 @@ pub(super) fn select(spec: &TransferSpec, source: &dyn Source, counts: &Counts) 
     let mut is_empty = true;
     for entry in listed {
         let entry = entry?;
-        // An object store may have a marker for the listed directory itself.
+        // Keep all directories for now: only the sorted listing shows which have selected contents. The
+        // exception is the empty path, an object store's marker for the listed directory itself.
         let is_kept = if entry.is_dir() { !entry.path.is_empty() } else { filter.matches(&entry)? };
         if !is_kept {
             continue;
@@ -97,6 +102,8 @@ impl Selection {
                 continue;
             }
 
+            // Hold back an unselected directory until something below it is selected, and forget it once the
+            // listing has moved past it. With `include: "**/*.txt"`, `a/` is yielded just before `a/b.txt`.
             self.parents.retain(|dir| path.starts_with(dir.path_bytes()));
             if entry.is_dir() && !self.filter.matches(&entry)? {
                 self.parents.push(entry);

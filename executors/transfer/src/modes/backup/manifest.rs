@@ -1,6 +1,9 @@
 //! The manifest of a generation, in NDJSON: a header, one [`Record`] per entry in bytewise order of the paths,
 //! and a [`Trailer`]. docs/guides/file-backups.md specifies the format.
 //!
+//! A *generation* is the result of one backup. The content of its files is stored separately, in *pieces* of
+//! up to 8 MiB, and a record lists the SHA-256 digests of its file's pieces.
+//!
 //! A manifest is kept in a temporary file while it is written or read, so its size does not affect memory use.
 //! Whoever can write to the backup location controls it, so nothing in it is trusted.
 
@@ -352,7 +355,8 @@ impl Manifest {
 const FILE_NAME: &str = "manifest.ndjson";
 
 fn create() -> io::Result<(TempDir, File)> {
-    // The directory keeps the file private. The file's own mode is the one that a local store copies.
+    // Restrict the directory rather than the file. A backup to a local disk copies the file's mode to the
+    // published manifest.
     let private = Permissions::from_mode(0o700);
     let dir = tempfile::Builder::new().prefix("berth-backup-").permissions(private).tempdir()?;
     let file = File::create(dir.path().join(FILE_NAME))?;

@@ -1,6 +1,9 @@
 //! Restores a generation by presenting it as a [`Source`] to the copy engine.
 //!
-//! The engine therefore provides filters, resuming, mirroring, shards, dry runs and verification, and its sinks
+//! A *generation* is the result of one backup: a manifest that lists each file as a sequence of *pieces*,
+//! which are objects of up to 8 MiB named by their digests.
+//!
+//! The copy engine provides filters, resuming, mirroring, shards, dry runs and verification, and its sinks
 //! keep the paths and symlinks of a hostile manifest inside the destination.
 
 use std::sync::Arc;
@@ -20,8 +23,12 @@ use crate::spec::{Overlay, TransferSpec, location};
 use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source, sort};
 use crate::task::progress;
 
-/// An open generation. The version of each file that it lists consists of the digests of the file's pieces,
-/// followed by a hash of its attributes. Reading thus needs no lookup, and any difference causes a new copy.
+/// An open generation.
+///
+/// The `version` of each file that it lists is the hexadecimal digests of the file's pieces, concatenated,
+/// followed by a hash of its attributes. `read` thus finds a piece's digest in the entry itself, without
+/// searching the manifest. Any difference in content or attributes also gives another version, which causes a
+/// new copy.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     location: String,
@@ -86,7 +93,8 @@ impl Snapshot {
                 let [owner, mode, time] = &mut losses;
                 owner.check(&entry.path, entry.owner, found.owner);
                 mode.check(&entry.path, entry.mode, found.mode);
-                // The time of an object is that of its upload, and is not an attribute to restore.
+                // An entry without a mode came from an object store. Its time is only that of its upload, so
+                // it is not expected to be restored.
                 time.check(&entry.path, entry.mode.and(entry.modified), found.modified);
             }
         }
@@ -136,7 +144,8 @@ fn entry_of(Record { mut entry, digests }: Record) -> Entry {
         *reason = format!("{} is not in this incomplete generation: {reason}", entry.path);
     }
 
-    // An object store accepts such a name, but a server or proxy may resolve it.
+    // An object store accepts `..` in a name, but a server or proxy may resolve it to a path outside the
+    // destination.
     if entry.path_bytes().split(|byte| *byte == b'/').any(|name| name == b"..") {
         let reason = format!("cannot restore {}: its path contains `..`; exclude it", entry.path);
         entry.kind = EntryKind::Unreadable { reason };
@@ -159,8 +168,9 @@ fn piece_of(file: &Entry, number: u64) -> Option<Piece> {
 
 impl Source for Snapshot {
     fn list(&self, _: Prune) -> Entries<'_> {
-        // A disk that cannot record versions compares times instead. It must not trust a file that was there
-        // before the restore, which may be damaged or from another generation.
+        // A local disk that cannot record versions judges existing files by their times. Claim that every
+        // file changed when the restore began, so that older files, which may be damaged or from another
+        // generation, are replaced.
         let changed = Some(self.opened);
         Box::new(self.manifest.records().map(move |record| Ok(Entry { changed, ..entry_of(record?) })))
     }

@@ -1,4 +1,8 @@
 //! Translates the keys that a stream has deleted into those of the destination.
+//!
+//! A batch from a stream of changes has rows to merge, and the keys of rows to delete. The transfer may
+//! rename, mask or convert the key columns, so a deleted key matches the stored row only after the same
+//! treatment. The loader calls `collect` before it imports a batch.
 
 use super::load::Load;
 use super::mapping::Purpose;
@@ -11,8 +15,11 @@ use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
 use crate::table::rows::Row;
 
-/// Fails if a stream is merged by another `key` than its own, apart from constants. An update that changes such a
-/// key would leave the old row, and a deletion would not find its row. `columns` are the transformed ones.
+/// Fails unless the destination's primary `key` consists of the source's key columns, plus any constants from
+/// `add`. `columns` are the source's columns after the transformations.
+///
+/// With any other key, an update that changes the key's value would leave the old row behind, and a deletion
+/// would not find its row.
 fn ensure_source_key(spec: &TransferSpec, columns: &[Column], key: &[String]) -> Result<(), Error> {
     let own = column::primary_key(columns);
     let is_constant = |name: &String| spec.options.transforms.add.iter().any(|(added, _)| added == name);

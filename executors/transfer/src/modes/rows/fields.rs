@@ -1,7 +1,14 @@
 //! Remembers which fields a transfer's documents have had (ADR 145).
 //!
-//! A field that no document has any more must become NULL in its column, whereas a column that belongs to someone
-//! else, such as `created_at`, must keep its value and its default. The current documents cannot tell the two apart.
+//! When documents such as JSON objects are loaded into a table, the table may have a column that none of them
+//! has a field for. If earlier documents had that field, it has been removed, and the column must become
+//! NULL. If the column is filled by something else, as `created_at` may be, it must keep its value and its
+//! default.
+//!
+//! The current documents cannot tell the two cases apart. So each load records its field names in the
+//! *checkpoint*, the bookkeeping that the destination stores with its rows. An entry is found by its
+//! *source*, the exact location, or else by its *series*, which connects sources such as `orders-01.json` and
+//! `orders-02.json`.
 
 use berth_transfer_spec::Store;
 use jiff::Timestamp;
@@ -17,12 +24,16 @@ use crate::task;
 
 /// Number of transfers whose fields a destination remembers.
 const MAX_TRANSFERS: usize = 100;
-/// Bounds the record if documents use their keys as data. No table has more columns.
+/// Limits the field names per transfer, in case documents use data, such as IDs, as their keys. No table has
+/// more columns.
 const MAX_NAMES: usize = 4096;
 const SECONDS_PER_DAY: i64 = 86_400;
 
-/// Returns the fields that the spec declares or an earlier load had, and notes the `present` ones for the next load.
-/// Reads the `checkpoint` if that is necessary.
+/// Returns the fields that the current documents lack, but whose columns must be set to NULL, because the
+/// spec declares them or an earlier load had them.
+///
+/// Also records them and the `present` fields in `checkpoint`, for the next load. If `checkpoint` is `None`,
+/// it is read from the destination where possible.
 pub(super) fn recall(
     spec: &TransferSpec,
     destination: &mut dyn Destination,
@@ -70,7 +81,9 @@ pub(super) fn recall(
         checkpoint::id(&(&source, column::names(present)))
     };
 
-    // An unrelated source is mentioned once. Within a series, the doubt remains until the spec settles it.
+    // Warn about columns that only other entries have written, since those may be this feed under another
+    // name. Entries of other series cause the warning only on this source's first load. Those of the same
+    // series cause it until the spec names the column.
     let others = entries.iter().filter(|(_, other)| own.is_none() || other.series == series);
     let was_written = |name: &String| others.clone().any(|(_, other)| other.names.contains(name));
     unwritten.retain(|name| !known.contains(name) && was_written(name));
@@ -83,7 +96,8 @@ pub(super) fn recall(
     Ok(known)
 }
 
-/// Returns the entry of this `source`, or else the latest one of its `series` that the `present` fields continue.
+/// Returns the entry of this `source`, or else the latest entry of its `series` that has all the `present`
+/// fields.
 fn find_own_entry<'e>(
     entries: &'e [(String, Fields)],
     source: &str,
@@ -94,7 +108,8 @@ fn find_own_entry<'e>(
         return Some(same);
     }
 
-    // The next file of a series has no new fields. One that has may be another feed, as in `vendor2.json`.
+    // A similar name is weak evidence: `vendor2.json` may be another feed than `vendor1.json`. So a source
+    // inherits an entry only if it brings no new fields.
     let continues = |fields: &Fields| {
         fields.series == series && present.iter().all(|column| fields.names.contains(&column.name))
     };
@@ -102,7 +117,8 @@ fn find_own_entry<'e>(
     candidates.max_by_key(|(_, fields)| (fields.loaded, fields.names.len()))
 }
 
-/// Commits the fields that [`recall`] has noted on their own, after the rows.
+/// Saves the fields that [`recall`] has noted, in a separate commit after that of the rows. A failure of this
+/// commit does not fail the load.
 pub(super) fn store(
     spec: &TransferSpec,
     destination: &mut dyn Destination,
@@ -154,7 +170,10 @@ fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
     }
 }
 
-/// Returns the IDs of the source and of its series: its task, or else its location without dates and sequence numbers.
+/// Returns the IDs of the source and of its series.
+///
+/// All runs of a job's task form a series. Outside a job, the series is the location, from which the digits
+/// of a file's path are removed, so that dates and sequence numbers do not matter.
 fn identify(spec: &TransferSpec) -> (String, String) {
     let from = spec.staged_from.as_ref().unwrap_or(&spec.from);
     let from = if Store::of(from) == Some(Store::Disk)
@@ -165,7 +184,8 @@ fn identify(spec: &TransferSpec) -> (String, String) {
         location::masked(from)
     };
 
-    // A filter selects documents, whereas a pipeline can also select their fields.
+    // A query that is a JSON array is an aggregation pipeline. Unlike a filter, it can change which fields
+    // the documents have, so it is part of the source's identity.
     let pipeline = spec.options.query.as_deref().filter(|query| query.trim_start().starts_with('['));
     let pipeline = pipeline.unwrap_or_default();
 

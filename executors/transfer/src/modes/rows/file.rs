@@ -1,4 +1,8 @@
 //! Lists the source files of a table transfer. [`crate::format`] parses them.
+//!
+//! A directory of data often has other files too, such as `_SUCCESS`, `README.md` or `a.csv.tmp`. Reading
+//! them as rows would fail the load or duplicate data. They are therefore skipped and reported, unless the
+//! spec's `include` patterns name them explicitly.
 
 use std::collections::HashMap;
 
@@ -70,9 +74,13 @@ fn report_compressed_copies(entries: &[Entry], report: &Report) {
     }
 }
 
-/// Removes and reports files such as `a.txt.tmp`, unless there are no others: Dask names its output `0.part`. If some
-/// files are named as rows, it also removes those such as `README.md`. It keeps files without an extension, as Hive
-/// writes them, and those that match a pattern of `include` that has one.
+/// Removes and reports the files whose extensions suggest that they are not data:
+///
+/// - Leftovers such as `a.txt.tmp`, unless all files look like that: Dask names its real output `0.part`.
+/// - Files such as `README.md`, if some other file has the extension of a row format.
+///
+/// Files without an extension are kept, because Hive writes those. So are files that match an `include`
+/// pattern with an extension.
 fn without_other_extensions(
     include: &[String],
     mut entries: Vec<Entry>,
@@ -137,8 +145,11 @@ fn without_hidden(spec: &TransferSpec, include: &[String], mut entries: Vec<Entr
     entries
 }
 
-/// Fails if a plain copy would fill a directory such as `x.parquet` with files that are all in other row formats.
-/// A conversion is planned from names alone, and the name of the source directory has not told its format.
+/// Fails if the user seems to expect a format conversion that a plain file copy would not make.
+///
+/// Whether to convert is decided from the names of the two locations. A transfer from `data/` to `x.parquet`
+/// is thus a plain copy, and if `data/` has only CSV files, it would create a directory `x.parquet` full of
+/// them.
 pub(crate) fn refuse_unconverted(spec: &TransferSpec) -> Result<(), Error> {
     let format_of = |name: &str| match Format::of(name) {
         Some(format) => Some(if format.is_json() { "JSON" } else { "CSV" }),

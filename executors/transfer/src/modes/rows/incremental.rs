@@ -1,12 +1,22 @@
 //! Incremental loads (`newer_by`): which rows to read, and how to detect that this missed some.
 //!
-//! The watermark is the newest value that a load has read and that was not in the future on the source's clock.
-//! The next load reads from there, minus the lookback. A load that rejects rows does not advance the watermark, so
-//! every later load tries them again, and reports those that are still rejected.
+//! The *watermark* is the highest value of the `newer_by` column that a load has read, ignoring times in the
+//! future on the source's clock. It is stored at the destination. The next load reads from the watermark
+//! minus the *lookback*, to catch transactions that committed late: with a watermark of 12:00 and a lookback
+//! of 10 minutes, it starts at 11:50. A load that rejects rows does not advance the watermark, so every later
+//! load tries them again.
 //!
-//! One rule finds late rows for every store. Each row of the source must be accounted for: if the load has passed over
-//! more rows than the previous one has left behind, or the source has grown by more than the destination, all rows are
-//! merged again. Updates can hide a late row from the first count, and other writers from the second.
+//! A row that arrives with an even older value would be missed. Two checks of row counts detect that, and the
+//! loader then merges all rows again:
+//!
+//! 1. The load has skipped more rows than expected. Say that the last load saw 1,000 rows, 990 of them before
+//!    11:50. If the source now has 1,021 rows and 30 are read, then 991 were skipped, so one arrived late.
+//! 2. The source has grown by more rows than the destination.
+//!
+//! Both are needed. An update that moves an old row into the range hides a late row from the first check, and
+//! another writer to the destination hides it from the second.
+//!
+//! `Window` tracks the values during one read, and `Increment` handles the stored watermark and the counts.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +56,7 @@ pub(super) struct Window {
     previous: Option<i128>,
     /// The highest position that can become the watermark.
     limit: i128,
+    /// The highest position read so far that does not exceed `limit`.
     newest: Option<i128>,
     /// The highest position below `newest`.
     second: Option<i128>,
@@ -114,8 +125,10 @@ impl Window {
         self.bound()
     }
 
+    /// Returns the lowest value to read, or `None` to read all rows.
     fn bound(&self) -> Option<String> {
-        // Truncating the fraction of a negative watermark has raised it, so start one lower.
+        // Positions are integers. Truncation raises a negative value, such as -2.5 to -2, so start one lower
+        // for types with fractions.
         let rounding = i128::from(matches!(self.kind, Kind::Decimal(_) | Kind::Float(_)));
         self.format(self.previous?.saturating_sub(self.lookback + rounding))
     }
@@ -156,7 +169,9 @@ impl Window {
 
     /// Returns the watermark after a read. It is empty if no row had a usable value.
     pub(super) fn watermark(&self) -> String {
-        // No clock bounds a number, so one that is far above all others is passed over.
+        // A number cannot be checked against a clock, and one outlier such as 999999999 would make later
+        // loads skip all ordinary rows. So use the second highest value if the highest is more than twice as
+        // large, and more than `NUMBER_LOOKBACK` above it.
         let is_far_below = |other: &i128| {
             let threshold = other.saturating_add(NUMBER_LOOKBACK.max(*other));
             self.kind.is_number() && *other > 0 && self.newest > Some(threshold)
@@ -168,7 +183,8 @@ impl Window {
         position.and_then(|position| self.format(position)).unwrap_or_default()
     }
 
-    /// Returns at least how many of the rows that were read a load from this watermark reads again.
+    /// Returns a lower bound on how many of the rows just read the next load will read again, if it resumes
+    /// from `watermark`.
     fn overlap(&self, watermark: &str) -> u64 {
         let start =
             self.parse(watermark).map_or(i128::MIN, |position| position.saturating_sub(self.lookback));
@@ -241,7 +257,8 @@ impl<'a> Increment<'a> {
         let options = &spec.options;
         let stored = checkpoint.all::<Watermark>()?;
 
-        // The size of a log says nothing, because its records expire and an update adds one.
+        // Do not count an append-only destination. Its records expire, and an update adds a record, so its
+        // size says nothing about missed rows.
         let is_log = options.data_stream || Store::of(&spec.to) == Some(Store::Kafka);
         let rows_before = if options.verify == Verify::None || is_log {
             None
@@ -273,7 +290,9 @@ impl<'a> Increment<'a> {
         self.previous = None;
     }
 
-    /// Returns a bound for all rows that will be read. It is needed before the source's columns are known.
+    /// Returns a lower bound on the `newer_by` values that will be read, or `None` if all rows are needed.
+    ///
+    /// This is called before the source is opened, so the column's type is deduced from the watermark's text.
     pub(super) fn since(&self) -> Option<Since> {
         // Reading back compares all rows.
         if self.options.verify == Verify::ReadBack {
@@ -294,14 +313,16 @@ impl<'a> Increment<'a> {
         Some(Since { column, value: window.bound()? })
     }
 
-    /// Makes the source start at the watermark. Returns `false` if that was stored for other columns.
+    /// Makes the source start at the watermark, and counts its rows. Returns `false` if the columns have
+    /// changed since the watermark was stored, in which case the caller must read all rows.
     pub(super) fn resume(
         &mut self,
         load: &mut Load<'_>,
         destination: &mut dyn Destination,
     ) -> Result<bool, Error> {
-        // Old rows need a new column too, and a wider type can hold what a cast has cut off. Between two stores of
-        // documents, however, the columns only describe the documents at hand.
+        // A change of columns invalidates the watermark: old rows need values for a new column too, and a
+        // wider type can hold what a cast has cut off. Between two stores of documents, however, the columns
+        // vary with the documents that happen to be read, so they are not compared.
         let has_schema = destination.layout()?.has_schema();
         let columns = load.mapping.columns();
         let mut types = BTreeMap::new();
@@ -327,8 +348,10 @@ impl<'a> Increment<'a> {
         Ok(true)
     }
 
-    /// Notes the result of the load, and returns why it must have missed rows, if it must have. From then
-    /// on, the source reads all rows.
+    /// Computes the next watermark and its counts after the rows were written. Returns a reason if the load
+    /// has missed rows and must be repeated in full.
+    ///
+    /// This also removes the source's window, so that a later verification reads all rows.
     pub(super) fn finish(
         &mut self,
         source: &mut RowSource<'_>,
@@ -356,7 +379,9 @@ impl<'a> Increment<'a> {
         }
 
         if self.options.verify != Verify::None {
-            // Without a snapshot, the load may have read some of the rows that arrived after the first count.
+            // Determine how many of the source's rows this load has covered. Without a snapshot, it may have
+            // read rows that arrived after the first count. Include those, but no more than a second count
+            // confirms.
             let accounted_for = match previous.as_ref() {
                 Some(previous) => previous.source_rows.saturating_add(added + rejected),
                 None => read,
@@ -365,7 +390,9 @@ impl<'a> Increment<'a> {
                 if accounted_for > source_rows { accounted_for.min(source.count()?) } else { source_rows };
 
             next.old_rows = seen.saturating_sub(window.overlap(&next.value));
-            // The next load counts the rejected rows as new, so that they cannot hide as many late rows.
+            // Leave out the rejected rows. The next load reads them again and credits them to the
+            // destination's growth, so they must appear as growth of the source too. Otherwise, each could
+            // mask one late row.
             next.source_rows = seen.saturating_sub(rejected);
         }
 

@@ -3,6 +3,15 @@
 //! ```text
 //! read the checkpoint ──> open the source ──> map ──> import ──> count, read back ──> commit with the checkpoint
 //! ```
+//!
+//! The *checkpoint* is bookkeeping that the destination commits together with the rows. It can hold:
+//!
+//! - a *receipt*, which shows that a run has appended its rows, so that a retry does not append them again;
+//! - a *watermark*, the value of the `newer_by` column up to which an incremental load has read;
+//! - a *position*, up to which a stream has been loaded.
+//!
+//! A `Draft` is an open source, before any change to the destination. Preparing it creates the missing table
+//! or columns, and gives a `Load`, which writes the rows.
 
 use std::path::Path;
 
@@ -28,9 +37,10 @@ use crate::table::rows::{Row, Rows};
 use crate::table::{Deletions, Destination, Import, Layout, Since, SqlTable, Table};
 use crate::task::{self, progress};
 
-/// Number of receipts in a store that reads them all at once. An SQL table looks them up, and keeps all.
+/// Maximum number of receipts in a destination that reads its whole checkpoint at once. An SQL table looks up
+/// single receipts, and so keeps all of them.
 const MAX_RECEIPTS: usize = 5_000;
-/// A retry may have needed a receipt that is younger than this, in seconds.
+/// Evicting a receipt younger than this many seconds suggests that a retry may have lost its own receipt too.
 const RETRY_HORIZON: i64 = 86_400;
 
 /// Loads the source into a destination.
@@ -70,7 +80,9 @@ fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summar
     if let Some(id) = receipt
         && !add_receipt(spec, &mut checkpoint, &id)?
     {
-        // The earlier attempt may have failed a comparison that had to follow its commit.
+        // An earlier attempt has committed the rows. If this destination can be read back only after a
+        // commit, that attempt may then have failed its verification, so verify again before reporting
+        // success.
         let is_verified =
             spec.options.verify == Verify::ReadBack && !destination.expose(spec.options.rows)?;
         if is_verified {
@@ -84,6 +96,7 @@ fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summar
     }
 
     let mut increment = Increment::new(spec, destination, &mut checkpoint)?;
+    // This runs at most twice, because the second pass reads all rows.
     loop {
         match load_increment(spec, destination, checkpoint.clone(), &mut increment)? {
             Pass::Committed(summary) => return Ok(summary),
@@ -140,6 +153,8 @@ fn load_all(
 
     let mut summary = load.write(destination)?;
     load.report()?;
+    // Verify before the commit if the destination can show uncommitted rows, so that a mismatch is rolled
+    // back. Otherwise, verify after it.
     if spec.options.verify == Verify::ReadBack && destination.expose(spec.options.rows)? {
         load.read_back(destination, &mut summary)?;
     }
@@ -181,6 +196,8 @@ fn load_increment(
         return Ok(Pass::Incomplete("the columns have changed"));
     }
 
+    // If watermarks were found invalid because the destination has lost rows, store that before writing.
+    // After a crash, the new rows could hide the loss, and the old watermarks would be trusted again.
     if let Some(checkpoint) = &mut checkpoint {
         checkpoint.commit_ended_watermarks(destination)?;
     }
@@ -205,8 +222,10 @@ fn load_increment(
     Ok(Pass::Committed(summary))
 }
 
-/// Drops a table that a failed load has created, because it would keep a corrected `types` from taking effect. If the
-/// connection is lost, it stays.
+/// Rolls back a failed load, and drops the table that it has created, unless that has rows.
+///
+/// The `types` option applies only to new columns, so a leftover table would keep the user from correcting
+/// it.
 pub(super) fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
     table.rollback()?;
     if table.count()? == 0 { table.drop_table() } else { Ok(()) }
@@ -372,6 +391,8 @@ impl<'a> Load<'a> {
     ) -> Result<Summary, Error> {
         let spec = self.spec;
         let is_part = extent == Extent::Split;
+        // If no value needs converting and no row may be skipped, the rows can pass from one database to the
+        // other in its binary format, without being parsed.
         let is_unparsed =
             spec.options.bad_rows == 0 && self.mapping.is_identity() && self.source.has_binary();
 
@@ -390,7 +411,8 @@ impl<'a> Load<'a> {
                 let mut counted = || -> Result<Option<Row>, Error> {
                     let row = next()?;
                     sent += u64::from(row.is_some());
-                    // A store without transactions must not get as far as deleting its old rows.
+                    // If the source ends without a row, fail from within the import. Afterwards would be too
+                    // late for a store without transactions, which would already have deleted its old rows.
                     if !is_part {
                         spec.refuse_empty(sent)?;
                     }
@@ -434,7 +456,8 @@ impl<'a> Load<'a> {
                     }
                 }
 
-                // A store that cannot roll back must know of altered values before it writes.
+                // Report altered values as soon as the source ends, while the import is still running. A
+                // store that cannot roll back can then fail an `exact` transfer before it writes.
                 if spec.options.exact {
                     mapping.report(&spec.report);
                 }

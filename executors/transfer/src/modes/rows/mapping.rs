@@ -1,4 +1,12 @@
-//! Matches the source's columns with the destination's, creates those that are missing, and converts rows.
+//! Matches the source's columns with the destination's, and converts rows from one to the other.
+//!
+//! A load first calls `wanted_columns` to learn which columns the destination should have. That applies three
+//! options of the spec: `types` declares column types, `id` names the primary key, and a *cast* says how a
+//! column's values may be converted. Once the destination has created what it lacks, `Mapping` pairs the
+//! columns by name, with a converter for each pair that needs one.
+//!
+//! A source column that is `Field::Absent` stands for a field that the current documents lack. It sets an
+//! existing column to NULL, but never causes one to be created.
 
 use super::transform::{self, BadRow};
 use crate::error::Error;
@@ -192,7 +200,8 @@ impl Mapping {
         let mut pairs = Vec::new();
         for (index, from) in source.iter().enumerate() {
             let Some(to) = find(table, existing, &from.name) else {
-                // The type of the destination's column takes the place of an annotation.
+                // An annotation such as `id@odata.type` only names the type of `id`. It needs no column,
+                // because the destination's `id` has a type of its own.
                 let is_annotation = edm::annotated(&from.name)
                     .is_some_and(|name| source.iter().any(|column| column.name == name));
                 if !is_annotation && from.field != Some(Field::Absent) {
@@ -271,7 +280,10 @@ impl Mapping {
         Ok(row)
     }
 
-    /// Returns the source's values in the destination's order, after some of them were moved to `partial`.
+    /// Rebuilds the original values of a row whose conversion has failed, in the destination's column order.
+    ///
+    /// `convert` leaves the originals of converted values in `source`, but moves the other values to
+    /// `partial`.
     fn restore(&self, mut source: Row, partial: Row) -> Row {
         let mut moved = partial.into_iter();
         self.pairs.iter().map(|pair| source[pair.index].take().or(moved.next().flatten())).collect()

@@ -1,5 +1,9 @@
 //! Copies the tables of a schema with their indexes and foreign keys, from one snapshot and in one transaction
 //! (ADR 92).
+//!
+//! `copy` locks the destination's tables, begins a snapshot of the source and reads its definitions, and
+//! creates the missing tables and columns. It then reloads all tables and commits once. Each side uses a
+//! single connection, which `switch_to` points at one table after another.
 
 use berth_transfer_spec::Store;
 use jiff::Timestamp;
@@ -26,7 +30,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     ensure_separate(spec, from, to)?;
     let names = table_names(spec, from)?;
 
-    // The names are sorted, so two transfers cannot wait for each other.
+    // Every transfer takes these locks in sorted order, which prevents deadlocks.
     for name in &names {
         to.switch_to(name)?;
         split::lock(to)?;
@@ -88,11 +92,15 @@ fn open_source(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
     source::require_table(spec, ReadSettings { excludes_children: true, ..source::read_settings(spec) })
 }
 
+/// Returns `true` if both sides are the same kind of database, so that SQL definitions need no translation.
 fn is_native(spec: &TransferSpec) -> bool {
     Store::of(&spec.from) == Store::of(&spec.to)
 }
 
-/// Fails if both locations name the same schema, through whichever connections. They then share their locks.
+/// Fails if both locations name the same schema.
+///
+/// Different connections can lead to one database, so comparing names is not enough. Instead, both sides try
+/// to take a lock with the same unique name. The second fails only if they are in the same schema.
 fn ensure_separate(spec: &TransferSpec, from: &mut dyn SqlTable, to: &mut dyn SqlTable) -> Result<(), Error> {
     let lock = format!(" probe {} {}", std::process::id(), Timestamp::now());
     if from.try_lock(&lock)? && to.try_lock(&lock)? {
@@ -172,7 +180,8 @@ fn with_table<T>(
     result
 }
 
-/// Creates the missing tables and columns. Returns the definitions without what the destination has or cannot have.
+/// Creates the missing tables and columns, and adds the names of new tables to `created`. Returns the
+/// definitions, reduced to the indexes and foreign keys that remain to be created.
 fn prepare(
     spec: &TransferSpec,
     from: &mut dyn SqlTable,
@@ -230,7 +239,8 @@ fn needs_index(spec: &TransferSpec, index: &Index, existing: &Definition) -> boo
 
     let columns = |index: &Index| index.columns.iter().map(|part| part.name.clone()).collect::<Vec<_>>();
     let is_same = |other: &Index| {
-        // A database does not always print an expression as it was given.
+        // An index on an expression has no `columns`, and the database may print its SQL differently from how
+        // it was created. Two such indexes are therefore also equal if their names are.
         let is_namesake = index.name == other.name && index.columns.is_empty() && other.columns.is_empty();
         let is_equal =
             if is_native { index.sql == other.sql || is_namesake } else { columns(index) == columns(other) };
@@ -296,6 +306,7 @@ fn load_tables(
     for name in names {
         sql(&mut *from)?.switch_to(name)?;
         to.switch_to(name)?;
+        // The load takes ownership of the source's connection, and returns it for the next table.
         from = with_table(spec, name, |spec| {
             let mut source = RowSource::new(spec, Input::table(spec, from, Some(started))?, &[])?;
             let layout = to.layout()?;

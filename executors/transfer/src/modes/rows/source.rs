@@ -1,4 +1,11 @@
 //! The rows of a transfer's source, after its transformations. Every destination of rows reads them here.
+//!
+//! An `Input` yields raw rows, from a table (which may also be a query, a stream's batch or Parquet files) or
+//! from text files. `RowSource` adds the spec's transformations and, for an incremental load, the `Window` of
+//! values to read. A load may read it several times, to count, write and verify. Where the store has
+//! snapshots, all of those reads use the same one.
+//!
+//! Rows are streamed: `with_rows` gives its callback a function that returns the next row.
 
 use std::io::{BufRead, BufReader};
 
@@ -91,7 +98,8 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Returns a type for each column of files that the destination has to define.
+    /// Infers the column types of files from their values, if the load may create columns. Otherwise, returns
+    /// an empty list.
     pub(super) fn infer(
         &mut self,
         spec: &TransferSpec,
@@ -109,7 +117,11 @@ impl<'a> Input<'a> {
 }
 
 impl TableInput {
-    /// Begins the snapshot, once. It begins late, because its locks could block changes to the destination's schema.
+    /// Begins the snapshot on first use, and returns the source's clock at that time.
+    ///
+    /// This is not done when the table is opened, because the snapshot's locks could block the changes that
+    /// the load makes to the destination's schema. The columns are checked again, since they may have changed
+    /// in between.
     fn begin(&mut self, spec: &TransferSpec) -> Result<Clock, Error> {
         if let Some(started) = self.started {
             return Ok(started);
@@ -190,7 +202,7 @@ fn read_files<T>(
 pub(super) struct RowSource<'a> {
     spec: &'a TransferSpec,
     pub(super) input: Input<'a>,
-    /// It has counted what it did to the rows that were read last.
+    /// Applies the transformations. Its counters describe the most recent read.
     pub(super) transformer: Transformer<'a>,
     /// Selects the rows of an incremental load.
     pub(super) window: Option<Window>,
@@ -231,8 +243,11 @@ impl<'a> RowSource<'a> {
         self.columns().iter().any(Column::is_document_field)
     }
 
-    /// Reports what the rows do not represent. Definitions, such as indexes, are reported only if the transfer itself
-    /// defines the `destination`, and it lacks them.
+    /// Reports what the source table has that a copy of its rows does not carry over.
+    ///
+    /// Omitted data is reported unless the spec drops its column. Omitted *definitions*, such as indexes, are
+    /// reported only if the destination could have them, and is either new or a schemaless store that lacks
+    /// them.
     pub(super) fn report_omissions(
         &mut self,
         destination: Option<&mut dyn Table>,
@@ -321,7 +336,8 @@ impl<'a> RowSource<'a> {
         Ok(rows)
     }
 
-    /// Has the store count the rows that the next read should return. A query is not run twice for this.
+    /// Asks the store how many rows the next read should return. Returns `None` unless a whole table is read
+    /// with verification. In particular, a query is not run a second time just to count its rows.
     pub(super) fn expected_rows(&mut self) -> Result<Option<u64>, Error> {
         let Options { query, verify, .. } = &self.spec.options;
         let is_whole_table = matches!(self.input, Input::Table(_))
@@ -372,7 +388,8 @@ impl<'a> RowSource<'a> {
                         Err(bad) => rejected.skip(&bad.row, &format!("{} ({origin})", bad.reason))?,
                     }
                 }
-                // A store that cannot roll back must know of unmatched rows before it writes.
+                // Report the rows that lookups did not match as soon as the source ends. A store that cannot
+                // roll back can then fail an `exact` transfer before it writes.
                 if spec.options.exact {
                     transformer.report();
                 }

@@ -6,8 +6,18 @@
 //! plan ───┼─> split 1 ──> staging table, marker ─┼─> reconcile ──> publish, receipt
 //!         └─> ...                                ┘
 //! ```
-//! All tasks do the same: each takes any split that is neither finished nor being read, and any of them publishes.
-//! None succeeds before the rows are visible.
+//! A *split* is a part of the source's rows, and an *array* is a set of tasks with the same spec. The tasks
+//! have no leader, and coordinate only through records and locks in the destination's database:
+//!
+//! 1. The first task to arrive stores the *plan*, which lists the splits. The others join it.
+//! 2. Each task locks an unfinished split, and copies it into a staging table. It commits those rows with a
+//!    *marker*, which records that the split is finished.
+//! 3. Once all splits have markers, any one task *reconciles* them: it reads again those that were read from
+//!    another snapshot of the source and have changed since.
+//! 4. That task *publishes*: in one transaction, it moves the staged rows into the table, and stores a
+//!    *receipt*, from which the other tasks and any retries learn the result.
+//!
+//! No task succeeds before the rows are visible.
 
 mod store;
 
@@ -29,8 +39,8 @@ use store::{End, Marker, Plan, PlanStore, Receipt, State};
 /// The default number of splits for each task. Several even out the tasks' speeds, and limit what a kill loses.
 const SPLITS_PER_TASK: u32 = 8;
 
-/// Locks a table for a load that is not split. Waits for other loads, and discards the splits of an abandoned one,
-/// whose rows would be older.
+/// Locks a table for a load that is not split, after waiting for other loads. Also discards any abandoned
+/// split load, which could otherwise be resumed later and publish older rows over the new ones.
 pub(crate) fn lock(table: &mut dyn SqlTable) -> Result<(), Error> {
     PlanStore::new(table).lock_when(|store| Ok(store.clear()?.then_some(())))
 }
@@ -41,7 +51,8 @@ pub(crate) fn run(spec: &TransferSpec) -> Result<Summary, Error> {
     let table = sql(&mut *destination)?;
     table.create_records()?;
 
-    // The report goes through the receipt, because any task or attempt may be the one that publishes.
+    // Collect warnings in a separate report. Whichever task publishes stores them in the receipt, from which
+    // the first task copies them into the real report.
     let options = Options { rate: spec.options.shard_rate(), ..spec.options.clone() };
     let own = TransferSpec { report: Report::new(options.exact), options, ..spec.clone() };
     let identity = Identity::new(&own)?;
@@ -73,9 +84,10 @@ pub(crate) fn run(spec: &TransferSpec) -> Result<Summary, Error> {
 
 /// Which load a process belongs to.
 struct Identity {
-    /// A digest of the run. Without one, the same command continues the load, and repeats it once it is published.
+    /// A digest of the run, under which the receipt is stored. `None` outside a job: repeating the command
+    /// then resumes an unfinished load, or starts a new one if the last was published.
     run: Option<String>,
-    /// See [`Plan::owner`].
+    /// A digest of the run and its settings. A task joins only a plan with the same [`Plan::owner`].
     owner: String,
     shard: Shard,
 }
@@ -103,7 +115,8 @@ fn replace_earlier_attempts(identity: &Identity, table: &mut dyn SqlTable) -> Re
     table.try_lock(&lock(attempt))?;
 
     for earlier in 1..attempt {
-        // The connection may just have closed. Otherwise this attempt waits for its locks.
+        // A failure is not fatal. Either that connection has just closed, or this attempt will wait for its
+        // locks.
         if let Err(error) = table.disconnect_holder(&lock(earlier)) {
             progress::note(&format!("cannot disconnect attempt {earlier}: {error}"));
         }
@@ -112,12 +125,16 @@ fn replace_earlier_attempts(identity: &Identity, table: &mut dyn SqlTable) -> Re
 }
 
 enum Joined<'a> {
+    /// The run's load has already been published, by another task or an earlier attempt.
     Published(Receipt),
-    /// The task holds its lock in this plan.
+    /// The load is in progress. This task now holds its task lock, which keeps other loads from discarding
+    /// the plan.
     Open(Box<Load<'a>>, Plan),
 }
 
 /// Finds the run's plan or makes it. Returns `None` if another load or another attempt of this task is in the way.
+///
+/// The caller holds the table's lock, and tries again after `None`.
 fn join<'a>(
     spec: &'a TransferSpec,
     identity: &Identity,
@@ -131,6 +148,8 @@ fn join<'a>(
         return Ok(Some(Joined::Published(receipt)));
     }
 
+    // Continue this load's plan if it is still open. Any other plan must be discarded first, which `clear`
+    // refuses while a task is working on it.
     let (plan, load) = match state.filter(|state| state.plan.owner == identity.owner && state.end.is_none()) {
         Some(State { plan, .. }) => (plan, None),
         None if store.clear()? => {
@@ -227,6 +246,7 @@ fn resume<'a>(
     Load::new(spec, source, store.table, &stored).map(Some)
 }
 
+/// Returns a digest of the columns on both sides. If it changes, the staged rows no longer fit.
 fn layout(source: &RowSource<'_>, destination: &mut dyn SqlTable) -> Result<String, Error> {
     Ok(digest(&(source.input.columns(), source.columns(), destination.columns()?)))
 }
@@ -322,6 +342,9 @@ impl<'a, 't> Worker<'a, 't> {
             if !self.store.table.try_lock(&lock)? {
                 continue;
             }
+
+            // Check again under the lock, because another task may have finished the split or ended the plan
+            // meanwhile.
             if self.state()?.is_some_and(|state| state.end.is_none() && !state.markers.contains_key(&number))
             {
                 self.stage(number)?;
@@ -386,8 +409,10 @@ impl<'a, 't> Worker<'a, 't> {
         Ok(Some(receipt))
     }
 
-    /// Reads a split again if it is from another snapshot than this task's, and differs in it. Otherwise, a row whose
-    /// key has moved between the snapshots could be in two splits, or in none.
+    /// Makes a staged split consistent with this task's snapshot: reads it again if it came from another
+    /// snapshot and its checksum has changed.
+    ///
+    /// Otherwise, a row whose key has changed between the snapshots could be in two splits, or in none.
     fn reconcile(&mut self, number: usize, marker: Marker) -> Result<Marker, Error> {
         if marker.snapshot == self.snapshot || self.select(number)? == marker.checksum {
             return Ok(marker);
@@ -436,7 +461,8 @@ impl<'a, 't> Worker<'a, 't> {
             }
         }
 
-        // The attempts of a run follow each other closely, but a command can be repeated at any time.
+        // Outside a job, the user may resume a load much later, whereas a run's retries follow closely. Warn
+        // that the earlier splits may be outdated, unless reconciling has compared all of their values.
         let is_current = checks_values(options) && self.snapshot.is_some();
         if self.identity.run.is_none() && self.has_resumed && !is_current {
             let time = &self.plan.time;
@@ -445,11 +471,14 @@ impl<'a, 't> Worker<'a, 't> {
         Ok(())
     }
 
-    /// Ends the plan if another attempt could not finish it. The last task to leave discards it.
+    /// Handles a failure of this task. After a temporary error, the plan stays for the next attempt to
+    /// resume. If a retry would fail too, the plan is marked as ended, and the last task to leave discards
+    /// it.
     fn give_up(&mut self, error: &Error) -> Result<(), Error> {
         let end = match error.kind {
             Kind::Rejected | Kind::Invalid | Kind::NotFound => End::Failed(error.message.clone()),
-            // The plan of a source without a fixed schema keeps the columns that it had at first.
+            // For a source without a fixed schema, the plan fixes the columns that were found at first. If
+            // they have changed, a retry needs a new plan.
             Kind::Unavailable if self.has_other_columns()? => End::Obsolete,
             _ => return Ok(()),
         };

@@ -1,4 +1,16 @@
 //! Row transformations. They are applied to columns in this order: `extract`, `lookup`, `mask`, `drop`, `rename`, `add`.
+//!
+//! - `extract` replaces HTML with its text.
+//! - `lookup` appends columns from another table, joined by a key.
+//! - `mask` replaces values with a keyed hash.
+//! - `drop`, `rename` and `add` remove columns, rename them, and append constants.
+//!
+//! `Transformer::new` resolves the column names once, and reduces the last four steps to one `Origin` per
+//! output column. For the columns `id, mail, tmp`, masking `mail` and dropping `tmp` gives
+//! `Column(0), Masked(1)`.
+//!
+//! An *absent field* is a column that the current documents lack, but that is written as NULL because the
+//! spec declares it or an earlier load had it.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -199,7 +211,8 @@ impl<'a> Transformer<'a> {
             Origin::Constant(ref value) => Some(value.clone()),
         };
 
-        // A bad row is masked too, because it is written to a file.
+        // Finish the transformations even after a failure. A rejected row is written to a file, which must
+        // not reveal the values that are to be masked.
         let row = self.origins.iter().map(value).collect();
         match failure {
             None => Ok(row),
@@ -263,8 +276,10 @@ fn derived_text(column: &Column) -> Column {
     Column { is_required, key_position, field, ..Column::text(&column.name) }
 }
 
-/// Returns a value without what its column adds to it: padding, or the quotes that a field's strings get as soon as one
-/// document has another type.
+/// Returns the plain form of a value, so that masks and lookups do not depend on its column's type.
+///
+/// This removes the padding of `CHAR(n)`. It also removes the quotes around a string in a field of mixed
+/// types, whose values are encoded as JSON.
 fn content<'v>(column: &Column, value: Option<&'v str>) -> Option<Cow<'v, str>> {
     let value = value?;
     match column.kind {
@@ -291,7 +306,8 @@ fn extract(column: &Column, value: Option<&str>) -> Result<Option<String>, Strin
     markup.as_deref().map(html::to_text).transpose()
 }
 
-/// Rejects a name such as `user.mail` if it also denotes a nested field, as it does to a search index.
+/// Rejects masking or dropping a name such as `user.mail` if `user` is a JSON column and the destination is a
+/// search index. There, the name also denotes the field nested in `user`, which would be copied unchanged.
 fn ensure_top_level(spec: &TransferSpec, columns: &[Column]) -> Result<(), Error> {
     if !Store::of(&spec.to).is_some_and(Store::is_index) {
         return Ok(());
@@ -308,8 +324,12 @@ fn ensure_top_level(spec: &TransferSpec, columns: &[Column]) -> Result<(), Error
 }
 
 /// Describes the transformations and casts. The values of `add` are left out, because they often name the run.
+///
+/// A stream stores this description with its position, so that a later run can warn if the settings have
+/// changed.
 pub(crate) fn settings(spec: &TransferSpec) -> Result<Settings, Error> {
     let Transforms { extract, lookups, mask, drop, rename, add } = &spec.options.transforms;
+    // Identify the mask key without revealing it, by masking a fixed text.
     let key = Mask::load(spec)?.map(|mask| mask.hash(MASK_KEY_FILE)).unwrap_or_default();
     let mut settings = Settings::default();
     let Settings { transforms, losses } = &mut settings;

@@ -3,6 +3,13 @@
 //!
 //! Each row is reduced to the digest of its values in canonical form. The digests of both sides are partitioned
 //! into temporary files, and matched one file at a time.
+//!
+//! Equal digests go to the same file, and duplicates are counted. If the source has the rows A, A, B and the
+//! destination has A, C, then one row matches, two are *missing*, and one is *surplus*. The sum of the
+//! destination's digests is its *data version*, with which a later verification can detect changes without
+//! comparing the source's rows.
+//!
+//! A search index is not scanned. Instead, each of the source's rows is looked up in it.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
@@ -107,7 +114,8 @@ pub(super) fn compare(load: &mut Load<'_>, destination: &mut dyn Destination) ->
     let rejected = RejectedRows::unlimited();
     let mut difference = if let ReadBack::Lookup(index) = destination.read_back() {
         let mut import = Import { rejected: rejected.clone(), ..load.import() };
-        // The ID of a document may be a digest of its text, so the values must be spelled as they were written.
+        // Convert the rows exactly as for writing. A document's ID may be a digest of its text, so any other
+        // spelling of a value would look up the wrong document.
         load.with_rows(Purpose::Write, rejected.clone(), |next| index.compare(next, &mut import))?
     } else {
         let columns = stored_columns(load, destination)?;
@@ -151,7 +159,8 @@ pub(super) fn compare_export(
     let mut digests = Digests::new()?;
     let columns: Vec<_> = indexes.iter().map(|index| source.columns().get(*index).cloned()).collect();
 
-    // A JSON file has `null` for a JSON column that is NULL in every row.
+    // An export writes a JSON column that is NULL in every row as `null`, which would be read back as a JSON
+    // value. Track which columns have no values, to undo that below.
     let mut unused: Vec<usize> = (0..indexes.len()).collect();
     source.with_rows(RejectedRows::default(), |next| {
         while let Some(row) = next()? {
@@ -240,6 +249,8 @@ impl Digests {
         Ok(Digests { partitions: files.collect::<io::Result<_>>().map_err(spool_error)? })
     }
 
+    /// Appends an entry to the file that the digest's last byte selects. That byte is not among the stored
+    /// ones.
     fn add(&mut self, digest: &blake3::Hash, side: Side) -> Result<(), Error> {
         let mut bytes = *digest.as_bytes();
         let partition = usize::from(bytes[blake3::OUT_LEN - 1]) % PARTITIONS;

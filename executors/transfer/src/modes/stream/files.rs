@@ -4,8 +4,16 @@
 //! orders-0000000007.parquet
 //! _positions/orders.parquet/0000000007.json
 //! ```
-//! A transfer claims a number by creating its position file, which fails if that exists. This fixes the records of
-//! the data file, so if the data file is missing, any transfer can write it.
+//! A file store cannot commit a batch's data together with its position in the stream, so there are two
+//! steps:
+//!
+//! 1. A transfer *claims* the next number by creating its position file, which names the batch's start and
+//!    end. An existing file is not overwritten, so concurrent transfers cannot give one number different
+//!    records.
+//! 2. It uploads the data file.
+//!
+//! After a crash between the two, the newest batch is *unfinished*. The next transfer reads exactly the
+//! claimed range again and writes the missing file, so no record is lost or duplicated.
 
 use std::io;
 
@@ -103,6 +111,7 @@ impl Directory {
         })
     }
 
+    /// Returns the position at which the next batch must end, if it has to repeat an unfinished one.
     pub(super) fn unfinished_end(&self) -> Option<&str> {
         if !self.is_unfinished {
             return None;
@@ -130,6 +139,7 @@ impl Directory {
             return Ok(Summary::default());
         }
 
+        // The rows are exported to a local file first, so the number is claimed only once that has succeeded.
         rows::export(&TransferSpec { to: self.data_file(number), ..spec.clone() }, |local| {
             claim()?;
             // If another transfer was faster, its file has the same records, perhaps in another order.
@@ -152,6 +162,7 @@ impl Directory {
         let text = serde_json::to_vec(&claim).map_err(|error| Error::invalid(error.to_string()))?;
         let entry = Entry { size: text.len() as u64, ..Entry::at(position_name(number).into_bytes()) };
         location::directory_sink(spec, &self.positions())?.put(&entry, &text, None)?;
+        // The write has no effect if the file exists, so read it back to see whose claim it holds.
         if self.read_claim(spec, number)? == claim {
             return Ok(());
         }

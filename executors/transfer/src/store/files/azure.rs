@@ -1,6 +1,11 @@
 //! Azure Blob Storage and compatible stores (ADR 66).
 //!
-//! A listing includes all properties of a blob except its tags, and so also the origin that each copy records.
+//! `Azure` is both a `Source` and a `Sink` for file transfers. Each blob that it writes records its *origin*
+//! in its metadata: a hash of the source file's version and properties. A listing includes that metadata and
+//! all other properties except tags, so finding out whether a copy is current takes no request per blob.
+//!
+//! Writes are conditional on the ETag that was listed. If another writer was faster, the result is
+//! `WriteOutcome::Changed`, and the transfer compares the file again.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -65,7 +70,9 @@ pub struct Azure {
     scope: Scope,
     destination: Destination,
     account_name: String,
+    /// Another program's unfinished upload to a blob may be discarded.
     take_over: bool,
+    /// The transfer is divided among several tasks, which may each upload parts of the same blob.
     is_sharded: bool,
 }
 
@@ -113,7 +120,9 @@ impl Azure {
         let credential = api.account.access().credential()?;
         match &*credential {
             Credential::Anonymous if !code.is_empty() => Ok(()),
-            // The signature of a service SAS covers a container or blob whose name the token does not include.
+            // A service SAS (a token with the field `sr`) is signed for one container or blob, which it does
+            // not name. It cannot be tested here, so any answer from Azure passes, unless the token has
+            // expired.
             Credential::Sas(_) if !code.is_empty() && credential.sas_field("sr").is_some() => {
                 let Some(cause) = api.account.access().explain_expiry() else { return Ok(()) };
                 Err(Error::new(Kind::AccessDenied, format!("cannot use az://{name}: {cause}")))
@@ -124,6 +133,8 @@ impl Azure {
 
     /// Returns the request path of an entry's blob.
     fn blob(&self, entry: &Entry) -> String {
+        // Data Lake Storage and Hadoop mark a directory with an empty blob whose name has no trailing slash.
+        // The listing has added that slash.
         let is_folder = entry.is_dir() && list::has_folder_metadata(entry);
         let path = match entry.path.strip_suffix('/') {
             Some(folder) if is_folder => folder,
@@ -154,6 +165,7 @@ impl Azure {
         ))
     }
 
+    /// Interprets the response to a conditional write. Losing a race with another writer is not an error.
     fn write_outcome(&self, path: &str, response: &Response) -> Result<WriteOutcome, Error> {
         let is_race = matches!(
             error_code(response),
@@ -204,7 +216,8 @@ impl Azure {
         }
     }
 
-    /// Deletes `existing` if the service cannot overwrite it with `source`. Returns what is left.
+    /// Deletes `existing` if the service cannot overwrite it with `source`. Returns the blob that the write
+    /// must then expect: `existing`, or `None` if it was deleted.
     fn make_room<'a>(&self, source: &Entry, existing: Option<&'a Entry>) -> Result<Option<&'a Entry>, Error> {
         let Some(old) = existing else { return Ok(None) };
         if can_overwrite(old, source) {

@@ -1,7 +1,11 @@
 //! Google Cloud Storage, through its JSON API (<https://cloud.google.com/storage/docs/json_api>, ADR 74).
 //!
-//! Reads name the generation that was listed, writes are conditional on it, and both are checked with CRC32C.
-//! A listing includes all properties, and the origin that each copy records.
+//! The service gives each version of an object's content a number, its *generation*. Reads name the
+//! generation that was listed, writes are conditional on it, and both are checked with CRC32C.
+//!
+//! Each object that Berth writes records its *origin* in its metadata: a hash of the source file's version
+//! and properties. A listing includes all metadata, so finding out whether a copy is current takes no further
+//! request.
 
 use super::objects::properties::PropertyRules;
 use super::objects::{Catalog, Destination, Page, Scope};
@@ -76,7 +80,8 @@ impl Gcs {
         Bucket::connect(name, connection, "", options)?.check_credentials()
     }
 
-    /// Returns the name under which `source` is written, unless the service would refuse or Berth hide it.
+    /// Returns the name under which `source` is written. Fails if the service would refuse that name, or if
+    /// it looks like one of Berth's temporary objects, which listings leave out.
     fn writable_name(&self, source: &Entry) -> Result<String, Error> {
         let name = self.scope.name(&source.path);
         let problem = if name.len() > MAX_NAME_LENGTH {
@@ -100,6 +105,7 @@ impl Gcs {
     fn precondition(&self, existing: Option<&Entry>) -> Precondition {
         match existing {
             Some(existing) => Precondition::Generation(Version::of(existing).generation.to_owned()),
+            // The destination could not be listed, so it is unknown whether the object exists.
             None if self.destination.is_write_only() => Precondition::None,
             None => Precondition::Absent,
         }
@@ -136,6 +142,7 @@ impl Source for Gcs {
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let name = self.scope.name(&entry.path);
         let generation = Version::of(entry).generation;
+        // The checksum covers the whole object, so it cannot verify a read of one part.
         let expected = if buffer.len() as u64 == entry.size { self.checksum(entry)? } else { None };
         let get = |at, into: &mut [u8]| self.bucket.read(&name, generation, offset + at, into);
         checksum::read(&entry.path, buffer, get, |_| Ok(expected))

@@ -1,7 +1,8 @@
 //! HDFS, through the [WebHDFS REST API](https://hadoop.apache.org/docs/stable/hadoop-project-dist/hadoop-hdfs/WebHDFS.html).
 //!
-//! A file is written under a hidden name, and renamed once it is complete. An extended attribute records which
-//! version of the source it holds, because the checksum of HDFS depends on the block size (ADR 94).
+//! A file is written under a hidden name (a *partial* file), and renamed once it is complete. HDFS's own
+//! checksum depends on the block size, so it cannot show whether a copy is current. Instead, an extended
+//! attribute records the source's *fingerprint*, a hash of its size and version (ADR 94).
 
 mod client;
 mod list;
@@ -140,7 +141,8 @@ impl Source for Hdfs {
         self.client.retry(|| {
             let read = self.client.read_once(&path, offset, buffer);
 
-            // A read has no preconditions, so neither its data nor its error counts if the file has changed.
+            // HDFS cannot make a read conditional on a version, so check the file afterwards. If it has
+            // changed, discard the read's result, even if that is an error.
             let current = unless(Kind::NotFound, Status::fetch(&self.client, &path))?;
             let is_same = |now: Status| now.length == entry.size && now.version(&path) == entry.version;
             if !current.is_some_and(is_same) {
@@ -148,7 +150,8 @@ impl Source for Hdfs {
             }
             let has_more = read?;
 
-            // The NameNode learns the length of a file's last block only when the writer closes it.
+            // Data beyond the listed size means that the file is still open: the NameNode learns the length
+            // of the last block only when the writer closes it.
             if has_more && offset + buffer.len() as u64 == entry.size {
                 let remedy = "exclude it, or close it with `hdfs debug recoverLease` if its writer has died";
                 return Err(Error::new(
@@ -171,7 +174,8 @@ impl Sink for Hdfs {
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
-        // An append keeps the extended attributes, but changes the time.
+        // A listing lacks the fingerprint, so `inspect` has to fetch it. Check the time first, because a copy
+        // that someone has appended to keeps its fingerprint.
         let modified = existing.modified.map(jiff::Timestamp::as_millisecond);
         if time_ms(source).is_none_or(|time| Some(time) == modified) {
             Comparison::Unknown
@@ -216,7 +220,8 @@ impl Sink for Hdfs {
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {
         let path = self.path(source)?;
         let (dir, name) = path.rsplit_once('/').unwrap_or_default();
-        // Transfers from different sources write different files, so their data cannot mix.
+        // Include the fingerprint in the partial file's name, so that concurrent transfers from different
+        // sources do not write to the same file.
         let identity = format!("{name}/{}", source.fingerprint());
         let partial = format!("{dir}/{}", walk::partial_name(identity.as_bytes(), PARTIAL_SUFFIX));
 
@@ -249,7 +254,7 @@ impl Sink for Hdfs {
             return self.delete_partial(&path);
         }
 
-        // A directory that is not empty is a conflict.
+        // Leave a directory in place if it is not empty, which the client reports as a conflict.
         unless(Kind::Conflict, self.client.run(&Operation::delete(&path))).map(drop)
     }
 }

@@ -2,6 +2,11 @@
 //!
 //! A file is written to a hidden partial file next to its final path, and renamed into place once it is
 //! complete. A large file also has a manifest of the parts that are on disk.
+//!
+//! The copy engine reads a `Files` through the `Source` trait and writes to it through `Sink`. A listing
+//! gives each file a version, a string that changes whenever the file does. A read checks the version
+//! afterwards, to detect a concurrent write. A copy records a hash of its source's version in an extended
+//! attribute, so that the next transfer can skip the file.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -38,6 +43,7 @@ pub struct Files {
     dir: PathBuf,
     /// Restricts the store to this one file in the directory.
     only: Option<String>,
+    /// The files are temporary, and are versioned by their content (see `Files::staged`).
     is_staged: bool,
     /// The mode and owner that the directory gets if a write creates it.
     new_root: Option<PrivateRoot>,
@@ -82,7 +88,8 @@ impl Files {
         Files { new_root: source.private_root(), ..self }
     }
 
-    /// Returns `true` if the files only pass through the directory.
+    /// Returns `true` if Berth chose the directory to hold intermediate files. Its mode and its host then say
+    /// nothing about the user's data.
     fn is_temporary(&self) -> bool {
         self.is_staged || root::belongs_to_run(&self.dir)
     }
@@ -153,6 +160,7 @@ impl Files {
         }
     }
 
+    /// Builds the listing entry for `name` in the relative directory `dir`, from its metadata `found`.
     fn entry(&self, dir: &[u8], name: &[u8], found: &Metadata, side: Side) -> io::Result<Entry> {
         let path = || self.path(&[dir, name].concat());
         let mut entry = Entry {
@@ -218,6 +226,8 @@ impl Files {
 
         match result {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            // `Rejected` fails only this file, so the rest of a directory is still copied. An error without
+            // an OS code is not a disk failure, so it is `Rejected` even for a single file.
             Err(error) if self.only.is_none() || error.raw_os_error().is_none() => {
                 Err(Error::new(Kind::Rejected, format!("cannot read {}: {error}", path.display())))
             }
@@ -240,7 +250,8 @@ fn kind_of(found: &Metadata, path: impl Fn() -> PathBuf) -> io::Result<EntryKind
     })
 }
 
-/// Returns the properties of a file or directory, which only name the attributes that no destination keeps.
+/// Lists the features of a file or directory that no destination keeps, such as ACLs and hard links, so that
+/// the transfer can report their loss. All other properties are empty.
 fn properties_of(file: &File) -> Properties {
     let mut names = [0; 1024];
     let names = match rustix::fs::flistxattr(file, &mut names[..]) {
@@ -299,7 +310,8 @@ impl Source for Files {
     }
 
     fn host(&self) -> Option<String> {
-        // A relative path follows the working directory, as that of the servers' own backups follows the leader.
+        // A relative path is not tied to one host. For example, the servers back themselves up from a
+        // relative path, on whichever of them is the leader at the time.
         if self.is_temporary() || self.dir.is_relative() {
             return None;
         }
@@ -328,7 +340,9 @@ impl Sink for Files {
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
-        // Without a record, times are compared, and an object's metadata may hold the time that counts.
+        // If the copy does not record its source's version, modification times are compared instead. An
+        // object may keep the original file's time in metadata that its listing omits. `Unknown` makes the
+        // engine fetch that metadata and call `inspect`.
         if existing.copied_from.is_empty() && source.properties.is_partial {
             return Comparison::Unknown;
         }
@@ -345,6 +359,8 @@ impl Sink for Files {
             losses.push(Loss::Other("mode".to_owned()));
         }
 
+        // The setuid and setgid bits are kept only if the copy has the source's owner, which is the case if
+        // this process is root or is that owner.
         if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
             let uid = rustix::process::geteuid().as_raw();
             let gid = rustix::process::getegid().as_raw();
@@ -416,7 +432,8 @@ impl Sink for Files {
             Ok(dir) => rustix::fs::syncfs(&dir).map_err(io::Error::from),
             // Nothing was written.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            // A drop box is writable but not readable, so an unnamed file in it identifies its file system.
+            // A directory that is writable but not readable cannot be opened. `syncfs` accepts any file on
+            // the same file system, so create an unnamed one in it. Failing that, sync all file systems.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
                 if let Ok(file) = rustix::fs::open(&self.dir, flags, Mode::WUSR) {

@@ -1,4 +1,8 @@
 //! Shared code for object stores: requests, listings and properties.
+//!
+//! Each service implements `Protocol`, which builds its requests and extracts its error codes. `ObjectClient`
+//! sends the requests and interprets the statuses that all services share. A read is conditional on the ETag
+//! from the listing (`Entry::version`), so a copy never mixes parts of two versions of an object.
 
 pub(in crate::store) mod properties;
 pub(in crate::store) mod xml;
@@ -177,11 +181,13 @@ impl<A: Protocol> ObjectClient<A> {
         let is_whole_object = response.header("content-length") == Some(&entry.size.to_string());
         match response.status {
             206 => Ok(Some(response)),
+            // A service may answer a range request with the whole object, which is usable only at offset 0.
             200 if at == 0 && is_whole_object => Ok(Some(response)),
             200 => {
                 let cause = "the service ignores byte ranges for it, or decodes its content";
                 Err(Error::new(Kind::Rejected, format!("cannot read {}: {cause}", self.object_name(path))))
             }
+            // Since it was listed, the object was deleted (404), replaced (412) or shortened (416).
             404 | 412 | 416 => Ok(None),
             _ => Err(self.object_error("read", path, &response)),
         }
@@ -203,7 +209,9 @@ impl<A: Protocol> ObjectClient<A> {
                 properties.unsupported.push("tags (the source does not return them)".to_owned());
                 BTreeMap::new()
             }
-            // Anonymous readers of a public object get the same codes as credentials that are no longer valid.
+            // A missing permission for tags is reported, but invalid credentials (`Class::Account`) are an
+            // error. Anonymous readers of a public object get the same codes as invalid credentials, so a
+            // HEAD request tells the two apart.
             401 | 403 if !matches!(class, Class::Account(_)) || self.head(request.path).is_ok() => {
                 properties.unsupported.push("tags (the source's credentials cannot read them)".to_owned());
                 BTreeMap::new()

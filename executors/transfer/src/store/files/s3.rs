@@ -1,7 +1,11 @@
-//! Amazon S3 and S3-compatible stores (ADR 66).
+//! Amazon S3 and S3-compatible stores, as the source or destination of a file transfer (ADR 66).
 //!
-//! Listings include no metadata. The origin that each copy records, and the properties of a source object, each
-//! take a HEAD request.
+//! The version of an object is its ETag. Reads and writes are conditional on the listed ETag, so that a
+//! concurrent change is detected. Each copy also records its origin, a hash of its source's version and
+//! properties, in the metadata `berth-origin`. A later transfer skips objects whose origin is current.
+//!
+//! Listings include no metadata. `compare`, which does no I/O, can therefore never decide, and the copy
+//! engine calls `inspect`, which sends a HEAD request. The properties of a source object take a request too.
 
 use std::cell::RefCell;
 
@@ -137,6 +141,8 @@ impl S3 {
         }
     }
 
+    /// Interprets the response to a write. `Changed` means that the object or upload is no longer as it was
+    /// listed, so the transfer's next pass must compare the file again.
     fn write_outcome(&self, key: &str, response: &Response) -> Result<WriteOutcome, Error> {
         match (response.status, list::error_code(&response.body).as_str()) {
             // CompleteMultipartUpload can return an error in the body of a 200 response.
@@ -182,6 +188,8 @@ impl S3 {
         let key = self.scope.name(&entry.path);
         let is_whole = buffer.len() as u64 == entry.size;
 
+        // `checksum::read` passes a response to the callback to learn which checksum to expect. The callback
+        // also saves the headers, from which the caller gets the properties without another request.
         let first = RefCell::new(None);
         let get = |at, into: &mut [u8]| self.api.read(&key, entry, offset + at, into);
         let read = checksum::read(&entry.path, buffer, get, |response| {
@@ -191,6 +199,8 @@ impl S3 {
                 body: Vec::new(),
             }));
 
+            // An ETag covers the whole object, so it cannot verify a range. One with a hyphen is from a
+            // multipart upload, and verifying it takes a request for the part size.
             if !is_whole {
                 Ok(None)
             } else if entry.version.contains('-') {
@@ -218,6 +228,8 @@ fn checksum_of(entry: &Entry, first: &Response) -> Option<Checksum> {
     let (sum, rest) = entry.version.trim_matches('"').split_at_checked(32)?;
     let md5 = u128::from_str_radix(sum, 16).ok()?.to_be_bytes();
 
+    // Recomputing a multipart ETag requires the part size. A candidate is accepted if it yields the ETag's
+    // number of parts: 20 MiB in parts of 8 MiB gives `-3`.
     let fits = |part: &u64| *part > 0 && rest == format!("-{}", entry.size.div_ceil(*part));
     // Some services ignore the part number and return the length of the whole object.
     let lengths = [first.header("content-length"), RULES.own_value(first, PART_SIZE)];

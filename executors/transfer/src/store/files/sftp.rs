@@ -1,7 +1,11 @@
-//! A store backed by an SFTP server.
+//! A directory or file on an SFTP server, as the source or destination of a file transfer.
 //!
-//! As on a local disk, a file is renamed into place once it is complete. Its times record which version of
-//! the source it holds (see the `version` module).
+//! A file is uploaded under a hidden name (a partial file), and renamed into place once it is complete. SFTP
+//! has no metadata in which to record the source's version, so a hash of that version, the stamp, is stored
+//! as the file's access time (see the `version` module). A later transfer skips files whose stamp is current.
+//!
+//! `Server::run` returns two nested results. The outer error is a failure of the connection, and the inner
+//! one is the status with which the server refused the request.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -49,10 +53,12 @@ pub struct Sftp {
     real_path: OnceLock<String>,
     /// Directories that are known to exist and are not symlinks.
     known_dirs: Mutex<HashSet<String>>,
-    /// Determined when the first file without a stamp is compared.
+    /// Which file times the server lets a client set. Probed when the first file without a stamp is compared.
     time_support: OnceLock<TimeSupport>,
     /// False in a dry run, because determining `time_support` takes a write.
     may_write: bool,
+    /// Delays the reading of recently modified files. Times have whole seconds, so a second write within the
+    /// same second would go unnoticed.
     settling: Settling,
 }
 
@@ -233,7 +239,7 @@ impl Sftp {
     /// have rounded or ignored the time that was set.
     fn commit(&self, session: &Session, partial: &str, path: &str) -> Result<WriteOutcome, SftpError> {
         session.rename(partial, path)?;
-        // A drop box may forbid this, or may have moved the file away already.
+        // An upload-only server may forbid `stat`, or may have moved the file away already.
         let found = session.stat(path, Symlinks::NoFollow).ok();
         Ok(WriteOutcome::Done { version: found.map(|found| self.version(path, &found)) })
     }

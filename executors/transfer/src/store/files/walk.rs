@@ -1,5 +1,9 @@
 //! What stores with real directories share: walking a tree, and the names and manifests of partial files.
 //! Symlinks are listed but not followed, because they can point anywhere.
+//!
+//! The local and SFTP stores write each file under a hidden name, such as `.0123456789abcdef.berth-part`, and
+//! rename it when it is complete. That is a partial file. A large one has a manifest next to it, which lists
+//! its completed parts so that an interrupted copy can resume.
 
 use blake3::hazmat::ChainingValue;
 

@@ -2,6 +2,9 @@
 //!
 //! If the response has a length and a strong validator, its body is passed on as it arrives. Any other body is
 //! first saved to a temporary file, because its size and version are known only at its end.
+//!
+//! A validator is an `ETag` or `Last-Modified` header, and it is strong if it changes whenever the content
+//! does. The copy engine needs the size and version before it reads, so the download starts in `list`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -30,7 +33,9 @@ pub struct Web {
     name: String,
     report: Report,
     rate_limiter: RateLimiter,
-    /// The version that this transfer copies. All passes see it, even if each request gives another body.
+    /// The download in progress. The engine lists its source repeatedly until nothing has changed, so the
+    /// first response is kept. Otherwise, a URL with a different body for each request would never be
+    /// finished.
     opened: Mutex<Option<Opened>>,
 }
 
@@ -67,6 +72,8 @@ impl Web {
         self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Starts the download, and decides whether to stream or save it. Saving starts over, a limited number of
+    /// times, if the body is corrupted or cannot be resumed.
     fn open(&self) -> Result<Opened, Error> {
         let mut mismatches = 0;
         let mut interruptions = 0;
@@ -74,7 +81,8 @@ impl Web {
             let mut download = Download::start(&self.client)?;
             let head = download.head.clone();
 
-            // The engine checks the MD5 only of files that it copies in parts.
+            // The engine checks the MD5 only of files that it copies in parts. A smaller file with a checksum
+            // is therefore not streamed, so that `save` can check it.
             let size = head.length.filter(|size| head.checksum.is_none() || *size > PART_SIZE);
             if let Some((size, version)) = size.zip(self.client.version(&head)) {
                 let entry = self.entry(&head, size, version);
@@ -186,6 +194,7 @@ impl Source for Web {
                 .map_err(|error| Error::from_disk("read the saved download", &error))?,
             Content::Streamed(download) => {
                 if download.read(&self.client, offset, buffer)? != Some(buffer.len()) {
+                    // The file may have changed on the server. The next listing starts a new download.
                     *opened = None;
                     return Ok(None);
                 }

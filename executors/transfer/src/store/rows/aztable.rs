@@ -3,6 +3,9 @@
 //! Rows are upserted in atomic batches of up to 100 entities of one partition. No transaction spans batches,
 //! so readers see some rows before others, and an interrupted transfer leaves the rows written so far. The
 //! next attempt writes the same entities again, so each row ends up present exactly once.
+//!
+//! An export needs fixed columns before its first row, so it scans the table twice: once to collect the names
+//! and types of all properties, and once to write the rows.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -182,6 +185,8 @@ impl Table for AzTable {
         let columns = self.columns()?.unwrap_or_default();
         let schema = self.schema.clone().unwrap_or_default();
 
+        // An incremental export wants only the rows from a given value on. A server-side filter would miss
+        // entities that lack the property or have it with another type, so it is used only if there are none.
         let mut filter = self.filter.clone();
         if let Some((name, value)) = options.since
             && schema.is_uniform(name)
@@ -243,7 +248,10 @@ impl Destination for AzTable {
         Ok(Layout::Schemaless(properties.collect()))
     }
 
-    /// Values keep their types. Those without one, and those that are cast, get the type of the existing property.
+    /// Chooses the type in which each column is written, which is normally its type in the source.
+    ///
+    /// A column takes the type of the table's existing property instead if the user casts it, or if it is
+    /// untyped text, as from a CSV file, with no annotation column that gives the type of each value.
     fn prepare(&mut self, wanted: &[Column], options: &Options) -> Result<Vec<Column>, Error> {
         let layout = self.layout()?;
         let stored = |column: &Column| {

@@ -1,4 +1,17 @@
 //! A table that another process reads and writes (ADR 89). `berth_connector` defines the protocol.
+//!
+//! A connector is a child process that talks to one kind of store, such as MongoDB or Parquet files. This
+//! module translates the `Table` and `Destination` traits into requests to it:
+//!
+//! ```text
+//! start   Hello (the reply lists the connector's capabilities)
+//! read    Describe, Read (the reply is frames of rows, then their count)
+//! load    Map (chooses the column types), Write, frames of rows, Commit
+//! ```
+//!
+//! A commit can carry checkpoints: records of progress that are stored at the destination with the rows. A
+//! split is a part of a table that can be read independently. The connector may be a third party's program,
+//! so its replies are validated, and an inconsistent one is a protocol violation.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::Write;
@@ -47,6 +60,7 @@ pub(crate) struct Connector {
     capabilities: Vec<Capability>,
     /// The columns that are read and written: the result of `map`, or else of `describe`.
     columns: Option<Vec<berth_connector::Column>>,
+    /// `prepare` has been called, so `columns` are those that a load writes.
     is_mapped: bool,
     /// The table is a file that a load creates.
     is_new_file: bool,
@@ -256,7 +270,8 @@ impl Connector {
             }
         })?;
 
-        // A value from a document store has its own type, so replacing the stored type is intended.
+        // `retyped` names the columns in which a new value has another type than the stored one. That is
+        // reported, unless the value comes from a document store and so has an explicit type.
         let is_meant = |column: &Column| column.is_document_field() && column.native_type.is_some();
         for column in
             import.columns.iter().filter(|column| retyped.contains(&column.name) && !is_meant(column))
@@ -367,7 +382,8 @@ impl Destination for Connector {
             return Ok(Layout::Schemaless(Vec::new()));
         }
 
-        // A load that is under way keeps its mapped columns.
+        // `columns()` caches its result in `self.columns`, which may hold the columns of a load in progress.
+        // Set those aside to get a fresh description, and put them back afterwards.
         let mapped = self.columns.take();
         let described = self.columns();
         self.columns = mapped;
@@ -430,9 +446,13 @@ impl Destination for Connector {
         }
     }
 
+    /// Makes the loaded rows readable for verification, and returns whether that was possible. It takes an
+    /// early commit, which is safe only for a merge, because repeating a merge after a crash duplicates
+    /// nothing.
     fn expose(&mut self, mode: RowsMode) -> Result<bool, Error> {
         if mode == RowsMode::Merge && self.is_loading {
-            // Storing the old checkpoints again reveals another transfer's commit before the rows are written.
+            // A commit fails if the stored checkpoints are not the `previous` ones. An update that changes
+            // nothing thus detects a concurrent transfer, without recording progress yet.
             let unchanged = |previous: Checkpoints| CheckpointUpdate { next: previous.clone(), previous };
             self.commit(self.stored_checkpoints.clone().map(unchanged))?;
         }
@@ -466,7 +486,8 @@ impl Destination for Connector {
             if checkpoints.is_none() {
                 return Ok(());
             }
-            // The rows were exposed or are yet to come, so a merge of no rows carries the checkpoints.
+            // Only checkpoints are to be stored: `expose` has committed the rows, or they come later. A
+            // commit needs an open load, so begin a merge of no rows.
             self.begin_load(Mode::Merge)?;
         }
 

@@ -1,4 +1,11 @@
-//! MySQL and MariaDB tables and queries.
+//! MySQL and MariaDB tables and queries, as the source or destination of a row transfer.
+//!
+//! This file opens the connection, describes the columns, and exports rows in the common row format (CSV with
+//! PostgreSQL's notation for values). The `import` module writes rows. An export may be limited to a split,
+//! which is one of several key ranges that are read in parallel, or to the rows from a given value on.
+//!
+//! Depending on its settings, the server truncates values and results with only a warning. The session
+//! therefore overrides those settings, and every export checks the warnings.
 
 use std::io::Write;
 use std::os::fd::AsRawFd;
@@ -191,7 +198,9 @@ impl Mysql {
         let name = quoted(name);
         let condition = if timestamps != Timestamps::Utc && value.ends_with("+00") {
             let instant = values::latest_instant(&name, timestamps);
-            // Only the first comparison can use an index.
+            // The bound is in UTC, but the session compares the column in local time. The second comparison
+            // is in UTC, but cannot use an index. The first one can, and its margin of a day covers any
+            // offset.
             format!("{name} >= {bound} - INTERVAL 1 DAY AND {instant} >= {bound}")
         } else {
             format!("{name} >= {bound}")
@@ -439,6 +448,7 @@ impl SqlTable for Mysql {
         self.execute(&format!("DROP TABLE {}", self.name()))
     }
 
+    /// Returns the table's creation time, by which a later load notices that the table has been recreated.
     fn incarnation(&mut self) -> Result<String, Error> {
         let query = "SELECT coalesce(cast(CREATE_TIME AS char), '') FROM information_schema.TABLES \
                      WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
@@ -502,7 +512,9 @@ fn keep_order(conn: &mut Conn, query: &str) -> String {
         query.split(|c: char| !c.is_alphanumeric() && c != '_').any(|own| own.eq_ignore_ascii_case(word))
     };
 
-    // A second limit is a syntax error, except after parentheses, where old servers let it replace the first.
+    // Preparing the statement shows whether the query already has a limit, because a second one is a syntax
+    // error. The exception is `(SELECT ... LIMIT 5)`, where old servers would let the new limit replace the
+    // user's, so such a query is left alone.
     let is_enclosed = query.starts_with('(') && query.ends_with(')') && has_word("limit");
     if has_word("order") && !is_enclosed && conn.prep(&limited).is_ok() {
         limited

@@ -1,4 +1,10 @@
 //! PostgreSQL tables and queries, read and written with `COPY`.
+//!
+//! This file opens the connection, describes the columns and exports rows, and the `import` module writes
+//! them. Rows travel as CSV, or in the binary format of `COPY` between tables with the same column types. An
+//! export may be limited to a split, which is one of several key ranges that are read in parallel, or to the
+//! rows from a given value on. An omission is something that the exported rows do not carry, such as large
+//! objects, and is reported to the user.
 
 use std::io::{self, BufRead, Read, Write};
 
@@ -45,7 +51,8 @@ pub(crate) struct Postgres {
     table: String,
     /// The quoted, qualified name: `"public"."orders"`.
     name: String,
-    /// The name for statements that would otherwise include the tables that inherit from this one.
+    /// `ONLY name`, which excludes the tables that inherit from this one. For a partitioned table it is just
+    /// the name, because all rows are in the partitions.
     own_rows: String,
     /// Reads include the tables that inherit from this one, as a plain `SELECT` does.
     reads_children: bool,
@@ -170,6 +177,8 @@ impl Postgres {
             if !matches!(column.kind, column::Kind::TimestampTz(_)) {
                 return name;
             }
+            // `AT TIME ZONE` yields a time without an offset, so append one. The replacements repair the two
+            // cases in which it does not belong at the end: it precedes ` BC`, and `infinity` has none.
             let text = format!("({name} AT TIME ZONE 'UTC')::text || '+00'");
             format!("replace(replace({text}, ' BC+00', '+00 BC'), 'infinity+00', 'infinity') AS {name}")
         };
@@ -324,7 +333,8 @@ impl Table for Postgres {
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
         self.execute(begin)?;
 
-        // The snapshot is gone if the transaction that exported it has ended.
+        // The readers of a table's splits try to share one snapshot. It is gone if the transaction that
+        // exported it has ended. The failure aborts this transaction, so begin another with a fresh snapshot.
         if let Some(name) = self.shared_snapshot.take()
             && self.execute(&format!("SET TRANSACTION SNAPSHOT {}", literal(&name))).is_err()
         {
@@ -336,7 +346,8 @@ impl Table for Postgres {
             let query = format!("SELECT (extract(epoch FROM {time}) * 1000000)::bigint");
             self.query_count(&query).map(u64::cast_signed)
         };
-        // If the clocks go back within the next hour, use the earlier local time already.
+        // If the clocks go back within the next hour, report the local time as if they already had.
+        // Otherwise, rows that are written later could have a local time before the reported one.
         let local = "least(localtimestamp, (now() + interval '1 hour')::timestamp - interval '1 hour')";
         Ok(Clock { utc_micros: micros("now()")?, local_micros: micros(local)? })
     }
@@ -389,6 +400,7 @@ impl SqlTable for Postgres {
         self.execute(&format!("DROP TABLE {}", self.name))
     }
 
+    /// Returns the table's OID and file number. They change when it is recreated, truncated or rewritten.
     fn incarnation(&mut self) -> Result<String, Error> {
         let query = "SELECT concat(oid, '/', relfilenode) FROM pg_class WHERE oid = to_regclass($1)";
         self.client.query_one(query, &[&self.name]).map(|row| row.get(0)).map_err(|error| self.failed(&error))

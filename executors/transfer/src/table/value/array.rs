@@ -1,4 +1,7 @@
 //! Arrays, as PostgreSQL literals (`{1,NULL,"a b"}`) and as JSON.
+//!
+//! Conversion and comparison work on single elements. They parse an array into a tree of `Item`s, change the
+//! elements with `try_map`, and format the tree again.
 
 use serde_json::value::RawValue;
 
@@ -63,6 +66,8 @@ impl Item {
         *rest = inner.trim_ascii_start();
 
         let mut items = Vec::new();
+
+        // Beyond the depth limit no items are consumed, so a nonempty array fails at the closing brace below.
         while !rest.starts_with('}') && depth < MAX_DEPTH {
             if !items.is_empty() {
                 *rest = rest.strip_prefix(',')?;

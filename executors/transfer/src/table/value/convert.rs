@@ -2,6 +2,14 @@
 //!
 //! Databases round numbers and times, guess the order of day and month, and pad or trim strings without an
 //! error. A value therefore leaves here in a form that the database stores as it is, or not at all.
+//!
+//! A load has one `Converter` per column. A conversion that would lose information fails, unless the user has
+//! allowed it with a rule in the column's `cast` option. For a `numeric(8,2)` column, `1.50` passes, but
+//! `1.505` is an error. With `cast: {price: round}`, it becomes `1.51` and is marked as altered. Every such
+//! step goes through `permit`.
+//!
+//! As a safeguard against mistakes here, `check` compares a result that no rule has altered with the original
+//! value, as the independent `meaning` module reads it.
 
 use std::ops::RangeInclusive;
 
@@ -102,12 +110,15 @@ impl Converter {
     /// Returns a message with the column, both types and the remedy if the value would not be preserved.
     pub(crate) fn convert(&mut self, value: &str) -> Result<Option<String>, String> {
         self.is_altered = false;
+
+        // `element` is `Some` for an array column.
         let converted = match (self.from.element, self.to.element) {
             (None, Some(_)) if self.from.kind == Kind::Json && value == "null" => Ok(None),
             (from, Some(to)) => self.array(value, from.unwrap_or(Kind::Text(None)), to),
             (Some(from), None) if self.to.kind == Kind::Json => super::array_to_json(value, from)
                 .map(Some)
                 .ok_or(Loss::invalid("has bounds that JSON cannot express")),
+            // A field whose type varies between documents arrives as JSON. Remove the JSON quoting first.
             (None, None) if self.from.has_mixed_types() && self.to.kind != Kind::Json => {
                 match read_scalar(value) {
                     Ok(Some(content)) => self.scalar(&content, Kind::Text(None), self.to.kind),
@@ -167,7 +178,8 @@ impl Converter {
         format!("cannot convert column `{name}` {}: `{quoted}` {}; {remedy}", self.types(), loss.reason)
     }
 
-    /// Records that a rule is applied, or fails with `loss` if the cast lacks the rule.
+    /// Permits a lossy step and marks the value as altered. `rule` is the setting of the cast that allows the
+    /// step, or the result of applying it. If that is `None`, the conversion fails with `loss`.
     fn permit<T>(&mut self, rule: Option<T>, loss: Loss) -> Result<T, Loss> {
         self.is_altered = true;
         rule.ok_or(loss)
@@ -257,7 +269,8 @@ impl Converter {
         if let Some(width) = self.to.bit_field_width()
             && (is_bits || from.is_text())
         {
-            // A decimal number with one digit per bit would be out of range, so this is not ambiguous.
+            // Text with exactly one binary digit per bit is a bit string. For `bit(4)`, `1010` must mean ten,
+            // because the decimal number 1010 would be out of range.
             return match u64::from_str_radix(value, 2) {
                 Ok(number) if value.len() == width => Ok(Some(number.to_string())),
                 _ if is_bits || number::is_code(value) => Err(Loss::invalid("has another number of bits")),
@@ -470,7 +483,8 @@ impl Converter {
             (_, Some(moment)) => moment,
             (_, None) if ["infinity", "-infinity"].contains(&value) => return Ok(Some(value.to_owned())),
             (_, None) => {
-                // A distant date passes if it needs no conversion.
+                // PostgreSQL has dates before the year 1 and after 9999, which `Moment` cannot parse. Run the
+                // checks with a substitute year, and pass the original text on only if nothing had to change.
                 self.format_moment(time::parse_distant(value).ok_or(NOT_ISO)?, to)?;
                 return if self.is_altered { Err(OUT_OF_RANGE) } else { Ok(Some(value.to_owned())) };
             }
@@ -478,6 +492,7 @@ impl Converter {
         self.format_moment(moment, to).map(Some)
     }
 
+    /// Formats a time for a column of kind `to`. Adding or removing a UTC offset requires the cast's `zone`.
     fn format_moment(&mut self, moment: Moment, to: Kind) -> Result<String, Loss> {
         let mut zone = |reason| self.permit(self.zone.clone(), Loss::permitted_by("zone=UTC", reason));
         let nanos = match (moment.offset, to) {

@@ -1,7 +1,10 @@
-//! What a source's value means, regardless of how it is converted.
+//! A second opinion on what a value should be at the destination of a row transfer.
 //!
-//! This only changes notation, and never rounds, pads or cuts. It is kept apart from the converter, so that a mistake
-//! in either shows as a difference: when the value is converted, and again when it is read back.
+//! If verification compared the destination with the converter's output, it could not notice a bug in the
+//! converter. `restate` therefore derives the expected value independently. It only changes notation, and
+//! never rounds, pads or cuts. For an integer column, the Boolean `t` becomes `1`, but `1.5` stays `1.5`, so
+//! that a stored `2` shows as a difference. The result is compared with the converted value, and again with
+//! the value that is read back.
 
 use super::number::{self, Decimal};
 use super::parse_bool;
@@ -35,7 +38,8 @@ pub(crate) fn restate(from: &Column, to: &Column, value: &str) -> Option<String>
 }
 
 fn restate_scalar(from: Kind, to: Kind, value: &str) -> Option<String> {
-    // A value that no number stands for is put in quotes, so that it differs from whatever number it has become.
+    // Some values must not compare equal to the number that they parse as, such as the code `007`. Quoting
+    // them forces a mismatch.
     let unequal = || format!("{value:?}");
     Some(match (from, to) {
         (Kind::Char(_), _) => restate_scalar(Kind::Text(None), to, value.trim_end_matches(' '))?,
@@ -49,6 +53,8 @@ fn restate_scalar(from: Kind, to: Kind, value: &str) -> Option<String> {
         (Kind::Bool, _) => parse_bool(value).map_or(value.to_owned(), |value| u8::from(value).to_string()),
         (Kind::Text(_), _) if number::is_code(value) => unequal(),
         (Kind::Float(bytes), _) => number::whole_float(value, bytes).unwrap_or(value.to_owned()),
+        // The float cannot hold this integer: in four bytes, 16777217 becomes 16777216. Comparing the two as
+        // floats would round both and hide that.
         (Kind::Int(_), Kind::Float(bytes))
             if number::whole_float(value, bytes).is_some_and(|kept| kept != value) =>
         {

@@ -1,4 +1,8 @@
 //! Exact decimal numbers of any length.
+//!
+//! Row transfers use them to decide whether a value fits a numeric column, and to round it if the user allows
+//! that. Parsing it as `f64` would already lose the digits in question. A number is kept as its significant
+//! digits and an exponent: `12.50` is `125` and -1, and `1200` is `12` and 2.
 
 use std::fmt;
 
@@ -83,6 +87,8 @@ impl Decimal {
             return self;
         }
 
+        // Count the digits before the cut: 12.345 at scale 2 keeps 5 - 3 + 2 = 4. A negative count means that
+        // the number is below a tenth of the last place, as 0.0004 is, and becomes 0 even when rounded.
         let Ok(kept) = usize::try_from(length(&self.digits) + self.exponent + scale) else {
             return Decimal::new(false, String::new(), 0);
         };
@@ -119,6 +125,9 @@ impl Decimal {
     }
 
     /// Returns `true` if `float` gives this number back, in its shortest form or with this many digits.
+    ///
+    /// For example, the `f64` nearest to 0.1 keeps both `0.1` and `0.10000000000000001`, because it prints as
+    /// the latter with 17 significant digits.
     pub(crate) fn is_kept_by(&self, float: impl fmt::LowerExp) -> bool {
         let precision = self.digits.len().saturating_sub(1).min(MAX_FLOAT_DIGITS);
         let is_same = |text: String| Decimal::parse(&text).as_ref() == Some(self);
@@ -159,6 +168,8 @@ pub(super) fn is_code(text: &str) -> bool {
 
 /// Returns all digits of the nearest floating-point number of this width, if it is so large that its shortest
 /// notation may be another integer.
+///
+/// For example, the `f32` that prints as `1.2345679e9` is exactly 1234567936, and not 1234567900.
 pub(super) fn whole_float(text: &str, bytes: u8) -> Option<String> {
     let (float, bits) = match bytes {
         4 => (f64::from(text.parse::<f32>().ok()?), f32::MANTISSA_DIGITS),

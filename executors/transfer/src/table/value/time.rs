@@ -68,6 +68,7 @@ impl Moment {
                 local: time.duration_since(EPOCH).as_nanos(),
                 offset: fields.offset().map(Offset::seconds),
             }),
+            // A format such as `%s` gives an instant instead of calendar fields.
             Err(_) => Some(Moment { local: fields.to_timestamp().ok()?.as_nanosecond(), offset: Some(0) }),
         }
     }
@@ -115,6 +116,8 @@ fn parse_offset(text: &str) -> Option<i32> {
     }
 
     let number = text.strip_prefix(['+', '-'])?.replace(':', "");
+
+    // Reads the two digits at `at`. The minutes are 0 if the text ends before them.
     let part = |at: usize| if number.len() == at { Some(0) } else { digits::<i32>(number.get(at..at + 2)?) };
     let seconds = match number.len() {
         2 | 4 => part(0)? * 3600 + part(2)? * 60,
@@ -148,7 +151,7 @@ pub(super) fn parse_clock_as(format: &str, text: &str) -> Option<i128> {
     Some(Time::strptime(format, text).ok()?.duration_since(Time::midnight()).as_nanos())
 }
 
-/// Returns the nanoseconds in the last of `digits` fractional digits.
+/// Returns the resolution, in nanoseconds, of a time with `digits` fractional digits: 1000 for six digits.
 pub(super) fn unit(digits: u8) -> i128 {
     10_i128.pow(9 - u32::from(digits.min(9)))
 }

@@ -1,4 +1,8 @@
 //! Translates YAML parser errors into actionable diagnostics.
+//!
+//! The parser describes an error only with a message in the terms of the YAML grammar. That is looked up in
+//! `KNOWN_ERRORS`, where the first match wins. This module also rewrites the valid JSON that the parser would
+//! reject.
 
 use std::borrow::Cow;
 
@@ -67,6 +71,8 @@ const KNOWN_ERRORS: &[(&str, &str, &str)] = &[
 /// instead, because it is the likely cause.
 pub(super) fn to_diagnostic(source: &Source, at: Span, parser_message: &str) -> Diagnostic {
     let tabs = tab_lines(source);
+
+    // Prefer the line of the error, then the one before it, then the one after it.
     let near = tabs
         .iter()
         .filter(|line| line.abs_diff(at.line) <= 1)

@@ -1,4 +1,9 @@
-//! Rules for control tasks.
+//! The validation rules for control tasks, which the servers carry out themselves, without a process on a
+//! node.
+//!
+//! A control task is an approval, a delay, a wait for another run, a child job, or a *boundary* of a task
+//! group: the synthetic entry before its members or the exit after them. They share `TaskSpec` with ordinary
+//! tasks, so most rules here reject fields that would be ignored, such as `resources` or `env`.
 
 use super::{Checked, at_most, distinct, duration, ensure, no_error, valid_name, valid_task_name};
 use crate::job_spec::template::{Template, Variable};

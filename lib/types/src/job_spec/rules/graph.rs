@@ -1,4 +1,12 @@
 //! Rules for the dependencies between tasks, and for groups.
+//!
+//! Spec validation calls `check` once each task is valid by itself. Tasks refer to each other by position and
+//! must be in topological order, so a single pass rules out cycles and computes each task's ancestors.
+//!
+//! A *group* appears in the task list as two synthetic tasks with the same name: an *entry* before its
+//! members and an *exit* after them. A *mapped* group has `count` or `for_each`, and runs its members once
+//! per *item* (array index). Within it, item 3 of a task waits only for item 3 of the tasks in its
+//! `after_each`. The group's `max_parallel` limits the number of items in progress.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +16,8 @@ use crate::job_spec::{
     AllowFailure, Count, Group, Predicate, TaskRole, TaskSpec, Trigger, resolve_name, scope_of,
 };
 
-/// The maximum `max_parallel` of a group. Admitting an item reads all that are in progress.
+/// The maximum `max_parallel` of a group. It bounds the cost of starting an item, which scans all items in
+/// progress.
 const GROUP_PARALLEL_MAX: u32 = 1_000;
 
 /// Checks that the tasks have distinct names, are in topological order, and use only the outputs of their
@@ -77,6 +86,7 @@ impl Graph<'_> {
         self.check_outputs(task, &own)?;
         reachability::check(task, self.tasks, |name| self.find(task, name))?;
 
+        // A postcondition must come directly after the ordinary task that it checks, in the same group.
         let is_checked = |at: usize| {
             let checked = &self.tasks[at];
             at + 1 == position
@@ -130,6 +140,7 @@ impl Graph<'_> {
             return Ok(());
         }
 
+        // Find the outermost mapped group around the task, which defines the items.
         let groups =
             std::iter::successors(task.flow.group, |group| self.tasks[usize::from(group.entry)].flow.group);
         let mapped =
@@ -137,6 +148,7 @@ impl Graph<'_> {
         let Some(group) = mapped else { return ensure("after", false, "has indexes outside a group") };
         let exit = &self.tasks[usize::from(group.exit)];
 
+        // The task is a boundary of that group, not a member.
         if exit.name == task.name {
             let fits = exit.placement.max_parallel.is_none_or(|limit| limit <= GROUP_PARALLEL_MAX);
             return ensure(
@@ -154,7 +166,10 @@ impl Graph<'_> {
             return Ok(());
         }
 
-        // An item that waits for part of a limited group may hold the place that this part needs.
+        // Reject a possible deadlock. Waiting for all items of a member of a limited group requires all of
+        // that group's items to start, but the waiting items may occupy the places that the others need.
+        // Collect what the task waits for as a whole, and look for a limited group whose entry is among that
+        // but whose exit is not.
         let mut awaited = TaskSet::new(self.tasks.len());
         for at in task.after.iter().filter(|at| !task.flow.follows_items_of(**at)).copied().map(usize::from) {
             awaited.insert(at);
@@ -172,6 +187,7 @@ impl Graph<'_> {
         Err(Violation::new("after", message))
     }
 
+    /// Checks that the task's `for_each`, condition and templates refer only to its ancestors.
     fn check_outputs(&self, task: &TaskSpec, ancestors: &TaskSet) -> Checked {
         let has_outputs = |at: usize| {
             let source = &self.tasks[at];

@@ -1,4 +1,14 @@
 //! Finds a condition that can never hold, because the trigger rule has already excluded the results that it tests.
+//!
+//! A task's *trigger rule* says which upstream results let it start, and its `if` condition is evaluated only
+//! after that. A task with `after: [load]` and `if: tasks.load.failed` therefore never runs, because the
+//! default rule requires `load` to succeed. Spec validation rejects this mistake in three steps:
+//!
+//! 1. Work out which results each upstream task can have once the rule is met.
+//! 2. Replace each test of a result with true or false if that decides it, and leave all other variables
+//!    unknown.
+//! 3. Evaluate the condition, which is a CEL expression, and reject it if it is false regardless of the
+//!    unknowns.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +33,8 @@ const RESULTS: [StepResult; 5] = [
 pub(super) fn check(task: &TaskSpec, tasks: &[TaskSpec], find: impl Fn(&str) -> Option<usize>) -> Checked {
     let Some(condition) = &task.flow.condition else { return Ok(()) };
 
-    // A handler counts results differently, and `has` would take an unknown value for a missing one.
+    // Skip the cases that this analysis would get wrong. Tasks in `on_failure` and `finally` count upstream
+    // results differently, and CEL's `has` would take an unknown value for a missing one.
     if !condition.reads_results() || task.role != TaskRole::Main || condition.text().contains("has(") {
         return Ok(());
     }
@@ -47,7 +58,8 @@ pub(super) fn check(task: &TaskSpec, tasks: &[TaskSpec], find: impl Fn(&str) -> 
         Some(Value::Bool(results.contains(&tested)))
     }));
 
-    // In CEL, `&&` and `||` ignore an operand without a value if the other one decides.
+    // In CEL, `false && x` is false even if `x` has no value. A condition that is false with all variables
+    // unknown is accepted, because the trigger rule is not the cause.
     let is_false = |values| matches!(expression.evaluate(values, &mut 0), Ok(false));
     let unknown = Vec::from_iter(values.iter().map(|_| None));
     ensure(
@@ -71,6 +83,8 @@ struct Possible<'a> {
 
 /// Returns the results that upstream tasks can have when a task's trigger rule is met, by position.
 fn possible_results<'a>(task: &'a TaskSpec, tasks: &'a [TaskSpec]) -> BTreeMap<usize, Possible<'a>> {
+    // `started` is a worklist of tasks whose rules are known to have been met. It begins with the task itself
+    // and the entry of each group around it.
     let entries = std::iter::successors(Some(task), |inner| tasks.get(usize::from(inner.flow.group?.entry)));
     let mut started = Vec::from_iter(entries.map(|task| (task, task)));
     let mut possible = BTreeMap::new();
@@ -82,6 +96,9 @@ fn possible_results<'a>(task: &'a TaskSpec, tasks: &'a [TaskSpec]) -> BTreeMap<u
             let upstream = &tasks[at];
             let results =
                 Vec::from_iter(RESULTS.into_iter().filter(|result| admits(reader, upstream, *result)));
+
+            // A task that must have succeeded has met its own rule too, which restricts the tasks further
+            // upstream.
             if results == [StepResult::Succeeded] && !upstream.is_exit() && !upstream.flow.is_per_item() {
                 started.push((upstream, decided_by));
             }

@@ -1,4 +1,12 @@
-//! Rules for `kind: Service` and for run-scoped services.
+//! The validation rules for services, which are tasks that run until they are stopped.
+//!
+//! There are two kinds. A spec of `kind: Service` keeps several instances of its only task running
+//! (`check_service`). A *run-scoped* service is a helper within a batch job, such as a database: the tasks
+//! after it start once it is ready, and it stops when they have finished (`check_job`). `check_process` has
+//! the rules for both.
+//!
+//! Services share their spec types with batch jobs, so many rules reject a field that would have no effect.
+//! Helpers such as `ensure` take the name of the field to blame, which is empty for the whole task.
 
 use std::collections::BTreeSet;
 
@@ -355,6 +363,7 @@ fn check_autoscaling(
     ensure("replicas.min", min <= max, "must not be greater than `max`")?;
     duration("replicas.idle", *idle, limits::INTERVAL)?;
 
+    // A service with ports can scale to zero, because an incoming connection starts it again.
     let wakes = *min == 0 && has_ports;
     ensure("replicas.idle", wakes || *idle == Autoscaling::IDLE, "requires `min: 0` and `ports`")?;
     if schedule.is_empty() && !wakes {
@@ -418,6 +427,7 @@ fn check_update(update: &UpdatePolicy, task: &TaskSpec, replicas: &Replicas) -> 
     }
 }
 
+/// Checks the run-scoped services of a batch job, and the other tasks' references to them.
 fn check_job(job: &JobSpec) -> Checked {
     for_each_task(job, |_, task| {
         let is_indexed = task.volumes.iter().any(VolumeMount::is_indexed);
@@ -437,7 +447,8 @@ fn check_job(job: &JobSpec) -> Checked {
         check_references(job, task, &names, &service_names)?;
         let Some(service) = &task.service else { return Ok(()) };
 
-        // The tasks of an array have host names such as `db-0`.
+        // The tasks of an array `db` have the host names `db-0`, `db-1` and so on, which a service must not
+        // take.
         let name = &task.name;
         let owner = name
             .rsplit_once('-')

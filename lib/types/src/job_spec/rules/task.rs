@@ -1,4 +1,9 @@
-//! Rules for a single task.
+//! The validation rules that concern a single task of a job spec.
+//!
+//! `JobSpec::validate` calls `check` for each task, and stops at the first violation. Helpers such as
+//! `ensure` and `in_range` take the name of the field to blame, as the user writes it. An empty name blames
+//! the whole task. Rules that involve several tasks are in the sibling module `graph`, and those for services
+//! in `service`.
 
 use std::collections::BTreeSet;
 
@@ -135,7 +140,8 @@ fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
     Ok(())
 }
 
-/// Checks that `[*]` is used only where a list has a meaning.
+/// Checks that a splat, a variable such as `${params.files[*]}` that expands to several values, is used only
+/// where a list has a meaning.
 fn check_splats(task: &TaskSpec) -> Checked {
     let splats = |template: &Template| template.variables().filter(|variable| variable.is_splat()).count();
     let arguments = match &task.program {
@@ -151,6 +157,7 @@ fn check_splats(task: &TaskSpec) -> Checked {
         "can use `[*]` only once per argument",
     )?;
 
+    // If the allowed places contain fewer splats than the whole task, one must be somewhere else.
     let files = task.files.iter().filter(|file| !matches!(file.content, FileContent::Download { .. }));
     let allowed =
         arguments.iter().chain(task.env.iter().map(|(_, value)| value)).chain(files.map(TaskFile::template));

@@ -1,4 +1,10 @@
 //! A subset of strftime formats: `%Y`, `%m`, `%d`, `%H`, `%M`, and `%%` for a literal percent sign.
+//!
+//! A job that partitions its data into time *windows* describes their paths with such a format. `render`
+//! turns a time into a path, and `read` finds the time that a path refers to. With `/raw/%Y/%m/%d`, the path
+//! `/raw/2026/03/01/a.json` means the day 2026-03-01, and `/raw/2026/03` means the whole month.
+//!
+//! Times here are local wall-clock times, in milliseconds since 1970-01-01. The caller applies the time zone.
 
 use super::{DAY, HOUR, MINUTE, Size};
 use crate::time::{civil_from_days, days_from_civil};
@@ -109,6 +115,7 @@ fn read_piece<'a>(piece: &str, state: ParseState<'a>) -> Option<ParseState<'a>> 
     let (mut rest, mut values, mut smallest) = state;
     for item in items(piece) {
         match item {
+            // The text names a parent directory, so the remaining fields keep their defaults.
             Item::Plain('/') if rest.is_empty() => break,
             Item::Plain(plain) => rest = rest.strip_prefix(plain)?,
             Item::Part(part) => {
@@ -135,6 +142,8 @@ pub(super) fn read(format: &str, text: &str) -> Option<(u64, Size)> {
             break;
         }
 
+        // Let `*` skip as few characters as possible, and never a slash. The last piece must also end at the
+        // end of a path component.
         let is_last = pieces.peek().is_none();
         let mut candidates = (0..=rest.find('/').unwrap_or(rest.len()))
             .filter_map(|skipped| read_piece(piece, (rest.get(skipped..)?, values, smallest)));
@@ -143,6 +152,8 @@ pub(super) fn read(format: &str, text: &str) -> Option<(u64, Size)> {
 
     let (rest, values, smallest) = state;
     let [year, month, day, hour, minute] = values;
+
+    // Index 0 is the year, which alone identifies no window.
     let is_whole = smallest > 0 && is_at_end(rest);
     if !is_whole || year < 1970 || month == 0 || day == 0 || hour > 23 || minute > 59 {
         return None;

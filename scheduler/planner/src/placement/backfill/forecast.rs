@@ -1,7 +1,20 @@
-//! Predicts where and when a blocked step will fit.
+//! Predicts where and when a blocked step will fit, so that backfilling can reserve capacity for it.
 //!
-//! Durations are heavy-tailed, so an attempt without a timeout is expected to run for as long again as it already has
-//! (Harchol-Balter and Downey, "Exploiting Process Lifetime Distributions for Dynamic Load Balancing", TOCS 1997).
+//! A *step* is a set of identical tasks. It needs room for its next task, or for all at once if it is a
+//! *gang*. The forecast lets the running tasks (*attempts*, or a node's *occupants*) end one by one until the
+//! step fits. As in EASY backfilling, that moment is called the *shadow time*.
+//!
+//! For example, a task needs 6 CPUs of a node with 8. Two are free, an attempt with 5 times out at 10:00, and
+//! an attempt with 1 at 12:00. The shadow time is 10:00. Five CPUs are released by then, so only one of the
+//! two free CPUs is *withheld* from other tasks.
+//!
+//! The end of an attempt is estimated in three ways:
+//!
+//! - `deadline` is when its timeout expires. Only this one is certain.
+//! - `likely_end` is used to choose nodes. Durations are heavy-tailed, so an attempt without a timeout is
+//!   expected to run for as long again as it already has (Harchol-Balter and Downey, "Exploiting Process
+//!   Lifetime Distributions for Dynamic Load Balancing", TOCS 1997).
+//! - `expected_end` is never later than that, and limits how long a backfilled task may run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +46,7 @@ pub(super) struct Forecast {
     shadow_time: Option<Timestamp>,
     /// How long a later task may be expected to run in the capacity, if `free_at` is not known.
     pub(super) expected_wait: Millis,
-    /// Whether the step has to collect the capacity of several tasks or gangs.
+    /// Whether several running tasks or gangs have to finish before the step fits.
     pub(super) accumulates: bool,
 }
 
@@ -43,6 +56,7 @@ impl Forecast {
     }
 }
 
+/// Makes the forecast for one blocked step.
 pub(super) struct Forecaster<'pass> {
     now: Timestamp,
     /// When the step first reserved capacity.
@@ -68,7 +82,8 @@ impl<'a> Occupant<'a> {
             return None;
         }
 
-        // An attempt that has outlasted its timeout was slow to start or is slow to stop.
+        // An attempt that has outlasted its timeout was slow to start or is slow to stop. Its end is then
+        // unknown.
         let deadline = spec.runtime.timeout.map(|timeout| placed + timeout).filter(|at| *at >= now);
         Some(Occupant {
             step,
@@ -81,6 +96,9 @@ impl<'a> Occupant<'a> {
     /// Estimates the end of an attempt for the backfill rule. The age of one that started after the reservation is
     /// reduced by the time that the step had waited by then. Wrong estimates therefore cannot justify more backfilling
     /// forever: it stops once the step has waited for as long as the longest attempt runs.
+    ///
+    /// For example, with a reservation made at minute 0, an attempt that started at minute 10 is expected at
+    /// minute 25 to run for another 15 - 10 = 5 minutes.
     fn expected_end(&self, since: Timestamp, now: Timestamp) -> Timestamp {
         let age = now.since(self.placed);
         let waited_at_start = self.placed.since(since);
@@ -136,7 +154,9 @@ impl<'pass> Forecaster<'pass> {
         let forecast = self.forecast(model, pending, nodes, &mut occupants);
         let Some(shadow_time) = forecast.shadow_time else { return Some(forecast) };
 
-        // Of all that will be free by the shadow time, take what is released last. The rest is EASY's "extra nodes".
+        // The step cannot start before the shadow time, so reserving a node that is free earlier only keeps
+        // it idle. Choose again among all room that is free by then, latest first. The rest stays open to
+        // other tasks, as the "extra nodes" of EASY backfilling.
         let mut in_time = Vec::new();
         for (&node, occupants) in &mut occupants {
             let times = fit_times(model, pending, node, tasks_per_node(pending), occupants, |occupant| {
@@ -231,8 +251,9 @@ impl<'pass> Forecaster<'pass> {
         let reserved = self.reserved.get(&node).copied().unwrap_or(0);
         let shortfall = shortfall(model, pending, node);
 
-        // Unreserved nodes keep starting attempts, which look short because they are young. A move must therefore save half
-        // of the time waited so far, or the reservation could wander forever.
+        // Unreserved nodes keep starting attempts, which look short because they are young. The reservation
+        // could chase those from node to node forever. Penalize the estimates for unreserved room by half of
+        // the time waited so far, so that the reservation moves less readily as it ages.
         let move_cost = Millis(self.now.since(self.since).0 / 2);
         let [staying, moving] = [Millis(0), move_cost].map(|cost| {
             fit_times(model, pending, node, tasks_per_node(pending), occupants, |occupant| {
@@ -311,6 +332,7 @@ impl<'pass> Forecaster<'pass> {
         }
     }
 
+    /// Returns the attempt's deadline, or without one, the time at which it will be twice as old as now.
     fn likely_end(&self, occupant: &Occupant<'_>) -> Timestamp {
         match occupant.deadline {
             Timestamp::MAX => self.now + self.now.since(occupant.placed),
@@ -318,8 +340,12 @@ impl<'pass> Forecaster<'pass> {
         }
     }
 
-    /// A gang relies on an estimate only while it waits for an attempt that is older than its reservation, because newer
-    /// ones could replace each other forever. A single task holds just one node, and gains too little to take the risk.
+    /// Decides whether the estimate `fits_at` may serve as the shadow time when timeouts give no certain one.
+    /// With `None`, the step counts on no release and withholds its whole request.
+    ///
+    /// A gang relies on the estimate only while it waits for an attempt that is older than its reservation,
+    /// because newer ones could replace each other forever. A single task holds just one node, and gains too
+    /// little to take the risk.
     fn estimated_shadow_time<'a, 'state: 'a>(
         &self,
         state: &State,
@@ -327,6 +353,8 @@ impl<'pass> Forecaster<'pass> {
         fits_at: Timestamp,
         occupants: impl Iterator<Item = &'a Occupant<'state>>,
     ) -> Option<Timestamp> {
+        // An attempt's estimated remaining time equals its age, so this compares its age with the
+        // reservation's.
         let waits_for_older = fits_at.since(self.now) >= self.now.since(self.since);
         if gang_size == 1 || !waits_for_older {
             return None;
@@ -337,7 +365,8 @@ impl<'pass> Forecaster<'pass> {
         last.all(|occupant| runs_at_once(state, occupant.step)).then_some(fits_at)
     }
 
-    /// Returns the time from which a reservation counts on an attempt's capacity. A known end rests on timeouts alone.
+    /// Returns the end of an attempt to compare with the shadow time. If the step has a certain start time,
+    /// `free_at`, only timeouts are used, so that a wrong estimate cannot delay that start.
     fn counted_end(&self, occupant: &Occupant<'_>, free_at: Option<Timestamp>) -> Timestamp {
         if free_at.is_some() { occupant.deadline } else { self.likely_end(occupant) }
     }
@@ -414,7 +443,11 @@ fn tasks_per_node(pending: &PendingStep<'_>) -> usize {
     if pending.group.one_per_node { 1 } else { pending.group.gang_size as usize }
 }
 
-/// Returns when each further task fits on a node if its occupants finish at `end`. The time is zero if it fits now.
+/// Returns the times at which a node has room for one task, two tasks and so on, up to `tasks_max`, if each
+/// occupant finishes at the time given by `end`.
+///
+/// A time of zero means that the task fits now. Tasks that would not fit even after all occupants have
+/// finished get no entry. Sorts `occupants` as a side effect.
 fn fit_times(
     model: &ClusterModel<'_>,
     pending: &PendingStep<'_>,

@@ -1,5 +1,10 @@
 //! Estimates durations from finished runs, after Tsafrir, Etsion and Feitelson, "Backfilling Using System-Generated
 //! Predictions Rather than User Runtime Estimates" (IEEE TPDS 2007).
+//!
+//! Backfilling lets a task use capacity that is reserved for another if it is expected to finish in time. For
+//! a task without a timeout, that expectation comes from here. A *step* is one entry of a job's task list
+//! within one run. It can be an array of tasks, or a *gang* whose tasks all start together. The estimates are
+//! maxima, because an underestimate delays the task that holds the reservation.
 
 use berth_state::State;
 use berth_types::id::RunHandle;
@@ -14,6 +19,8 @@ const RUNS_EXAMINED: usize = 16;
 const ESTIMATE_MAX: Millis = Millis::from_secs(3600);
 
 /// Returns the step's longest duration in the latest runs of the same spec, if it has succeeded in one of them.
+///
+/// Returns `None` if there is no such run, or if the estimate exceeds `ESTIMATE_MAX`.
 pub(super) fn usual_duration(state: &State, step: &Step) -> Option<Millis> {
     let run = state.run(step.run);
     let earlier = (run.job, Timestamp(0), RunHandle(0))..(run.job, run.created, step.run);
@@ -23,7 +30,8 @@ pub(super) fn usual_duration(state: &State, step: &Step) -> Option<Millis> {
     let steps: Vec<_> = alike.map(|other| state.step(other.step(step.position))).collect();
     let finished = steps.iter().filter_map(|step| batch_duration(state, step)).max()?;
 
-    // Short runs finish first, so the others count too, with twice their age.
+    // Short runs finish first, so finished runs alone would bias the estimate downward. Assume that the steps
+    // which are running are halfway done: one that started 10 minutes ago counts as 20 minutes.
     let starts = steps.iter().filter(|step| step.live > 0).filter_map(|step| step.times.placed());
     let longest = starts.map(|placed| Millis(2 * state.time().since(placed).0)).fold(finished, Millis::max);
     (longest <= ESTIMATE_MAX).then_some(longest)

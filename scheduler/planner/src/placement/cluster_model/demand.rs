@@ -1,4 +1,13 @@
 //! Pending tasks, grouped by tenant and by eligible nodes.
+//!
+//! The queue consists of *steps*, each a set of identical tasks of one run. A tenant's steps with equal
+//! placement requirements form a `Group`. If the first step of a group does not fit, a placement pass can
+//! skip the others, so a backlog of 10,000 similar steps costs one check.
+//!
+//! The index is derived from the replicated state. The planner marks a step with `touch` when an event may
+//! have changed it, and `refresh` recomputes the groups of the marked steps before the next pass. A step's
+//! group can change while it waits: once the first task of a run creates the run's directory on a node, the
+//! other steps that use the directory must follow it there. Until then, they are called *unbound*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +19,8 @@ use berth_types::model::{Claim, FileLocation, Step, Writes};
 use berth_types::resources::Resources;
 use berth_types::time::Millis;
 
-/// The position of a step in its tenant's queue.
+/// The position of a step in its tenant's queue: its rank, which is lower for a higher priority, and then its
+/// handle.
 pub(in crate::placement) type Position = (u8, StepHandle);
 
 /// The steps with pending tasks, grouped by placement requirements. It is maintained incrementally between
@@ -132,6 +142,8 @@ impl Demand {
     pub(in crate::placement) fn refresh(&mut self, state: &State) {
         self.dirty.extend(&self.with_volumes);
 
+        // A step that had tasks placed needs a refresh only if it has none left to place, or if the placement
+        // may have changed the requirements of the rest.
         self.served.sort_unstable();
         self.served.dedup();
         let is_unchanged = |step: &StepHandle| {
@@ -263,6 +275,8 @@ impl Queued {
     }
 }
 
+/// Intersects all of a step's ties to a location: its run directory, its volumes, and the node of a
+/// `per_node` service instance.
 fn affinity_of(state: &State, step: &Step) -> Affinity {
     let affinities = state.affinities(step);
     let meets = |node: NodeHandle| {

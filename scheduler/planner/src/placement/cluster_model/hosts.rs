@@ -1,4 +1,16 @@
 //! The nodes that accept tasks, indexed by what they can run.
+//!
+//! Placement must find a node for each task without examining every node. Each node therefore has a *slot*,
+//! its position in the bitsets (`NodeSet`) of this index, and a search takes three steps:
+//!
+//! 1. `for_class` returns the nodes that could ever run the task's *class*, meaning its resource request,
+//!    executor and constraints. The result is cached until a node's record is replaced.
+//! 2. `retain_fitting` keeps those with enough free capacity.
+//! 3. `best` picks one of them.
+//!
+//! A placement pass records its tentative decisions directly in the index, with `allocate` and `release`.
+//! These mark the node as dirty, as does a change in the cluster. Before the next pass, `refresh` reads the
+//! dirty nodes from the replicated state again, which also discards the tentative changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,7 +73,7 @@ pub(super) enum Requirement {
     Executor(ExecutorKind),
     Meets(Constraint),
     SharedDir(String),
-    /// The node admits the tenant with these names of itself and its ancestors.
+    /// The node is open to a tenant. The list has the names of that tenant and its ancestors.
     Admits(Vec<String>),
 }
 
@@ -243,7 +255,7 @@ impl Hosts {
         self.over_disk_quota.iter().copied()
     }
 
-    /// Retains the nodes whose binding admits a tenant.
+    /// Removes the nodes that an operator has dedicated to other tenants.
     pub(in crate::placement) fn retain_admitting(
         &mut self,
         nodes: &mut NodeSet,
@@ -359,6 +371,7 @@ impl Hosts {
         }))
     }
 
+    /// Returns the free amount of a resource, which is negative if the node is overcommitted.
     pub(in crate::placement) fn free(&self, node: Slot, resource: ResourceHandle) -> i128 {
         self.free_capacity.get(&resource).map_or(0, |capacity_index| capacity_index.free(node))
     }
@@ -449,6 +462,8 @@ impl Hosts {
             };
         }
 
+        // Best fit: keep the fullest nodes by one resource after another, and take the lowest slot that
+        // remains.
         nodes.remove(&self.spreading);
         let mut choice = Candidates::among(&nodes);
         for (resource, capacity_index) in devices.chain(standard_indexes) {

@@ -1,4 +1,8 @@
 //! Sets of nodes as bitsets, so that placement filters 64 nodes per instruction.
+//!
+//! The node in slot `n` is bit `n % 64` of word `n / 64`. Sets may differ in length, and missing words are
+//! zero. To place a task, the planner intersects `NodeSet`s to find the nodes on which it fits. It then
+//! narrows those down to the fullest with `Candidates`, a sparse form that gets cheaper as nodes drop out.
 
 /// The number of bitset words processed without branching, which allows the loop to be vectorized.
 const BLOCK: usize = 16;
@@ -63,6 +67,9 @@ impl NodeSet {
 
     /// Retains the nodes in `certain`, and those in `possible` that satisfy the predicate `passes`. `certain`
     /// must be a subset of `possible`.
+    ///
+    /// The two sets come from a coarse index, so that the predicate runs only for the nodes that the index
+    /// cannot decide.
     pub(in crate::placement) fn retain(
         &mut self,
         certain: &NodeSet,
@@ -120,7 +127,8 @@ impl Candidates {
         let mut words = vec![(0, 0); nodes.0.len()];
         let mut len = 0;
         for (at, word) in nodes.0.iter().copied().enumerate() {
-            // Branchless, because a branch here would be unpredictable.
+            // Always write the word, but advance only past a non-zero one. A branch here would be
+            // unpredictable.
             words[len] = (at, word);
             len += usize::from(word != 0);
         }
@@ -129,6 +137,9 @@ impl Candidates {
     }
 
     /// Retains the nodes that are in the fewest of these sets. Each set must be a subset of the previous one.
+    ///
+    /// The caller passes the nodes above increasing thresholds of free capacity, so this keeps the fullest
+    /// nodes. With the sets `{a, b, c}`, `{b, c}` and `{c}`, the candidates `{b, c}` shrink to `{b}`.
     pub(super) fn retain_least_nested(&mut self, mut sets: &[NodeSet]) {
         // This is a binary search for the first set that leaves out some candidate.
         while !sets.is_empty() && !self.is_single() {

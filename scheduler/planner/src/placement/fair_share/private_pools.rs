@@ -1,4 +1,14 @@
-//! Keeps the usage of a pool that only some rivals may use from counting against them elsewhere (`docs/adr/0171`).
+//! Corrects fair shares for nodes that only some of the competing tenants may use (`docs/adr/0171`).
+//!
+//! The fair queue serves the tenant with the smallest share of the cluster first. Suppose that A, B and C
+//! have equal weights and compete for shared nodes, and that A and B also use 40 and 60 CPUs on nodes from
+//! which C is barred. C would win the shared nodes because of capacity that it could never have had. Both A
+//! and B are therefore exempted from 40 CPUs, the smaller amount. That leaves 0 and 20, so A stays ahead of
+//! B.
+//!
+//! A *branch* is a tenant's entry in the queue, identified by its index. *Rivals* are sibling branches that
+//! wait for overlapping nodes. A *pool* here is not a configured one, but any set of nodes that exactly the
+//! same rivals, its *members*, wait for. The correction is computed when a pass builds its queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +23,8 @@ use crate::placement::cluster_model::node_set::NodeSet;
 
 /// The number of pools that a pass tells apart among one group of rivals.
 const POOLS_MAX: usize = 16;
-/// Recent usage is not recorded by pool, so a member may exceed the mean by one part in this many for its tasks elsewhere.
+/// A member's recent usage may exceed the mean of the pool's members by a tenth before it is penalized.
+/// Recent usage is not recorded by pool, so this leaves room for the member's tasks on other nodes.
 const TOLERANCE_PARTS: u128 = 10;
 
 /// Nodes that the same branches wait for.
@@ -22,6 +33,8 @@ pub(super) struct Pool {
     pub(super) nodes: NodeSet,
     /// Those branches, in ascending order.
     pub(super) members: Vec<usize>,
+    /// Whether at least two rivals, but not all, wait for the nodes, and some waiting tenant is barred from
+    /// them.
     pub(super) is_private: bool,
 }
 
@@ -50,6 +63,8 @@ impl FairQueue<'_> {
             pools.push(Pool { nodes, members, is_private });
         }
 
+        // Ties are broken by recent usage, which includes private pools, so their members would lose every
+        // tie on shared nodes. A draw by weight gives them a chance to go first.
         if self.lottery_winner.is_none() && pools.iter().any(|pool| pool.is_private) {
             self.lottery_winner = pools.iter().find_map(|shared| self.hold_lottery(hosts, shared, &pools));
         }
@@ -72,6 +87,8 @@ impl FairQueue<'_> {
 
         for (at, share) in members.iter().zip(shares) {
             let branch = &mut self.branches[*at];
+
+            // Exempt the fraction `least / share` of the member's usage in the pool.
             let matched = used_by(branch.party).iter().filter_map(|(resource, amount)| {
                 let part = u128::from(amount).saturating_mul(least).checked_div(share)?;
                 Some((resource, u64::try_from(part).ok()?))
@@ -82,12 +99,14 @@ impl FairQueue<'_> {
     }
 }
 
-/// Converts a dominant share, whose numerator has at most 64 bits.
+/// Converts a share to a fixed-point number with 64 fractional bits. Its numerator must fit in 64 bits.
 fn fixed_point(share: Share) -> u128 {
     (share.numerator << u64::BITS).checked_div(share.denominator).unwrap_or(0)
 }
 
 /// Divides the nodes into groups that belong to the same sets, and returns up to [`POOLS_MAX`] of them.
+///
+/// For example, the sets `{1, 2, 3}` and `{3, 4}` give the groups `{1, 2}`, `{3}` and `{4}`.
 fn partition(sets: BTreeSet<&NodeSet>) -> Vec<NodeSet> {
     let mut all = NodeSet::default();
     sets.iter().for_each(|set| all.add(set));
@@ -105,7 +124,8 @@ fn partition(sets: BTreeSet<&NodeSet>) -> Vec<NodeSet> {
     pools
 }
 
-/// Returns whether a binding or constraint keeps a waiting tenant off a node. Size alone makes no private pool.
+/// Returns whether a waiting tenant is kept off a node because the node is bound to other tenants or fails a
+/// task's constraint. A node that is merely too small for a task bars nobody.
 fn bars_someone(state: &State, node: &Node) -> bool {
     state.waiting_tenants(TenantHandle(0)).any(|tenant| {
         let mut classes = state.contending_steps(tenant).map(|step| state.class(state.step_class(step)));
@@ -113,6 +133,7 @@ fn bars_someone(state: &State, node: &Node) -> bool {
     })
 }
 
+/// Sums what each tenant uses on these nodes, both by itself and together with its descendants.
 fn usage_on(state: &State, hosts: &mut Hosts, nodes: &NodeSet) -> BTreeMap<Party, Resources> {
     let mut usage: BTreeMap<Party, Resources> = BTreeMap::new();
     for node in nodes.iter() {

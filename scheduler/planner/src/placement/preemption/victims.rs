@@ -1,4 +1,19 @@
 //! Victim selection: chooses the attempts to preempt for a pending task. See `docs/concepts/tenants.md` for the rules.
+//!
+//! An *attempt* is a running task, and a *victim* is an attempt chosen to be stopped. A *gang* is a set of
+//! tasks that start and stop together. Each tenant may have a *guarantee* of capacity. What it uses above
+//! that is *borrowed*, and only a tenant that borrows can be preempted.
+//!
+//! The preemption pass calls `find_victims` for each pending task or gang. All steps change only the
+//! `ClusterModel`, a scratch copy of the cluster's free capacity and quotas:
+//!
+//! 1. `try_node` puts the task on a node, stops the attempts that `evaluate` allows until the task fits, and
+//!    undoes all that again.
+//! 2. `cheapest` picks one of the nodes on which this worked.
+//! 3. `free_quota` stops further attempts if the task would exceed a limit that it shares with other tenants.
+//! 4. `restore_unneeded` spares the victims that later choices have made unnecessary. For example, a task
+//!    that needs 4 CPUs may first pick a victim with 1 CPU and then one with 4, so the first can keep
+//!    running.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,11 +49,14 @@ const CANDIDATES_MAX: usize = 32;
 pub(super) struct VictimSearch<'a> {
     /// The attempts that could be stopped, for each node that has been loaded so far.
     occupants: BTreeMap<Slot, Vec<Occupant<'a>>>,
+    /// The attempts that are currently stopped in the model: the victims and the other members of their
+    /// gangs.
     stopped: BTreeSet<AttemptHandle>,
     /// The victims of all successful searches.
     victims: Vec<Victim<'a>>,
     /// For each step, the nodes on which preemption cannot free enough capacity.
     infeasible: BTreeMap<StepHandle, NodeSet>,
+    /// The part of the work budget that has been spent.
     work: usize,
     now: Timestamp,
     /// The node at which searches start. It advances when the budget runs out, so that every node is
@@ -88,8 +106,8 @@ impl<'a> VictimSearch<'a> {
         self.work += SEARCH_WORK;
         let tenant = pending.group.tenant;
 
-        // Preempting other tenants cannot help a tenant that is at its own limit. Forcing a limit below
-        // current usage does not cause preemption either.
+        // Preempting other tenants cannot help a tenant that is at its own limit. Nor is anything preempted
+        // if the usage exceeds a limit even without this task, as it does after the limit was lowered.
         let is_leaf = model.quotas.children(tenant).next().is_none();
         if let Some(excess) = model.excess(pending) {
             let is_own_limit = is_leaf && excess.owner == Some(tenant);
@@ -110,6 +128,7 @@ impl<'a> VictimSearch<'a> {
             return None;
         }
 
+        // A victim is spared if, with it running again, the limits hold and the new tasks fit on their nodes.
         self.restore_unneeded(model, &mut victims, |model, node| {
             if model.excess(pending).is_some() {
                 return false;
@@ -134,6 +153,8 @@ impl<'a> VictimSearch<'a> {
     ) -> Option<()> {
         let mut nodes = model.eligible(pending);
         nodes.remove(except);
+
+        // No victim is needed if some node has room already.
         if let Some(node) = model.choose(pending, nodes.clone()) {
             model.assign(pending, node);
             return Some(());
@@ -206,6 +227,8 @@ impl<'a> VictimSearch<'a> {
         victims: &mut Vec<Victim<'a>>,
     ) -> Option<()> {
         while let Some(excess) = model.excess(pending) {
+            // Find the resources that a victim must hold to be of use. Under a limit on the number of running
+            // tasks, any of the requested ones will do.
             let is_short = |resource: &_| {
                 excess.rule == Rule::Running || model.state.resource_name(*resource) == excess.resource
             };
@@ -376,12 +399,17 @@ impl LastResorts {
 
 /// Chooses among nodes, each with the victims that make room on it. Priorities are compared only within a tenant, so
 /// that a tenant cannot shift preemptions to others by raising its own.
+///
+/// The criteria are, in order: the fewest services, no attempt that is slow to stop, no victim of a higher
+/// priority than its tenant would lose on another node, and the fewest attempts.
 fn cheapest(candidates: Vec<(Vec<Victim<'_>>, Slot)>) -> Option<(Vec<Victim<'_>>, Slot)> {
     let fewest = candidates.iter().map(|(victims, _)| LastResorts::among(victims)).min()?;
     let candidates: Vec<_> =
         candidates.into_iter().filter(|(victims, _)| LastResorts::among(victims) == fewest).collect();
 
-    // For each tenant, find the lowest priority up to which its tasks suffice on some node.
+    // For each tenant, take the highest priority that it would lose on each node, and keep the lowest of
+    // those. If it would lose priorities 1 and 7 on one node and 3 on another, the result is 3, and choosing
+    // the first node would be a priority inversion.
     let mut sufficient = BTreeMap::new();
     for (victims, _) in &candidates {
         let mut highest = BTreeMap::new();
@@ -424,6 +452,7 @@ const PROTECTION: Millis = Millis::from_secs(600);
 /// A live attempt on a node. Within a tenant, the attempt that sorts first is preempted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Occupant<'a> {
+    /// The queue rank, in which 0 is placed first. Reversed, a greater value means a higher priority.
     rank: Reverse<u8>,
     /// The number of attempts that stop with this one, including itself.
     attempts: u32,
@@ -449,6 +478,7 @@ pub(super) struct Victim<'a> {
     pub(in crate::placement) occupant: Occupant<'a>,
 }
 
+/// Why an attempt may be preempted. Reclaims sort first, and then the tenants that borrow the most.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Decision {
     pub(in crate::placement) cause: PreemptionCause,
@@ -498,6 +528,12 @@ impl<'a> Occupant<'a> {
 
 /// Decides whether an attempt may be preempted. `contested` lists the resources that were insufficient when
 /// the search started, and `short` lists those that still are.
+///
+/// The occupant's side must be borrowing a missing resource for which the pending task's side has a
+/// guarantee. Then there are two grounds for preemption, and the result is `None` if neither applies:
+///
+/// - `Reclaim`: the pending side stays within its guarantee, even with the new task.
+/// - `FairShare`: the pending side would borrow too, but a smaller weighted share than the occupant's side.
 pub(super) fn evaluate(
     model: &ClusterModel<'_>,
     pending: &PendingStep<'_>,
@@ -508,7 +544,8 @@ pub(super) fn evaluate(
     let quotas = &model.quotas;
     let tenant = pending.group.tenant;
 
-    // Compare the two branches of the tenant tree just below the point at which they part.
+    // Tenants form a tree. Compare the two subtrees just below the common ancestor: for teams in different
+    // departments, those are the departments. "Ours" is the side of the pending task.
     let our_side = quotas.side(tenant, occupant.tenant).last()?;
     let their_side = quotas.side(occupant.tenant, tenant).last()?;
     let mut ours = quotas.balance(our_side).clone();
@@ -527,6 +564,7 @@ pub(super) fn evaluate(
     let share = |balance, party| Share::borrowed(balance, model.hosts.total(), weight_of(model.state, party));
     let borrowed = share(theirs, their_side);
 
+    // Ignore the resources for which neither side has a guarantee, since any use of those is borrowing.
     let mut guaranteed = contested
         .iter()
         .filter(|&&resource| ours.guarantee.get(resource) > 0 || theirs.guarantee.get(resource) > 0);

@@ -1,4 +1,9 @@
 //! The in-memory log that raft-rs reads. Entries are appended here before they are written to disk.
+//!
+//! `Tail` implements the `Storage` trait of raft-rs without any disk access. It holds the consecutive entries
+//! after `start`: if `start` has index 100, `entries[0]` has index 101. A follower that needs an earlier
+//! entry is sent a snapshot instead. The Raft message carries only the snapshot's description (its manifest),
+//! and the follower fetches the contents separately.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -92,8 +97,13 @@ impl Tail {
         }
     }
 
-    /// Drops entries up to `covered`, except those that `policy` retains for lagging followers. `slowest` is
-    /// the match index of the slowest follower. Returns the last dropped entry, if any.
+    /// Drops old entries that a snapshot covers, and returns the last dropped entry, if any.
+    ///
+    /// `covered` is the snapshot's last index, and `slowest` is the match index of the slowest follower. To
+    /// spare followers a snapshot transfer, the log keeps the entries after `slowest`, and a margin before
+    /// them that satisfies both `retain_entries` and `retain_bytes`. With `covered` at 100, `slowest` at 80
+    /// and a margin of 10 entries, entries up to 70 are dropped. `retain_bytes_max` overrides all of this, so
+    /// that a dead follower cannot make the log grow forever.
     pub fn compact(&mut self, covered: u64, slowest: u64, policy: &SnapshotPolicy) -> Option<EntryId> {
         // Walk back from the newest covered entry until enough is retained. `behind` counts the entries that even the
         // slowest follower already has.

@@ -1,4 +1,12 @@
 //! Reserves, commits and collects blobs.
+//!
+//! A blob is an uploaded file or a large task output, named by its digest. Its content bypasses the Raft log,
+//! so these commands only keep the records:
+//!
+//! 1. `reserve_blobs` charges the tenant for the space, and starts a lease that covers the upload.
+//! 2. `commit_blobs` records that a majority of the servers has the content. It also adds the references that
+//!    keep the blobs after the lease: from a run, or from a manifest (a blob that lists a directory's files).
+//! 3. `collect_blobs` deletes the blobs that have no references and whose lease has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,7 +81,8 @@ pub(crate) fn commit_blobs(cx: &mut Change<'_>, commit: CommitBlobs) -> Result<R
 
     let digests: BTreeSet<Digest> = digests.into_iter().chain(manifest).collect();
     for digest in &digests {
-        // A reservation that is newer than the confirmation may have replaced one whose content was deleted.
+        // The servers confirmed their copies at the log index `confirmed_index`. If the record is newer than
+        // that, the blob may have been collected and reserved again in between, and the copies may be gone.
         let record = tables.blobs().get(&(tenant, *digest));
         let is_confirmed = record.is_some_and(|record| record.created_index <= confirmed_index);
         if !is_confirmed {
@@ -85,6 +94,7 @@ pub(crate) fn commit_blobs(cx: &mut Change<'_>, commit: CommitBlobs) -> Result<R
         return Err(Rejection::Invalid("cannot commit the blobs: their run no longer exists".into()));
     }
 
+    // A manifest holds one reference to each of its files. Committing it again must not add a second one.
     let new_manifest = manifest.filter(|digest| tables.manifests().get(&(tenant, *digest)).is_none());
     let files: Vec<Digest> = digests.iter().copied().filter(|digest| Some(*digest) != manifest).collect();
     let manifest_bytes = if new_manifest.is_some() { manifest_memory(&files) } else { 0 };
@@ -129,6 +139,7 @@ pub(crate) fn erase_blob(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
     true
 }
 
+/// Deletes a blob's record. If the blob is a manifest, also drops its references to its files.
 fn remove_blob(cx: &mut Change<'_>, key: BlobKey) {
     tables::blobs::remove(cx.state, &key).expect("an indexed blob exists");
     let Some(files) = tables::manifests::remove(cx.state, &key) else { return };

@@ -1,5 +1,10 @@
 //! Disconnected nodes and their attempts: lease expiry, disconnect timeouts and maintenance windows.
 //!
+//! A node is lost when its heartbeats stop for longer than its lease. Its attempts (executions of tasks) may
+//! well be running still. Abandoning an attempt records it as lost and lets its task start elsewhere, so
+//! doing that too early runs the task twice at once. The task's `on_disconnect` policy decides when it is
+//! safe:
+//!
 //! ```text
 //!   lease expires ──> Lost ──┬─ `replace`: abandoned immediately or, where it is the default, after a grace period
 //!                            ├─ `stop_after`: abandoned once the agent must have stopped them (`GiveUp`)
@@ -68,6 +73,9 @@ pub(crate) fn abandon_expired_attempts(
 /// A timer resumes any work that exceeds the Raft log entry's budget.
 pub(crate) fn evacuate(cx: &mut Change<'_>, handle: NodeHandle) {
     let Some(node) = cx.state.tables.nodes().get(handle) else { return };
+
+    // `None` abandons every attempt. `Some(Millis(0))` abandons only those that need no waiting time, and
+    // leaves the others to `abandon_expired_attempts`.
     let disconnected_for = match node.state {
         NodeState::Ready => return,
         // Wait until the restored cluster is resumed. The attempts that the node reported may not have
@@ -180,7 +188,8 @@ pub(crate) fn set_maintenance(cx: &mut Change<'_>, duration: Option<Millis>) -> 
     let until = cx.now + duration.unwrap_or_default();
     let mut window = MaintenanceWindow { until, announced: until, started: cx.now };
 
-    // Changing a window before its announced end keeps its start, and never moves the announced end earlier.
+    // `announced` is the latest end that agents have been told. A disconnected agent cannot learn that the
+    // window was shortened, so that time never moves earlier. A change before then continues the same window.
     if let Some(current) = cx.state.tables.header.maintenance
         && current.announced > cx.now
     {

@@ -1,4 +1,19 @@
-//! The grace period of a lost node, during which even the work that may run twice is not replaced (`docs/adr/0178`).
+//! The grace period of a lost node: how long the cluster waits for it before moving its work
+//! (`docs/adr/0178`).
+//!
+//! Some work is safe to run twice, such as most service instances, and could move as soon as a node's
+//! heartbeats stop. But a silent node is usually still serving, and instances never move back. After a short
+//! network partition, the first node to return would receive all of them.
+//!
+//! A period normally lasts 40 seconds. Its end is not stored, but derived from the time at which the node was
+//! lost and from three cluster-wide fields of the state's header:
+//!
+//! - `grace_extended_until` lengthens all periods, to at most 300 seconds, while many nodes are silent.
+//! - `first_node_returned` restarts all periods when a node connects while no other is connected.
+//! - `leader_change` restarts the periods that were interrupted by an election.
+//!
+//! For example, 6 of 10 nodes are lost at 0 s, so their periods end at 300 s. Two return at 100 s. The other
+//! four are now a minority, and their periods end at 140 s.
 
 use berth_types::model::{Node, NodeState, TimeGap};
 use berth_types::time::{Millis, Timestamp};
@@ -29,7 +44,7 @@ impl State {
         self.tables.nodes().len() - self.index.disconnected().len()
     }
 
-    /// Returns the start of a node's grace period.
+    /// Returns the start of a node's grace period, or `None` if the node is draining or is not lost.
     fn silent_since(&self, node: &Node) -> Option<Timestamp> {
         // The work on a draining node has to move even if the node returns.
         if node.is_draining() {
@@ -39,7 +54,9 @@ impl State {
         let NodeState::Lost { at } = node.state else { return None };
         let since = at.max(self.tables.header.first_node_returned);
 
-        // No node can return without a leader, so a period that may have been running starts again.
+        // There may have been no leader from `change.from` to `change.to`, and a node cannot reconnect
+        // without one. If the period could still have been running when that gap began, it restarts at the
+        // end of the gap.
         match self.tables.header.leader_change {
             Some(change) if since + GRACE_MAX > change.from => Some(since.max(change.to)),
             Some(_) | None => Some(since),
@@ -55,13 +72,15 @@ pub(crate) fn record_term(cx: &mut Change<'_>, previous_command: Timestamp) {
     }
     header.term = cx.entry.term;
 
-    // The periods that the previous change has started again may still be running.
+    // Only one gap is stored. If the periods that the previous election restarted may still be running, merge
+    // the two gaps. Otherwise `silent_since` could fall back to those periods' original start.
     let from = match header.leader_change {
         Some(earlier) if earlier.to + GRACE_MAX > previous_command => earlier.from,
         Some(_) | None => previous_command,
     };
     header.leader_change = Some(TimeGap { from, to: cx.now });
 
+    // An extension continues with the time that it had left when the gap began.
     if header.grace_extended_until > previous_command {
         header.grace_extended_until = cx.now + header.grace_extended_until.since(previous_command);
     }
@@ -82,8 +101,9 @@ pub(super) fn on_node_connected(cx: &mut Change<'_>) {
         return;
     }
 
-    // If the servers were cut off from all nodes, the first one to return must not receive the work of all others.
-    // Periods that have started again run to their end, or a lone node that flaps would extend them forever.
+    // If this is the only connected node, the servers were probably cut off from all of them. Restart all
+    // periods, so that this node does not receive the work of the others. Do not restart them again until
+    // they have run out, or a single node that keeps reconnecting would extend them forever.
     let may_start_again = cx.state.tables.header.first_node_returned + GRACE_MAX + GRACE <= cx.now;
     if cx.state.connected_nodes() == 1 && may_start_again {
         cx.state.tables.header.first_node_returned = cx.now;

@@ -1,4 +1,12 @@
 //! `ChangeIdentity`: joins, renewals, revocations, bindings and departures of nodes (ADR 79, ADR 175).
+//!
+//! An identity is the record of a node name. It says which client certificate may use the name, and holds the
+//! name's binding: the pool, attributes and permitted tenants that an operator has set, and that override
+//! what the agent reports. The record outlives the node, so that a revoked certificate stays revoked.
+//!
+//! A host joins with a token to get its first certificate, and only then does its agent register as a node. A
+//! renewal takes two steps: `Renew` before a server issues the new certificate, and `Confirm` once the node
+//! has used it. The old certificate stays valid in between.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +48,8 @@ pub(crate) fn change_identity(
             let binding = binding.map(|update| cx.state.merged_binding(node, &update, &mask));
             check_binding(cx, binding.as_ref())?;
             bind(cx, node, binding)?;
-            // The operator means this binding for the next host of the name.
+            // `join_node` discards the binding of a node that has left. This one was set deliberately, so
+            // clear the flag to keep it for the next host of the name.
             tables::identities::update(cx.state, &node.to_owned(), |identity| identity.has_left = false);
         }
         IdentityChange::Revoke => revoke_and_cordon(cx, node)?,
@@ -50,8 +59,10 @@ pub(crate) fn change_identity(
     Ok(Reply::Done)
 }
 
+/// Allocates the serial of a joining host's certificate, which invalidates the name's earlier certificates.
 fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, Rejection> {
-    // A host holds its name from the moment that it joins. Its token may retry, because the reply can be lost.
+    // A name is taken from the moment that a host joins, even before its agent registers. The reply can be
+    // lost, so until that registration the same token may repeat the join.
     let holder = cx.state.identity(name).filter(|held| held.certificate.is_some() && !held.revoked);
     let is_retry = holder.is_some_and(|held| held.token == join.token);
     let is_taken = cx.state.node_named(name).is_some() || (holder.is_some() && !is_retry);
@@ -62,6 +73,8 @@ fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, R
         )));
     }
 
+    // A host that replaces a node inherits the node's binding, unless the join brings one or the node has
+    // removed itself. Any other join sets the binding, except a repeated join, which has already done so.
     let has_left = cx.state.identity(name).is_some_and(|identity| identity.has_left);
     let sets_binding = if join.may_replace { has_left || join.binding.is_some() } else { !is_retry };
     if sets_binding {
@@ -71,6 +84,8 @@ fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, R
         allow_journals(cx, name);
     }
 
+    // Serials come from the counter of attempts. A restore from a backup skips a known range of that counter,
+    // so a serial in that range shows that the host joined after the backup.
     let serial = CertificateSerial { join: hooks::allocate_attempt_handle(cx).0, renewals: 0 };
     let certificate = Some(NodeCertificate { serial, expires: join.expires, authority: join.authority });
     update_identity(cx, name, |identity| {
@@ -84,6 +99,8 @@ fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, R
     Ok(Reply::Joined { serial })
 }
 
+/// Records that a node has used a newer certificate than the recorded one. `binding` is from that
+/// certificate.
 fn confirm(
     cx: &mut Change<'_>,
     name: &str,
@@ -95,7 +112,8 @@ fn confirm(
     }
 
     let recorded = cx.state.identity(name).and_then(|identity| identity.certificate);
-    // The binding from the backup stays, unless the certificate comes from a later join and has its own.
+    // A join that the state does not know of happened after the backup from which the cluster was restored.
+    // Only then is the certificate's binding more recent than the recorded one.
     if binding.is_some() && recorded.is_none_or(|recorded| recorded.serial.join < certificate.serial.join) {
         update_identity(cx, name, |identity| identity.binding = binding);
     }
@@ -178,6 +196,7 @@ fn revoke_and_cordon(cx: &mut Change<'_>, name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// Drains a node at its own request. The request can make a drain in progress stricter, but never relax it.
 fn begin_leave(cx: &mut Change<'_>, name: &str, request: DrainRequest) -> Result<Reply, Rejection> {
     let handle = cx.state.node_named(name).ok_or_else(|| Rejection::UnknownNode(name.to_owned()))?;
     let current = cx.state.node(handle).drain.as_ref();
@@ -185,7 +204,8 @@ fn begin_leave(cx: &mut Change<'_>, name: &str, request: DrainRequest) -> Result
         return Ok(Reply::Done);
     }
 
-    // Until its deadline, the drain would let tasks onto a node that an operator has closed to them.
+    // A cordoned node accepts no tasks, whereas a draining one accepts those of runs whose files it holds. A
+    // node must not lift an operator's cordon by turning it into a drain.
     let is_cordoned = current.is_some_and(|drain| drain.cordon);
     let stops_at_once = request.stop_after == Some(Millis(0));
     if is_cordoned && !stops_at_once && cx.state.runs_held_by(handle).next().is_some() {
@@ -282,7 +302,8 @@ fn evict_identities(cx: &mut Change<'_>) {
 }
 
 fn may_forget(cx: &Change<'_>, name: &str, identity: &NodeIdentity) -> bool {
-    // Only the record keeps the certificate of a lost join from being accepted.
+    // After a restore, certificates from joins that the backup lacks are accepted without a record. Deleting
+    // the record of such a join would make its revoked certificate valid again.
     cx.state.node_named(name).is_none()
         && !identity.certificate.is_some_and(|certificate| is_lost_join(cx.state, certificate.serial))
 }

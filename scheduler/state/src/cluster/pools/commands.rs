@@ -1,8 +1,13 @@
 //! `ApplyPool`, `DeletePool` and `Scale`: node pools and the lifecycle of their instances.
 //!
+//! A pool is a named group of nodes. An instance is a machine that an autoscaled pool has requested from its
+//! provider, and whose agent registers as a node of the same name. The leader decides when to scale and makes
+//! the provider's `add`, `status` and `remove` calls. `Scale` records those decisions and the responses, and
+//! ignores any that have become outdated on their way through the log.
+//!
 //! ```text
 //!   Grow ──> Requested ──add──> Starting ──agent registers──> Up
-//!                └─────────────────┴──── Release ─────────────┴──> Leaving ──remove returns `off`──> Off
+//!                └─────────────────┴──── Release ─────────────┴──> Terminating ──remove returns `off`──> Off
 //! ```
 
 use std::mem::discriminant;
@@ -147,6 +152,9 @@ pub(crate) fn scale(cx: &mut Change<'_>, changes: Vec<Scale>) -> Reply {
     Reply::Done
 }
 
+/// Requests up to `count` instances, within the pool's `max`. Does nothing unless the pool has
+/// `expected_size`, the size on which the leader based its decision, so a repeated proposal does not grow the
+/// pool twice.
 fn grow(cx: &mut Change<'_>, pool: &str, expected_size: u32, count: u32, reason: &str) {
     let Some(scaling) = cx.state.pool(pool).and_then(|pool| pool.spec.scaling.as_ref()) else { return };
     if cx.state.pool_size(pool) != expected_size {
@@ -177,6 +185,7 @@ fn grow(cx: &mut Change<'_>, pool: &str, expected_size: u32, count: u32, reason:
     }
 }
 
+/// Begins to remove an instance, unless its node has the only copy of some files.
 fn release(cx: &mut Change<'_>, name: &str, reason: String) {
     let has_files = cx.state.node_named(name).is_some_and(|node| cx.state.has_files(node));
     let Some(instance) = cx.state.instance(name).cloned() else { return };
@@ -184,6 +193,8 @@ fn release(cx: &mut Change<'_>, name: &str, reason: String) {
         return;
     }
 
+    // An instance that never registered within `start_timeout` is a failure of the whole pool, unless another
+    // instance has come up since or the pool's settings have changed.
     let has_delivered = has_delivered_since(cx, &instance);
     let now = cx.now;
     tables::pools::update(cx.state, &instance.pool, |pool| {
@@ -209,10 +220,12 @@ fn has_delivered_since(cx: &Change<'_>, instance: &Instance) -> bool {
     })
 }
 
+/// Records that a pool has not delivered a usable node, and counts consecutive failures of the same kind.
 fn record_failure(pool: &mut Pool, instance: &Instance, cause: PoolFailureCause, now: Timestamp) {
     let same_cause = pool.failure.as_ref().filter(|last| discriminant(&last.cause) == discriminant(&cause));
     let repeats = match same_cause {
-        // Instances that were requested before the last failure are part of it, and do not repeat it.
+        // Instances that start together tend to fail together. They count as one failure, so only an instance
+        // that was requested after the last failure is a repeat.
         Some(last) if instance.requested <= last.at => return,
         Some(last) => last.repeats.saturating_add(1),
         None => 0,

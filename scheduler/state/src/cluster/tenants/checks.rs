@@ -1,4 +1,12 @@
 //! Validation of tenant changes. Each function is named after the rule it enforces.
+//!
+//! Tenants form a tree. Each may have a limit, which caps the usage of its whole subtree, and a guarantee,
+//! which is capacity that it always gets on demand. A name such as `shop--acme` is reserved for a descendant
+//! of `shop`.
+//!
+//! `apply_tenants` runs the checks of the whole tree after making the change, and rolls it back if one fails.
+//! Those that take `before` and `after` reject only a change that makes things worse, so an existing
+//! violation does not block unrelated updates.
 
 use berth_shares::SEPARATOR;
 use berth_types::command::reply::Rejection;
@@ -75,7 +83,7 @@ pub(super) fn ancestors_are_valid(state: &State, tenant: &Tenant) -> Result<(), 
     let name = &tenant.name;
     let mut names: Vec<&str> = Vec::new();
     for ancestor in std::iter::successors(Some(tenant), |tenant| Some(state.tenant(tenant.parent?))) {
-        // An ancestor may have taken the name of a deleted tenant.
+        // A repeated name means a cycle, except for a deleted tenant, whose name an ancestor may have reused.
         if !tenant.is_deleted() && names.contains(&ancestor.name.as_str()) {
             return Err(Rejection::Invalid(format!("tenant `{}` would be its own ancestor", ancestor.name)));
         }
@@ -179,6 +187,7 @@ pub(super) fn guarantees_fit_capacity(before: &State, after: &State) -> Result<(
     Ok(())
 }
 
+/// Checks that a tenant is empty, so that deleting it destroys nothing.
 pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Rejection> {
     let tables = &state.tables;
     let index = &state.index;

@@ -1,5 +1,17 @@
 //! Deleted tenants: their records, their reserved names, and the hosts that have erased their files (`docs/adr/0193`).
 //! `apply/erasure.rs` removes what they own in the state.
+//!
+//! A deletion goes through these stages:
+//!
+//! 1. `mark_deleted` reduces the tenant's record to a tombstone, which keeps its ID, name and parent.
+//! 2. Once its jobs, runs and other records are gone, `mark_erased` gives the erasure the next sequence
+//!    number.
+//! 3. Each server and node deletes the tenant's files, and confirms the highest number that it has completed.
+//!    A host that has confirmed 7 has carried out erasures 1 to 7, so one number per host is enough.
+//!
+//! Specs and node bindings grant access to tenants by name, and a new tenant of the same name would inherit
+//! that access. The name therefore stays reserved until an operator releases it, which requires that no such
+//! grant is left.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -74,6 +86,7 @@ pub(super) fn lift_deep_tombstones(state: &mut State) {
 
 /// Returns true if one of a tenant's deleted children still has records.
 pub(crate) fn has_unerased_children(state: &State, tenant: TenantHandle) -> bool {
+    // The index is keyed by parent, whether the child has been erased, and child.
     let unerased = (Some(tenant), false, FIRST_TENANT)..=(Some(tenant), false, LAST_TENANT);
     state.index.deleted_children().range(unerased).next().is_some()
 }
@@ -96,8 +109,10 @@ pub(crate) fn release_name(cx: &mut Change<'_>, name: &str) -> Result<Reply, Rej
     Ok(Reply::Done)
 }
 
-/// Describes a record that grants something to a name, and the remedy. Its owner has to change it, because specs are
-/// immutable and a binding without tenants admits all of them.
+/// Describes a node binding, join token or job that still refers to a tenant's name, and how to change it.
+///
+/// Such references cannot be removed automatically. Specs are immutable, and removing the last tenant from a
+/// binding would open its node to all tenants.
 fn find_grant(state: &State, name: &str) -> Option<String> {
     let admits =
         |binding: Option<&NodeBinding>| binding.is_some_and(|binding| binding.tenants.contains(name));
@@ -164,7 +179,8 @@ pub(in crate::cluster) fn forget_confirmations(state: &mut State, node: NodeHand
 }
 
 impl State {
-    /// Checks that a spec adds no reserved name to its job, with which any tenant could keep blocking a release.
+    /// Rejects a spec that adds a reference to a deleted tenant's name. A name cannot be released while a job
+    /// refers to it, so any tenant could otherwise block the release forever.
     pub(crate) fn check_adds_no_reserved_name(
         &self,
         tenant: TenantHandle,

@@ -1,6 +1,12 @@
 //! Assigns a dataset to each job that declares data, and relinks producers and consumers whenever either
 //! changes.
 //!
+//! A dataset is the output of one job, divided into time windows. It is identified by the job's tenant and
+//! name, the window size and the time zone, and it outlives the job. Linking a dataset resolves each of its
+//! inputs to the datasets that write to that location. The result is stored as an immutable, numbered
+//! revision. When a job's outputs change, the datasets that read the old or the new locations are linked
+//! again too.
+//!
 //! A change that adds links is validated as a whole, so it cannot continue in a later log entry. It is rejected if
 //! linking the tenant's own datasets takes too long. Other tenants' readers never cause a rejection.
 
@@ -50,7 +56,8 @@ pub(crate) fn declare_data(
     if !facts.offsets.is_empty() {
         tables::zones::insert(cx.state, data.timezone.clone(), Arc::new(facts.offsets));
     }
-    // Each instance has its own dataset, and needs only the time zone from its template.
+    // A job template never runs. Its copies in the child tenants get datasets of their own, and need only the
+    // time zone offsets that were stored above.
     if spec.is_template() {
         return Ok(());
     }
@@ -138,6 +145,8 @@ fn link_and_check(
         check_link_cost(cx)?;
     }
 
+    // Other tenants' readers get a separate budget. Otherwise their cost would count in `check_link_cost`,
+    // and one tenant could keep another from changing its jobs.
     cx.with_separate_budget(cx.state.limits.transitions, |cx| {
         for reader in foreign {
             link_eventually(cx, reader);
@@ -168,6 +177,8 @@ fn check_link_cost(cx: &Change<'_>) -> Result<(), Rejection> {
     ))
 }
 
+/// Bounds a tenant's revisions. They are numbered consecutively, so each dataset's highest number is its
+/// count.
 fn check_revision_limit(cx: &Change<'_>, tenant: TenantHandle) -> Result<(), Rejection> {
     let newest =
         |dataset| cx.state.tables.dataset_revisions().range((dataset, 0)..=(dataset, u16::MAX)).next_back();
@@ -283,6 +294,8 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
 
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.revision = number);
 
+    // A waiting run may have an older version of the spec, which resolves to a revision of its own.
+    // `revisions` caches the result for each spec.
     let runs: Vec<RunHandle> = cx.state.index.waiting_runs_of(job, ALL_DATES).collect();
     cx.spend_saturating(runs.len());
     let mut revisions = BTreeMap::from([(cx.state.job(job).spec, number)]);
@@ -300,6 +313,8 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
     recheck_dataset(cx, dataset);
 }
 
+/// Rejects an output that another job of the tenant also writes, unless both declare it as `shared`. Also
+/// bounds the writers of each output and the revisions of the dataset.
 fn check_writes(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
     const REVISIONS_MAX: u16 = 1_000;
     let state = &*cx.state;
@@ -335,6 +350,7 @@ fn check_writes(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
     Ok(())
 }
 
+/// Rejects a dataset that is derived from itself, and names the input that closes the cycle.
 fn check_cycles(cx: &mut Change<'_>, handle: DatasetHandle) -> Result<(), String> {
     let state = &*cx.state;
     let revision = state.current_revision(handle);
@@ -342,6 +358,8 @@ fn check_cycles(cx: &mut Change<'_>, handle: DatasetHandle) -> Result<(), String
     let has_cycle = upstream.contains(&handle);
 
     for read in &revision.reads {
+        // A dataset is never linked to itself, so the search above misses a job that reads its earlier
+        // windows.
         let is_own =
             read.lookback > 0 && revision.writes.iter().any(|write| overlaps(&write.address, &read.address));
         if is_own || (has_cycle && state.with_upstream(read.producers.iter().copied()).contains(&handle)) {
@@ -358,6 +376,8 @@ fn check_cycles(cx: &mut Change<'_>, handle: DatasetHandle) -> Result<(), String
     Ok(())
 }
 
+/// Rejects a dataset if one of its inputs had to be left unlinked, because a window would have too many
+/// edges.
 fn check_edges(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
     let state = &*cx.state;
     let reader = cx.state.dataset(handle);

@@ -1,4 +1,9 @@
 //! Notifications about stale windows, rebuilt windows and finished repairs.
+//!
+//! A job's output (its dataset) is divided into time windows. A window is stale when its data is out of date
+//! or damaged, and a repair rebuilds a set of windows. One change can affect thousands of them, so
+//! notifications are per dataset: staleness is reported at most hourly while it lasts, and a repair reports
+//! its rebuilt windows once it is done with a dataset.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -30,6 +35,8 @@ pub(super) fn notify_stale(cx: &mut Change<'_>, window: Window) {
         return;
     }
 
+    // The rate limit applies only if another window is stale too. If this is the only one, the earlier
+    // problem has been fixed and this is a new one.
     let recently_notified = cx.state.dataset(window.dataset).notified + STALE_NOTIFY_INTERVAL > cx.now
         && cx.state.stale_in(window.dataset, ALL_WINDOWS).nth(1).is_some();
     if !recently_notified {
@@ -53,6 +60,7 @@ fn first_unfinished(cx: &Change<'_>, id: u64, dataset: DatasetHandle) -> Option<
     open.into_iter().find_map(|state| rebuilds_of_dataset(cx.state, id, state, dataset).next())
 }
 
+/// Sends one notification for the range of windows that the repair `id` has rebuilt in a dataset, if any.
 fn notify_rebuilds_done(cx: &mut Change<'_>, id: u64, dataset: DatasetHandle) {
     let done = || rebuilds_of_dataset(cx.state, id, RebuildState::Done, dataset);
     let Some(first) = done().next() else { return };
@@ -80,6 +88,10 @@ pub(super) fn notify_rebuilt(cx: &mut Change<'_>, dataset: DatasetHandle, number
     notify_data(cx, dataset, numbers, NotificationTrigger::Rebuilt, message, command);
 }
 
+/// Sends the summary of a repair to the job for which it was started.
+///
+/// A failed or cancelled repair leaves datasets unfinished, and their notifications were held back while it
+/// ran. Their jobs are first told what was rebuilt and, if they are downstream, what remains stale.
 pub(crate) fn notify_repair_ended(cx: &mut Change<'_>, id: u64, state: BatchState, repair: &Repair) {
     cx.spend_on_reads(cx.state.rebuilds(id).count());
     let open = cx.state.rebuilds(id).filter(|(_, state)| !state.is_finished());

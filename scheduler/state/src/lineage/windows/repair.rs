@@ -1,5 +1,16 @@
 //! Repairs: batches that rebuild time windows. A repair marks all of its windows as stale up front.
 //! Runs never start on stale inputs, so each window is rebuilt exactly once, in dependency order.
+//!
+//! A window is the period of a job's output that one run writes, and a stale window is one whose data must
+//! not be read until it is written again. A repair has one `Rebuild` record for each of its windows:
+//!
+//! ```text
+//!   Waiting ── inputs are fresh ──> Ready ── a run is requested ──> Running ──> Done or Failed
+//! ```
+//!
+//! A window that the repair cannot or may not rebuild is `LeftStale`. `check_rebuilds` derives the state
+//! again whenever a window or its inputs change, and `advance_repair` requests runs for the ready windows, up
+//! to the repair's `max_parallel`. Resuming a repair makes its failed windows ready again.
 
 use berth_types::command::RepairRequest;
 use berth_types::command::reply::{Rejection, Reply};
@@ -61,6 +72,8 @@ pub(crate) fn abandon_rebuilds(cx: &mut Change<'_>, id: u64) {
         if state == RebuildState::Running {
             set_rebuild(cx, id, window, RebuildState::Waiting, None);
         }
+
+        // Readers wait for a missing optional input only while a repair is going to produce it.
         if !is_materialized(cx.state, window) {
             wake_readers_later(cx, window, false);
         }
@@ -75,6 +88,9 @@ pub(super) fn check_rebuilds(cx: &mut Change<'_>, window: Window) {
         spend_on_inputs(cx, window);
 
         let is_active = runs_for(cx.state, window).any(|active| Some(cx.state.run(active).id) == run);
+
+        // This matters only once the repair's run has ended. A run that succeeded without writing the window
+        // is a failure too.
         let has_failed = run.is_some_and(|run| {
             materializations(cx.state, window).iter().all(|record| record.run != run)
                 || cx.state.run_result(run).is_some_and(|reason| !reason.is_success())
@@ -179,6 +195,8 @@ fn mark_plan(cx: &mut Change<'_>, plan: &RepairPlan, selected_cause: Option<Stal
         if has_data && let Some(cause) = input.map(StaleCause::Input).or(selected_cause) {
             tables::stale::insert(cx.state, window, Stale { since, cause });
             notify_stale(cx, window);
+
+            // The plan omits other tenants' windows, so the usual propagation has to mark those as stale.
             if !plan.is_complete {
                 mark_readers_later(cx, window);
             }

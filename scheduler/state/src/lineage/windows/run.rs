@@ -1,4 +1,10 @@
 //! Updates the lineage state of a dataset's time window when its run starts or finishes.
+//!
+//! A dataset is the output of one job, and each run writes ("materializes") one time window of it. Staleness
+//! is decided by comparing timestamps: a window is out of date if one of its inputs was written after the
+//! window's run started. `begin_window` records that start. `end_window` records the new data and has the
+//! windows downstream marked as stale, or marks the window itself as stale if the run may have left it half
+//! written.
 
 use std::collections::BTreeMap;
 
@@ -88,6 +94,8 @@ pub(crate) fn end_window(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool
             mark_stale(cx, window, Stale { since: Timestamp(0), cause: StaleCause::Failed });
         }
         Effect::Unchanged if is_materialized(cx.state, window) => {}
+
+        // The window may have been marked as stale during the run, but without data it is simply missing.
         Effect::Unchanged => {
             tables::stale::remove(cx.state, &window);
         }
@@ -96,7 +104,9 @@ pub(crate) fn end_window(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool
 
 /// What a finished run has done to the data of its time window.
 enum Effect {
+    /// The run has written all of the window's data.
     Materialized,
+    /// The window had data, which can no longer be trusted.
     Damaged,
     Unchanged,
 }
@@ -109,7 +119,7 @@ fn effect_on_window(state: &State, run: &Run, window: Window, succeeded: bool) -
         return Effect::Materialized;
     }
 
-    // The current data came from this run, whose earlier success no longer holds.
+    // This run produced the current data, and was then retried or marked as failed.
     if materializations(state, window).last().is_some_and(|record| record.run == run.id) {
         return Effect::Damaged;
     }
@@ -120,11 +130,15 @@ fn effect_on_window(state: &State, run: &Run, window: Window, succeeded: bool) -
         return Effect::Unchanged;
     }
 
+    // A failed run may have stopped halfway through overwriting the data. So may a successful one that
+    // attempted to write a declared output but did not produce all of them, as when a failure was tolerated.
     let has_tried = |step: &Step| step.attempts > 0 && !state.task_spec(step).flow.outputs.is_empty();
     let is_damaged = !succeeded || (!is_partial && state.task_steps(run).any(has_tried));
     if is_damaged { Effect::Damaged } else { Effect::Unchanged }
 }
 
+/// Records a materialization, updates the dataset's cost estimate, and decides whether the window is now
+/// fresh.
 fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revision: u16, started: Timestamp) {
     let ended = store::unique_timestamp(cx);
     let run = cx.state.run(handle);
@@ -157,6 +171,7 @@ fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revisi
     record_materialization(cx, window, record);
     mark_readers_later(cx, window);
 
+    // A mark that was set during the run stays, because the run may have read the bad data.
     if cx.state.tables.stale().get(&window).is_some_and(|stale| stale.since < started) {
         tables::stale::remove(cx.state, &window);
     }
@@ -207,6 +222,7 @@ fn data_version_of(state: &State, run: &Run) -> DataVersion {
     text.map(|text| DataVersion::of(text)).unwrap_or_default()
 }
 
+/// Estimates a run's duration and reserved CPU time, from the first few tasks of each array.
 fn cost_of(state: &State, run: &Run) -> Cost {
     let mut cost = Cost::default();
     for step in working_steps(state, run).filter(|step| step.size > 0) {

@@ -1,5 +1,11 @@
 //! Starts runs when inputs are materialized: for missing windows, and for stale windows if the job sets
 //! `on_stale: rebuild`.
+//!
+//! A job's output (its dataset) is divided into time windows, and a run writes ("materializes") one of them.
+//! When a run has written a window, `start_later` enqueues a `Start` work item for the windows that read it.
+//! `start_window` drops the item if another input is not ready, because that input will enqueue a new one. If
+//! the job itself cannot start a run, because it is paused, stopped or at a limit, the window goes into the
+//! dataset's queue. `start_queued` empties that queue, oldest window first, as the job gets room.
 
 use std::ops::Range;
 
@@ -57,6 +63,8 @@ pub(super) fn start_later(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: 
 /// Starts a run for a window that needs one, or queues the window if its job cannot start a run now.
 pub(crate) fn start_window(cx: &mut Change<'_>, window: Window) {
     spend_on_inputs(cx, window);
+
+    // `NoJob` includes a stopped job, whose windows are queued below until it is resumed.
     let is_blocked = || cx.state.blocker_of_new_run(window).is_some_and(|blocker| blocker != Blocker::NoJob);
     if rebuilds_of(cx.state, window).next().is_some() || is_blocked() || !needs_run(cx, window) {
         return;
@@ -113,6 +121,7 @@ pub(crate) fn start_queued(cx: &mut Change<'_>, dataset: DatasetHandle) {
     recheck_queued(cx, dataset);
 }
 
+/// Returns true if the tenant has no room for another run, and then has the queue retried in a few seconds.
 fn postpone_queue_if_full(cx: &mut Change<'_>, dataset: DatasetHandle) -> bool {
     let record = cx.state.dataset(dataset);
     runs::postpone_if_full(cx, record.tenant, record.job, PostponedWork::StartQueued(dataset))
@@ -139,6 +148,8 @@ pub(super) fn run_window(
     runs::request_run(cx, job, request)
 }
 
+/// Returns true if a missing or stale window should get a run automatically. A stale one does not if no job
+/// writes its changed input any longer, because the run would only read the old data again.
 fn needs_run(cx: &Change<'_>, window: Window) -> bool {
     let state = &*cx.state;
     let dataset = cx.state.dataset(window.dataset);

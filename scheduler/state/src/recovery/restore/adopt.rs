@@ -3,6 +3,18 @@
 //!
 //! The attempt's result is processed like any other. An attempt that matches no step is dropped, and the
 //! agent then stops it.
+//!
+//! An attempt is one execution of a task, and a step is one entry of the job's `tasks` within a run, with a
+//! task for each array index. The backup lacks everything that led up to the attempt, and nodes remember only
+//! attempts. The rest is inferred from the fact that the attempt was started:
+//!
+//! - Its run existed and had started (`create_run_for`).
+//! - If it has a higher retry count than the run, a user had retried the run or overridden a result
+//!   (`retry_for`).
+//! - The services that it uses were ready (`assume_services_ready`).
+//! - The steps that it depends on had succeeded (`open_for`).
+//!
+//! These inferences are made only while the cluster is frozen, that is, before it schedules work of its own.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,6 +44,8 @@ pub(super) fn adopt(cx: &mut Change<'_>, restore: &Restore, attempt: AttemptHand
     // Replay the attempt at its original time, because by now the run may be past its `timeout`.
     let now = cx.state.time();
     cx.now = recovered.earliest_time().map_or(now, |began| began.min(now));
+
+    // If the original cluster acknowledged the report, it has already created the notifications for it.
     cx.suppress_notifications = recovered.acknowledged;
     if cx.state.tables.attempts().get(attempt).is_some() {
         replay(cx, node, &recovered);
@@ -50,7 +64,8 @@ pub(super) fn adopt(cx: &mut Change<'_>, restore: &Restore, attempt: AttemptHand
     }
     runs::open_steps(cx);
 
-    // The work item for this waits until the cluster resumes, but later attempts may depend on the end of the run.
+    // A run cannot end until the services that it no longer needs are stopped. A work item normally does
+    // that, but none runs until the cluster resumes, and later attempts may depend on the end of this run.
     if let Some(run) = cx.state.run_with_id(recovered.labels.run) {
         services::sync_services(cx, run);
         runs::open_steps(cx);
@@ -66,6 +81,7 @@ pub(super) fn adopt(cx: &mut Change<'_>, restore: &Restore, attempt: AttemptHand
     is_last.then_some(ReplayedRun { run, at, acknowledged: recovered.acknowledged, rounds: 0 })
 }
 
+/// Places a recovered attempt in an open step and replays its report. Drops it if its task cannot run.
 fn adopt_in_step(
     cx: &mut Change<'_>,
     restore: &Restore,
@@ -73,7 +89,8 @@ fn adopt_in_step(
     node: NodeHandle,
     recovered: Arc<RecoveredAttempt>,
 ) {
-    // The records of blocked tasks must exist first.
+    // The indexes below `step.opened` have task records. If tasks wait for their dependencies one by one,
+    // they get a record before they are placed, so create the records up to this index first.
     let step = cx.state.step(handle);
     runs::release_items(cx, handle, step.opened..step.size.min(recovered.labels.index.saturating_add(1)));
 
@@ -130,6 +147,8 @@ fn prepare_task_for(cx: &mut Change<'_>, step: StepHandle, recovered: &Recovered
     cx.state.task(handle).state == TaskState::Ready
 }
 
+/// Applies a recovered attempt's last report at its original time. Without one, the attempt counts as
+/// started.
 fn replay(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAttempt) {
     let started = AttemptUpdate::Started { at: cx.now, ports: Vec::new() };
     let update = recovered.update.clone().unwrap_or(started);
@@ -275,7 +294,8 @@ fn replay_marks(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) 
         let upstream = &spec.tasks[usize::from(upstream)];
         let mut task = upstream.name.clone();
 
-        // Within one mapped group, the attempt is evidence only for its own item.
+        // A mapped group runs its tasks once for each item of a list. If both tasks are in the same one, the
+        // attempt shows only that the upstream task was marked for this item.
         let outermost = |task| {
             spec.groups_of(task)
                 .filter(|group| spec.tasks[usize::from(group.entry)].count != Count::Single)
@@ -290,12 +310,14 @@ fn replay_marks(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) 
     }
 }
 
+/// Retries the run, reconstructing the user's `--from` arguments from the tasks that have run again.
 fn replay_retry(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) {
     // If a task that had already succeeded has a recovered attempt, it was either selected for the
     // retry or is downstream of a task that was.
     let record = cx.state.run(step.run);
     let steps = cx.state.task_steps(record);
-    // A plain retry also repeats single items in the successful arrays that follow a failure.
+    // A retry without `--from` reruns failed indexes, and also the same indexes of the arrays that follow
+    // them index by index. An attempt in such an array therefore does not show that all of it was selected.
     let is_plain = step.state == StepState::Failed;
     let names = steps
         .filter(|step| {
@@ -312,8 +334,8 @@ fn replay_retry(cx: &mut Change<'_>, step: &Step, recovered: &RecoveredAttempt) 
     let _ = runs::retry_run(cx, &RetryRun { run, from, current: false, downstream: false, repair: None });
 }
 
-/// Returns the positions of the tasks directly upstream of a step. A group stands for its failed tasks, and its entry for
-/// the tasks upstream of that.
+/// Returns the positions of the tasks directly upstream of a step. The entry and exit of a task group are
+/// synthetic steps, so each is replaced with the failed steps upstream of it.
 fn blocking_tasks(cx: &Change<'_>, step: &Step) -> BTreeSet<u16> {
     let mut pending = Vec::from_iter(runs::upstream_steps(cx.state, step));
     let mut found = BTreeSet::new();
@@ -330,7 +352,8 @@ fn blocking_tasks(cx: &Change<'_>, step: &Step) -> BTreeSet<u16> {
     found
 }
 
-/// Marks the run-scoped services as ready that must have been for this step to start. Nodes do not record that.
+/// Marks as ready the services of the run that this step had to wait for. Nodes do not record readiness, but
+/// the step could not have started without it.
 fn assume_services_ready(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttempt) {
     let run = cx.state.step(handle).run;
     let position = cx.state.step(handle).position;

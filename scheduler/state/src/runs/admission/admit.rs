@@ -1,5 +1,10 @@
 //! Acts on admission decisions: starts, skips or parks waiting runs, and wakes them when the state changes.
 //!
+//! Every run begins in the waiting state, and admission decides whether it may start. A run that may not is
+//! "parked" until something changes. Work items are queued pieces of work in the replicated state, which let
+//! a change wake many runs over several Raft log entries. Runs that lack only capacity wait in their job's
+//! queue, in the order of their logical dates (the scheduled times that they stand for).
+//!
 //! A parked run records the kind of change that it waits for ([`RunWait`]). Each such change enqueues work items,
 //! which evaluate [`crate::State::admission`] again:
 //!
@@ -108,7 +113,8 @@ fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, turn: Turn) {
         Admission::Wait(hold) => {
             park(cx, handle, hold.wait());
             if let Hold::Services(_) = hold {
-                // Too many changes can make room for each of them to wake the run.
+                // Many kinds of change can make room for the run's services. Poll every few seconds instead
+                // of waking the run from each of them.
                 cx.postpone(PostponedWork::Dispatch(job));
             }
             if was_queued && hold.wait() != RunWait::Queued {
@@ -163,7 +169,8 @@ pub(in crate::runs) fn wake_successors(cx: &mut Change<'_>, job: JobHandle, date
     cx.spend_on_reads(reads);
     let Some(next) = next else { return };
 
-    // Each set of inherited parameters has its own next date.
+    // Runs that inherit different parameters from upstream runs form separate sequences. The next run of this
+    // sequence need not be the job's next run, so wake all later ones.
     let spec = cx.state.spec(cx.state.job(job).spec);
     let may_inherit_params = spec.after.is_some() && !spec.params.is_empty();
     let last = if may_inherit_params { Timestamp::MAX } else { next };
@@ -224,6 +231,7 @@ pub(crate) fn apply_overlap_policy(
     let Some(schedule) = &spec.schedule else { return Ok(()) };
     let Some(limit) = spec.run_limit() else { return Ok(()) };
 
+    // `allowed` is the number of running or queued runs that the job may have, including the new one.
     let overlap = schedule.overlap;
     let allowed = match overlap {
         Overlap::AllowAll | Overlap::BufferAll => return Ok(()),
@@ -326,6 +334,8 @@ fn skip_run(cx: &mut Change<'_>, handle: RunHandle, reason: SkipReason) {
 /// started before a restore.
 pub(crate) fn start_run(cx: &mut Change<'_>, handle: RunHandle) {
     set_run_state(cx, handle, RunState::Active);
+
+    // Only admission needs the lists of upstream scheduled times, so free them.
     if let Some(&Interval { from, .. }) = cx.state.run(handle).interval.as_deref() {
         let interval = Interval { from, ..Interval::default() };
         set_interval(cx, handle, Some(interval));
@@ -335,7 +345,9 @@ pub(crate) fn start_run(cx: &mut Change<'_>, handle: RunHandle) {
     arm_run_timeout(cx, handle);
     hooks::begin_window(cx, handle);
 
-    // A run whose result was only marked executes nothing, so it does not displace another run's success.
+    // A starting run becomes the recorded result of its logical date, as not yet successful. The exception is
+    // a run that restarts only because a user has overridden a task's result. It has no steps to execute, and
+    // must not displace another run's success.
     if cx.state.run(handle).steps_open > 0 {
         record_run(cx, handle, false);
     }
@@ -369,7 +381,8 @@ fn start_step(cx: &mut Change<'_>, handle: StepHandle) {
     }
 }
 
-/// Gives a run that keeps an earlier version the semaphores of the latest one, because other jobs rely on those.
+/// Gives a run of an earlier job version the semaphores of the latest version. Semaphores are shared with
+/// other jobs, and would not protect them if an old run could start without acquiring them.
 fn adopt_latest_semaphores(cx: &mut Change<'_>, handle: RunHandle) {
     let own = cx.state.run(handle).spec;
     let latest = cx.state.job(cx.state.run(handle).job).spec;

@@ -1,4 +1,7 @@
 //! Describes why a run or a backfill is waiting, and what would let it continue.
+//!
+//! `berth why` shows these messages. They are not stored: each query repeats the admission check that decides
+//! whether the run may start, and describes the first obstacle (`Hold`) that it finds.
 
 use berth_types::job_spec::{RunLimit, Values};
 use berth_types::model::{BatchState, DateState, Interval, ParamsKey, Run, RunCause};
@@ -19,6 +22,7 @@ impl State {
     /// Explains why a waiting run has not started. Returns `None` if it is about to start or to be skipped.
     pub fn run_wait_reason(&self, run: &Run) -> Option<WaitReason> {
         let Admission::Wait(hold) = self.admission(run) else {
+            // Nothing holds this run itself, but the first run of its job's queue may be held.
             let head = queue_head(self, run).filter(|head| head.id != run.id)?;
             let what = format!("earlier run {} must start first: {}", head.id, self.run_wait_reason(head)?);
             return Some(WaitReason::Overlap { what });
@@ -93,6 +97,8 @@ impl State {
     }
 }
 
+/// Lists the dates for which a run still needs the upstream job at `position` in `after`, and suggests a
+/// remedy.
 fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String> {
     let after = required_upstream(state, run)?;
     let name = &after.jobs[position];
@@ -105,6 +111,7 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
             DateStatus::Missing => "no run",
             DateStatus::Unfinished(_) => "not finished",
             DateStatus::Failed(_) => "failed",
+            // A successful date is unmet if its data is out of date, or if a required task did not succeed.
             DateStatus::Succeeded if tasks.is_empty() => "stale",
             DateStatus::Succeeded => "the run succeeded without it",
         };

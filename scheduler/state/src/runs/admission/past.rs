@@ -1,4 +1,16 @@
 //! `depends_on_past`: a run waits for the previous logical date in its job's schedule and history (`docs/adr/0106`).
+//!
+//! A logical date is the scheduled time that a run stands for. A job's history holds an outcome (a run or a
+//! skip) for each recent date, and those up to `evicted_until` may have been dropped. Admission calls
+//! `past_hold`, which makes two checks:
+//!
+//! 1. `unmet_past_date`: the latest earlier date in the history must have succeeded. Dates that were skipped
+//!    on purpose are passed over, as are ad hoc dates, which are merely the time of a request.
+//! 2. `gap_hold`: the previous scheduled time must not be absent from the history. If a daily job has run for
+//!    March 1 and a user requests March 3, the first check passes, but this one waits for March 2.
+//!
+//! Runs that inherit parameters from an upstream run form one "sequence" for each set of values, so a failure
+//! for `region=eu` does not hold the next run for `region=us`.
 
 use berth_types::id::JobHandle;
 use berth_types::model::{Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState};
@@ -42,7 +54,8 @@ pub(super) fn past_hold(state: &State, run: &Run, reads: &mut usize) -> Option<H
 
 /// Holds a run if the previous scheduled time is not in its job's history yet.
 fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
-    // A job's own schedule records every time in order, and a date that has run before had its turn then.
+    // A scheduled run cannot jump ahead, because the schedule records every time in order. A retry or a rerun
+    // of a successful date adds no new date, and neither does a variant (a run with unusual parameters).
     if matches!(run.cause, RunCause::Schedule { .. })
         || run.retries.is_some()
         || is_variant(state, run)
@@ -57,13 +70,16 @@ fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
         return None;
     }
 
+    // The state machine cannot evaluate schedules, so the leader supplies the previous scheduled time.
     let Some(interval) = &run.interval else { return Some(Hold::Interval) };
     let previous = interval.previous.filter(|date| Some(*date) > state.job(run.job).evicted_until)?;
     if state.tables.outcomes().get(&(run.job, previous)).is_some() {
         return None;
     }
 
-    // The gap before a scheduled run is a pause, or the time before the job existed.
+    // The previous time has no outcome. That is a gap only if the job has an even earlier date, since its
+    // first run has nothing to wait for. If an upstream schedule caused this run, the time fell into a pause
+    // or before the job existed, so wait only if upstream runs for it are still on their way.
     let mut history = state.tables.outcomes().range((run.job, Timestamp(0))..(run.job, previous));
     let leaves_gap = run.cause.root() != RootCause::Schedule
         && history.any(|(_, outcome)| {
@@ -94,7 +110,10 @@ fn has_pending_upstream_run(state: &State, job: JobHandle, date: Timestamp) -> b
     has_recent_run
 }
 
-/// Returns the date in the job's history that a run has to wait for, or its own if that date is no longer known.
+/// Returns the earlier date that a run has to wait for, or `None` if there is none.
+///
+/// The run's own date is returned as a sentinel if its predecessor may have been evicted from the history and
+/// cannot be named. `describe_past` recognizes that case.
 fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timestamp> {
     let Run { job, logical_date, .. } = *run;
     let evicted = state.job(job).evicted_until.filter(|evicted| *evicted < logical_date);

@@ -1,7 +1,14 @@
 //! Bounds the memory and time that building one launch spec takes (`docs/adr/0075`).
 //!
+//! A launch spec is what the leader sends to a node to start a task: its command, environment and files, with
+//! all templates rendered.
+//!
 //! A template repeats its variables, so a small spec can expand to any size. The budget is therefore charged as
 //! the text grows, and rendering stops at the first charge that exceeds it.
+//!
+//! Both limits grow with the task's memory request. A task that requests 64 MiB may have a launch spec of 512
+//! KiB, and about a million units of work. The tasks of a gang are all placed in one log entry, so they also
+//! divide a common limit on work.
 
 use std::cell::Cell;
 

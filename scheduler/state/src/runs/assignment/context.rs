@@ -1,4 +1,15 @@
 //! Builds the launch spec for one attempt.
+//!
+//! An attempt is one execution of a task. Its launch spec is all that a node needs to start it: the command,
+//! environment, files and limits, with variables such as `${run.dir}` substituted. The spec is not stored.
+//! The state machine builds it at placement to detect errors, and the leader builds it again to send it. All
+//! rendering is charged to a `Budget`, because a small template can expand to any size.
+//!
+//! Two kinds of values are left open. Secrets stay as references, which the node fills in. Values from large
+//! output lists are in the blob store, which the state machine cannot read. They get placeholders, and
+//! `needs_inputs` tells the agent to request the complete spec from a server.
+//!
+//! Control tasks, such as approvals, run on the servers and have no attempt, but use the same templates.
 
 mod upstream;
 pub(in crate::runs) mod values;
@@ -256,6 +267,8 @@ impl<'a> LaunchContext<'a> {
         }
     }
 
+    /// Describes the run in enough detail to recreate it from the node's records after a restore from a
+    /// backup.
     fn origin(&self) -> RunOrigin {
         let Run { cause, logical_date, version, no_downstream, .. } = *self.run;
         let params = self.run.params.as_deref().cloned().unwrap_or_default();
@@ -440,7 +453,8 @@ impl<'a> LaunchContext<'a> {
         Ok(env)
     }
 
-    /// Returns the outcome of the tasks in the lists that precede this task's list.
+    /// Returns the run's result so far, for a cleanup task. A spec has the lists `tasks`, `on_failure` and
+    /// `finally`, and only the lists before this task's own are considered.
     fn outcome(&self) -> &'static str {
         let is_earlier = |step: &_| self.state.task_spec(self.state.step(*step)).role < self.spec.role;
         let earlier_steps = self.run.step_handles().filter(is_earlier);
@@ -499,7 +513,8 @@ impl<'a> LaunchContext<'a> {
 
     /// Substitutes every variable except secrets, whose values only the node receives.
     fn render_parts(&self, template: &Template, syntax: Syntax) -> Result<Vec<Part>, Error> {
-        // `text` is everything except the secrets, and `parts` holds a copy of it up to `copied`.
+        // The result alternates between text and secrets. Escaping a value depends on all the text before it,
+        // so `text` keeps growing across secrets, and `copied` is how much of it has been moved into `parts`.
         let mut text = String::new();
         let mut parts = Vec::new();
         let mut copied = 0;

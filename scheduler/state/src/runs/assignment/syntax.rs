@@ -1,4 +1,17 @@
 //! Substitutes data into strings that `berth-transfer` parses, so that a value cannot change their structure.
+//!
+//! `berth-transfer` is the helper program that copies data and calls remote APIs for a task. A template's
+//! literal text comes from the job's author, but parameters and task outputs can be any text. To prevent
+//! injection, `Syntax::escape` infers the context from the text rendered so far, and escapes or rejects the
+//! value:
+//!
+//! ```text
+//!   syntax    text before             value       result
+//!   Url       https://example.com?q=  a&b         a%26b
+//!   Url       https://example.com     .evil.org   rejected: changes the host
+//!   Body      {"name": "              a"b         a\"b
+//!   Location  (nothing)               pipe:sh     rejected: runs a command
+//! ```
 
 use berth_types::job_spec::Transfer;
 
@@ -65,7 +78,8 @@ fn escape_url(before: &str, value: &str) -> Result<String, &'static str> {
     let url = before.split_once(' ').map_or(before, |(_, url)| url.trim_start());
     let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
 
-    // A value at the start of the URL supplies the host on purpose.
+    // Until the first `/` after the scheme, the value becomes part of the host. A value at the very start of
+    // the URL is exempt, because the author then means it to supply the host.
     if !url.is_empty() && !after_scheme.contains('/') {
         // A dot after other text would turn `example.com` into a subdomain of another domain.
         let starts_label = url.ends_with(['/', '.', '@']);

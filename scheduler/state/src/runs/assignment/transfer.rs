@@ -1,5 +1,13 @@
 //! Renders the input files of the `berth-transfer` helper, which runs data transfers, wait tasks, SQL
 //! statements and remote jobs.
+//!
+//! These built-in tasks have no command of their own. The node starts the helper on a directory with a JSON
+//! document that describes the work, and one file for each connection (a named endpoint with credentials).
+//! The connection files are references to secrets, which the node fills in.
+//!
+//! The document also relates this attempt to the task's earlier ones. A retry after a failure continues the
+//! same work: it resumes the transfer, keeps the wait's deadline, or attaches to a remote job that is still
+//! running. A rerun after a success is new work.
 
 use berth_types::assignment::document::{
     self, Document, RemoteAttempt, RemoteText, Shard, SqlAttempt, Subject, TransferAttempt, Tree, Value,
@@ -48,6 +56,8 @@ impl LaunchContext<'_> {
 
     /// Returns the number of times that the whole step or this item was rerun. Retrying a failed task does not count.
     fn reruns(&self) -> u64 {
+        // Rerunning the whole step gives it new task records, and `previous_tasks` has an entry for each
+        // time. Rerunning one index reuses its record, and shows as an attempt that follows a completed one.
         let pairs = self.all_attempts().zip(self.all_attempts().skip(1));
         let repeats = pairs.filter(|(later, earlier)| later.task == earlier.task && is_complete(earlier));
         (self.step.previous_tasks().len() + repeats.count()) as u64
@@ -163,6 +173,7 @@ impl LaunchContext<'_> {
             options.merge(name, value.replace_texts(&mut render)?);
         }
 
+        // Attempts that share a remote job get the same key, so that a later one can find the job.
         let (first, submitted) = self.remote_job_history();
         let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.step.task(self.index)));
         let attempt = RemoteAttempt { key, inherited: first != self.number, submitted };

@@ -1,4 +1,9 @@
 //! `wait_for_run`: which logical date a task waits for, and why it still does (`docs/adr/0137`).
+//!
+//! A `wait_for_run` task succeeds once another job has succeeded for a logical date, the scheduled time that
+//! a run stands for. The task gives a day or a time, by default its own run's date, and that need not be on
+//! the other job's schedule. The leader therefore calls `resolve` when it starts the task. For a job that
+//! runs daily at 02:00, both "March 5" and "March 5, 06:00" become March 5, 02:00.
 
 use berth_types::command::ControlInput;
 use berth_types::id::JobHandle;
@@ -55,6 +60,8 @@ pub(super) fn resolve(
 
     let span = timetable.span(given, format_date);
     let date = if date_sources(state, job).is_empty() {
+        // No schedule determines the job's dates, so there is none to round to. The date of an ad hoc run is
+        // just the instant of its request, for which the other job would never have a run.
         if run.ad_hoc && matches!(given, DayOrTime::Time(_)) && follows_own_date(awaited) {
             return fail("it has no scheduled times, and this run has no date; set `date`, or use `--as-of`");
         }
@@ -78,6 +85,7 @@ pub(super) fn resolve(
         return fail("a run cannot wait for its own date");
     }
 
+    // A job's history is bounded. If the date's result may have been dropped, the task could wait forever.
     let may_be_evicted = state.job(job).evicted_until.is_some_and(|until| date <= until);
     if state.date_status(job, date) == DateStatus::Missing && may_be_evicted {
         return fail(&format!(

@@ -1,4 +1,15 @@
 //! Child runs. Results travel up and cancellations travel down through [`WorkItem::SyncChild`], so neither recurses.
+//!
+//! A `job` task starts a run of another job, its child, and waits for the result unless it is detached. When
+//! the child ends or the task must stop, a work item is queued, and `sync_child` then updates the other side.
+//!
+//! A parent keeps its semaphore permits while it waits, so starting a child can deadlock. `start_child` fails
+//! the task instead if a bounded search finds that:
+//!
+//! - The child needs a semaphore that the parent or a waiting ancestor holds.
+//! - The child has to run after the job of the parent or of a waiting ancestor.
+//! - There is a longer cycle. For example, run A holds `x` and its child needs `y`, while run B holds `y` and
+//!   its child needs `x`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,6 +85,7 @@ pub(super) fn start_child(
         request_run_with_id(cx, run, job, request);
     }
 
+    // A child that has already finished will not wake this task, so queue the update here.
     if !spec.detached && cx.state.run_result(run).is_some() {
         cx.enqueue_work(WorkItem::SyncChild(task));
     }
@@ -91,6 +103,9 @@ pub(crate) fn sync_child(cx: &mut Change<'_>, task: TaskHandle) {
 
     let result = cx.state.run_result(run);
     let unfinished_child = if result.is_none() { child } else { None };
+
+    // `stop` is set once the task has been told to stop. It holds the task's end reason, and how harshly to
+    // stop the child. A child that succeeds nevertheless makes the task succeed.
     match (unfinished_child, stop) {
         (Some(_), None) => {}
         (Some(child), Some((_, how))) => {
@@ -230,7 +245,8 @@ fn check_no_semaphore_cycle(
 
     let job = state.job(child);
     match search.blocked_by(job.tenant, state.spec(job.spec).all_semaphores(), 0) {
-        // A semaphore of an ancestor has its own message.
+        // A path of length 1 is a semaphore that an ancestor holds, which `check_semaphores_not_held`
+        // reports.
         Some(cycle) if cycle.len() > 1 => Err(format!(
             "it would deadlock: it {}; have the jobs acquire their semaphores in one order",
             cycle.join(", whose child run ")
@@ -245,6 +261,8 @@ fn check_no_deadlock(state: &State, parent: &Run, child: JobHandle, reads: &mut 
     let waiting: Vec<&Run> = with_waiting_ancestors(state, parent).collect();
     check_no_semaphore_cycle(state, &waiting, child, reads)?;
 
+    // Visit the child's job, and transitively the upstream jobs that have yet to succeed for the parent's
+    // date.
     let mut pending = vec![child];
     let mut seen = BTreeSet::new();
     let mut followed = 0;
@@ -318,7 +336,9 @@ fn check_semaphores_not_held(
 /// A depth-first search of the graph of runs that wait for child runs, which wait for permits, which runs hold.
 struct CycleSearch<'a> {
     state: &'a State,
-    /// The visited runs. Those that can never finish have the path from them to the start of the search.
+    /// The visited runs. `Some` means that the run cannot finish before the new child does, and holds the
+    /// chain of waits for the error message. The child's ancestors start out with an empty chain. `None`
+    /// means that no such chain was found, or that the run is still being visited.
     stuck: BTreeMap<RunId, Option<Vec<String>>>,
     reads: &'a mut usize,
 }
@@ -335,6 +355,8 @@ impl CycleSearch<'_> {
         for (name, permits) in needed {
             let mut available = state.total_permits(tenant, name);
             for (holder, held) in state.semaphore_holders(tenant, name) {
+                // Runs are listed first. The remaining holders are attempts, which never wait for a child
+                // run.
                 let Holder::Run(run) = holder else { break };
                 let run = state.run(run);
                 let Some(rest) = self.path_from(run, depth) else { continue };

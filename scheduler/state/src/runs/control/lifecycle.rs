@@ -2,6 +2,10 @@
 //!
 //! A control task goes through the same states as any other task, so steps, arrays and retries do not tell them apart.
 //! `StartControlTasks` takes the place of `Place`, and a [`ControlAttempt`] that of an attempt.
+//!
+//! The leader renders a ready task's input, such as an approval's message or a child run's parameters, and
+//! proposes it. `start_control_task` makes the task live and records its "subject", the thing that it waits
+//! for. A user's decision, the end of a run or a timer then leads to `end_control_task`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -63,6 +67,9 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
     let job_spec = Arc::clone(cx.state.spec(run.spec));
     let spec = &job_spec.tasks[usize::from(step.position)];
     let Some(control) = spec.control() else { return };
+
+    // The leader prepared this start from an earlier state. Ignore it if the run has been retried since, or
+    // if the task may no longer start.
     if run.times_retried() != start.retried
         || check_ready(cx, task, step).is_err()
         || cx.state.control_start_wait_reason(step).is_some()
@@ -71,8 +78,9 @@ fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlSta
     }
 
     if let Err(rejection) = store::check_overdraft(cx.state, cx.state.tenant_of_step(step)) {
-        // Waiting could deadlock, and failing tasks one by one would add a record for each. If the budget runs out, the
-        // leader proposes the remaining tasks again.
+        // The tenant is beyond its share of memory. Waiting for memory could deadlock, and failing the tasks
+        // one by one would add a record for each, so fail the whole step. If the log entry's budget runs out
+        // first, the leader proposes the remaining tasks again.
         sweep_step(cx, handle, &EndReason::StartFailed(rejection.to_string().into()));
         return;
     }
@@ -142,6 +150,8 @@ pub(crate) fn wake_window_waiters(cx: &mut Change<'_>, window: Window) {
         return;
     }
 
+    // A run writes the last window that has ended by its logical date, so the dates begin at the window's
+    // end.
     let grid = cx.state.grid(window.dataset);
     let mut from = grid.range(window.number).end;
     while let Some(&(other, date, _)) =
@@ -181,7 +191,8 @@ pub(in crate::runs) fn end_control_task(cx: &mut Change<'_>, task: TaskHandle, r
         cx.disarm(at, Timer::ControlTimeout(task));
     }
 
-    // Starting another child run would undo the cancellation of this one.
+    // If the child run was cancelled and this task did not ask for that, someone else did. Do not retry the
+    // task, because starting another child would undo the cancellation.
     let is_cancelled = attempt.stop().is_none()
         && matches!(attempt.child().and_then(|run| cx.state.run_result(run)), Some(EndReason::Cancelled(_)));
 

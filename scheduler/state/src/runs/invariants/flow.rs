@@ -1,4 +1,9 @@
 //! Invariants of per-item dependencies and tolerated failures.
+//!
+//! An array step can follow another item by item: its task 3 is `Blocked` until task 3 upstream has finished.
+//! Nothing polls blocked tasks, so a missed wakeup would hang the run. A failure is "tolerated" if
+//! `allow_failure` keeps it from failing the run. The property tests and the simulation run these checks
+//! after every command.
 
 use berth_types::id::StepHandle;
 use berth_types::model::{BlockedOn, RunState, Step, StepState, Task, TaskState, Timer, WorkItem};
@@ -57,7 +62,8 @@ fn is_stuck(state: &State, step: &Step, task: &Task) -> bool {
         return false;
     }
 
-    // The end of an upstream step also wakes the items that a sweep has failed in bulk.
+    // Stopping a step fails the items that a retry has yet to requeue all at once, without waking their
+    // downstream tasks. Those are woken when that step ends, so they are not stuck while it is unfinished.
     let is_swept = item_upstream_steps(state, step).any(|upstream| {
         !upstream.is_ended()
             && upstream.failed > 0

@@ -1,4 +1,9 @@
 //! Invariants for limits and guarantees.
+//!
+//! Tenants form a tree. A limit caps the usage of a tenant's whole subtree (`tree` in its account, as opposed
+//! to `own`). A guarantee is capacity that a tenant always gets on demand. Usage above it is borrowed, and
+//! may be preempted. The property tests and the simulation run these checks on the states before and after
+//! each command.
 
 use crate::State;
 use crate::cluster::Quota;
@@ -53,6 +58,8 @@ pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Che
     let steps: Vec<_> = victims.map(|attempt| after.step_of_attempt(*attempt)).collect();
 
     for tenant in steps.iter().map(|step| after.tenant_of_step(step)) {
+        // `left` is the tenant's balance once all stopping attempts are gone. Some victim must be too large
+        // for the unused part of the guarantee. A gang is preempted as a whole, so its tasks are added up.
         let left = after.quotas_after_stops().account(tenant).own.clone();
         let mut lost = steps.iter().filter(|step| after.tenant_of_step(step) == tenant);
         let borrowed = lost.any(|step| {
@@ -67,6 +74,8 @@ pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Che
     Ok(())
 }
 
+/// Checks that capacity is not leaked. A service's task keeps its place on a node while it is being restarted
+/// or replaced, so a step must not keep more places than it has tasks that are not running.
 pub(super) fn only_waiting_tasks_keep_capacity(state: &State) -> Check {
     for (handle, nodes) in state.tables.kept_capacity().iter() {
         let step = state.tables.steps().get(*handle).filter(|step| !step.is_ended());

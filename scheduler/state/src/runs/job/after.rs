@@ -1,4 +1,8 @@
 //! Validates job dependencies (`after`), and rejects changes to a job that would break the jobs that depend on it.
+//!
+//! A job can depend on another job of its tenant in two ways. A downstream job lists it in `after`, and runs
+//! after it. A caller has a task that starts it as a child run or waits for one of its runs. Both refer to it
+//! by name, so the checks go in both directions when a spec is submitted or a job is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +42,8 @@ pub(super) fn check_after(
     Ok(())
 }
 
-/// Returns the downstream jobs that need this job. An idle draft does not, and is validated again when it is applied.
+/// Returns the downstream jobs that a change to this job must not break. That excludes drafts (jobs that were
+/// tried but never applied) without unfinished runs, because they are validated again when they are applied.
 pub(in crate::runs) fn dependents_of(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
     state.downstream_of(job).filter(move |downstream| {
         !state.job(*downstream).draft || state.index.active_runs_of(*downstream).next().is_some()
@@ -72,7 +77,7 @@ fn callers_of(state: &State, job: JobHandle) -> impl Iterator<Item = &Job> {
 /// Rejects the deletion of a job that another job calls.
 pub(in crate::runs) fn check_not_called(state: &State, job: JobHandle) -> Result<(), Rejection> {
     let record = state.job(job);
-    // Between two instances, this was checked for their templates.
+    // If both jobs were derived from job templates, the same check of the templates has covered them.
     let caller = callers_of(state, job).find(|caller| caller.template.is_none() || record.template.is_none());
     let Some(caller) = caller else { return Ok(()) };
 

@@ -1,4 +1,11 @@
 //! The `PauseJob` and `DeleteJob` commands.
+//!
+//! A job is deleted in two stages, because its finished runs still refer to its record. `remove_job` frees
+//! the name, ends the triggers and shrinks the record to a tombstone. `purge_deleted_job` is called whenever
+//! a reference goes away, and removes the tombstone with the last one.
+//!
+//! A job template has a derived job in each child tenant. `sync_instances_later` passes a pause or deletion
+//! on to those, and does nothing for other jobs.
 
 use std::sync::Arc;
 
@@ -48,6 +55,8 @@ pub(crate) fn pause_job(
         ))),
         Some(request) => {
             suspend(cx, job, request);
+
+            // The pause is now the job's own, so resuming its template, if it has one, must not end it.
             update_template_link(cx, job, |link| link.inherited_pause = false);
             Ok(Reply::Done)
         }
@@ -175,7 +184,8 @@ fn shrink_deleted_job(cx: &mut Change<'_>, handle: JobHandle) {
     delete_versions(cx, handle);
     delete_outcomes(cx, handle);
 
-    // Only a poller is deleted while it has runs, and its spec is small.
+    // Keep the spec while the job has unfinished runs. That happens only to a poller (the companion job that
+    // watches for another job's trigger events), whose spec is small.
     if cx.state.index.active_runs_of(handle).next().is_some() {
         return;
     }

@@ -1,4 +1,8 @@
 //! Retains the versions that a job had before its current one (ADR 114).
+//!
+//! Users can inspect these versions and roll back to them. Each one uses its tenant's share of memory and
+//! keeps its uploaded files (blobs) from being deleted, so fewer are retained when the tenant runs short of
+//! either.
 
 use std::sync::Arc;
 
@@ -34,7 +38,8 @@ pub(super) fn current_version(state: &State, job: JobHandle) -> (u64, JobVersion
     let job = state.job(job);
     let spec = Arc::clone(state.spec(job.spec));
 
-    // The remark stays with a draft that is replaced, and disappears from one that is applied.
+    // A draft is a job that was run but never applied. The remark is added here rather than stored in the
+    // job, so it enters the history if the draft is replaced, and disappears if the draft is applied.
     let mut author = job.author.clone();
     if job.draft
         && let Some(author) = &mut author
@@ -66,7 +71,8 @@ pub(super) fn record_version(
     let author = Arc::new(Author { user: cx.actor.clone(), note });
     tables::jobs::update(cx.state, job, |job| job.author = Some(author));
 
-    // An instance's history is its template's, except that a restore needs the versions that nodes may report.
+    // A job that is derived from a template needs no history, because the template has it. The exception is a
+    // restored cluster that has not resumed yet, whose nodes may report attempts of earlier versions.
     let has_history = cx.state.job(job).template.is_none() || cx.state.is_frozen();
     if has_history {
         cluster::hold_upload(cx.state, BlobHolder::Version { job, version: number }, &version.spec);
@@ -105,7 +111,8 @@ fn trim_versions(cx: &mut Change<'_>, job: JobHandle) {
     let Job { tenant, spec, .. } = *cx.state.job(job);
     let mut count = earlier_versions(cx.state, job).count();
 
-    // A rollback does not evict its target, which a retry of the request has to find.
+    // Keep the versions that equal the current spec. After a rollback, one of them is its target, which must
+    // still exist if the client repeats the request.
     let evictable = earlier_versions(cx.state, job).filter(|(_, old)| old.spec != *cx.state.spec(spec));
     let evictable: Vec<u64> = evictable.map(|(number, _)| number).collect();
 
@@ -115,7 +122,8 @@ fn trim_versions(cx: &mut Change<'_>, job: JobHandle) {
             share.room < share.limit() / 4
         };
 
-        // Blobs are freed only later, so their share cannot tell when to stop.
+        // Deleting a version frees memory at once, so the loop can stop when there is enough. Its blobs are
+        // collected only later, so a shortage of blob space cuts the history to a fixed length instead.
         let limit = if is_low(SharedResource::Blobs) { 1 } else { EARLIER_VERSIONS_MAX };
         if count <= limit && !is_low(SharedResource::Memory) {
             break;

@@ -1,4 +1,14 @@
-//! Adds to a tenant's recent usage what it has kept from others, by running tasks or by reserving (`docs/adr/0171`).
+//! Charges tenants for the capacity that they have kept from other tenants (`docs/adr/0171`).
+//!
+//! Fair sharing by current usage alone ignores tenants' weights when only a few tasks fit, so placement also
+//! considers "recent usage", a decaying sum of resource-time. Capacity that nobody else wanted is free. A
+//! tenant is charged only if there is a rival: another tenant with a queued task that could have used the
+//! capacity. That applies to attempts, when they end, and to reservations, which hold capacity idle for a
+//! pending task.
+//!
+//! Tenants form a tree, and a `Party` is either a tenant's own jobs or its whole subtree. Suppose that A and
+//! B are children of P. If A keeps B waiting, A is charged but P's subtree is not, because the capacity would
+//! have stayed within it. If A keeps a tenant outside P waiting, P's subtree is charged too.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -72,7 +82,8 @@ fn idle_charges(state: &State) -> BTreeMap<TenantHandle, Vec<(Party, Resources)>
             continue;
         }
 
-        // One node stands for all, which bounds the work. It changes with each charge.
+        // To bound the work, look for rivals on only one of the nodes. A hash of the time picks it, so the
+        // choice varies between charges but is the same on every server.
         let sample = hash::checksum(&state.time().0).below(idle.nodes.len() as u64);
         let (node, free) = &idle.nodes[usize::try_from(sample).expect("the remainder is less than a length")];
         let parties = parties_to_charge(state, tenant, state.node(*node), |rival| {
@@ -132,7 +143,8 @@ fn parties_to_charge(
     let mut last_examined = None;
     let mut is_eligible = false;
     let mut could_run = |step: &Step| {
-        // A backlog usually consists of equal steps, which should not use up the budget.
+        // Consecutive queued steps usually have the same placement requirements (class). Reuse the last
+        // answer, so that they do not use up `bytes_left`.
         let class = state.step_class(step);
         if last_examined != Some(class) {
             last_examined = Some(class);
@@ -143,6 +155,9 @@ fn parties_to_charge(
 
     let quotas = &state.index.quotas;
     let mut parties: Vec<Party> = Vec::new();
+
+    // Examine a bounded number of rivals, starting after this tenant and wrapping around. The rival that is
+    // most distant in the tree decides, because its list of parties includes those of all nearer ones.
     let later = state.waiting_tenants(TenantHandle(tenant.0 + 1));
     let earlier = state.waiting_tenants(TenantHandle(0)).take_while(|rival| *rival < tenant);
     for rival in later.chain(earlier).take(RIVALS_EXAMINED) {
@@ -160,7 +175,8 @@ fn parties_to_charge(
     parties
 }
 
-/// Returns false if a node fails one of the constraints that the budget suffices for.
+/// Returns false if a node violates one of a class's constraints. Once `bytes_left` is used up, the remaining
+/// constraints are assumed to be met.
 fn may_meet(class: &RequestClass, node: &Node, bytes_left: &mut usize) -> bool {
     for constraint in &class.constraints {
         if *bytes_left == 0 {

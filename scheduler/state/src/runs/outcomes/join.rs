@@ -1,4 +1,24 @@
 //! Matches the runs of several jobs for one logical date, as a natural join on their parameters (`docs/adr/0180`).
+//!
+//! A job with `after` runs once its upstream jobs have succeeded for the same logical date (the scheduled
+//! time that a run stands for). It inherits their values for the parameters that it also declares. An
+//! upstream job can have several outcomes (recorded results) for one date, one for each set of values, so the
+//! downstream job gets a run for each combination that agrees on the shared parameters. If `report` runs
+//! after `sales` and `costs`:
+//!
+//! ```text
+//!   sales        costs                     report
+//!   region=eu    region=eu, plan=basic     region=eu, plan=basic
+//!                region=eu, plan=pro       region=eu, plan=pro
+//!   region=us    (no run yet)              region=us, not ready
+//! ```
+//!
+//! `join_by_date` starts from the upstream run that has just produced a result, the trigger, and adds one
+//! upstream job at a time. `input_of` goes the other way, from a waiting run to the outcome that it needs.
+//!
+//! A `ParamsKey` is the hash of a run's non-default values, and a date's `main` outcome is the one that
+//! stands for the date as a whole. Functions add their cost to `reads`, which bounds the work of a Raft log
+//! entry.
 
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
@@ -35,7 +55,9 @@ impl<'a> Arguments<'a> {
             return Arguments::of_run(state, state.run(run));
         }
 
-        // The defaults may have changed since, so values that only spelled them out are ignored.
+        // The run was compacted, so the job's current spec has to stand in for its own. Values that equaled
+        // the defaults at the time are dropped, because they would look like overrides if the defaults have
+        // changed.
         let given = if outcome.params_key == ParamsKey::DEFAULTS { None } else { outcome.params.as_deref() };
         Arguments { spec: state.spec(state.job(job).spec), given }
     }
@@ -110,7 +132,9 @@ pub(crate) fn join_by_date(
     let spec: &JobSpec = state.spec(record.spec);
     let date = trigger.logical_date;
 
-    // A job that lacks one of a variant's parameters would take its partial result for the whole.
+    // A variant is a run with other values than the job's automatic runs, such as a rerun for one customer.
+    // If `job` does not inherit all of those values, it would take the partial result for that of the whole
+    // date.
     let inherited = Arguments::of_run(state, trigger).key_of(&shared_params(state, spec, trigger.job));
     if inherited != params_key(state, trigger) && is_dated_variant(state, trigger) {
         return Some(Vec::new());
@@ -126,6 +150,9 @@ pub(crate) fn join_by_date(
         let tasks = after.tasks_of(name);
         let main = state.tables.outcomes().get(&(upstream, date));
         let has_defaults = main.is_none_or(|main| main.params_key == ParamsKey::DEFAULTS);
+
+        // With default values, fresh data is as good as a success, even if a run for another date has
+        // produced it.
         let is_ready = |outcome: Option<&Outcome>| {
             outcome.is_some_and(|outcome| has_succeeded(state, outcome, tasks))
                 || (tasks.is_empty() && has_defaults && outcome == main && is_done(state, upstream, date))

@@ -1,4 +1,17 @@
 //! Maintains the outcome of each logical date of a job, within a bound per job.
+//!
+//! A logical date is the scheduled time that a run stands for, and its outcome records its run or its skip.
+//! Outcomes outlast the records of runs, and tell backfills and downstream jobs which dates have succeeded.
+//!
+//! A date has one outcome for each set of parameter values (`ParamsKey`). The main one, in `outcomes`,
+//! "stands for the date", and the rest are in `other_outcomes`. `record_outcome` chooses it by these rules:
+//!
+//! 1. A variant, which has other values than the job's automatic runs, is never the main outcome.
+//! 2. A run with the default values takes precedence over runs with other values.
+//! 3. Otherwise the latest outcome wins, except that a success gives way to an unsuccessful or stale outcome.
+//!
+//! When a job has too many dates, the oldest is evicted. `Job::evicted_until` then records up to which date a
+//! missing outcome means "unknown" rather than "never ran".
 
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState};
@@ -18,12 +31,15 @@ use crate::{hooks, store};
 /// Number of outcomes that a job retains even if its tenant has used up its share of memory.
 const OUTCOMES_MIN: usize = 2;
 
-/// Makes a run the outcome of its logical date. An ad hoc date or a variant is recorded only if it links runs of several jobs.
+/// Makes a run the outcome of its logical date.
+///
+/// A variant or an ad hoc run (whose date is merely the time of its request) says nothing about a regular
+/// date. It is recorded only if an upstream job has triggered it, or if its job has downstream jobs.
 pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
     let run = cx.state.run(handle);
     let is_downstream = matches!(run.cause, RunCause::After(_));
     if is_downstream && run.params.is_some() {
-        // This pays for telling whether the run is a variant.
+        // `is_dated_variant` walks the upstream jobs of such a run, so charge that to the log entry's budget.
         let reads = ancestors(cx.state, run.job).count();
         cx.spend_on_reads(reads);
     }
@@ -219,7 +235,8 @@ fn promote_worst_outcome(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
     }
 }
 
-/// Keeps an outcome that does not stand for its date. If the job has too many, evicts one of its oldest other date.
+/// Stores an outcome in `other_outcomes`. If the job has too many there or its tenant is out of memory,
+/// evicts one from the oldest date other than `date`, or the new outcome itself if there is no other date.
 fn keep_other_outcome(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, outcome: Outcome) {
     let key = ((job, date), outcome.params_key);
     tables::other_outcomes::insert(cx.state, key, outcome);

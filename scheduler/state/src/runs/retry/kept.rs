@@ -1,5 +1,11 @@
 //! Finds the results that a retry keeps although something outside their task's definition has changed
 //! (`docs/adr/0196`). Only the user knows whether that matters, so the retry proceeds and names them.
+//!
+//! A retry can move a run to its job's current version while reusing the results of the tasks that succeeded.
+//! It is rejected if the definition of such a task has changed. But a task also depends on uploaded files,
+//! packages, the image behind a tag, and the jobs that it runs as children. If a user edits one file of an
+//! upload to fix `load`, the servers cannot tell whether the finished `extract` used that file too. Such
+//! results are recorded in the run, and `retry_warnings` reports them until they are discarded.
 
 use std::collections::BTreeSet;
 
@@ -109,7 +115,8 @@ fn has_new_child_job(state: &State, run: &Run, step: &Step, reads: &mut usize) -
     let Some(child) = state.task_spec(step).child_job() else { return false };
     let tenant = state.job(run.job).tenant;
 
-    // An array can have results from before the retry that last made it ready.
+    // `since` must not be later than the start of any kept child run. A retry resets a step's ready time
+    // while an array keeps its earlier successes, so an array uses the run's creation time.
     let since = if step.size == 1 { step.times.ready().unwrap_or(run.created) } else { run.created };
 
     let mut seen = BTreeSet::from([&child.name]);

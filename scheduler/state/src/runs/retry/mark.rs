@@ -1,6 +1,16 @@
 //! The `MarkTask` command: overrides the result of a finished task or item.
 //!
 //! Tasks that have run keep their results. Those downstream that never started are evaluated again.
+//!
+//! For example, in `extract -> load -> report`, `load` has failed and a user has loaded the data by hand.
+//! Marking `load` as succeeded lets `report` start. A step is one such task within a run, and an item is one
+//! index of a step that is an array. The exit of a group is a synthetic step that combines the results of its
+//! members.
+//!
+//! A mark is carried out as a retry. After setting the result, `revise_downstream` visits the affected steps
+//! in spec order, in which each comes after its upstream steps. A step can be affected in two ways. If it may
+//! now run, it gets a `StepAction` that discards its result. If it only ends differently, its result is
+//! rewritten in place and noted in `Changes`. Later steps take both into account.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,6 +64,8 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
     let message = format!("marked by {}: {}", cx.actor, request.note);
     let reason =
         if request.succeeded { EndReason::Succeeded } else { EndReason::PostconditionFailed(message.into()) };
+
+    // Find the steps that `fail_fast` has stopped before the mark removes the failure that shows it.
     let halted =
         if request.succeeded { halted_steps(cx.state, cx.state.step(step)) } else { BTreeSet::new() };
 
@@ -76,6 +88,8 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
     Ok(Reply::Done)
 }
 
+/// Rejects a mark of a group or an unfinished task, and one that changes nothing, bypasses an approval, or
+/// would pass off the unstarted items of a partly failed array as done.
 fn check_markable(
     cx: &Change<'_>,
     run: &Run,
@@ -96,7 +110,7 @@ fn check_markable(
         Some((index, _)) if index >= step.opened => {
             return Err(reject(run, &format!("`{name}` has not started; name the whole task")));
         }
-        // Only successful tasks are compacted.
+        // A missing record was compacted, which happens only to successful tasks.
         Some((_, None)) => request.succeeded,
         Some((_, Some(task))) => match &task.state {
             TaskState::Ended(reason) if request.succeeded => reason.is_success(),
@@ -170,6 +184,8 @@ fn revise_downstream(
 ) -> Result<Vec<StepAction>, Rejection> {
     let mut actions = vec![StepAction::Keep; run.steps.into()];
     let mut changes = Changes::from([(marked, item.map_or(Changed::WholeStep, Changed::Item))]);
+
+    // If the task has postconditions, downstream steps see its result through the step that checks them.
     let name = &cx.state.task_spec(cx.state.step(run.step(marked))).name;
     if let Some(check) = deciding_step(cx.state, run, name)
         && check != marked
@@ -178,6 +194,8 @@ fn revise_downstream(
     }
 
     let mut examined = 0;
+
+    // `fail_fast` in a group can also have stopped items in members that come before the marked one.
     let after_marked = marked + 1;
     let first_affected = halted.first().map_or(after_marked, |first| after_marked.min(*first));
     for position in first_affected..run.steps {
@@ -269,6 +287,7 @@ fn revise_exit(
         return Ok(StepAction::Keep);
     }
 
+    // The group has a result for each item. Find the finished items that the mark affects.
     let mut indexes = plan::retried_items(task, actions);
     indexes.extend(task.after.iter().filter_map(|at| changes.get(at)?.item()));
     let changes_all = task.after.iter().any(|at| changes_all_items(task, *at, actions, changes));
@@ -377,6 +396,8 @@ fn missing_approval<'a>(state: &'a State, step: &'a Step, item: Option<u32>) -> 
         return None;
     }
 
+    // Search upstream through the steps that did not run. A step that has run had the approvals that it
+    // needed, so the search ends there.
     let mut pending = vec![(step, item)];
     let mut seen = BTreeSet::new();
     while let Some((step, item)) = pending.pop() {

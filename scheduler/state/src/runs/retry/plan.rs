@@ -1,5 +1,25 @@
 //! Plans a retry: chooses the results to discard, without modifying the state. What starts afterwards is not decided here,
 //! but by the evaluator of a first run (`docs/adr/0135`).
+//!
+//! A step is one entry of the job's `tasks` within a run, identified by its position in the spec. An item is
+//! one index of a step that is an array. Each step comes after its upstream steps, so `step_actions` chooses
+//! all actions in one pass. Suppose that `load` follows the array `fetch` item by item, and item 3 of `fetch`
+//! has failed:
+//!
+//! ```text
+//!                      list ──> fetch ──> load ──> report
+//!   plain retry        Keep     Reopen    Reopen   Reset
+//!   --from fetch[5]    Keep     Items(5)  Items(5) Reset
+//!   --from fetch       Keep     Reset     Reset    Reset
+//! ```
+//!
+//! `Plan::complete` then adds the setup steps, which recreate what the run's cleanup has removed, and decides
+//! whether the run keeps its directory. A plan is rejected if it would discard a running task, or duplicate
+//! work such as appending rows without the user having asked for that.
+//!
+//! A task's "gate" is what decides whether it starts: its trigger rule, its `if` and its list of items. A
+//! "mark" is a result that a user has set by hand. A group has a synthetic entry step before its members and
+//! an exit after them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,11 +53,12 @@ const READS_PER_ITEM: usize = 16;
 pub(super) enum StepAction {
     /// No results are discarded.
     Keep,
-    /// Those of its failed tasks, and of its tasks whose item is retried in an upstream array. Only in a finished run.
+    /// Discards the failed tasks, and the items that are retried in an upstream array. They are found by a
+    /// scan that can span log entries. Only used in a finished run.
     Reopen,
-    /// Those of the tasks with these indexes.
+    /// Discards the results of the tasks with these indexes.
     Items(BTreeSet<u32>),
-    /// All of them, so that the step waits for its upstream steps again.
+    /// Discards all results, so that the step waits for its upstream steps again.
     Reset,
 }
 
@@ -123,7 +144,8 @@ impl Plan {
         Ok(Plan { actions, kept, setup, directory, spec, version, downstream: false, from_start: false })
     }
 
-    /// Returns the number of steps that have yet to report to the step at `position`.
+    /// Returns the number of upstream steps that the step at `position` has to wait for after the retry. Each
+    /// of them decrements the step's counter when it finishes.
     pub(super) fn waits_for(&self, state: &State, run: &Run, position: u16) -> u16 {
         // Setup steps go first, and hold all others.
         if self.setup.binary_search(&position).is_ok() {
@@ -288,7 +310,8 @@ fn step_actions(
     let selects_items = requests.values().flatten().any(Option::is_some);
     let failures = if selects_items { BTreeSet::new() } else { failures_to_retry(state, run) };
 
-    // Tasks that are still running could fail while a reopened step is being scanned.
+    // `Reopen` finds the failed tasks by a scan over several log entries. In a run that is in progress, more
+    // tasks could fail during that scan, so list the indexes now, as when the user has named them.
     let is_itemized = selects_items || run.state == RunState::Active;
 
     // A service that a failed task has used is repeated as a setup step, so its downstream steps keep their results.
@@ -308,6 +331,8 @@ fn step_actions(
     for (position, task) in (0u16..).zip(tasks) {
         let step = state.step(run.step(position));
         let request = requests.get(&position);
+
+        // `--from` covers the named step and everything downstream of it.
         let is_requested = request.is_some() || task.after.iter().any(|at| requested[usize::from(*at)]);
         requested.push(is_requested);
 
@@ -334,6 +359,8 @@ fn step_actions(
             && is_admitted
             && follows_retried_items(task, &actions);
 
+        // Start the step over if the user has named all of it, if its gate has changed and it has no results
+        // to lose, or if it is the entry of a group that has to be decided again before its members rerun.
         let must_reset = request.is_some_and(|request| request.contains(&None))
             || (versions.has_new_gate(position) && !has_results(state, step))
             || (reruns_members && !is_admitted);
@@ -362,6 +389,8 @@ fn step_actions(
             StepAction::Reset
         };
 
+        // A reset discards successes too. If the user has not asked for it, check that repeating them is
+        // harmless.
         let is_side_effect = (is_affected || !is_admitted) && !is_requested;
         if action == StepAction::Reset && is_side_effect && task.boundary().is_none() {
             check_may_repeat(run, step, task)?;
@@ -380,7 +409,8 @@ fn repeats_passed_items(
     actions: &[StepAction],
     repeating: &BTreeSet<u16>,
 ) -> bool {
-    // An item that was marked as failed has not been stopped here.
+    // Normally an item that fails upstream is failed or skipped here. If there are more failures upstream
+    // than that, some item has passed this step, for example before a user marked it as failed.
     if item_upstream_steps(state, step).any(|upstream| upstream.failed > step.failed + step.skipped) {
         return true;
     }
@@ -542,6 +572,9 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
     for step in failed().filter(|step| !is_tolerated(step)) {
         positions.insert(step.position);
         let task = state.task_spec(step);
+
+        // A rule such as `one_success` can be unmet although all failures upstream are tolerated. Retrying
+        // the step alone would change nothing, so retry its upstream steps too.
         let has_not_run = step.not_run > 0 || step.first_failure == Some(EndReason::UpstreamFailed);
         if has_not_run && !task.trigger.forbids_failure() {
             positions.extend(&task.after);
@@ -588,7 +621,9 @@ fn stops_retried_items(task: &TaskSpec, tasks: &[TaskSpec], actions: &[StepActio
 
 /// Returns true if single items that have passed a step can pass it again.
 fn can_repeat_items(state: &State, step: &Step, task: &TaskSpec) -> bool {
-    // A retry finds items by their failed records. Those that were abandoned without one must not have continued here.
+    // `Reopen` finds the items to repeat through their failed records upstream. If an upstream array was
+    // stopped early, its items from `opened` on have no record and would be missed. That is safe only if they
+    // never ran in this step either, which is checked for the first of them.
     let was_stopped = |index: u32| {
         if index >= step.opened {
             return true;

@@ -1,5 +1,10 @@
 //! Setup tasks: a retry first recreates what the run's `finally` tasks have removed.
 //!
+//! Suppose that a setup task creates a database, `load` and `report` use it, and a `finally` task drops it.
+//! If `report` has failed, retrying it alone would find no database. The retry therefore repeats the setup
+//! task, then `report`, and then the `finally` task, while `load` keeps its result. A step is one such task
+//! within a run.
+//!
 //! The setup steps are repeated one at a time, while [`Run::allows`] holds all other steps. Their results do not
 //! propagate through the graph, so downstream steps that have succeeded are kept.
 //!
@@ -36,8 +41,12 @@ pub(super) fn plan(
 ) -> Result<Vec<u16>, Rejection> {
     let is_needed = upstream_of_retried(state, run, tasks, actions);
     let mut setup = Vec::new();
+
+    // For each position, whether the step is a repeated setup step or is downstream of one.
     let mut is_affected = vec![false; tasks.len()];
 
+    // In a run that is in progress, nothing has been removed as long as all `finally` steps are still
+    // waiting.
     let mut finally = run.step_handles().zip(tasks).filter(|(_, task)| task.role == TaskRole::Finally);
     let has_cleaned_up = run.state != RunState::Active
         || finally.any(|(step, _)| state.step(step).state != StepState::Waiting);
@@ -63,6 +72,8 @@ pub(super) fn plan(
             )));
         }
 
+        // Repeat a step as setup if a retried task needs what it had set up, or if the previous retry did not
+        // get it done. A step that this retry reruns anyway goes through the graph as usual.
         if actions[at] == StepAction::Keep && ((is_needed[at] && is_torn_down) || is_pending(run, step)) {
             setup.push(position);
             is_affected[at] = true;

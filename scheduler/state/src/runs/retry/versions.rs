@@ -1,5 +1,10 @@
 //! Compares the version of a job that a run has with the one that its retry is to use, so that their results are never
 //! mixed silently.
+//!
+//! By default a retry uses the run's own version, and nothing here applies. A user who has fixed the job can
+//! ask for the current version instead. The run keeps its records, so both versions must have the same tasks
+//! and dependencies. A task whose result is reused must also do the same work in both. Giving it more memory
+//! is fine, but after a change to its command the user has to rerun it with `--from`.
 
 use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;

@@ -1,9 +1,23 @@
 //! Conditions, and arrays whose tasks become ready one by one (`docs/adr/0099`, `docs/adr/0136`).
 //!
+//! A step is one entry of a job's `tasks` within a run, and an item is one index of a step that is an array.
+//! Normally all items become ready when the step opens. They are decided separately if the step follows
+//! another array item by item, has `fail_fast`, or has an `if` that reads the item. Each then goes through
+//! these states:
+//!
 //! ```text
 //!   Blocked(Upstream) ── trigger rule met ──> Blocked(Condition) ── `if` is true ──> Ready
 //!          └── skipped or failed                     └── skipped or failed
 //! ```
+//!
+//! To "release" an item is to check whether it can leave `Blocked(Upstream)`, which is harmless if it cannot.
+//! Changes push the affected indexes onto `cx.to_release`, and `release_items` handles them later, so a long
+//! chain of steps does not recurse. The leader evaluates each `if`, and `resolve_conditions` applies its
+//! verdicts.
+//!
+//! Work beyond the budget of a Raft log entry continues in a later one. The exception is `cx.is_adopting`,
+//! the replay of attempts after a restore from a backup, where each attempt relies on the effects of the
+//! earlier ones.
 
 use std::ops::Range;
 
@@ -99,6 +113,8 @@ pub(super) fn apply_item_limits(cx: &mut Change<'_>, handle: StepHandle, reason:
         return;
     }
 
+    // Only the failure that crosses the limit stops the other items, so compare with the count before this
+    // one. Items that never ran because of an upstream failure (`not_run`) are not counted.
     let failed_before = step.failed.saturating_sub(step.not_run + 1);
     let is_own_failure = reason.is_failure() && *reason != EndReason::UpstreamFailed;
     let triggers_fail_fast = is_own_failure
@@ -174,7 +190,9 @@ pub(crate) fn release_items(cx: &mut Change<'_>, handle: StepHandle, indexes: Ra
         && !cx.is_adopting
         && let Some(other) = requeuing_step(cx, step, &mut reads)
     {
-        // The other step's timer may come after this one, and would then never get any budget.
+        // A retry is still requeuing the tasks of `other`, so results that these items depend on may yet be
+        // discarded. Try again later, and advance that retry meanwhile. Its own timer may be ordered after
+        // this step's, and would then never get any budget.
         if cx.state.may_run(cx.state.step(other)) {
             ready_failed_tasks(cx, other);
         }
@@ -190,7 +208,8 @@ pub(crate) fn release_items(cx: &mut Change<'_>, handle: StepHandle, indexes: Ra
 fn release_range(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
     let Some(step) = cx.state.tables.steps().get(handle) else { return };
 
-    // Without budget, nothing is released below.
+    // Finding the last item that the group's `max_parallel` admits takes a scan. Skip it if the budget is
+    // exhausted, because the loop then releases nothing. A group's own entry and exit steps are not limited.
     let is_limited = cx.state.task_spec(step).boundary().is_none() && (cx.has_budget() || cx.is_adopting);
     let last_admitted = if is_limited { cx.state.last_admitted_item(step) } else { None };
     let may_halt = has_failed_fast(cx.state, limiting_exit(cx.state, step).unwrap_or(step));
@@ -208,6 +227,8 @@ fn release_range(cx: &mut Change<'_>, handle: StepHandle, indexes: Range<u32>) {
             return cx.enqueue_work(rest);
         }
 
+        // Records are created in index order, and `opened` is the first index without one. If the tenant has
+        // no memory for the record, the rest of the step fails.
         if index == step.opened {
             let tenant = cx.state.tenant_of_step(step);
             if let Err(error) = store::check_share(cx.state, tenant, SharedResource::Memory, TASK_BYTES) {

@@ -1,4 +1,11 @@
 //! The parameters of a run: those that it inherits from upstream runs, and those that size its arrays.
+//!
+//! A run that an upstream job triggers inherits that run's explicit values for the parameters that both jobs
+//! declare. With several upstream jobs, the matching runs of the others are its "partners". They may have
+//! finished long ago and been compacted, so their values are kept in their outcomes, the recorded results of
+//! their dates.
+//!
+//! Costs are given in reads, the unit of the budget that bounds the work of one Raft log entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +44,8 @@ pub(crate) fn inherited_params(cx: &mut Change<'_>, request: &DownstreamRequest)
     Some(values)
 }
 
-/// Computes [`berth_types::model::Outcome::params`] for a finished run.
+/// Computes [`berth_types::model::Outcome::params`] for a finished run: the values that its downstream jobs
+/// may inherit later. Returns `None` if there are none.
 pub(in crate::runs) fn params_for_joins(cx: &mut Change<'_>, handle: RunHandle) -> Option<Arc<Values>> {
     let state = &*cx.state;
     let mut reads = 0;
@@ -61,7 +69,7 @@ pub(crate) fn inheritable<'a>(
     values: &'a Values,
     job: JobHandle,
 ) -> impl Iterator<Item = (&'a String, &'a String)> {
-    // Each trigger event belongs to exactly one run.
+    // The list of trigger events is never inherited, because each event belongs to exactly one run.
     let params = state.spec(state.job(job).spec).params.iter().filter(|param| param.name != EVENTS_PARAM);
     params.filter_map(|param| values.get_key_value(&param.name))
 }
@@ -71,7 +79,8 @@ pub(in crate::runs) fn value_reads(values: Option<&Values>) -> usize {
     values.map_or(0, bytes_of) / BYTES_PER_READ
 }
 
-/// Fails a step if its run has inherited a value that its own job does not accept. There was no request to reject.
+/// Fails a step if its run has inherited a value that its own job does not accept. A user's invalid value is
+/// rejected with the request, but a triggered run has no caller, so the error has to appear in the run.
 pub(super) fn check_inherited_params(state: &State, step: &Step) -> Result<(), EndReason> {
     let run = state.run(step.run);
     let Some(values) = inherited(run) else { return Ok(()) };
@@ -115,6 +124,7 @@ fn to_values<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Val
     last.into_iter().map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
+/// Returns a run's values if an upstream run has triggered it.
 fn inherited(run: &Run) -> Option<&Values> {
     run.upstream.and(run.params.as_deref())
 }

@@ -1,5 +1,14 @@
 //! The step lifecycle. A step opens when the results of its upstream steps satisfy its trigger rule, and its
 //! own result is propagated to its downstream steps.
+//!
+//! A step is one entry of a job's `tasks` within a run. It goes from `Waiting` to `Open`, where it gets one
+//! task for each array index, and ends when all of them have. It can also end without opening, for example if
+//! its trigger rule (such as `all_success`) is not met. The entry and exit of a group are steps that execute
+//! nothing.
+//!
+//! One step's end can end thousands downstream, so propagation does not recurse. `close_step` decrements each
+//! dependent's `waits_for` and pushes the candidates onto `cx.to_open`. `open_steps` works through that
+//! stack, and queues what exceeds the Raft log entry's work budget for a later entry.
 
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
@@ -34,7 +43,8 @@ const STEP_CHANGE_READS: usize = 16;
 pub(crate) fn open_steps(cx: &mut Change<'_>) {
     loop {
         if let Some(step) = cx.to_open.pop() {
-            // Adopting an attempt relies on the effects of those before it.
+            // After a restore, attempts are replayed in order, and each needs the steps that the earlier ones
+            // have opened. That cannot be put off to a later entry.
             if cx.has_budget() || cx.is_adopting {
                 open_if_ready(cx, step);
             } else {
@@ -78,7 +88,8 @@ fn open_if_ready(cx: &mut Change<'_>, handle: StepHandle) {
         return end_waiting_step(cx, handle, reason);
     }
 
-    // `open_output_readers` tries again when the source finishes.
+    // The rule can be met while a step whose outputs this one reads is unfinished. `open_output_readers`
+    // tries again when that step finishes.
     if cx.state.unfinished_sources(step).next().is_some() {
         return;
     }
@@ -113,6 +124,7 @@ pub(crate) fn open_step(cx: &mut Change<'_>, handle: StepHandle) {
     }
 }
 
+/// Opens a step with `size` tasks. This only reserves their handles, and their records are created later.
 pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32) {
     set_awaits_condition(cx, handle, false);
 
@@ -143,6 +155,8 @@ pub(crate) fn open_with_size(cx: &mut Change<'_>, handle: StepHandle, size: u32)
     close_if_done(cx, handle);
 }
 
+/// Returns the number of tasks that a step gets, or the reason why it fails instead. A wait task with nothing
+/// to wait for gets none, so that it succeeds without running.
 fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
     check_inherited_params(cx.state, step)?;
     match &cx.state.task_spec(step).count {
@@ -221,6 +235,8 @@ pub(in crate::runs) fn close_step(cx: &mut Change<'_>, handle: StepHandle, state
         // `on_failure` and `finally` wait until a service has stopped.
         update_dependents(cx, handle, |role| role != TaskRole::Main);
     }
+
+    // A service that became ready has unblocked the tasks that use it at that time.
     if !was_ready {
         unblock_downstream(cx, handle);
     }
@@ -328,6 +344,10 @@ fn update_dependents(cx: &mut Change<'_>, handle: StepHandle, includes: impl Fn(
         tables::steps::update(cx.state, dependent, |step| step.waits_for -= 1);
         let step = cx.state.step(dependent);
         let spec = cx.state.task_spec(step);
+
+        // A full evaluation reads all upstream steps, so skip it unless it could decide something. Before the
+        // last upstream step has finished, that takes item-by-item dependencies, a group's entry, a run with
+        // services, or a rule that this one result settles.
         let may_be_decided = step.waits_for == 0
             || !spec.flow.after_each.is_empty()
             || cx.state.task_spec(cx.state.step(handle)).is_entry()

@@ -3,6 +3,11 @@
 //! `stop_reason` is the only place that decides whether a step may continue. Opening a step, placing a
 //! task, retrying a task and sweeping a run all ask it. A step that outlasts a cancellation or the run's
 //! `timeout` gets a time limit of its own, so the run always finishes.
+//!
+//! A step is one entry of a spec's `tasks`, `on_failure` or `finally` within a run. Stopping is not
+//! immediate: `terminate_run` sets the state to `Cancelling`, and `sweep_run` "sweeps" the steps, which ends
+//! their waiting tasks and asks nodes to stop the running ones. The `finally` steps then clean up, provided
+//! that any task had started. The run ends with its last step, and `outcome_of` gives its result.
 
 use std::ops::Range;
 
@@ -104,6 +109,7 @@ pub(in crate::runs) fn terminate_run(
 
 /// Returns the reason why an unfinished step must stop or must not open, or `None` if it may run.
 pub(crate) fn stop_reason(cx: &Change<'_>, step: &Step) -> Option<EndReason> {
+    // The step is a service that the run no longer needs, so stopping is its normal end.
     if step.released {
         return Some(EndReason::Succeeded);
     }
@@ -167,8 +173,9 @@ fn sweep_steps(cx: &mut Change<'_>, handle: RunHandle) -> bool {
         // Ending the last step may delete the run's records.
         let Some(step) = cx.state.tables.steps().get(handle) else { return true };
 
-        // A waiting step that the run still allows is decided by its trigger rule first.
-        // An exit waits for its members to stop, so that the `finally` tasks after it do too.
+        // Leave two kinds of waiting steps alone. One that the run's state still allows may yet start in
+        // response to a failure, so its trigger rule decides. The exit step of a group waits until the
+        // members have stopped, so that the `finally` tasks after the group do not start too early.
         let awaits_members = cx.state.task_spec(step).is_exit() && step.waits_for > 0;
         let keeps_waiting = step.state == StepState::Waiting && (awaits_members || cx.state.may_run(step));
         if step.is_ended() || keeps_waiting {
@@ -249,7 +256,8 @@ pub(in crate::runs) fn outcome_of(
     let steps = steps.map(|step| state.step(step)).filter(|step| !state.is_tolerated(step));
     let failures = Vec::from_iter(steps.filter_map(|step| step.first_failure.as_ref()));
 
-    // With `fail_fast`, an earlier step can have items that a later step's failure has stopped.
+    // Report the first failure that is not just the consequence of another. That need not be the first in
+    // spec order, because with `fail_fast` a later step's failure also stops items of earlier steps.
     let cause = failures.iter().find(|failure| ***failure != EndReason::UpstreamFailed);
     let Some(&first) = cause.or(failures.first()) else { return EndReason::Succeeded };
 

@@ -1,4 +1,9 @@
 //! What happens to attempts and steps when their node is drained or lost.
+//!
+//! An attempt is one execution of a task. On a draining node, attempts are asked to stop, and end when the
+//! agent reports that they have. A lost node reports nothing, so the servers "abandon" its attempts by
+//! recording them as lost. Either way the tasks can run elsewhere, unless they need files of their run that
+//! only this node had.
 
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle};
 use berth_types::model::{RunState, Timer};
@@ -18,6 +23,8 @@ pub(crate) fn stop_attempts_on(cx: &mut Change<'_>, handle: NodeHandle) {
     let force = drain.is_some_and(|drain| drain.force && drain.deadline.is_some_and(|at| at <= cx.now));
 
     for attempt in attempts {
+        // Skip the attempts that an earlier call has handled. A forced drain also kills those that are
+        // already stopping gracefully.
         let is_pending = if force { !cx.state.is_killed(attempt) } else { may_stop(cx, attempt) };
         if !is_pending {
             continue;
@@ -62,6 +69,7 @@ pub(crate) fn abandon_attempts(
 /// Ends the steps of a run that need its run directory. Returns false if the Raft log entry's budget ran
 /// out first.
 pub(crate) fn end_steps_needing_files(cx: &mut Change<'_>, run: RunHandle, reason: &EndReason) -> bool {
+    // Go in reverse, so that each step gets `reason` instead of being marked as an upstream failure.
     for handle in cx.state.run(run).step_handles().rev() {
         let step = cx.state.step(handle);
         // A waiting run has files only if it was retried.

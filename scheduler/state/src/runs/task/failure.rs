@@ -1,5 +1,13 @@
 //! Handles attempts that may have failed because of their node: requeues the task a few times, then tries
 //! other nodes. A failed attempt never affects its node's health (`docs/adr/0085`).
+//!
+//! Such failures should not use up the task's retries, but the task may be the real cause, so each kind has a
+//! limit of its own. `next_task_state` calls one function for each kind:
+//!
+//! - `record_interrupted_start`: the agent restarted or was lost while it was starting the task.
+//! - `record_node_failure`: the node reports that the failure was its own.
+//! - `record_missing_dependency`: the node lacks the binary or image, or the previous kind has reached its
+//!   limit. All tasks of the array then avoid that node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,17 @@
 //! Gangs restart as a unit, and can time out while they wait for capacity (`docs/adr/0172`).
+//!
+//! A gang is a step (an array of tasks) whose tasks must all run at the same time. If one has to run again,
+//! `restart_gang` sets `restarting` and stops the others. Nothing is placed until all are ready, at which
+//! point `finish_restart` clears the flag.
+//!
+//! The hard part is deciding whether a failure uses up a retry. If the node of task 0 dies, task 1 may exit
+//! with a connection error before the servers notice the loss. So the decision takes two steps:
+//!
+//! 1. `defer_failure` requeues task 1 and adds its attempt to `uncounted`, the attempts that are exempt from
+//!    the retry limit. The gang begins to stop.
+//! 2. When all attempts have ended, `judge_failure` looks at their results. If one was lost with its node,
+//!    the restart is free. Otherwise the failure is counted after all, and fails the gang if no retry is
+//!    left.
 
 use berth_types::id::{AttemptHandle, StepHandle, TaskHandle};
 use berth_types::model::{AttemptState, Step, StepState, TaskState, Timer};
@@ -100,6 +113,8 @@ pub(super) fn judge_failure(cx: &mut Change<'_>, handle: StepHandle) {
     }
     let Some((task, reason)) = find_own_failure(cx.state, step) else { return };
 
+    // `count_failures` adds the failure being judged by itself, so take back the exemption only afterward. If
+    // a retry is left, `defer_failure` has already started the backoff.
     let next = apply_retry_policy(cx, task, reason);
     tables::tasks::update(cx.state, task, |task| task.uncounted -= 1);
     if matches!(next, TaskState::Ended(_)) {
@@ -126,7 +141,11 @@ fn find_own_failure(state: &State, step: &Step) -> Option<(TaskHandle, EndReason
     failure
 }
 
-/// If the step is a gang, stops its other tasks unless the attempt of this one has produced a result.
+/// Reacts to the end of an attempt, if its step is a gang. `next` is the state that the task is about to
+/// enter.
+///
+/// If the task will run again, the whole gang restarts. If it ends without its process having produced a
+/// result, the other tasks would wait for it forever, so a timer stops them.
 pub(super) fn on_member_ended(cx: &mut Change<'_>, handle: StepHandle, next: &TaskState) {
     let TaskState::Ended(reason) = next else { return restart_gang(cx, handle) };
     let is_abandoned =
@@ -190,6 +209,9 @@ pub(super) fn finish_restart(cx: &mut Change<'_>, handle: StepHandle) {
 pub(super) fn count_failures(state: &State, step: &Step) -> u32 {
     let tasks = state.index.open_tasks_of(step).map(|task| state.task(task));
     let counted: u32 = tasks.map(|task| task.attempts - task.uncounted).sum();
+
+    // The sum includes the current attempt of each live task. Remove those, and add the failure being
+    // recorded.
     counted.saturating_sub(step.live) + 1
 }
 
@@ -200,6 +222,7 @@ pub(in crate::runs) fn arm_gang_timeout(cx: &mut Change<'_>, step: StepHandle) {
     }
 }
 
+/// Fails a gang whose timeout has fired, if it has been waiting for placement since `timer` was armed.
 pub(crate) fn check_gang_timeout(cx: &mut Change<'_>, handle: StepHandle, timer: Timer) {
     if cx.state.queue_key(handle).is_none() || timer != gang_timer(cx, handle) {
         return;
@@ -210,6 +233,8 @@ pub(crate) fn check_gang_timeout(cx: &mut Change<'_>, handle: StepHandle, timer:
     }
 }
 
+/// Returns the timer for a gang's current wait. A placement or a retry changes the counts in it, so a timer
+/// from an earlier wait no longer compares equal, and is ignored.
 fn gang_timer(cx: &Change<'_>, handle: StepHandle) -> Timer {
     let step = cx.state.step(handle);
     Timer::GangTimeout {

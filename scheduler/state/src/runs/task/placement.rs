@@ -1,5 +1,14 @@
 //! The `Place` and `Reserve` commands: validates the planner's decisions, then creates attempts, reserves
 //! capacity or preempts attempts.
+//!
+//! The planner runs on the leader, and chooses nodes from a snapshot that may be outdated by the time its
+//! command is applied. Each placement is therefore checked again against the task, the node, semaphores and
+//! quotas. A rejected task stays queued for the next pass. An accepted one gets an attempt, and its launch
+//! spec (the rendered command, environment and files) is built as a trial, so that an error fails the attempt
+//! at once.
+//!
+//! A step is an array of tasks, and a gang is a step whose tasks are placed all or none. A reservation holds
+//! capacity on certain nodes for a step that does not fit yet, and may name attempts to preempt for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +51,9 @@ pub(crate) fn place_all(cx: &mut Change<'_>, placements: &[Placement]) -> Reply 
         let size = step.map_or(1, |step| cx.state.placed_together(step));
         let tasks = step.map(|step| step.task(0)..step.task(step.size));
         let is_of_step = |other: &&Placement| tasks.as_ref().is_some_and(|tasks| tasks.contains(&other.task));
+
+        // Count the leading placements of this step, up to `size`. Take at least one, so that the loop
+        // advances.
         let count = (1..=size).zip(rest.iter().take_while(is_of_step)).last().map_or(1, |(count, _)| count);
         let (together, later) = rest.split_at(count as usize);
 
@@ -76,7 +88,8 @@ pub(crate) fn place_all(cx: &mut Change<'_>, placements: &[Placement]) -> Reply 
 /// Applies a group of placements for one step atomically. `size` is the number of tasks that must be
 /// placed together. Returns the work that their launch specs took.
 fn place_together(cx: &mut Change<'_>, placements: &[Placement], size: u32) -> Result<usize, Rejection> {
-    // A placement that fails at once can finish a whole run. The next pass places the remaining tasks.
+    // An attempt that fails at once can finish a whole run, which is expensive, so placements respect the log
+    // entry's work budget. The next pass places the remaining tasks.
     if !cx.has_budget() {
         return Err(Rejection::NotReady);
     }
@@ -212,6 +225,8 @@ fn check_launch(cx: &mut Change<'_>, Placed { attempt, volume_failure }: Placed)
     work
 }
 
+/// Checks that a task may start now. Records are created in index order, so of the tasks that have none yet,
+/// only the one at `step.opened` may start.
 pub(in crate::runs) fn check_ready(
     cx: &Change<'_>,
     handle: TaskHandle,

@@ -1,4 +1,8 @@
 //! The `Report` command: applies an agent's status reports for its attempts.
+//!
+//! An agent numbers its reports consecutively, and resends each until it is acknowledged. The node's record
+//! holds the highest number applied, so each report takes effect exactly once. If that is 7, the batch 6, 7,
+//! 8 applies only 8, and the batch 9, 10 is rejected.
 
 use std::sync::Arc;
 
@@ -22,6 +26,9 @@ use crate::{cluster, hooks};
 pub(crate) fn apply_report(cx: &mut Change<'_>, report: NodeReport) -> Result<Reply, Rejection> {
     let unknown = || Rejection::UnknownNode(report.node.to_string());
     let node = cx.state.tables.nodes().get(report.node).ok_or_else(unknown)?;
+
+    // Reject reports from an earlier registration (epoch) or another agent (journal). The simulation can turn
+    // this check off, to prove that it detects the resulting bug.
     if !is_injected(Bug::UncheckedFence) && (node.epoch != report.epoch || node.journal != report.journal) {
         return Err(Rejection::StaleEpoch);
     }
@@ -39,6 +46,9 @@ pub(crate) fn apply_report(cx: &mut Change<'_>, report: NodeReport) -> Result<Re
         }
 
         up_to = attempt.sequence;
+
+        // After a restore from a backup, the attempt may still be waiting to be added to the state. The
+        // report is then stored with it, and applied later.
         if !hooks::update_recovered(cx, report.node, &attempt) {
             apply_attempt_report(cx, report.node, attempt);
         }

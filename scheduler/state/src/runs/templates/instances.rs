@@ -1,5 +1,10 @@
 //! Reconciles the instances of job templates (`docs/adr/0115`).
 //!
+//! A template is a job with `for_each_tenant`, and an instance is the copy of it that each child tenant runs.
+//! There can be thousands, so a queued work item updates one instance and then enqueues itself for the next.
+//! An instance is "blocked" if its update is rejected, for example because its tenant lacks a secret. That
+//! does not hold up the others, and a timer retries it.
+//!
 //! A change to a template visits all children of its tenant, and a change to a tenant visits all of its parent's
 //! templates. Each visit compares the current records, so visits can be repeated and reordered.
 
@@ -59,12 +64,15 @@ pub(crate) fn retry_instances(cx: &mut Change<'_>, tenant: TenantHandle) {
     }
 }
 
-/// Rounds up, so that all of a tenant's blocked instances share one timer.
+/// Returns the next multiple of `RETRY_INTERVAL`, so that all of a tenant's blocked instances share one
+/// timer.
 fn next_instance_retry(cx: &Change<'_>) -> Timestamp {
     Timestamp(cx.now.0 - cx.now.0 % RETRY_INTERVAL.0) + RETRY_INTERVAL
 }
 
-/// Visits one child. Passes over the same template merge in the queue when one catches up with another.
+/// Reconciles a template's instance in the first child at or after `from`, and enqueues the next child.
+///
+/// The queue is a set, so two passes over the same template merge when one catches up with the other.
 pub(crate) fn sync_template(
     cx: &mut Change<'_>,
     tenant: TenantHandle,
@@ -76,7 +84,7 @@ pub(crate) fn sync_template(
     cx.enqueue_work(WorkItem::SyncTemplate { tenant, name, from: TenantHandle(child.0 + 1) });
 }
 
-/// Visits one template.
+/// Reconciles the tenant's first instance whose name sorts after `after`, and enqueues the next.
 pub(crate) fn sync_tenant(cx: &mut Change<'_>, tenant: TenantHandle, after: &str) {
     let Some(name) = next_instance_name(cx.state, tenant, after) else { return };
     sync_instance(cx, tenant, &name);
@@ -136,7 +144,8 @@ fn register_instance(
 
     let bytes = match &spec {
         Ok(spec) => SpecRecord::memory_of(spec),
-        // Leave out the other tenants' values, which would make a pass over all tenants quadratic.
+        // Charge for the template instead, but without `for_each_tenant`. That has parameter values for all
+        // children, so measuring it for each child would be quadratic.
         Err(_) => SpecRecord::memory_of(&JobSpec { tenancy: Tenancy::Own, ..JobSpec::clone(&source) }),
     };
     cx.spend_on_reads(usize::try_from(bytes / SPEC_BYTES_PER_READ).unwrap_or(usize::MAX));
@@ -230,7 +239,8 @@ pub(crate) fn tenant_to_retry(state: &State, command: &Command) -> Option<Tenant
     state.tenant_named(tenant)
 }
 
-/// Does for an instance what the leader's admission does for a spec that a client submits.
+/// Checks that the tenant has the secrets, connections and semaphores that an instance uses. The leader
+/// checks that for a client's spec before proposing it, but instances are created inside the state machine.
 fn check_references(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
     let secret = state.missing_secret(tenant, spec).map(|(_, name)| name);
     let missing = match &secret {

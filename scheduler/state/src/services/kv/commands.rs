@@ -2,6 +2,10 @@
 //!
 //! A lock is lost in only three ways: its holder gives it up, its node reports that the holder has exited, or its
 //! session expires. An attempt that is abandoned on a lost node may still be running, so it keeps its sessions.
+//!
+//! The model is Consul's: an instance of a service creates a session, and locks a key by writing it with
+//! `Acquire`. A session belongs to the attempt (one execution on a node) that created it. A failed
+//! compare-and-set or a lock that is taken is an ordinary `KvOutcome`, not a rejection.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, JobHandle, SessionId};
@@ -20,7 +24,8 @@ use crate::services::tables;
 use crate::store::Change;
 use crate::{State, runs, store};
 
-/// The instance that has sent a write.
+/// The instance that has sent a write. `requested_ms` is when it did so, on its node's boot clock, which
+/// orders the instance's requests even if they reach the log out of order.
 #[derive(Clone, Copy)]
 struct Caller {
     job: JobHandle,
@@ -91,6 +96,9 @@ fn put_key(cx: &mut Change<'_>, caller: Caller, put: Put) -> Result<KvOutcome, R
 
     let is_own = |id| cx.state.own_session(job, attempt, id).is_some();
     let is_free = holder.is_none() || is_injected(Bug::LockWithoutCompare);
+
+    // Evaluate the condition, and determine which session holds the key after the write. A missing key has
+    // revision 0, so `Cas(0)` means "create only".
     let session = match put.condition {
         None => holder,
         Some(PutCondition::Cas(expected)) if expected == modified => holder,
@@ -162,8 +170,10 @@ pub(crate) fn end_sessions_of(cx: &mut Change<'_>, attempt: AttemptHandle) {
     }
 }
 
-/// Frees what a deleted service has left, unless that is both keys and volumes. The keys of a replicated database say
-/// which volume is current, so they must last as long as any volume does (ADR 148).
+/// Ends a deleted service's sessions, deletes its keys, and gives up its ownership of volumes.
+///
+/// If the service has both keys and volumes, it keeps both. A replicated database records in its keys which
+/// volume has the current data, so the keys must last as long as any of the volumes (ADR 148).
 pub(crate) fn release_service_data(cx: &mut Change<'_>, job: JobHandle) {
     end_sessions(cx, job, |_, _| true);
 
@@ -209,8 +219,11 @@ fn keys_with_prefix(cx: &Change<'_>, job: JobHandle, prefix: &str) -> Vec<String
     cx.state.tables.keys_of(job, prefix).map(|(key, _)| key.to_owned()).collect()
 }
 
-/// Checks that a write may free a lock of its own session. If it was delayed until after the instance had
-/// acquired the lock again, it would let another instance lead while this one is not fenced.
+/// Rejects a request to free a lock if the same session has acquired a lock since the request was sent.
+///
+/// Suppose an instance sends a release at time 100, which is delayed, and then an acquire at time 200, which
+/// succeeds. Applying the release now would let another instance take the lock while this one believes it
+/// leads.
 fn check_not_overtaken(cx: &Change<'_>, caller: Caller, id: SessionId) -> Result<(), Rejection> {
     let session = cx.state.tables.sessions().get(&(caller.job, id));
     if session.is_some_and(|session| session.acquired_ms > caller.requested_ms) {
@@ -236,11 +249,13 @@ fn check_key_space(cx: &Change<'_>, job: JobHandle, bytes: u64) -> Result<(), Re
         return Err(Rejection::Full { what, limit: SPACE_BYTES_MAX });
     }
 
-    // A share that the tenant's jobs have filled must not block the failover of its database.
+    // Allow the tenant to exceed its share of memory somewhat. A failover needs to write a session and a key,
+    // and must work even if the tenant's jobs have filled the share.
     store::check_overdraft(cx.state, cx.state.job(job).tenant)
 }
 
-/// Changes a service's sessions or keys, charges for that, and follows a change of its leader.
+/// Applies a change to a service's sessions or keys, and records the new leader if the leader's lock has
+/// moved. Each revision that the change allocates is charged to the log entry's work budget.
 fn change_key_space<T>(cx: &mut Change<'_>, job: JobHandle, change: impl FnOnce(&mut State) -> T) -> T {
     let revision = kv_revision(cx.state);
     let result = change(cx.state);

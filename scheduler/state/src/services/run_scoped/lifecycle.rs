@@ -4,6 +4,14 @@
 //!   open ── all tasks ready ──> its users may start ── no user left ──> released ──> succeeded
 //!     └──────────────────────────────┴── crash loop or stall ──> its users are stopped ──> failed
 //! ```
+//!
+//! A run-scoped service, such as a test database, is a step of a run that serves other steps, its users. It
+//! does not finish by itself. Once no unfinished step uses it, it is released: its tasks are stopped and
+//! count as successful. `sync_services` makes these transitions. To sweep a run or a step is to stop those of
+//! its tasks that should no longer run.
+//!
+//! A run stalls if its services hold resources while none of its other tasks can be placed. `check_stall`
+//! polls for that, and keeps its state in the timer that it arms.
 
 use berth_types::id::{RunHandle, StepHandle, TaskHandle};
 use berth_types::model::{Run, RunState, Step, StepState, Task, TaskState, Timer, WorkItem};
@@ -45,7 +53,8 @@ pub(crate) fn sync_services(cx: &mut Change<'_>, handle: RunHandle) {
     let mut used = services.used_by(users.map(|step| step.position));
     let mut must_sweep = false;
 
-    // Go in reverse, so that a service outlives the services that use it.
+    // Services can use other services. Visit the dependent ones first: each that has not ended adds its
+    // dependencies to `used`, so that they are released only after it.
     for &position in services.positions().iter().rev() {
         let Some(service) = active_run(cx, handle).map(|run| run.step(position)) else { return };
         let step = cx.state.step(service);
@@ -115,8 +124,11 @@ fn arm_stall_check(cx: &mut Change<'_>, run: RunHandle, progress: u32, checks: u
     cx.arm(due, Timer::ServiceStall { run, progress, checks });
 }
 
-/// Fails a run's services if, for the whole stall timeout, nothing else of the run was running and a step was waiting
-/// for placement. The last `checks` checks found that, with the progress `before`.
+/// Fails a run's services if, for the whole stall timeout, only services were running and a step was waiting
+/// for placement. Otherwise arms the next check.
+///
+/// `checks` is the number of consecutive earlier checks that found the run stalled, and `before` is the
+/// progress counter that the last check saw.
 pub(crate) fn check_stall(cx: &mut Change<'_>, handle: RunHandle, before: u32, checks: u32) {
     runs::spend_on_steps(cx, handle);
     let Some(run) = active_run(cx, handle) else { return };
@@ -128,7 +140,8 @@ pub(crate) fn check_stall(cx: &mut Change<'_>, handle: RunHandle, before: u32, c
         return;
     }
 
-    // Short tasks can come and go between two checks.
+    // A short task can start and finish between two checks, so an idle run may still be making progress. This
+    // counter changes with each attempt and each retry of the run, which restarts the timeout.
     let progress = tasks.iter().map(|step| step.attempts).fold(run.times_retried(), u32::wrapping_add);
     let is_idle = tasks.iter().all(|step| step.live == 0) && services.iter().any(|step| step.live > 0);
     if !is_idle || cx.state.is_frozen() {

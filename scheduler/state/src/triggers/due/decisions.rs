@@ -1,4 +1,13 @@
 //! Applies the catch-up policy to one schedule: decides which due times run and which are skipped as missed.
+//!
+//! Several times can be due at once, for example after an outage. If an hourly schedule last fired at 09:00
+//! and it is now 12:30, `missed: latest` yields two decisions: skip the two times up to 11:00, and run 12:00.
+//! `missed: all` runs all three, and `missed: skip` runs a time only if it has just passed.
+//!
+//! Calendars only search forward, so `decide` slides a queue of candidate runs over the due times. A
+//! candidate that is too old, or is displaced by a newer one, joins a single skipped range.
+//!
+//! A business-day rule can move a run's start to another day. Its logical date remains the scheduled time.
 
 use std::collections::VecDeque;
 
@@ -107,6 +116,8 @@ impl Evaluator<'_> {
         let now = self.now;
         let rule = schedule.catch_up;
         let spent_before = self.spent;
+
+        // The policy comes down to how many of the newest times may run, and how old they may be.
         let (runs_max, window) = match rule.missed {
             Missed::Skip => (1, rule.window.or(Some(MISFIRE_GRACE))),
             Missed::Latest => (1, rule.window),
@@ -135,13 +146,14 @@ impl Evaluator<'_> {
                 break;
             }
 
-            // A schedule that needs a whole budget to find this few times cannot look far enough ahead to tell
-            // which are the newest, so those that it has found run.
+            // This schedule has used a whole command's evaluations without even filling the queue. It is too
+            // expensive to search for the newest times, so run those that were found.
             if (1..runs_max).contains(&runs.len()) && self.spent - spent_before >= EVALUATIONS_MAX {
                 break;
             }
 
-            // Any number of times can have moved to one day.
+            // Times that were moved to the same start, or to a future one, do not displace each other, so the
+            // queue can outgrow `runs_max`. Stop once it has more than this call can return.
             if runs.len() > runs_max.max(max) {
                 break;
             }
@@ -170,6 +182,7 @@ impl Evaluator<'_> {
         });
         let mut decisions: Vec<FireDecision> = skip.into_iter().chain(runs).collect();
 
+        // If there are too many decisions, the first one that is cut off becomes the next due time.
         next = decisions.get(max).copied().or(next);
         decisions.truncate(max);
         (decisions, next.map(FireDecision::due))
@@ -210,7 +223,8 @@ fn is_missed(run: &FireDecision, oldest: Timestamp, updated: Timestamp) -> bool 
         return true;
     }
 
-    // An earlier version of the job may have had its own run for a time that was moved back.
+    // The start was moved to an earlier day, and precedes the last edit of the job. The previous version of
+    // the job may have run then already, so do not catch up on it.
     let was_moved_back = start(run) < run.logical_date;
     was_moved_back && start(run) <= updated
 }

@@ -1,7 +1,12 @@
-//! Computes the interval of a run with `join: window`: the scheduled times of its upstream jobs between the
-//! previous scheduled time of its own job and its logical date. For `depends_on_past`, it has the previous date.
+//! Computes which scheduled times a waiting run depends on. The leader proposes the results as a command.
 //!
-//! The interval depends only on the schedules and their history, so it is the same whatever requested the run.
+//! With `join: window`, a run waits for the runs of its upstream jobs in its interval: after the previous
+//! scheduled time of its own job, up to and including its logical date (the scheduled time that it stands
+//! for). For a daily job after an hourly one, the run for Tuesday 00:00 waits for the 24 times from Monday
+//! 01:00 to Tuesday 00:00. With `depends_on_past`, the result also names the job's own previous time.
+//!
+//! The interval depends only on the schedules and their history, so it is the same whatever requested the
+//! run. It overflows, and lists no times, if they are too many or too expensive to compute.
 
 use berth_types::command::RunInterval;
 use berth_types::id::RunHandle;
@@ -94,7 +99,8 @@ fn interval_of(state: &State, calendar: &mut LimitedCalendar<'_>, run: &Run) -> 
         return None;
     }
 
-    // A date between two scheduled times also covers the last complete interval before it.
+    // Round the date down to a scheduled time, and go back one more. For a daily schedule at midnight, a run
+    // for Tuesday 10:00 thus covers everything after Monday 00:00.
     let end = own.last_before(calendar, until + Millis(1)).unwrap_or(until);
     let from = own.last_before(calendar, end).unwrap_or_else(|| {
         // Without an earlier time, assume that the interval is as long as the next one.
@@ -122,6 +128,8 @@ fn interval_of(state: &State, calendar: &mut LimitedCalendar<'_>, run: &Run) -> 
                 of_job.truncate(fired + remaining as usize);
             }
 
+            // If the upstream job was edited, wait for the dates that it really ran for, and not for past
+            // times that only its new schedule produces.
             if of_job.len() < room {
                 of_job = timetable.with_former_times(from + Millis(1)..=until, of_job);
                 of_job.truncate(room);

@@ -3,6 +3,14 @@
 //!
 //! Each time follows the schedule and the time zone that were in force then. A job's first schedule also covers the time
 //! before the job existed. `apply` never calls this module, because members may have different time zone data.
+//!
+//! A run's logical date is the scheduled time that it stands for. If a user asks for March 3 of a job that
+//! runs daily at 02:00, the run must get March 3 at 02:00, or it would not count as that day's run.
+//!
+//! A timetable has one `Source` for each scheduled job that determines these times: the job itself, or the
+//! jobs upstream of it. Its times are those that all sources share. A source is a sequence of `Period`s, one
+//! for each schedule that its job has had. An outcome is the recorded run or skip of one logical date. A
+//! former time is a date under which a day has run, but which the timetable no longer produces after an edit.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -229,6 +237,8 @@ impl<'a> Timetable<'a> {
             return Err(Error::Unevaluable);
         }
 
+        // Match each time with the nearest former date on the same local day, or else with a run that was
+        // requested for that day while the job had no schedule.
         let mut former_days: BTreeMap<Timestamp, Timestamp> = BTreeMap::new();
         for time in unused {
             // Converting a time to a day costs far more than the lookups.
@@ -314,8 +324,12 @@ impl<'a> Timetable<'a> {
         self.state.tables().outcomes().get(&(self.job, date))
     }
 
-    /// If the job's last edit has moved the only time of that day, returns the day and the number of times that it has as a
-    /// result.
+    /// Detects an edit that has moved a daily time, and returns the day of the edit and how many times that
+    /// day has.
+    ///
+    /// An edit at noon from 09:00 to 15:00 gives that day two times, and the opposite edit gives it none.
+    /// Returns `None` unless the job's last edit replaced its schedule, and both schedules have exactly one
+    /// time on that day.
     pub fn day_of_move(
         &self,
         calendar: &mut dyn Calendar,
@@ -423,6 +437,8 @@ impl<'a> Timetable<'a> {
                 return None;
             }
 
+            // A shared time cannot be later than the earliest of the sources' previous times, so continue
+            // from there.
             let earliest = *times.iter().min()?;
             if times.iter().all(|time| *time == earliest) {
                 return Some(earliest);
@@ -457,6 +473,8 @@ impl<'a> Timetable<'a> {
         let periods = self.sources.iter().take(1).flat_map(|source| &source.periods);
         let mut start = Timestamp(0);
 
+        // Each period may have another time zone. Use the first period that has not ended by the resulting
+        // instant.
         for end in periods.map(|period| period.until).chain([Timestamp::MAX]) {
             let instant = instant_in(&self.zone_at(end - Millis(1)), local, format_date);
             if instant <= end {
@@ -557,7 +575,9 @@ fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Times
 
     let shifts = (0..=OFFSET_AHEAD_MAX_MS + OFFSET_BEHIND_MAX_MS).step_by(OFFSET_STEP_MS);
     let mut times = shifts.map(|shift| local + Millis(shift) - Millis(OFFSET_AHEAD_MAX_MS));
-    // A clock that goes back rules out a binary search.
+
+    // Try every possible UTC offset, earliest instant first. A binary search would not work, because local
+    // time goes backward when daylight saving time ends.
     times.find(|time| wall_clock(zone, *time, format_date) >= Some(local)).unwrap_or(local)
 }
 
@@ -620,6 +640,8 @@ fn previous_time(
         std::iter::successors(Some(1_000u64), |span| (*span < until.0).then(|| span.saturating_mul(2)));
     let mut found = spans.map(|span| until - Millis(span)).find_map(&mut first_after)?;
 
+    // `found` is always a scheduled time, and there is none between `empty_after` and `until`. Each round at
+    // least halves the gap between the two, until no time follows `found`.
     let mut empty_after = until;
     while let Some(later) = first_after(found) {
         let middle = Timestamp(later.0.midpoint(empty_after.0));

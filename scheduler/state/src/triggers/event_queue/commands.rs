@@ -2,6 +2,14 @@
 //!
 //! An event is committed to the log before it is acknowledged, and the Raft log entry that creates a run also
 //! marks its events as consumed. Each event is therefore delivered to exactly one run (`docs/adr/0046`).
+//!
+//! Events come from `Emit` or from a poller, a companion job that lists files or reads a message queue and
+//! reports its findings as outputs. Each subscribing job has a queue of consecutively numbered events:
+//!
+//! ```text
+//!   first .. first_waiting   consumed, but retained so that a repeated ID is recognized
+//!   first_waiting .. next    pending; `start_event_run` passes a batch of them to one run
+//! ```
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -138,6 +146,11 @@ fn enqueue_messages(cx: &mut Change<'_>, job: JobHandle, queue: &str, outputs: &
     tables::poller_checkpoints::insert(cx.state, job, Arc::new(checkpoint.clone()));
 }
 
+/// Adds an event for each new file that a poll has found, up to `capacity`, and forgets the files that are
+/// gone.
+///
+/// The output `file` has lines of the form `HASH URI`, and `gone` has hashes. A file that does not fit is not
+/// remembered as known, so the next poll reports it again.
 fn enqueue_files(
     cx: &mut Change<'_>,
     job: JobHandle,
@@ -194,8 +207,10 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
     let id = run_id(cx.state, job, request.cause, request.logical_date);
 
     let events = || cx.state.trigger_events(job, batch.numbers.clone());
-    // A restored cluster may already have recovered this run from an agent. In that case, the run did not
-    // receive the events that arrived after the backup.
+
+    // After a restore, this run may exist already, recovered from an agent. It is not known to have received
+    // the events that arrived after the backup, so those (`later`) stay pending. The first event determines
+    // the run's ID, and is always consumed.
     let until = match cx.state.restore() {
         Some(restore) if cx.state.has_run(id) => restore.as_of,
         Some(_) | None => Timestamp::MAX,

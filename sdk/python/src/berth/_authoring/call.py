@@ -1,4 +1,17 @@
-"""Encodes one call of a task function. Placeholders become references to the task's input files."""
+"""Encodes one call of a task function, so that a node can carry it out later.
+
+While a job function is recorded, an argument may be a placeholder for something that exists only at run time,
+such as a parameter or another task's result. Each placeholder becomes an input file of the task, which is
+filled in at run time, and a tagged reference to that file. `_runtime.Files` resolves the references:
+
+    {"$result": [name, is_optional]}               the result of one task
+    {"$results": name}                             the results of a mapped task, as a list
+    {"$text": file}                                a rendered template, such as "${params.day}"
+    {"$parse": [kind, text]}                       that text, converted to a type such as a date
+    {"$select": [value, path, label, is_optional]} a part of a value, as in `result["rows"]`
+
+For `load(extract())`, the arguments of `load` are `[{"$result": ["extract", false]}]`.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +50,7 @@ class Call(Encoder):
         self._has_warned = False
 
     def bind(self, args: Sequence[object], kwargs: dict[str, Any]) -> None:
+        """Checks the arguments against the function's signature, and encodes them into `message`."""
         # A decorator may supply arguments, so only the outermost signature counts.
         signature = signature_of(self.function, follow_wrapped=False)
         try:
@@ -48,6 +62,8 @@ class Call(Encoder):
         if (context := signature.parameters.get("context")) and context.kind is context.VAR_KEYWORD:
             kwargs = {name: value for name, value in self._context().items() if name not in given} | kwargs
 
+        # The node gets ordinary defaults and closure variables by importing the code. Only those that contain
+        # placeholders have to be sent.
         cells = {name: cell.cell_contents for name, cell in closure_cells(self.function)}
         self.message["args"] = self.argument(list(args))
         self.message["kwargs"] = self.argument({**_deferred_among(defaults), **kwargs})
@@ -88,7 +104,7 @@ class Call(Encoder):
         return super().encode(value)
 
     def _warn_of_local_path(self, path: str) -> None:
-        # Neither rejected nor rewritten, because the nodes may mount this directory.
+        # This is only a warning, because the path works if the nodes mount this directory.
         if f"{path}/".startswith(f"{self._root}/") and not (_context.call or self._has_warned):
             self._has_warned = True
             print(
@@ -106,7 +122,10 @@ class Call(Encoder):
         return name
 
     def text(self, template: str) -> Any:
-        """Each template has its own file, so that its value needs no escaping."""
+        """Adds an input file for a template, and returns the reference to it.
+
+        Rendering a template inside the call's JSON would require escaping its value.
+        """
         known = (path for path, content in self.files.items() if content == template)
         path = next(known, f"{DIRECTORY}/{len(self.files)}.txt")
         self.files[path] = template
@@ -114,9 +133,11 @@ class Call(Encoder):
         return {"$text": path.removeprefix(f"{DIRECTORY}/")}
 
     def _reference(self, value: Value) -> Any:
+        """Adds the input file that a placeholder needs, and returns the reference to it."""
         is_optional = False
         if isinstance(value, Result):
-            # Only the other files of the directory have a dot in their name.
+            # A task in a group has a name such as `etl.load`. Without dots, the name cannot collide with the
+            # directory's other files, such as `call.json` and `0.txt`.
             name = value._producer.name.replace(".", ":")
             self._node.read(value)
             self.files[f"{DIRECTORY}/{name}"] = {"outputs": f"tasks.{value._producer.name}.outputs.{RESULT}"}
@@ -126,6 +147,7 @@ class Call(Encoder):
             self.files[f"{DIRECTORY}/task.value"] = {"outputs": "task.value"}
             whole = {"$result": ["task.value", False]}
         elif isinstance(value, Item):
+            # A `map` over a literal list sends the whole list, and each task picks the item at its index.
             index = Variable("task.index", "integer")
             whole = {"$select": self.encode([value._values, [["item", index]], "the item"])}
         else:

@@ -1,8 +1,13 @@
-"""Hashes the syntax trees of a task function and of the project's definitions that it refers to (ADR 196).
+"""Hashes the code of a task function, so that a retry can tell whether the task was edited (ADR 196).
 
-A retry compares the digests, so comments, docstrings, annotations, formatting and positions are left out.
-Names are resolved in the source, because values such as `datetime.now()` differ with every import. What this
-misses, such as `getattr`, is still a change to the upload, of which the retry warns.
+`Sources.digest` finds the function in its file's syntax tree, and follows each name that it reads to the
+statements that bind the name, transitively and across the project's modules. Each statement is dumped as
+text, called a part, and the digest is the hash of the sorted parts. If a task calls `tax()`, which reads
+`RATE`, then editing `RATE = 0.2` changes the digest, but editing an unrelated function does not.
+
+Comments, docstrings, annotations, formatting and positions are left out. The source is hashed instead of the
+values, because a value such as `datetime.now()` differs with every import. Dynamic lookups such as `getattr`
+are missed, but the retry still warns that the uploaded files have changed.
 """
 
 from __future__ import annotations
@@ -41,7 +46,11 @@ class _Scope:
         self.add_bindings(ast.iter_child_nodes(node))
 
     def add_bindings(self, nodes: Iterable[ast.AST], context: Sequence[ast.AST] = ()) -> None:
-        """`context` has the expressions of the enclosing statements, such as the test of an `if`."""
+        """Records the names that these statements bind.
+
+        `context` has the expressions of the enclosing statements, such as the test of an `if`. They decide
+        whether a binding happens, so they are part of its definition.
+        """
         for node in nodes:
             if isinstance(node, (ast.Import, ast.ImportFrom)):
                 self._add_import(node)
@@ -80,6 +89,8 @@ class _Scope:
 
             name = _first_name(target)
             if name in self.imports:
+                # File `os.environ["A"] = x` under `os.environ`, so that it does not affect every user of
+                # `os`.
                 paths = map(_dotted_name, ast.walk(target))
                 name = ".".join(next(path for path in paths if path[:1] == [name])[:2])
             self.definitions.setdefault(name, []).extend(definitions)
@@ -162,6 +173,7 @@ class _Walk:
         self._dumps[node] = _dump(tree)
         self.parts.add(self._dumps[node])
 
+        # Follow the names that the definition reads. An otherwise empty scope resolves the imports inside it.
         local = _Scope(ast.Pass(), scope.file, scope)
         local.add_bindings(each for each in ast.walk(tree) if isinstance(each, (ast.Import, ast.ImportFrom)))
         names = _free_names(tree) | local.imports.keys()
@@ -170,6 +182,7 @@ class _Walk:
                 self._add_name(local.owner(name), name, attributes)
 
     def _add_name(self, scope: _Scope, name: str, attributes: list[str]) -> None:
+        """Adds the definitions behind `name.attributes`, where `scope` is the scope that binds `name`."""
         key = (scope, name, *attributes)
         if key in self._seen or (scope.parent and name in self._inputs):
             return
@@ -184,6 +197,8 @@ class _Walk:
                     if assigned.startswith(f"{name}."):
                         self._add_bindings(scope, assigned)
             else:
+                # A library's code is not hashed: only its name, and assignments to the attribute that is
+                # read.
                 self.parts.add(f"import {scope.imports[name]} as {name}")
                 self._add_bindings(scope, ".".join([name, *attributes[:1]]))
         elif name not in scope.definitions:
@@ -205,7 +220,8 @@ class _Walk:
         level = len(dotted) - len(dotted.lstrip("."))
         directories = list(scope.file.parents)[level - 1 : level] if level else self._search_path
 
-        # Only in a relative import can the directory itself be the package.
+        # Find the longest prefix that is a module, such as `shop.tax`, and look up the rest in it. The prefix
+        # can be empty only in a relative import, as in `from . import RATE`.
         for length in reversed(range(0 if level else 1, len(names) + 1)):
             paths = [directory.joinpath(*names[:length]) for directory in directories]
             files = [file for path in paths for file in (path / "__init__.py", Path(f"{path}.py"))]

@@ -1,4 +1,12 @@
-"""The tasks and groups that a job function has called so far, and the dependencies between them."""
+"""The tasks and groups that a job function has called so far, and the dependencies between them.
+
+A job function runs when the job is defined. Calling a task function in it executes nothing: `Graph.call` adds
+a `Node` and returns a placeholder for the result. Passing that placeholder to another task adds a dependency,
+so `load(extract())` records two nodes, with `load` after `extract`. `job.py` turns the graph into a spec.
+
+`map` makes a node run once for each of its `Items`. A worker that cannot import its task's function replays
+the job function to find it, and `stop_at` ends the replay at that task.
+"""
 
 from __future__ import annotations
 
@@ -80,6 +88,7 @@ class Node:
         return other is self or (other.scope.group is not None and self.contains(other.scope.group))
 
     def read(self, result: Result) -> None:
+        """Records that this node uses a result, which makes it depend on the producer."""
         producer = result._producer
         if producer.graph is not self.graph or producer.scope.section != self.scope.section:
             raise GraphError(
@@ -87,7 +96,8 @@ class Node:
                 'to pass a value to a handler, give both tasks a path such as "${run.dir}/value"'
             )
 
-        # Inside a mapped group, a result is that of one item. Outside of it, it is the list of all of them.
+        # A reader in the producer's mapped group must use the result for its own item. Any other reader must
+        # use the list of all results, which `result._items` marks. Reject the two other combinations.
         is_same_item = producer.items is self.items
         if producer.items and is_same_item == bool(result._items):
             restriction = "item by item" if is_same_item else "if the mapped group returns it"
@@ -115,7 +125,11 @@ class Node:
         self.after.append(upstream)
 
     def derive(self, use: str, path: Sequence[tuple[str, Any]], label: str, operand: object) -> str:
-        """Adds an output that `_runtime.derived` computes. Its key describes it, as in `berth_rows_gt_9`."""
+        """Has this task write an extra output that is computed from its result, and returns the output's key.
+
+        The servers cannot decode results. For a condition such as `result["rows"] > 9`, the task therefore
+        makes the comparison itself (see `_runtime.derived`), and writes it as `berth_rows_gt_9`.
+        """
         assert self.call
         self.call.message["is_used"] = True
         derived = self.call.message.setdefault("derived", {})
@@ -245,7 +259,7 @@ class Graph:
             )
 
         items, item = _items_of(values)
-        # A spec cannot have `count: 0`.
+        # A spec cannot have `count: 0`, so a map over nothing becomes one task whose condition is false.
         with self.within(conditions=self.scope.conditions if items.over else ("false",)):
             return self.call(target, *with_item(target.__wrapped__, item, kwargs), items)
 
@@ -286,7 +300,10 @@ class Graph:
         return node
 
     def _is_taken(self, name: str) -> bool:
-        """Tests whether a new task would hide another one or be hidden, which would break full names."""
+        """Tests whether a name is used in this scope, in one around it, or in a group inside it.
+
+        Names resolve from the innermost group outward, so a duplicate would shadow the other task.
+        """
         inner = (other for other in self.nodes if other.startswith(self.scope.prefix))
         return bool(self.find(name, self.scope)) or any(other.endswith(f".{name}") for other in inner)
 
@@ -300,7 +317,8 @@ class Graph:
             )
 
         for node in self.nodes.values():
-            # A redundant dependency would count towards a trigger rule such as `one_success`.
+            # A task must wait for the tasks that its conditions read. Avoid repeating an indirect dependency,
+            # because a direct one would count towards a trigger rule such as `one_success`.
             for source in self.named_in(_TASK_IN_CONDITION, " ".join(node.conditions), node.scope):
                 if source.items or source not in node.upstream():
                     node.depend_on(source)
@@ -310,13 +328,15 @@ class Graph:
                 self._add_branch_conditions(node)
 
     def _add_branch_conditions(self, branch: Node) -> None:
+        """Makes each task directly after a branch function run only if the function chooses it."""
         choices = {node: node.upstream() for node in self.nodes.values() if branch in node.after}
         if not choices:
             raise GraphError(
                 f"`{branch.name}` has nothing to choose from; write `{branch.name}() >> [a(), b()]`"
             )
 
-        # As in Airflow, a join is not skipped for also being directly downstream of the branch.
+        # Choosing a task also enables the choices downstream of it, as in Airflow. With `branch >> [a, join]`
+        # and `a >> join`, choosing `a` must not skip `join`.
         enabled = {
             choice.name.removeprefix(branch.scope.prefix): [
                 other.name for other in choices if any(map(choice.contains, [other, *choices[other]]))
@@ -369,7 +389,8 @@ def _file(reader: Node, content: object) -> object:
 def _items_of(values: Any) -> tuple[Items, Value]:
     """Returns what a `map` iterates over, and the placeholder for one item."""
     if isinstance(values, Result) and values._items and len(values._path) == 1:
-        # Each task of the array writes a list of one item, and the servers join those lists.
+        # This maps over the results of another `map`. Each of those tasks writes its result as a list of one
+        # item, and the servers concatenate the lists.
         path, values = values._path[0][1], Result(values._producer)
         values._path = (*path, ("wrap", None))
 

@@ -4,6 +4,10 @@ While a job is recorded, its function and the helpers that it names run as recom
 operands of `is`, `match`, `isinstance`, `type` and string operations are checked, and `a, b = f()` unpacks
 a result. pytest rewrites `assert` in a similar way. A function whose source is unavailable or has changed
 runs as it is.
+
+A placeholder stands for a value that exists only at run time. It can reject `x + 1` through `__add__`, but
+`x is None` would silently be false, and the job would record the wrong branch. `_Rewriter` therefore turns
+that into `nullable(x, False) is None`, which raises for a placeholder and returns any other value unchanged.
 """
 
 from __future__ import annotations
@@ -28,10 +32,12 @@ _TEXT_METHODS = {name for name in vars(str) if not name.startswith("_")} - {"joi
 
 
 def real(value: Any) -> Any:
+    """Returns the value, or raises if it is a placeholder."""
     return value._reject() if isinstance(value, Placeholder) else value
 
 
 def real_text(value: Any) -> Any:
+    """Returns the value, or raises if it is a string with an unexpanded variable such as `${params.day}`."""
     if type(value) is str and _context.recorder() and is_template(value):
         raise GraphError(
             f"the text of {value!r} is known only at run time; pass it to a task function and use it there, "
@@ -52,6 +58,7 @@ def nullable(value: Any, may_be_task: bool) -> Any:
 
 
 def unpack(value: Any, length: int) -> Any:
+    """Splits a placeholder into one for each target of `a, b = value`. The length is checked at run time."""
     if not isinstance(value, Value):
         return value
     return [value._select("unpack", length, "")[index] for index in range(length)]
@@ -59,6 +66,7 @@ def unpack(value: Any, length: int) -> Any:
 
 @contextmanager
 def guarded(function: object) -> Iterator[None]:
+    """Replaces the code of a function and its helpers with the checked code, until the block ends."""
     originals: dict[FunctionType, CodeType] = {}
     with _swapping:
         try:
@@ -125,6 +133,8 @@ def _rewritten(file: str, source: bytes) -> dict[CodeType, CodeType]:
     except (SyntaxError, ValueError):
         return {}
 
+    # Compile the file with and without the checks, and pair the code objects by position. Code objects
+    # compare by value, so a loaded function matches a key only if its source is unchanged.
     before = list(_walk(compile(tree, file, "exec", dont_inherit=True)))
     _Rewriter().visit(tree)
     after = list(_walk(compile(tree, file, "exec", dont_inherit=True)))
@@ -136,6 +146,7 @@ def _through(function: str, operand: ast.expr, *constants: int) -> ast.expr:
     if isinstance(operand, (ast.Constant, ast.Starred)):
         return operand
 
+    # The call runs with the user's globals, which have no name for this module.
     text = f"__import__('sys').modules[{__name__!r}].{function}({', '.join(map(str, constants))})"
     call = ast.parse(text, mode="eval").body
     assert isinstance(call, ast.Call)

@@ -1,4 +1,13 @@
-"""Runs a job function, and writes the graph of its calls as a spec."""
+"""Runs a job function, and writes the graph of its calls as a spec.
+
+`FunctionJob` calls the function with a placeholder for each parameter, while a `Graph` records the tasks that
+it calls. Each call of a task function becomes a task that runs `_runtime` with a call file: JSON that names
+the function and holds its encoded arguments.
+
+A node imports the function by name if it can. That is impossible for a function that is defined inside the
+job function, so the node then replays the job: it imports the job's module, which records the graph again up
+to this task, and `replayed_function` takes the function from there. `_context.call` is set only on nodes.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +77,8 @@ class FunctionJob(Job):
 
         own = _project.file_of(function.__globals__)
         running = _project.file_of(self._module)
-        # A test runner or a thread may define the job, and then no import would define it again.
+        # A replay needs a module whose import defines this job. There is none if the job is being defined by
+        # a test runner or a thread, instead of by the top-level code of one of the user's modules.
         self._is_replayable = running is not None and (running == own or _is_user_module(running))
         self._file = running if self._is_replayable else own
         self._root = self._find_root().resolve()
@@ -143,6 +153,7 @@ class FunctionJob(Job):
         return entry
 
     def _add_call(self, entry: dict[str, Any], node: Node, call: Call) -> None:
+        """Completes a task's entry in the spec with the program and the files that carry out its call."""
         if node.uses_run_dir:
             call.text("${run.dir}")
 
@@ -162,7 +173,10 @@ class FunctionJob(Job):
         entry["skip_exit_codes"] = [*_as_list(entry.get("skip_exit_codes", [])), SKIP_EXIT_CODE]
 
     def _runtime_flags(self, entry: dict[str, Any]) -> list[str]:
-        """Returns the settings that cannot change a result. A retry compares the call file, but not these."""
+        """Returns the settings that cannot change a result, as command-line flags.
+
+        A retry treats a task as edited if its call file has changed, but ignores these flags.
+        """
         exceptions = _replace_exceptions(entry) if "retry" in entry else self._default_exceptions
         flags = [retry_flag(key, self._class_name(kind)) for key in exceptions for kind in exceptions[key]]
         if "preload" in {**self._python, **entry.get("python", {}), **entry}:
@@ -205,11 +219,16 @@ class FunctionJob(Job):
         text = to_line({"module": name, "path": path, **message})
         if len(text) > _CALL_BYTES_MAX:
             raise GraphError(f"the arguments of `{function.__name__}` are too large; return them from a task")
-        # A JSON escape keeps the servers from reading a variable here.
+        # The servers expand `${...}` in a task's files. Escaping the brace hides it from them, and JSON
+        # decoding restores it.
         return text.replace("${", "$\\u007b")
 
     def _loop_variables(self, call: Call) -> dict[str, int]:
-        """Returns the fingerprints that differ between the tasks that one `def` made."""
+        """Returns hashes of the captured values and defaults that differ between functions of the same name.
+
+        A `def` in a loop makes several such functions. A replay compares the hashes, to detect that the loop
+        ran in another order on the node and gave this task the wrong function.
+        """
         calls = (node.call for node in self._graph.nodes.values() if node.call)
         others = [other for other in calls if other.function.__qualname__ == call.function.__qualname__]
         return {
@@ -219,6 +238,7 @@ class FunctionJob(Job):
         }
 
     def _add_program(self, entry: dict[str, Any], function: Any, flags: list[str]) -> None:
+        """Sets the task's command: `python` by default, or an interpreter in its `container` or `exec`."""
         arguments = [function.__name__, *flags]
         if code := getattr(inspect.unwrap(function), "__code__", None):
             file = Path(code.co_filename).resolve()

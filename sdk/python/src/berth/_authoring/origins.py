@@ -1,4 +1,9 @@
-"""A source map from the fields of a generated spec to the Python code that set them."""
+"""A source map from the fields of a generated spec to the Python code that set them.
+
+Validation reports a path such as `tasks[0].retry.max`, but the user wrote Python. While a job is defined, the
+SDK records only a site for each field: the file and line of the call that set it. `_find` later parses that
+file, and follows the path through keyword arguments and literals to the text to underline.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +43,7 @@ class Field(NamedTuple):
 def walk(value: Any, pointer: str = "", task: str = "", keys: tuple[str, ...] = ()) -> Iterator[Field]:
     """Yields a spec and every value in it, parents first."""
     if len(keys) == 2 and keys[0] in _TASK_LISTS and isinstance(value, Mapping):
+        # This is an entry of a list of tasks, so the keys below it are relative to that task.
         task, keys = f"{task}.{value.get('name')}".removeprefix("."), ()
     yield Field(pointer, task, keys, value)
 
@@ -66,6 +72,8 @@ class SourceMap:
         job = self.sites[""]
         first, *rest = keys or [""]
 
+        # List the arguments that can have produced the field, most specific first. A field whose name is a
+        # Python keyword has a trailing underscore, as in `if_`.
         candidates = [(own, [first, *rest]), (own, [f"{first}_", *rest])]
         if first == "python" and rest[:1] in (["requirements"], ["preload"]):
             # The job's list and the task's are merged, so positions in the result say nothing.
@@ -84,8 +92,10 @@ class SourceMap:
         """Locates a path into the spec's text."""
         keys = split_path(path)
         pointer = "/".join(["", *keys, ""])
+        # The spec may lack the end of the path. Parents come first, so the last match is the deepest.
         *_, field = (field for field in walk(spec) if pointer.startswith(f"{field.pointer}/"))
 
+        # A field that the task does not set may be inherited from the job's `defaults`.
         missing = keys[field.pointer.count("/") :]
         if not field.keys and missing and missing[0] in spec.get("defaults", {}):
             return self.locate("", ["defaults", *missing])

@@ -1,5 +1,14 @@
 """Placeholders for values that exist only at run time.
 
+A job function runs before any of its tasks, so its parameters (`Variable`), the results of its tasks
+(`Result`) and the item of a `map` (`Item`) are placeholders. They record what is done with them:
+
+- Indexing and attribute access extend a path, which a node later applies to the real value. `result["a"].b`
+  has the path `(("item", "a"), ("attribute", "b"))`.
+- Comparisons, `&`, `|` and `~` build a `Condition`, a CEL expression that the servers evaluate.
+- Use in a field of the spec gives a template, such as `${params.day}`.
+- Anything that needs the value now, such as `if result:` or `len(result)`, raises `GraphError`.
+
 Their own members start with an underscore, because any other attribute stands for that of the value.
 """
 
@@ -172,7 +181,11 @@ class Value(Placeholder):
 
 
 class Variable(Value):
-    """A spec variable. `kind` names its parser in `derived`, and `item_kind` that of a list's items."""
+    """A variable of the spec, such as `params.day`.
+
+    `kind` names its parser in `_runtime.derived`, and ends with `?` if the value may be `None`. `item_kind`
+    names the parser for the items of a list.
+    """
 
     def __init__(self, name: str, kind: str, item_kind: str | None = None) -> None:
         self._name = name
@@ -252,6 +265,8 @@ class Item(Value):
         if self._source is None:
             raise GraphError("a field cannot use an item of this list; return the list from a task")
 
+        # The producer writes the selected part of every item as text, and each task takes the one at its
+        # index.
         texts = self._source._select("each", self._path, "[...]")._reference("text")
         return f"${{{texts}[index]}}"
 
@@ -262,6 +277,8 @@ class Item(Value):
         if self._source is None or self._path or operator not in ("eq", "ne") or type(other) is not str:
             return self._truth()
 
+        # `task.value` is the encoded item, so compare it with the encoded operand. The producer checks that
+        # no item is a subclass of `str`, which would be encoded differently.
         self._source._derive("comparable")
         operand = json.dumps(to_line(other), ensure_ascii=False)
         return Condition(f"task.value {_OPERATORS[operator]} {operand}", self._label)
@@ -277,6 +294,7 @@ class Result(Value, Handle):
     """Set if this is the list of an array's results. `_path` then starts with the path into each of them."""
 
     def _collected(self, items: Items) -> Result:
+        """Returns the placeholder for the list of this value over all items of a `map`."""
         whole = copy.copy(self)
         whole._items = items
         whole._path = (("each", self._path),)
@@ -300,6 +318,8 @@ class Result(Value, Handle):
     def _compare(self, operator: str, other: object) -> Condition:
         if isinstance(other, Placeholder) and not isinstance(other, Variable):
             raise GraphError(f"cannot compare {self._label} with {other._label}; do that in a task")
+        # The servers cannot decode a result, so the producer makes the comparison and outputs `true` or
+        # `false`.
         text = f"'true' in tasks['{self._producer.name}'].values.{self._derive(operator, other)}"
         return Condition(text, self._label)
 
@@ -318,5 +338,6 @@ class Output(Variable):
         self._key = key
 
     def _expression(self) -> str:
+        # Called only to raise if a condition cannot test this value.
         super()._expression()
         return f"tasks['{self._producer.name}'].outputs['{self._key}']"

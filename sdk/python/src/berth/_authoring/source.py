@@ -1,7 +1,13 @@
-"""Finds code that means something else in a job function, which runs only when its job is applied.
+"""Static checks for code that does not do what it seems to in a job function.
 
-The checks read the syntax trees of the project's files, and execute nothing. Those trees also give the text
-of conditions.
+A job function runs when the job is applied, and not for each run. This module reads the syntax trees of the
+project's files, and executes nothing. It has three entry points:
+
+- `frozen_values` warns of expressions such as `datetime.now()`, whose value would be the same in every run.
+  It follows the job function's names to their assignments and into the helpers that it calls, but not into
+  task functions, which do execute in each run.
+- `find_try` detects a task that is called inside `try`, which could never catch the task's failure.
+- `find_condition` recovers the Python text of a condition, for display.
 """
 
 from __future__ import annotations
@@ -131,6 +137,7 @@ def _passed_values(parameter: ast.arg, scope: _Scope) -> Iterator[tuple[ast.AST,
 
 
 def _arguments_for(parameter: ast.arg, signature: ast.arguments, call: ast.Call) -> list[ast.expr]:
+    """Returns the expressions in a call that may supply a parameter, including any `**mapping`."""
     positional = [one for one in signature.posonlyargs + signature.args if one.arg not in ("self", "cls")]
     if parameter is signature.vararg:
         return call.args[len(positional) :]
@@ -141,6 +148,11 @@ def _arguments_for(parameter: ast.arg, signature: ast.arguments, call: ast.Call)
 
 
 class _Search:
+    """A traversal of the code that a job function evaluates.
+
+    `found` maps the file, line and advice of each match of `_SOURCES` to the matching code.
+    """
+
     def __init__(self) -> None:
         self.found: dict[tuple[Path, int, str], str] = {}
         self._seen: set[tuple[ast.AST, bool]] = set()
@@ -155,6 +167,10 @@ class _Search:
             self._visit(statement, inner, is_constructor)
 
     def _visit(self, node: ast.AST, scope: _Scope, is_called: bool = False) -> None:
+        """Searches a node and the definitions that it refers to.
+
+        `is_called` says that the node was reached through a call, so that the body of a function runs too.
+        """
         if (node, is_called) in self._seen or isinstance(node, ast.Lambda):
             return
         self._seen.add((node, is_called))
@@ -188,7 +204,8 @@ class _Search:
 
             for definition, home in _definitions(ast.unparse(target).split("."), scope):
                 self._visit(definition, home, isinstance(node, ast.Call))
-                # Only this member of a module or an object is used.
+                # For `config.NAME`, only that member matters. Mark `config` as seen, so that the loop below
+                # does not search the whole object.
                 self._seen.update((part, False) for part in ast.walk(target))
 
         for child in ast.iter_child_nodes(node):
@@ -275,6 +292,7 @@ def _conditions(tree: ast.Module | None) -> list[tuple[range, str]]:
 
 @functools.lru_cache(maxsize=64)
 def _lines_in_try(code: CodeType) -> set[int]:
+    """Returns the lines of the code's file that are in a `try`, `finally` or `with suppress(...)` block."""
     tree = _tree(code.co_filename)
     lines: set[int] = set()
     for node in ast.walk(tree) if tree else ():

@@ -1,7 +1,12 @@
-"""Digests of the code and configuration of dbt's nodes, by which a retry notices an edit.
+"""Digests of dbt's nodes (models, seeds, tests and so on), by which a retry notices that one was edited.
 
-They cover source text, because rendered values can contain the time of the parse. dbt records only the macros
-that a parse calls, and so misses those under `{% if execute %}`. Every name in Jinja therefore counts.
+A digest covers the node's code, its YAML properties, its settings in `dbt_project.yml`, and the macros and
+variables that those use, transitively. It hashes source text, because rendered values can contain the time of
+the parse.
+
+dbt's own list of a node's macros is incomplete: it has only those that parsing calls, and misses those under
+`{% if execute %}`. Every word inside Jinja delimiters is therefore treated as a possible name of a macro or
+variable. That may include too much, which at worst makes an unchanged node look edited.
 """
 
 from __future__ import annotations
@@ -40,6 +45,7 @@ class Checksums:
         self._vars: dict[str, dict[str, object]] = defaultdict(dict)
         for owner, project in self._projects.items():
             for key, value in project.vars.to_dict().items():
+                # A mapping under a package's name holds variables for that package.
                 is_scope = key in self._projects and isinstance(value, dict)
                 for name, item in (value if is_scope else {key: value}).items():
                     self._vars[name][f"var.{owner}.{key}.{name}"] = item
@@ -60,6 +66,7 @@ class Checksums:
         return [table[key] for key in sorted(node.depends_on_nodes) for table in tables if key in table]
 
     def _own(self, node: Any) -> str:
+        """Returns the digest of one node, without the code of its parents."""
         source = [self._code(node), self._properties(node), list(self._project_settings(node))]
         names = {name for text in strings([source, self._run_hooks]) for name in _names(text)}
         names.update(key.rpartition(".")[2] for key in node.depends_on.macros)
@@ -96,6 +103,7 @@ class Checksums:
         for project in (self._projects.get(node.package_name, self._config), self._config):
             for section in sections:
                 level = project.unrendered.project_dict.get(section)
+                # Descend along the node's qualified name. The final `None` visits the node's own level.
                 for part in [*node.fqn, None]:
                     if not isinstance(level, dict):
                         break

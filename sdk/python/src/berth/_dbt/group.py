@@ -1,4 +1,12 @@
-"""Adds the tasks of a dbt project to the job that is being recorded."""
+"""Adds the tasks of a dbt project to the job that is being recorded.
+
+The job's graph must be known when it is applied, so a subprocess has dbt parse the project on this machine
+and divide it into tasks (see `runner`). Parameters and credentials exist only at run time, so that parse gets
+dummy values, called stand-ins.
+
+In a run, a first task parses the project with the real values and passes the result to the others. Each of
+them checks that the graph is still the one that was recorded, and builds its part.
+"""
 
 from __future__ import annotations
 
@@ -127,10 +135,11 @@ def dbt(
 
 
 def _warn_of_ignored_variables(options: Mapping[str, Any], fields: Mapping[str, Any], graph: Graph) -> None:
-    """With `DBT_TARGET`, for example, the user's own `dbt build` does something else than the job."""
+    """Warns of local `DBT_*` variables, which affect the user's own `dbt build` but not the job."""
     if _context.call:
         return
 
+    # `_environment` keeps all local variables except `DBT_*`, so only those can be missing from this set.
     replaced = {*_environment(fields, graph), *(f"DBT_{option.upper()}" for option in options)}
     if ignored := sorted(name for name in os.environ if name not in replaced):
         print(
@@ -141,6 +150,7 @@ def _warn_of_ignored_variables(options: Mapping[str, Any], fields: Mapping[str, 
 
 
 def _task_name(name: str, prefix: str) -> str:
+    """Makes a dbt name a valid task name. One that is too long is truncated, and gets a hash as a suffix."""
     valid = re.sub("[^a-z0-9_-]", "_", name.lower()).lstrip("_-")
     # The graph appends a number to a name that is taken.
     limit = min(_NAME_MAX, _FULL_NAME_MAX - len(prefix)) - len("-99")
@@ -158,7 +168,10 @@ def _is_constant(value: object) -> bool:
 def _add_packages_of_single_task(
     path: Path, options: Mapping[str, Any], fields: Mapping[str, Any], graph: Graph
 ) -> None:
-    """A single task needs no plan, so its project need not be readable on this machine."""
+    """Adds dbt's installed packages to the upload, if the project has any.
+
+    A single task needs no plan, so a project that cannot be parsed on this machine causes only a warning.
+    """
     if not any((path / name).exists() for name in ("packages.yml", "dependencies.yml")):
         return
 

@@ -1,6 +1,12 @@
 """Divides a dbt project into tasks and runs them, through dbt's programmatic invocations (`dbtRunner`).
 
-dbt keeps global state, so recording a job calls `write_plan` in another process.
+A node here is one of dbt's (a model, seed, test and so on), and the manifest is dbt's parsed project. There
+are three entry points:
+
+- `write_plan` lists the tasks when the job is defined. It runs in a subprocess, because dbt keeps global
+  state.
+- `dbt_parse` is the first task of a run. It returns the pickled manifest, which saves the others a parse.
+- `dbt_build` is every other task. It parses again only if it gets no manifest, or one from other inputs.
 """
 
 from __future__ import annotations
@@ -54,7 +60,8 @@ def graph_digest(tasks: Mapping[str, Task]) -> str:
 def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
     """Returns the tasks for the selected nodes of a manifest, in a stable topological order."""
     parents = {key: set(node.depends_on_nodes) & nodes.keys() for key, node in nodes.items()}
-    # The ancestors of all nodes grow with the square of a project's depth, so they are bit masks.
+    # Sets of ancestors would grow with the square of a project's depth, so they are bit masks. `positions`
+    # has the bit of each node.
     ancestors: dict[str, int] = {}
     positions: dict[str, int] = {}
     for key in TopologicalSorter(parents).static_order():
@@ -68,12 +75,14 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
         return sum(1 << positions[key] for key in keys)
 
     def follows(key: str, upstream: int) -> bool:
+        """Tests whether a node is downstream of every node in the mask `upstream`."""
         return ancestors[key] & upstream == upstream
 
     built = {key for key in selected if nodes[key].resource_type in _BUILT}
     tasks = {key: Task(_name(key), [key]) for key in built}
 
-    # A test joins the task of the input that follows all its other inputs, or else gets a separate task.
+    # A test can run once all of its inputs are built. If it reads `a` and `b`, and `b` depends on `a`, it
+    # runs in the task of `b`. If no input comes last, it gets a separate task, whose inputs `tested` records.
     tested: dict[str, set[str]] = {}
     for test in sorted(key for key in selected if nodes[key].resource_type in _TESTS):
         inputs = parents[test]
@@ -91,7 +100,8 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
         if is_ephemeral(nodes[key]) and tasks[key].nodes == [key]:
             del tasks[key]
 
-    # For each node, these are the tasks that its readers wait for.
+    # For each node, find the tasks that its readers wait for: its own or, if it has none, those of its
+    # parents.
     awaited: dict[str, set[str]] = {}
     for key in ancestors:
         if key in tasks:
@@ -102,7 +112,8 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
     barriers = {test: mask(inputs) for test, inputs in tested.items() if inputs}
     for key, task in tasks.items():
         after = {task for parent in tested.get(key, parents.get(key, ())) for task in awaited[parent]}
-        # As in `dbt build`, a test blocks the nodes that are downstream of all of its parents.
+        # As in `dbt build`, a test blocks the nodes that are downstream of all of its inputs. The dependency
+        # is left out if one of the node's upstream tasks already waits for the test.
         blocking = [
             test
             for test, barrier in barriers.items()
@@ -121,7 +132,11 @@ def _name(unique_id: str) -> str:
 
 
 def _selector(node: Any) -> str:
-    """dbt cannot select by ID, and a qualified name alone also matches a directory of that name."""
+    """Returns a dbt selector for one node.
+
+    dbt cannot select by ID, and a qualified name alone also matches a directory of that name, so the selector
+    intersects several criteria.
+    """
     criteria = {
         "fqn": ".".join(node.fqn),
         "file": Path(node.original_file_path).name,
@@ -142,7 +157,8 @@ class _Project:
         self._build_flags = ["--full-refresh"] if options.get("full_refresh") else []
 
         self._events: set[str] = set()
-        # Settings such as `partitions` are often computed from the date, and must agree with the model's SQL.
+        # The dates are part of the fingerprint, so a manifest is not reused after midnight. Settings such as
+        # `partitions` are often computed from the date while parsing, and must agree with the model's SQL.
         self._dates = [time.gmtime()[:3], time.localtime()[:3]]
         self.selection = _flags(options, ["select", "exclude", "selector"])
 
@@ -261,6 +277,7 @@ class _Project:
         try:
             outcome = self._invoke(*arguments)
         except DbtError:
+            # Retry only if dbt failed after it began to create a schema, and before it ran any hook or node.
             if "SchemaCreation" not in self._events or self._events & {"LogHookStartLine", "NodeStart"}:
                 raise
             # In PostgreSQL, one of two concurrent `CREATE SCHEMA IF NOT EXISTS` statements fails.

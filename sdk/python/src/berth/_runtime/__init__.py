@@ -1,7 +1,10 @@
 """Carries out one function call on a node: imports its module, reads its inputs and writes its result.
 
-Every task imports this module, so whatever some tasks do not need is in other ones.
-`_authoring.job` describes the call, in `CALL_FILE`.
+`_authoring.job` describes the call as JSON in `CALL_FILE`. The same directory holds the input files that the
+arguments refer to, such as the results of upstream tasks. The result is appended to the file `$BERTH_OUTPUT`,
+which the node's agent reads: a small value as `KEY=JSON`, and a large one as `KEY<FILE`.
+
+Every task pays for importing this module, so whatever only some tasks need is imported on demand.
 """
 
 from __future__ import annotations
@@ -68,6 +71,7 @@ def main(root: str) -> None:
 
 
 def _raise_on_stop() -> None:
+    """Turns stop signals into the exception `Stopped`, so that the function's `finally` blocks run."""
     numbers = [getattr(_signal, name) for name in _STOP_SIGNALS]
 
     def stop(number: int, _: object) -> None:
@@ -76,7 +80,8 @@ def _raise_on_stop() -> None:
         raise Stopped(number)
 
     def restore() -> None:
-        """`multiprocessing` relies on SIGTERM to end its workers."""
+        """Restores the defaults in a forked child, because `multiprocessing` ends its workers with SIGTERM.
+        """
         for number in numbers:
             if _signal.getsignal(number) is stop:
                 _signal.signal(number, _signal.SIG_DFL)
@@ -104,6 +109,7 @@ def _run(root: str, task_dir: str, flags: list[str]) -> None:
     jobs = _context.defined_jobs
     _context.defined_jobs = None
 
+    # A function that cannot be imported by name is taken from the job that the import has just recorded.
     if "job" in call:
         from .._authoring.job import replayed_function
 
@@ -149,7 +155,8 @@ def _result_lines(result: Any, call: dict[str, Any], files: Files) -> list[str]:
     inline_max = max(_INLINE_BYTES_MIN, min(_INLINE_BYTES_MAX, _ARRAY_INLINE_BYTES_MAX // task_count))
     lines = [RESULT + files.store(result, inline_max)]
 
-    # A small frame or array is inline, but as Base64.
+    # Add a preview if people cannot read the result: it is in a file, or inline as Base64, like a small
+    # frame.
     if lines[0].startswith(f"{RESULT}<") or '{"$bytes":' in lines[0]:
         from .preview import preview_lines
 
@@ -259,7 +266,7 @@ class Files(Decoder):
         return values
 
     def store(self, value: Any, inline_max: int) -> str:
-        """Returns what follows the key in an output line."""
+        """Encodes a value, and returns the end of its output line: `=JSON`, or `<NAME` if it needs a file."""
         allow_pickle = self._call.get("serializer") == "pickle"
         if "secrets" in self._call:
             from .secrets import CheckingEncoder

@@ -1,6 +1,13 @@
 """Values that derive from a result or a variable: its parts, its items, and the tests of conditions.
 
 The servers never decode a result, so its producer writes an extra output for each use that they act on.
+
+For example, if a job has the condition `result["rows"] > 9`, the producing task gets the use `gt` with the
+path `[["item", "rows"]]` and the operand 9. After its function has returned, `output_lines` evaluates that,
+and returns `berth_rows_gt_9=true` for the servers to test. A list is written as several lines with the same
+key.
+
+`parse` and `select` also run in the consuming task, to compute its arguments.
 """
 
 from __future__ import annotations
@@ -77,7 +84,8 @@ def _suffixes(use: str, value: Any, operand: Any, files: Files) -> list[str]:
         if not isinstance(value, (list, tuple, range)) and getattr(value, "ndim", None) != 1:
             raise TypeError(f"`map` requires a list, not {type(value).__name__}")
         stored = [files.store(item, _ITEM_BYTES_MAX) for item in value]
-        # The servers reject a lone JSON list, which usually means that all items are on one line.
+        # The servers reject an output whose only line is a JSON list, which usually means that a user has put
+        # all items on one line. Here the only item really is a list, so write it in its tagged form.
         if len(stored) == 1 and stored[0][1] == "[":
             return [f'={{"$list":{stored[0][1:]}}}']
         return stored
@@ -99,6 +107,7 @@ def _suffixes(use: str, value: Any, operand: Any, files: Files) -> list[str]:
             file.write(to_file(value))
         return [f"<{name}"]
 
+    # `operand` maps each name that a branch function may return to the tasks that this choice enables.
     if use == "branch":
         if value is None:
             return []

@@ -1,4 +1,9 @@
-"""Reports the exception that ended a task or an export."""
+"""Reports the exception that ended a task function, or the CLI's import of a job file.
+
+The log gets a traceback and, for common mistakes, a hint. The message also goes to the node's agent as a
+short note. The servers see no exception classes, so the exit code tells them whether the task was skipped, or
+raised something that its retry policy lists.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +94,7 @@ def _explain_variable(error: BaseException, root: str) -> str | None:
 def _set_note(text: str, kind: str = "") -> None:
     """Sets the attempt's progress note, which lists and notifications show with its result (ADR 158)."""
     if len(text) > _NOTE_CHARS_MAX:
-        # The node masks each line of a secret, and would not recognize a part of one.
+        # Cut at a line break. The node masks secrets line by line, and would not recognize a truncated line.
         text = text[:_NOTE_CHARS_MAX].rpartition("\n")[0] + " ... (see the log)"
 
     note = ": ".join(filter(None, (kind, text.strip())))
@@ -121,6 +126,7 @@ def _explain_missing_file(error: FileNotFoundError, root: str) -> str | None:
 
     name = os.fsdecode(error.filename)
     for frame, _ in walk_tb(error.__traceback__):
+        # `subprocess` raises this error both for a missing program and for a missing working directory.
         is_spawn = frame.f_globals.get("__name__") == "subprocess" and "cwd" in frame.f_locals
         if is_spawn and os.sep not in name and frame.f_locals["cwd"] != error.filename:
             return f"The program `{name}` is not in PATH. Install it on the node, or as a dependency."

@@ -1,4 +1,8 @@
-"""Explains a failed import of one of the user's own modules."""
+"""Explains a failed import of one of the user's own modules.
+
+A module may be in the project but not on the search path. If `import helpers` fails and the project has
+`lib/helpers.py`, the hint says to import it as `lib.helpers`. `root` is the directory that is uploaded.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ from .._project import is_installed
 
 
 def is_in_local_package(name: str, root: Path) -> bool:
+    """Tests whether the parent of a dotted module name has been imported from the project."""
     parent = sys.modules.get(name.rpartition(".")[0])
     paths = getattr(parent, "__path__", None) or [getattr(parent, "__file__", None) or ""]
     return any(_is_local(Path(path), root) for path in paths)
@@ -35,7 +40,7 @@ def explain_local(error: ModuleNotFoundError, root: Path, outside: Sequence[Path
     nearest = [directory for directory in importer.parents if directory.is_relative_to(root)]
     for directory in [*nearest, *_directories(root), *outside]:
         file = _find_module(directory, name)
-        # A module that wraps a package often has that package's name.
+        # Never suggest the importer itself. If `db/redis.py` fails to `import redis`, the library is missing.
         if not file or importer.is_relative_to(file):
             continue
 

@@ -2,6 +2,10 @@
 
 Parquet alone would change a pandas frame: lists become arrays, labels become strings, and most categoricals
 lose their categories. So only the columns that it preserves go into it, and the rest are stored beside it.
+
+To pass a value between tasks, `split` breaks it into a tag and simpler parts, which the caller encodes
+recursively. `JOINS[tag](*parts)` rebuilds it. For example, `RangeIndex(3)` becomes
+`("pandas.range", [0, 3, 1, None])`. A library is imported only when one of its values occurs.
 """
 
 from __future__ import annotations
@@ -37,7 +41,10 @@ def to_file(value: Any) -> bytes:
 
 
 def _compression(none: str | None) -> dict[str, Any]:
-    """A task with secrets does not compress Parquet, so that its files can be searched for them."""
+    """Returns the options that turn off compression in a task with secrets, so that leaks can be detected.
+
+    `none` is the library's value for "no compression".
+    """
     return {"compression": none} if _context.call and "secrets" in _context.call else {}
 
 
@@ -112,7 +119,11 @@ def _split_pandas(pd: Any, value: Any) -> tuple[str, list[Any]] | None:
 
 
 def _split_columns(pd: Any, columns: list[Any]) -> list[Any]:
-    """Returns a Parquet file and, for each column, either its values or how to restore it from that file."""
+    """Returns a Parquet file and an entry for each column, which are the arguments of `_join_columns`.
+
+    For categoricals, complex numbers and objects other than strings, the entry is the array of values. Any
+    other column is in the file, named by its position, and its entry is the result of `_restoration`.
+    """
     arrow = _library("pyarrow")
     stored: dict[str, Any] = {}
     entries: list[Any] = []
@@ -139,7 +150,8 @@ def _split_columns(pd: Any, columns: list[Any]) -> list[Any]:
 
 
 def _restoration(pd: Any, dtype: Any) -> str | None:
-    """Names what Parquet forgets about a type."""
+    """Names the conversion that restores a dtype after reading Parquet, or returns `None` if it needs none.
+    """
     if isinstance(dtype, pd.ArrowDtype):
         return "arrow"
     if isinstance(dtype, pd.StringDtype) and dtype.na_value is pd.NA:

@@ -1,4 +1,12 @@
-"""Splits a value that JSON lacks into a tag and a simpler payload, and joins them again."""
+"""Splits a value that JSON lacks into a tag and a simpler payload, and joins them again.
+
+The encoder writes the pair as `{"$TAG": payload}`, and encodes the payload recursively. For example,
+`(1, date(2025, 3, 1))` becomes `{"$tuple": [1, {"$date": "2025-03-01"}]}`.
+
+A user's class is supported if it is registered, or belongs to a family: enums, named tuples, dataclasses or
+Pydantic models. The family is then the tag, and the payload is `[module, class name, state]`. Pickle is the
+last resort, and only if the task allows it.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +89,7 @@ def register_type(kind: type[T], encode: Callable[[T], Any], decode: Callable[[A
 
 
 def _name(kind: type) -> str:
-    # A script's classes have another module on the nodes.
+    # Nodes import a script as a module, so name its classes after its file instead of `__main__`.
     main = Path(getattr(sys.modules["__main__"], "__file__", "")).stem
     module = main if kind.__module__ == "__main__" else kind.__module__
     return f"{module}.{kind.__qualname__}"
@@ -206,7 +214,11 @@ def _restore(family: str, kind: Any, state: Any) -> Any:
 
 
 def _find_class(module: str, name: str) -> Any:
-    """A client imports nothing on behalf of a result, which another user's task may have written."""
+    """Looks up the class that an encoded value names.
+
+    Only a task imports the module. A client must have imported it already, because another user's task may
+    have written the value, and must not choose which code the client runs.
+    """
     found: Any = import_module(module) if _context.call else sys.modules.get(module)
     main = sys.modules["__main__"]
     if not found and Path(getattr(main, "__file__", "")).stem == module.rpartition(".")[2]:

@@ -1,4 +1,10 @@
 //! Converts what a Chronos job runs to a task, using the Chronos defaults for omitted fields.
+//!
+//! Chronos is a job scheduler for Mesos. Its job and the resulting task of a Berth spec are both JSON values.
+//! The accessors (`text`, `flag`, `number`, `translate` and `take_if_equal`) *remove* what they read from
+//! `job`, and the importer afterward reports every remaining field as not converted. A call whose result is
+//! ignored thus marks a field as handled. `literal` escapes text that Berth would otherwise expand as a
+//! template.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +58,8 @@ pub(super) fn convert(
     task["env"] = json!(env);
 
     let Some(image) = image else {
-        // The command inherited the files and variables of the Mesos agent.
+        // Without a container, the command ran directly on the Mesos agent's host, with its files and
+        // variables. Report those that it seems to use, because a Berth task runs in a sandbox.
         unsupported.extend(host::dependencies(&script, &given));
         unsupported.extend(script.unset_variables(|name| name == SANDBOX_VARIABLE || env.contains_key(name)));
 
@@ -64,7 +71,8 @@ pub(super) fn convert(
         return Ok(task);
     };
 
-    // Any other variable may come from the image.
+    // In a container, report only the missing variables of Chronos and Mesos. Any other may be set by the
+    // image.
     let is_from_mesos = |name: &str| name.starts_with("CHRONOS_") || name.starts_with("MESOS_");
     unsupported.extend(script.unset_variables(|name| !is_from_mesos(name) || env.contains_key(name)));
 
@@ -147,7 +155,8 @@ fn settings(job: &mut Value, name: &str) -> Value {
     })
 }
 
-/// Takes the settings that ask for what every container gets: its image's current version and user, and its own network.
+/// Marks as handled the settings that match Berth's defaults for a container: pulling the current image,
+/// running as the image's user, and a private network.
 fn take_container_defaults(job: &mut Value) {
     flag(job, "/container/forcePullImage");
     take_if_equal(job, "/container/type", "docker");
@@ -201,7 +210,8 @@ fn is_url(text: &str) -> bool {
     ["http://", "https://", "ftp://", "ftps://"].iter().any(|scheme| text.starts_with(scheme))
 }
 
-/// Converts a constraint, unless its regular expression is more than a list of names.
+/// Converts a placement constraint. For example, `["rack", "LIKE", "a|b"]` becomes `rack in (a, b)`. Returns
+/// `None` for an unknown operator, or a regular expression that is more than a list of alternatives.
 fn constraint(parts: &Value) -> Option<Vec<String>> {
     let attribute = if parts[0] == "hostname" { "name" } else { parts[0].as_str()? };
     let value = scalar(&parts[2])?;

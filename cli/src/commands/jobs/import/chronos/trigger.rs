@@ -1,4 +1,10 @@
 //! Converts what starts a Chronos job: its schedule or its parents.
+//!
+//! A job of Chronos, the scheduler for Mesos, has either an ISO 8601 repeating interval (`R5/START/PT1H`
+//! means five times, hourly) or `parents` after which it runs. These become `schedule` and `after` in a Berth
+//! spec. The accessors (`text`, `flag`, `translate`) remove the fields that they read, so that the importer
+//! can report the rest. Differences in behavior go to `unsupported`, as notes or as items that the user must
+//! resolve.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,6 +84,8 @@ impl<'a> Graph<'a> {
                 ));
             }
 
+            // With `softError`, a parent triggers its children even if it fails. `on: ended` does the same,
+            // but would apply to all parents, so it is used only if there is just one.
             if boolean(&job["softError"]) != Some(true) {
                 continue;
             }
@@ -87,8 +95,9 @@ impl<'a> Graph<'a> {
             unsupported.push(Unsupported::new(format!("the parent {parent}"), SOFT_PARENT));
         }
 
-        // The descendants of one job share its logical dates. With `latest`, one failure would pair the runs of
-        // different cycles from then on, as it does in Chronos.
+        // Choose how to match up the parents' runs. If all parents descend from one job, the runs of one
+        // cycle have the same logical date, and `same_run` joins them by that. Otherwise only `latest` works.
+        // As in Chronos, one failure then makes it pair runs of different cycles from there on.
         let roots = self.count_roots(parents);
         if roots.is_none() && parents.len() > 1 {
             unsupported.push(Unsupported::note("ancestors", UNKNOWN_PARENTS));
@@ -145,7 +154,7 @@ fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value
         return None;
     };
 
-    // The parser explains what is wrong with any other text.
+    // Pass a malformed interval through unchanged, so that the spec parser reports what is wrong with it.
     let parts: Vec<&str> = iso.split('/').collect();
     let [repeats, start, period] = parts[..] else { return Some(json!({ "iso": iso })) };
     let count = repeats.strip_prefix('R').and_then(|digits| digits.parse::<u32>().ok());
@@ -157,8 +166,9 @@ fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value
     let mut schedule = json!({ "iso": iso, "catch_up": "latest" });
     let zone = text(job, "/scheduleTimeZone");
     if start.is_empty() {
-        // Chronos starts such a schedule when it is submitted, in UTC whatever its time zone. Unlike the repetitions
-        // of an interval, `count` is not used up before the job is applied.
+        // Chronos starts such a schedule when it is submitted, in UTC whatever its time zone. Use the current
+        // time instead. The number of repetitions moves to `count`, because those in the interval would
+        // already elapse between this import and the time at which the user applies the job.
         let reason =
             "it has no start, so its times count from the import; for a run at once, use `berth job run`";
         unsupported.push(Unsupported::note(format!("schedule {iso}"), reason));

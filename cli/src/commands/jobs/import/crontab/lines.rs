@@ -1,4 +1,8 @@
-//! Crontab parser.
+//! Parses a crontab, as described in crontab(5), into the entries that the importer converts to jobs.
+//!
+//! A line is a comment, a `NAME=value` assignment that applies to the entries below it, or an entry of the
+//! form `SCHEDULE [USER] COMMAND[%INPUT]`. Only system crontabs, such as `/etc/crontab`, have the user
+//! column.
 
 use std::collections::BTreeMap;
 
@@ -129,8 +133,11 @@ fn split_word(text: &str) -> Option<(&str, &str)> {
     Some((word, rest.trim_start()))
 }
 
-/// Converts crontab fields to a spec's cron expression. If the day of month or the weekday starts with `*`,
-/// cron requires both to match. Specs express that with a `+` before the weekday.
+/// Converts crontab fields to a spec's cron expression.
+///
+/// If both the day of month and the weekday are restricted, cron normally fires when either matches. But if
+/// one of them starts with `*`, it requires both, which specs express with a `+` before the weekday. For
+/// example, `0 0 */2 * 1` means Mondays with an odd date, and becomes `0 0 */2 * +1`.
 fn expression([minute, hour, day, month, weekday]: [&str; 5]) -> String {
     let is_restricted = day != "*" && weekday != "*";
     let plus = if is_restricted && (day.starts_with('*') || weekday.starts_with('*')) { "+" } else { "" };

@@ -116,7 +116,8 @@ fn report_update(
     submitted: &Submitted,
     warnings: Vec<Value>,
 ) -> Result<Value, Failure> {
-    // The service's warnings explain why a new secret or image has changed nothing.
+    // A user who applies an unchanged spec may expect it to pick up a new secret or image. The service's
+    // warnings explain why it has not, so print those that were not shown yet.
     if !submitted.changed {
         let is_new = |text: &&String| warnings.iter().all(|shown| shown["message"] != **text);
         for warning in service.warnings.iter().filter(is_new) {

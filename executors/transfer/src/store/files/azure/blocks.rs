@@ -1,8 +1,15 @@
 //! Resumable uploads of block blobs (Put Block or Put Block From URL, and Put Block List).
 //!
-//! Each block ID encodes the source fingerprint, the block number and the block's chaining value. The
-//! service's block list (Get Block List) therefore shows which parts of an unfinished file exist, and the
-//! next attempt needs no other state.
+//! Azure keeps uploaded blocks invisible (*uncommitted*) until Put Block List makes them the blob's content.
+//! The client chooses their IDs, and this module encodes three things in each:
+//!
+//! - the source's *fingerprint*, a hash of its size and version, so that blocks of another version are not
+//!   reused;
+//! - the block's number;
+//! - its *chaining value*, the BLAKE3 subtree hash from which the file's digest is combined.
+//!
+//! The service's block list (Get Block List) therefore shows which parts of an unfinished file exist. The
+//! next attempt needs no other state, and need not read those parts again for the digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -69,8 +76,8 @@ impl Azure {
         }
     }
 
-    /// Returns `true` if another program has an unfinished upload among `blocks` and the spec allows
-    /// discarding it.
+    /// Returns `true` if `blocks` include another program's unfinished upload, which the caller must then
+    /// discard. Fails in that case unless the spec has `take_over`.
     pub(super) fn must_take_over(&self, path: &str, blocks: &[Block]) -> Result<bool, Error> {
         let is_foreign =
             blocks.iter().any(|block| !block.is_committed && BlockId::parse(&block.id).is_none());
@@ -85,8 +92,10 @@ impl Azure {
         Ok(is_foreign)
     }
 
-    /// Deletes a blob with its uncommitted blocks, which only a commit discards. If the blob is no longer
-    /// `existing`, nothing happens, and the conditional write that follows fails.
+    /// Deletes a blob with its uncommitted blocks. Only a commit discards those, so this commits an empty
+    /// block list, and then deletes the resulting blob.
+    ///
+    /// If the blob is no longer `existing`, nothing happens, and the caller's conditional write fails.
     pub(super) fn discard_blocks(&self, path: &str, existing: Option<&Entry>) -> Result<(), Error> {
         let commit = Request::put(path).query("comp", "blocklist").body(b"<BlockList></BlockList>");
         let response = self.api.send(&commit.headers(self.destination.precondition(existing)))?;

@@ -1,7 +1,11 @@
 //! Uploads of append blobs (Append Block) and page blobs (Put Page).
 //!
-//! These blobs have no commit: they are visible while they are written. The content is therefore collected and
-//! verified first, and the blob gets its origin last, so that an interrupted upload is never taken for a copy.
+//! Unlike block blobs, these have no commit: they are visible while they are written. The content is
+//! therefore collected and verified first, in a temporary file if it is large.
+//!
+//! Transfers recognize an up-to-date copy by its *origin*, a metadata value that identifies the source's
+//! version. The blob is created with the origin `UNFINISHED`, and gets the real one only after the last
+//! write, so that an interrupted upload is never taken for a complete copy.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -115,7 +119,8 @@ impl Parts for SpooledUpload<'_> {
     }
 
     fn put(&self, number: u32, bytes: &[u8], _: ChainingValue) -> Result<(), Error> {
-        // Leave a hole for zeros, unless they replace a corrupt part.
+        // Skip a part of zeros to keep the file sparse. A part is put again if its first download was
+        // corrupt, so check that the file really has zeros there.
         let mut present = Vec::new();
         if is_zero(bytes) {
             present.resize(bytes.len(), 0);

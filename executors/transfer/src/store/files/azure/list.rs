@@ -1,4 +1,9 @@
 //! Parses the descriptions of blobs: List Blobs, Get Blob Properties and Get Block List.
+//!
+//! Azure describes a blob with XML elements in a listing, and with headers in the response for a single blob.
+//! `listed` and `described` turn these two forms into the same `Entry`, and return `None` for a malformed
+//! response. The *origin*, the metadata in which Berth records which version of a source it has copied, goes
+//! to `copied_from` instead of the user's metadata.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -86,6 +91,7 @@ fn complete<'a>(mut entry: Entry, find: impl Fn(Field) -> Option<&'a str>) -> Op
     let properties = &mut entry.properties;
     properties.md5 =
         get("Content-MD5", "content-md5").and_then(|md5| BASE64.decode(md5).ok()?.try_into().ok());
+    // Only the number of tags is given. If there are any, fetching them takes another request.
     properties.is_partial = get("TagCount", "x-ms-tag-count").is_some_and(|count| count != "0");
     properties.blob_type = match get("BlobType", "x-ms-blob-type") {
         Some("AppendBlob") => BlobType::Append,
@@ -93,6 +99,7 @@ fn complete<'a>(mut entry: Entry, find: impl Fn(Field) -> Option<&'a str>) -> Op
         _ => BlobType::Block,
     };
 
+    // An inferred tier is just the account's default, and not a property to copy.
     if get("AccessTierInferred", "x-ms-access-tier-inferred") == Some("true") {
         properties.tier = None;
     }
@@ -100,7 +107,8 @@ fn complete<'a>(mut entry: Entry, find: impl Fn(Field) -> Option<&'a str>) -> Op
         properties.unsupported.push("seal".to_owned());
     }
 
-    // The destination of Copy Blob has its metadata from the start, whatever becomes of the copy.
+    // Copy Blob sets the metadata, including the origin, before it copies any data. Disregard the origin of a
+    // pending or failed copy, which would otherwise look complete.
     match get("CopyStatus", "x-ms-copy-status") {
         None | Some("success") => {}
         Some(status) => {
@@ -117,7 +125,8 @@ fn complete<'a>(mut entry: Entry, find: impl Fn(Field) -> Option<&'a str>) -> Op
         entry.kind = EntryKind::Directory;
         entry.path.push('/');
     } else if is_empty && has_slash {
-        // The slash already marks a directory. Only a marker without a slash keeps the metadata.
+        // The slash already marks a directory. Drop the metadata, because `Azure::blob` takes it to mean that
+        // the slash was added above and is not part of the blob's name.
         entry.properties.metadata.retain(|name, _| !name.eq_ignore_ascii_case(FOLDER));
     }
     Some(entry)

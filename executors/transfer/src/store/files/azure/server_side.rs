@@ -1,10 +1,15 @@
 //! Server-side copies (ADR 184).
 //!
+//! The destination's service fetches the source blob from a URL (a `Reference`), so the data does not pass
+//! through this node. That is only an optimization: `Ok(None)` tells the caller to download and upload the
+//! blob instead. `note_fallback` logs such a case, and `stop_copies` also disables server-side copies for the
+//! remaining blobs.
+//!
 //! A block blob is copied with Put Block From URL, and is committed and resumed like an upload.
 //!
 //! Append and page blobs are copied with Copy Blob, which empties its destination first, and so is used only
 //! for new blobs. The service copies asynchronously, and continues if this process dies. The next attempt finds
-//! the pending copy by its origin, and waits for it.
+//! the pending copy by its origin (the metadata that identifies the source's version), and waits for it.
 
 use std::time::Duration;
 
@@ -22,7 +27,8 @@ use crate::task::shutdown;
 
 const FIRST_POLL: Duration = Duration::from_millis(50);
 const MAX_POLL: Duration = Duration::from_secs(2);
-/// A blob can have 100,000 uncommitted blocks, which include those of abandoned attempts.
+/// Maximum number of blocks per copy. It is well below Azure's limit of 100,000 uncommitted blocks per blob,
+/// which the blocks of abandoned attempts also count toward.
 const MAX_BLOCKS: u64 = 25_000;
 /// Completes the phrase "cannot ... BLOB".
 const OPERATION: &str = "make a server-side copy to";
@@ -73,8 +79,9 @@ impl Azure {
                 .header("x-ms-source-if-match", &source.version)
         };
 
-        // The first block shows whether the service can copy this blob. Once it has copied one, in any
-        // attempt, internal errors are retried as usual, because the node would have to start over.
+        // Send one block alone, to find out whether the service can copy this blob. If no block has been
+        // copied yet, give up after a few internal server errors. Later ones are retried as usual, because
+        // falling back to an ordinary copy would waste the blocks copied so far.
         let copied = upload.copied();
         let missing: Vec<u32> = (0..count).filter(|number| !copied.contains(number)).collect();
         if let Some((first, others)) = missing.split_first() {
@@ -106,10 +113,12 @@ impl Azure {
         let response = self.upload(&request)?;
         let reason = || self.api.object_error(OPERATION, request.path, &response);
         match response.status {
-            // If the source has changed, the node has nothing to copy either.
+            // 412 means that the source has changed. That is not worth logging, and the ordinary copy will
+            // notice it too.
             200..300 | 412 => {}
             401 | 405 | 501 => self.destination.stop_copies(reason()),
-            // This includes 403, which has the same code for the source's firewall as for the ACL of one path.
+            // A 403 does not disable further copies. It may come from the source's firewall, but has the same
+            // error code if just this path's ACL denies access.
             _ => self.destination.note_fallback(reason()),
         }
         Ok(response.is_success())
@@ -149,7 +158,8 @@ impl Azure {
             return self.wait_for_copy(&path, response).map(Some);
         }
 
-        // Copy Blob takes no token for its source, so its refusal says nothing about block blobs.
+        // Do not disable further copies. Unlike Put Block From URL, Copy Blob cannot pass a bearer token for
+        // its source, so block blobs may still work.
         self.destination.note_fallback(self.api.object_error(OPERATION, &path, &response));
         Ok(None)
     }

@@ -1,4 +1,10 @@
-//! The requests to a bucket. A conditional request returns `None` if an object has changed or is gone.
+//! The requests of the Google Cloud Storage JSON API for one bucket.
+//!
+//! A small file is uploaded with `insert`. The parts of a large one are uploaded as temporary objects,
+//! concatenated with `compose`, and given their final name and properties with `rewrite`.
+//!
+//! A *generation* is the service's number for one version of an object's content. A request that depends on
+//! one returns `None` if the object has changed or is gone.
 
 use berth_transfer_spec::Store;
 use percent_encoding::utf8_percent_encode;
@@ -87,8 +93,11 @@ impl Bucket {
         &self.service.name
     }
 
-    /// Checks that the service accepts the credentials. A connection names no project whose buckets could be
-    /// listed, so the request is incomplete, which the service notices only after authenticating it.
+    /// Checks that the service accepts the credentials.
+    ///
+    /// This asks for a list of buckets without the required project, which a connection does not have. The
+    /// service authenticates a request before it validates it, so 400 and 403 also show that the credentials
+    /// are valid.
     pub(super) fn check_credentials(&self) -> Result<(), Error> {
         let response = self.send(&Method::GET, &format!("{}/storage/v1/b", self.endpoint), JSON, &[])?;
         match response.status {
@@ -172,6 +181,7 @@ impl Bucket {
             let response = self.send(&Method::POST, &url, &content_type, &body)?;
             match response.status {
                 412 => return Ok(None),
+                // The data was corrupted in transit, so send it again.
                 400 if ErrorResponse::of(&response).message.to_lowercase().contains("crc32c") => {}
                 _ => return self.parse("write to", &response).map(Some),
             }

@@ -1,5 +1,9 @@
 //! WebHDFS requests: finds the active NameNode, follows its redirects to DataNodes, and classifies exceptions.
 //!
+//! The NameNode holds the file system's metadata, and a cluster may have several, of which one is active. The
+//! content of files is on DataNodes. A read or write thus takes two requests: the NameNode answers the first
+//! with a redirect to a DataNode, and the second carries the data.
+//!
 //! The credentials are added only to requests for a NameNode. A redirect is requested exactly as it was given.
 
 use std::fmt;
@@ -123,7 +127,9 @@ impl Client {
 
     /// Renames a file atomically. Unless it `replaces` another, an existing file is a [`Kind::Conflict`].
     pub(super) fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<(), Error> {
-        // Without any option, a failure is the result `false`, and a directory at `to` receives the file.
+        // Always send `renameoptions`. Without it, HDFS reports a failure only as the result `false`, and
+        // moves the file into `to` if that is a directory. A gateway may still answer `false`, which is
+        // checked below.
         let options = if replaces { "OVERWRITE" } else { "NONE" };
         let operation = Operation::put("RENAME", from).with("destination", to).with("renameoptions", options);
         let body = self.retry(|| self.call_once(&operation))?.body;
@@ -144,8 +150,9 @@ impl Client {
         };
 
         self.retry(|| match create(bytes) {
-            // A DataNode that rejects a file closes the connection during the upload. Without a body, its
-            // response arrives.
+            // A DataNode that rejects a file closes the connection during the upload, which looks like an
+            // outage. Repeat the request without a body to get the real error. If that succeeds, keep the
+            // first error, so that the upload is retried.
             Err(error) if error.kind == Kind::Unavailable && !bytes.is_empty() => create(&[]).and(Err(error)),
             result => result,
         })

@@ -3,6 +3,10 @@
 //! Each directory on the way is opened relative to its parent with `O_NOFOLLOW` (see `openat(2)`), and all
 //! operations are relative to the last one. A symlink therefore cannot redirect a write, even if the source
 //! creates it during the transfer.
+//!
+//! The local store opens a `Target` for each entry that it writes or deletes. Content first goes to a partial
+//! file, which is a hidden sibling of the final name, and `commit` renames it into place. A large file also
+//! has a manifest, a second hidden file that lists the parts written so far.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -41,7 +45,8 @@ pub(super) enum Parents {
 pub(super) struct Target {
     parent: OwnedFd,
     name: Vec<u8>,
-    /// What the name of the partial file is derived from.
+    /// The bytes that are hashed to name the partial file: `name`, plus a random suffix if another process is
+    /// writing the same target.
     partial_key: Vec<u8>,
     /// The full path, for messages.
     path: PathBuf,
@@ -96,6 +101,7 @@ impl Target {
         match created {
             Ok(file) if self.lock_partial(&file) => return Ok(file),
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            // Another process is using the usual name, or took the new file away before it could be locked.
             Ok(_) | Err(_) => {
                 let random_suffix = RandomState::new().hash_one(process::id());
                 self.partial_key.extend(random_suffix.to_le_bytes());
@@ -128,6 +134,8 @@ impl Target {
             return false;
         }
 
+        // Between our `open` and our lock, the previous holder may have renamed or deleted the file. The lock
+        // only helps if the name still leads to the inode that is open here.
         let named =
             rustix::fs::statat(&self.parent, self.partial_name(PARTIAL_SUFFIX), AtFlags::SYMLINK_NOFOLLOW);
         let Ok(named) = named else { return false };
@@ -138,7 +146,8 @@ impl Target {
         partial_name(&self.partial_key, suffix)
     }
 
-    /// The mode of a new file grants other users no more access than the source file's mode does.
+    /// Opens or creates the hidden file with this suffix. A new file grants other users no more access than
+    /// the source file does.
     fn open_hidden(&self, suffix: &str, source: &Entry, flags: OFlags) -> io::Result<File> {
         let name = self.partial_name(suffix);
         let flags = flags | OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -289,8 +298,10 @@ fn open_child(parent: &OwnedFd, name: &[u8], parents: Parents, is_top_level: boo
     }
 }
 
-/// Runs an operation that changes the contents of `dir`. An earlier transfer may have made the directory
-/// read-only, like its source. It then becomes writable until it is finished again.
+/// Runs an operation that changes the contents of `dir`, making the directory writable if necessary.
+///
+/// An earlier transfer may have made the directory read-only, like its source. `finish_dir` restores that
+/// mode after the last write. The mode of the directory that the user named (`is_root`) is never changed.
 fn modify<T>(dir: &OwnedFd, is_root: bool, operation: impl Fn() -> Result<T, Errno>) -> Result<T, Errno> {
     match operation() {
         Err(Errno::ACCESS) if !is_root => {

@@ -1,5 +1,12 @@
 //! The decisions that every object store makes as a destination: what to store, when a copy is current, and
 //! what to do with credentials or services that allow less than usual.
+//!
+//! Every copy has a metadata entry called its origin, of the form `FINGERPRINT-DIGEST`. The fingerprint is a
+//! hash of the source's size and version, and the digest covers properties such as tags. A later transfer
+//! computes the origin that it would write, and skips the object if the stored one is equal.
+//!
+//! What a service accepts is learned by trying. If it refuses tags or a storage tier, the write is repeated
+//! without them, and what was left out is reported to the user as a loss.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -14,8 +21,8 @@ use crate::http::{Class, ErrorResponse, Response};
 use crate::store::{Comparison, Entries, Entry, Loss};
 use crate::task::progress;
 
-/// Maximum number of incomplete copies that are remembered, in about 20 MiB. The next one is written again,
-/// which shows whether that is still impossible.
+/// Maximum size of `Destination::incomplete`, which then takes about 20 MiB. Further incomplete copies are
+/// treated as out of date and copied again, because their losses could not be reported otherwise.
 const MAX_INCOMPLETE: usize = 1_800_000;
 
 /// Why a copy with the current content is kept although its properties differ from its source's.
@@ -27,6 +34,7 @@ enum Gap {
     Archived,
 }
 
+/// What one transfer has learned about its destination, shared by all worker threads.
 #[derive(Debug)]
 pub(in crate::store) struct Destination {
     rules: &'static PropertyRules,
@@ -94,8 +102,9 @@ impl Destination {
             return Comparison::Same;
         }
 
-        // An earlier run may have found that the service has no tags. It may have them by now, so that says
-        // nothing about other objects.
+        // The content is current, but the properties differ. Keep the copy in two cases: it lacks only the
+        // tags that the service did not support at the time, or its source is archived and cannot be read.
+        // The service may support tags by now, so `self.refused` is not updated.
         let without_tags = Refused { tags: Some(TagRefusal::Unsupported), ..Refused::default() };
         let gap = if origin == self.rules.translate(source, &without_tags).origin {
             Gap::Untagged
@@ -105,6 +114,7 @@ impl Destination {
             return Comparison::Different;
         };
 
+        // Remember the gap so that `losses` can report it. If the set is full, the result is `Different`.
         let mut incomplete = self.incomplete.write().unwrap_or_else(PoisonError::into_inner);
         let hash = incomplete.hasher().hash_one((source.fingerprint(), gap));
         if incomplete.len() < MAX_INCOMPLETE {

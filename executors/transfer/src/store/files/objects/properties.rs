@@ -1,4 +1,12 @@
 //! Translates the properties of an object to what a service accepts, and to and from HTTP headers.
+//!
+//! Properties are content headers, user metadata, tags and the storage tier. Each service describes its
+//! limits in a `PropertyRules`. Before a write, `translate` drops or renames what does not fit, and returns
+//! each such change as a `Loss` for the transfer's report.
+//!
+//! It also computes the origin, a metadata entry that identifies the source's version and properties. A later
+//! transfer copies the object again if the origin differs. The order of the steps in `translate` therefore
+//! matters: only the properties that are set before the hash is taken can cause another copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +114,8 @@ impl PropertyRules {
         }
 
         let mut described = serde_json::to_vec(&properties).unwrap_or_default();
-        // A later run must tell such a copy from one that was made before its source had tags.
+        // Without this marker, a copy whose tags the service did not support would have the same origin as
+        // one made before the source had tags. A later run keeps the former, but must replace the latter.
         if refused.tags == Some(TagRefusal::Unsupported) && !source.properties.tags.is_empty() {
             described.extend_from_slice(b"tags are unsupported");
         }
@@ -132,6 +141,9 @@ impl PropertyRules {
         Stored { properties, origin, losses }
     }
 
+    /// Returns the metadata entries that the service can store, under names that it accepts. An entry is
+    /// dropped if its new name collides with another, it exceeds the size limit, or a header cannot carry its
+    /// value.
     fn metadata(&self, source: &Entry, losses: &mut Vec<Loss>) -> BTreeMap<String, String> {
         let wanted = &source.properties.metadata;
         let mut kept = BTreeMap::new();

@@ -1,4 +1,8 @@
 //! Which objects a location selects, and how their names become the entries of a listing.
+//!
+//! An object store has no directories, only names that may contain slashes. The path `raw/2026/` selects all
+//! names with that prefix, and lists `raw/2026/01/a.csv` as `01/a.csv`. By convention, an empty object whose
+//! name ends with a slash is a directory marker, which is listed as a directory.
 
 use percent_encoding::percent_decode_str;
 
@@ -107,6 +111,8 @@ impl Scope {
             *raw = raw.strip_prefix(self.prefix.as_bytes())?.to_vec();
         }
 
+        // The object's name is exactly the prefix. If it has content, there is no file name to copy it to, so
+        // it is listed as a special entry instead of being dropped silently.
         if entry.path.is_empty() {
             if entry.is_dir() {
                 return None;

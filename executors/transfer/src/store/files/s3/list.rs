@@ -27,12 +27,17 @@ pub(super) fn page(body: &[u8]) -> Option<Page> {
     let entries =
         children(root, "Contents").map(|object| entry(object, is_encoded)).collect::<Option<_>>()?;
     let marker = text(root, "NextContinuationToken").map(str::to_owned);
+
+    // A truncated page without a token cannot be continued. Treat it as invalid, because it would otherwise
+    // look like the last page.
     let is_cut_short = marker.is_none() && text(root, "IsTruncated") == Some("true");
     (!is_cut_short).then_some(Page { entries, marker })
 }
 
 fn entry(object: Node<'_, '_>, is_encoded: bool) -> Option<Entry> {
     let key = text(object, "Key")?;
+
+    // S3 encodes keys as in a form: a space is `+`, and a plus sign is `%2B`.
     let named = if is_encoded { decode_name(&key.replace('+', " ")) } else { Entry::at(key.into()) };
     let tier = tier(text(object, "StorageClass"));
     Some(Entry {

@@ -1,4 +1,8 @@
 //! Handles to open remote files and directories, with pipelined reads and writes.
+//!
+//! Waiting for each response before the next request would limit a transfer to one chunk per round trip.
+//! Instead, `Session::send` starts a request and `Session::receive` waits for its response, which lets reads
+//! and writes keep a sliding window of requests in flight.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -37,6 +41,7 @@ pub(super) enum OpenMode {
 pub(super) struct FileHandle<'a> {
     session: &'a Session,
     handle: String,
+    /// False once a close request has been sent, so that `drop` does not send another.
     is_open: bool,
 }
 
@@ -174,6 +179,7 @@ impl<'a> FileHandle<'a> {
 impl Drop for FileHandle<'_> {
     fn drop(&mut self) {
         if self.is_open {
+            // Send the request without waiting for its response.
             drop(self.session.send(self.session.client.close(&self.handle)));
         }
     }

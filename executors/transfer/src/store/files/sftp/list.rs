@@ -1,4 +1,7 @@
 //! Listings of remote directories and single files.
+//!
+//! Requests return two nested results. The outer error is a failure of the connection, and fails the listing.
+//! The inner `Status` is the server's refusal for one path, which in a directory affects only that entry.
 
 use std::collections::HashSet;
 
@@ -54,7 +57,9 @@ impl Sftp {
         Ok(Box::new(found.into_iter().filter_map(move |(name, found)| {
             let path = format!("{prefix}{name}");
 
-            // Names that are not UTF-8 arrive with U+FFFD in them. At most one such name is genuine.
+            // The library replaces invalid UTF-8 with U+FFFD, but a valid name can contain that character
+            // too. If the same name comes twice, one of the two must have been altered. The first occurrence
+            // is looked up on the server below, which succeeds only if a file really has that name.
             let is_suspect = name.contains(char::REPLACEMENT_CHARACTER);
             if is_suspect && !suspect_names.insert(name.clone()) {
                 return Some(Ok(not_utf8(&dir, &name, &path)));

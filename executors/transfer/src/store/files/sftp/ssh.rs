@@ -1,4 +1,8 @@
 //! SSH connections: host key verification, login, and the channel of the SFTP subsystem.
+//!
+//! The SFTP store calls `Ssh::open` whenever it needs a connection. The store is synchronous and `russh` is
+//! not, so `Ssh` owns a small Tokio runtime to block on. A failure is `SftpError::Lost` if connecting again
+//! may help, and `SftpError::Fatal` if the user must change something.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -42,6 +46,7 @@ pub(super) struct Ssh {
     /// Accepted host key fingerprints.
     host_keys: Option<String>,
     secret: Secret,
+    /// Number of logins that broke off during authentication since the last successful one.
     auth_disconnects: AtomicU32,
 }
 
@@ -79,7 +84,8 @@ impl Link {
     }
 }
 
-/// Verifies the server's host key.
+/// Verifies the server's host key against SHA-256 fingerprints, separated by white space. With `None`, every
+/// key is rejected.
 struct HostKeyVerifier(Option<String>);
 
 #[derive(Debug)]
@@ -186,6 +192,8 @@ impl Ssh {
                 self.auth_disconnects.store(0, Relaxed);
                 Ok(handle)
             }
+            // A disconnect here may be a network failure or the server's way of refusing the login. Assume
+            // the former at first, and the latter if it keeps happening.
             Err(error) if self.auth_disconnects.fetch_add(1, Relaxed) + 1 < MAX_AUTH_DISCONNECTS => {
                 Err(self.lost(error))
             }

@@ -2,6 +2,10 @@
 //!
 //! After an interruption or a jump, the request has `Range` and `If-Range` (RFC 9110, section 13.1.5) if the
 //! server offers ranges. Otherwise the body is requested again, and its start is discarded.
+//!
+//! Bytes from two responses may be joined only if both are of the same version. The proof is a strong
+//! validator: an `ETag` or `Last-Modified` header that changes whenever the content does. A download without
+//! one cannot be resumed.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -182,6 +186,8 @@ impl Download {
         offset: u64,
         buffer: &mut [u8],
     ) -> Result<Option<usize>, Error> {
+        // Going back always takes a new request. Going forward takes one if the server offers ranges, and
+        // otherwise the bytes in between are read and discarded.
         if offset < self.position || (offset > self.position && self.head.accepts_ranges) {
             self.body = None;
         }
@@ -256,12 +262,15 @@ impl Download {
                 }
                 self.position = 0;
             }
+            // With `If-Range`, the server sends a range only if the validator matches, so the response is
+            // accepted even if it does not repeat the validator.
             (206, Some(length))
                 if is_range(&response, offset, length) && (is_same || found.validator.is_none()) =>
             {
                 self.position = offset;
             }
-            // The server does not honor ranges as it promised.
+            // The server advertised ranges, but did not send this one. Ask for the whole body instead. That
+            // request has no range, so this recurses only once.
             (_, Some(_)) => {
                 self.head.accepts_ranges = false;
                 drop(body);

@@ -2,6 +2,15 @@
 //!
 //! A property whose values have different types in different entities becomes two columns: the values, and
 //! an annotation (see [`edm`]) with the type of each.
+//!
+//! For example, if `size` is a number in one entity and a string in another, the rows are as follows. Loading
+//! them into another table restores both types. EDM is the type system of the service's protocol.
+//!
+//! ```text
+//! size   size@odata.type
+//! 42     Edm.Int32
+//! large  Edm.String
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,6 +89,8 @@ impl Schema {
         ];
 
         for (name, types) in &self.types {
+            // A property with one type needs no annotation column. Otherwise, the values get a numeric type
+            // if one holds them all exactly, and are text if not.
             let kind = match types[..] {
                 [only] => {
                     let native_type = Some((edm::SCHEME, only.name().to_owned()));
@@ -112,6 +123,7 @@ impl Schema {
             row.push(match found {
                 None => None,
                 Some((edm_type, _)) if !types.contains(&edm_type) => return Err(name.clone()),
+                // A column of mixed types is text, so keep `true` and `false` instead of `t` and `f`.
                 Some((EdmType::Boolean, value)) if types.len() > 1 => Some(value.get().to_owned()),
                 Some((edm_type, value)) => Some(read(edm_type, value).ok_or_else(|| name.clone())?),
             });
@@ -173,6 +185,8 @@ impl EntityWriter {
         let position = |name: &str| columns.iter().position(|column| column.name == name);
         let mut properties = Vec::new();
         for (index, Column { name, kind, .. }) in columns.iter().enumerate() {
+            // The service sets the timestamp itself, and an annotation is written with the column it
+            // describes.
             if name == TIMESTAMP || edm::annotated(name).and_then(position).is_some() {
                 continue;
             }
@@ -207,6 +221,8 @@ impl EntityWriter {
             let inexact =
                 || format!("{} cannot hold the value `{text:.60}` of `{name}` exactly", edm_type.name());
             entity.insert(name.clone(), json_value(edm_type, text).ok_or_else(inexact)?);
+
+            // The service infers these three types from the JSON value. All others are stated.
             if !matches!(edm_type, EdmType::String | EdmType::Boolean | EdmType::Int32) {
                 entity.insert(edm::annotation(name), json!(edm_type.name()));
             }

@@ -1,5 +1,9 @@
 //! Writes rows to Azure Table Storage through `$batch` requests. See the parent module for what happens if a
 //! transfer is interrupted.
+//!
+//! A batch is atomic, and may only contain entities of one partition. Rows arrive in any order, so the import
+//! buffers a group of them, validates each, sorts them into batches by partition, and sends the batches
+//! concurrently. To replace a table's rows, it finally deletes every entity whose key it has not written.
 
 use std::collections::{BTreeMap, HashSet};
 use std::slice;
@@ -131,6 +135,7 @@ impl<'a> Load<'a> {
         Ok(accepted)
     }
 
+    /// Returns the reason if a row cannot be stored, and otherwise adds its key to `keys`.
     fn check(&mut self, row: &Row) -> Result<(), String> {
         let is_null = |index: usize| row.get(index).is_none_or(Option::is_none);
         if is_null(self.key.partition) || is_null(self.key.row) {
@@ -180,6 +185,9 @@ impl<'a> Load<'a> {
         for batch in self.table.send_all(&grouped, key, action)? {
             let mut put = |rows: &[Row]| {
                 let sent = self.table.send(rows, key, action);
+
+                // This row is at fault and was not written. Forget its key, so that `delete_others` does not
+                // keep an old entity with that key.
                 if let ([row], Err(_)) = (rows, &sent) {
                     self.keys.remove(&key.hash(row));
                 }

@@ -1,4 +1,11 @@
 //! Imports rows into a MySQL or MariaDB table in one transaction.
+//!
+//! Rows are sent in batches of multi-row `INSERT` statements. `append` inserts them directly, and `replace`
+//! deletes all rows first. `merge` inserts each batch into a temporary staging table, then updates the rows
+//! with the same keys and inserts the rest. The caller commits.
+//!
+//! Each batch runs under a savepoint. If the database rejects it, it is rolled back and halved until the bad
+//! rows are found. Those are skipped, up to the limit that the user has set with `bad_rows`.
 
 use mysql::prelude::Queryable;
 
@@ -50,7 +57,8 @@ pub(super) fn import(table: &mut Mysql, rows: &mut Rows<'_>, options: &mut Impor
             let count =
                 rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))?;
 
-            // Another task may publish a split, so an `exact` one must fail before it is staged.
+            // With the option `exact`, a JSON number that the server rounds is an error. Check that now: in a
+            // parallel load, another task may move these rows to the final table without seeing this report.
             if !json::find_changes(writer.table, &writer.columns, rows, &options.report)?.is_empty() {
                 options.report.ensure_exact()?;
             }
@@ -79,6 +87,7 @@ fn with_writer(
     let max_packet =
         table.conn.query_first("SELECT @@max_allowed_packet").map_err(|error| table.failed(&error))?;
 
+    // When a whole database is reloaded, one transaction is already open for all of its tables.
     if !table.is_reloading {
         table.begin_transaction()?;
     }
@@ -106,7 +115,8 @@ fn with_writer(
     }
 
     count.map_err(|error| match error.kind {
-        // An error from an earlier stage has its own position.
+        // If no rows may be skipped, the bad row directly follows the written ones. A count of 0 means that
+        // the error arose while reading or converting the row, and already says where the row is.
         Kind::Rejected if options.rejected.limit == 0 && options.rejected.count > 0 => {
             Error::new(error.kind, format!("{error} (row {})", writer.written + 1))
         }
@@ -236,13 +246,17 @@ impl Merge {
         let new = key_spelling("a", columns);
         let old = key_spelling("t", columns);
 
-        // If the source has the same collation, another spelling of a key is the same row.
+        // A collation may treat `abc` and `ABC` as the same key. If the source has the same type and
+        // collation, they are one row there too. Otherwise they may be two rows, and one must not overwrite
+        // the other.
         let is_ambiguous = columns
             .iter()
             .zip(&options.columns)
             .any(|(to, from)| to.key_position.is_some() && to.kind.is_text() && !from.has_type_of(to));
 
         let set = list(columns, |name| format!("t.{name} = a.{name}"));
+
+        // After the left join, a key column of the table `t` is NULL only if the staged row `a` has no match.
         let is_new = list(key_of(columns).take(1), |name| format!("t.{name} IS NULL"));
         Ok(Merge {
             find_collision: is_ambiguous.then(|| {

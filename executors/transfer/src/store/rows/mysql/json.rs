@@ -2,6 +2,10 @@
 //!
 //! MySQL stores a number as a double unless it is a 64-bit integer. Its parser does not always choose the nearest
 //! double, so only the server can tell what a number becomes.
+//!
+//! The import calls `find_changes` to report such rounding, and verification calls it to learn which values
+//! to expect. A cheap scan picks the documents with long numbers. Only those are sent to the server in
+//! `SELECT cast(... AS json)`, and compared with the result.
 
 use mysql::Value;
 use mysql::prelude::Queryable;
@@ -80,6 +84,7 @@ fn parse(table: &mut Mysql, documents: &[&str]) -> Result<Vec<String>, Error> {
         return Ok(vec![(*rejected).to_owned()]);
     }
 
+    // The query is too large, or one invalid document has failed all of it. Try each half on its own.
     let (first, second) = documents.split_at(documents.len() / 2);
     let mut stored = parse(table, first)?;
     stored.extend(parse(table, second)?);

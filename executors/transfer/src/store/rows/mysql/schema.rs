@@ -1,4 +1,12 @@
 //! Reads and recreates the indexes and foreign keys of a MySQL database.
+//!
+//! This is used when a whole database is copied. At the destination, that is a reload: the rows of all tables
+//! are replaced in one transaction. `begin_reload` turns foreign key checks off, so that tables can be loaded
+//! in any order. Turning them on again would not check existing rows, so `commit_reload` looks for orphans
+//! itself.
+//!
+//! A definition is native (`is_native`) if the source is the same kind of database, so that its SQL can be
+//! reused.
 
 use mysql::prelude::{FromRow, Queryable};
 
@@ -160,7 +168,8 @@ fn index(parts: &[IndexPart]) -> Option<Index> {
     let sql = if list.len() == parts.len() { format!("{kind} ({})", list.join(", ")) } else { String::new() };
     let is_unique = kind == "UNIQUE";
 
-    // A unique prefix is a stricter rule than a unique column.
+    // `columns` is what another kind of database rebuilds the index from, so it is left empty if that would
+    // change the meaning. For example, `UNIQUE (name(10))` rejects more rows than `UNIQUE (name)`.
     let has_prefix = parts.iter().any(|(_, _, _, prefix, _)| prefix.is_some());
     let is_ordinary = kind == "INDEX" || (is_unique && !has_prefix);
     if !is_ordinary || sql.is_empty() {
@@ -251,7 +260,8 @@ impl Schema for Mysql {
         Column { is_required: column.is_required, ..types::column(&column.name, &sql_type) }
     }
 
-    /// Adds the indexes and foreign keys first, because that would commit the transaction.
+    /// Adds the indexes and foreign keys, and then opens the transaction. They cannot be added after the
+    /// rows, because `ALTER TABLE` implicitly commits an open transaction.
     fn begin_reload(&mut self, reload: &Reload<'_>) -> Result<(), Error> {
         self.execute("SET foreign_key_checks = 0")?;
 

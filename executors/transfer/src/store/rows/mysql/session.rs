@@ -1,7 +1,12 @@
-//! Statements of an `sql` task on MySQL and MariaDB.
+//! Runs the statements of an `sql` task on MySQL and MariaDB.
 //!
-//! The transaction is an XA transaction that commits in one phase. An ordinary one would be committed implicitly,
-//! with its receipt, by a statement such as `TRUNCATE`. In an XA transaction, the server rejects that statement.
+//! A task may be retried after its transaction has committed. So that its statements take effect only once,
+//! the transaction also inserts a receipt: a row with a key for the task, and its outputs. A retry that finds
+//! the receipt uses those outputs instead of running the statements.
+//!
+//! A statement such as `TRUNCATE` would implicitly commit an ordinary transaction, and with it the receipt of
+//! an unfinished task. The session therefore uses an XA transaction, in which the server rejects such
+//! statements, and commits it in one phase.
 
 use mysql::consts::ColumnType;
 use mysql::prelude::{Protocol, Queryable as _};
@@ -70,6 +75,9 @@ impl Session {
         codes.is_ok_and(|codes| codes.contains(&INCOMPLETE_ROLLBACK))
     }
 
+    /// Starts the transaction and inserts the receipt, or returns the outputs of an existing one. If another
+    /// attempt has inserted the key but not yet committed, its row lock makes the insert wait for the
+    /// outcome.
     fn insert_receipt(&mut self, key: &str) -> Result<Receipt, mysql::Error> {
         let table = self.receipts.clone();
         match self.conn.query_drop(format!("SELECT 1 FROM {table} LIMIT 0")) {
@@ -141,7 +149,8 @@ impl sql::Session for Session {
         self.query(&(self.xa("COMMIT") + " ONE PHASE"))
     }
 
-    /// Rolls back to a new savepoint. That undoes nothing, but its warning covers the whole transaction.
+    /// Returns `true` if the transaction has changed a non-transactional table. Rolling back to a new
+    /// savepoint undoes nothing, but makes the server warn about such changes anywhere in the transaction.
     fn has_irreversible_changes(&mut self) -> bool {
         self.query("SAVEPOINT berth_probe").is_ok()
             && self.query("ROLLBACK TO SAVEPOINT berth_probe").is_ok()
@@ -160,7 +169,8 @@ impl sql::Session for Session {
         if self.has_rollback_warning() { Rollback::Partial } else { Rollback::Complete }
     }
 
-    /// Provokes an error, because only MariaDB has a variable for this.
+    /// Tests for an open transaction with a statement that fails inside one. Only MariaDB has a variable to
+    /// ask.
     fn has_open_transaction(&mut self) -> Result<bool, Error> {
         match self.conn.query_drop("SET TRANSACTION READ ONLY") {
             Err(error) if code_of(&error) == Some(TRANSACTION_IN_PROGRESS) => Ok(true),
@@ -200,6 +210,9 @@ fn read<P: Protocol>(mut results: QueryResult<'_, '_, '_, P>) -> Result<Executed
         for row in rows {
             let row = row?;
             result.rows += 1;
+
+            // Values are kept only if the result has exactly one row, so a second row discards those of the
+            // first.
             result.only_row.clear();
             if result.rows == 1 {
                 for (index, column) in columns.iter().enumerate() {

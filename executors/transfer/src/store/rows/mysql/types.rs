@@ -1,4 +1,8 @@
 //! Maps between MySQL or MariaDB types and the common column types.
+//!
+//! A native type is described by a database-independent `Kind` that can hold all its values, and a
+//! `Restriction` for any narrower limit. For example, `tinyint unsigned` is `Kind::Int(2)`, a signed integer
+//! of two bytes, restricted to `0..=255`. Values are checked against both before they are written.
 
 use mysql::consts::{ColumnFlags, ColumnType};
 
@@ -58,6 +62,7 @@ impl TypeName<'_> {
             ("smallint", true) | ("mediumint", _) | ("int" | "integer", false) => Kind::Int(4),
             ("int" | "integer", true) | ("bigint", false) => Kind::Int(8),
             ("bit", _) if self.length < Some(64) => Kind::Int(8),
+            // Unsigned 64-bit values exceed the widest `Int`, and have up to 20 digits.
             ("bigint" | "bit", _) => Kind::Decimal(Some((20, 0))),
             ("decimal" | "numeric", _) => {
                 Kind::Decimal(Some((digits.unwrap_or(10).into(), self.scale.unwrap_or(0))))

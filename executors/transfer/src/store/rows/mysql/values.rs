@@ -1,4 +1,11 @@
 //! Converts values between MySQL's format and the common row format.
+//!
+//! The common row format uses PostgreSQL's text notation, such as `t` for true and `2026-01-31 02:00:00+00`.
+//!
+//! The difficult type is `timestamp`, which the server stores in UTC but shows in the session's time zone.
+//! When the clocks in Berlin go back, 02:30 stands for both 00:30 and 01:30 UTC. The expressions here read
+//! the stored instant where the server offers it, and otherwise make such a time an error instead of
+//! guessing.
 
 use mysql::{Row, Value};
 
@@ -37,7 +44,9 @@ pub(super) fn select_expression(column: &Column, timestamps: Timestamps) -> Stri
         }
         // The database would return bytes.
         _ if column.bit_field_width().is_some() => format!("{expression} + 0"),
-        // The server turns a character that it cannot convert into `?`. An invalid byte makes `read` fail instead.
+        // The server silently turns a character that Unicode lacks into `?`. That shows as fewer characters
+        // other than `?` after the conversion. The expression then yields the byte 0xFF, which is not valid
+        // UTF-8 and makes `read` fail.
         Kind::Text(_) | Kind::Char(_) if !is_convertible(column) => {
             let converted = format!("convert({expression} USING utf8mb4)");
             let count_other_chars = |text: &str| format!("char_length(replace({text}, '?', ''))");
@@ -63,14 +72,15 @@ fn in_utc(name: &str) -> String {
     format!("(TIMESTAMP '1970-01-01 00:00:00' + INTERVAL unix_timestamp({name}) * 1000000 MICROSECOND)")
 }
 
-/// Returns an expression for the latest time in UTC that a `timestamp` can stand for. A lower bound on it
-/// passes over no row that may be new.
+/// Returns an expression for the latest time in UTC that a `timestamp` can stand for. An incremental export
+/// compares this with its lower bound, so that it never misses a row whose local time is ambiguous.
 pub(super) fn latest_instant(name: &str, timestamps: Timestamps) -> String {
     let instant = in_utc(name);
     if timestamps != Timestamps::LocalTimes {
         return instant;
     }
 
+    // If the clock shows the same time again 30, 60 or 120 minutes later, use that later instant.
     let cases = CLOCK_CHANGES_S.map(|seconds| format!("WHEN {} THEN {seconds}", local_time(name, seconds)));
     format!("({instant} + INTERVAL (CASE {} {} ELSE 0 END) SECOND)", local_time(name, 0), cases.join(" "))
 }

@@ -1,4 +1,8 @@
 //! Reads the columns of a table or query from PostgreSQL's catalogs.
+//!
+//! The other database of a transfer may lack this one's user-defined types, so columns are described by their
+//! base types. For example, an array of a domain over `varchar(20)` becomes `character varying(20)[]`. A
+//! composite or range type is described by its parts, because its name may mean something else there.
 
 use postgres::{Client, Error, Row};
 
@@ -162,6 +166,7 @@ pub(super) fn describe_query(client: &mut Client, query: &str) -> Result<Descrip
     resolve(client, &declared.collect::<Vec<_>>())
 }
 
+/// Resolves each column to its base type. `BASE_TYPES` returns one row per column, in the same order.
 fn resolve(client: &mut Client, declared: &[Declared<'_>]) -> Result<Description, Error> {
     let (type_ids, modifiers): (Vec<u32>, Vec<i32>) =
         declared.iter().map(|column| (column.type_id, column.modifier)).unzip();

@@ -1,4 +1,11 @@
 //! Imports rows into a PostgreSQL table in one transaction.
+//!
+//! `append` copies the rows straight into the table, `replace` deletes all rows first, and `merge` copies
+//! them to a temporary table and upserts them from there. The caller commits.
+//!
+//! One bad row fails a whole `COPY`. If the user allows some rows to be skipped (`bad_rows`), they are
+//! therefore sent in batches under savepoints, and a rejected batch is halved until the bad rows are found.
+//! Otherwise a single `COPY` streams all rows.
 
 use std::io::{BufRead, BufReader, Read, Write};
 
@@ -55,7 +62,8 @@ pub(super) fn import_staged(table: &mut Postgres, names: &[String], options: &Im
     let list = name_list(&options.columns);
     let parts: Vec<String> =
         names.iter().map(|name| format!("SELECT {list} FROM {}", table.qualified(name))).collect();
-    // In one statement, a row can reference a row of a later split.
+    // Each staging table holds one part of a parallel load. Foreign keys are checked at the end of a
+    // statement, so inserting all parts at once lets a row reference one in a later part.
     let statement =
         format!("INSERT INTO {target} ({list}) OVERRIDING SYSTEM VALUE {}", parts.join(" UNION ALL "));
     let count = table.client.execute(&statement, &[]).map_err(|error| table.failed(&error))?;
@@ -107,6 +115,7 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
         ));
     }
 
+    // The checkpoints of incremental loads describe the rows that were just deleted.
     table.forget_progress()
 }
 
@@ -138,6 +147,7 @@ impl<'a> Writer<'a> {
         options: &Import,
         format: &str,
     ) -> Result<Writer<'a>, Error> {
+        // When a whole schema is reloaded, one transaction is already open for all of its tables.
         if table.after_reload.is_none() {
             table.execute("BEGIN")?;
         }

@@ -1,4 +1,11 @@
 //! Merges rows into a PostgreSQL table through a temporary table, which has the same types and collations.
+//!
+//! `COPY` cannot upsert, so the import copies rows to this staging table and then calls `Merge::apply`, which
+//! runs `INSERT ... ON CONFLICT`. Two checks come first, so that no row is silently lost:
+//!
+//! - A duplicate is a key that two staged rows have.
+//! - A collision is a staged row that matches a stored row but may not be the same one, such as the keys
+//!   `abc` and `ABC` in a destination that ignores case.
 
 use super::{Postgres, SCHEME, name_list, quoted};
 use crate::error::Error;
@@ -89,7 +96,8 @@ impl Merge {
 
         let mut count = table.client.execute(&self.upsert, &[]).map_err(|error| table.failed(&error))?;
         if count < staged {
-            // A trigger may skip an update that would change nothing.
+            // A trigger may skip an update that would change nothing. Such a row is not lost, so count the
+            // staged rows that the table now holds with equal values.
             count = table.query_count(&self.count_present)?;
         }
 

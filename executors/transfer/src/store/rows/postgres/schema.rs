@@ -1,4 +1,9 @@
 //! Reads and recreates the indexes and foreign keys of a PostgreSQL schema.
+//!
+//! This is used when a whole schema is copied. At the destination, that is a reload: the rows of all tables
+//! are replaced in one transaction. `begin_reload` drops the foreign keys that reference them, so that they
+//! can be loaded in any order. `commit_reload` adds the source's missing indexes and foreign keys, and
+//! restores the dropped ones, which makes the server validate all rows.
 
 use postgres::Row;
 
@@ -30,6 +35,9 @@ const OBJECTS: &str = "SELECT name::text, kind FROM ( \
                 AND (deptype = 'e' OR kind = 'sequence' AND deptype IN ('a', 'i')))";
 
 /// The indexes of a table: name, uniqueness, SQL, whether it is ordinary, its columns, and which of them descend.
+///
+/// An ordinary index is a B-tree on plain columns, which another kind of database can build too. The SQL is
+/// the definition of the index's constraint if it has one, and otherwise its own from `USING` on.
 const INDEXES: &str = "SELECT relname::text, \
         indisunique, \
         coalesce(pg_get_constraintdef(k.oid), substr(sql, strpos(sql, ' USING ' || quote_ident(amname) || ' (') + 1)), \
@@ -127,6 +135,8 @@ impl Postgres {
         }
     }
 
+    /// Returns the statement that creates an index. `is_native` means that the source is PostgreSQL too, so
+    /// that the index keeps its name and SQL. Otherwise it is rebuilt from its columns.
     fn index_statement(&self, index: &Index, is_native: bool) -> String {
         let table = &self.name;
         let name = quoted(&index.name);

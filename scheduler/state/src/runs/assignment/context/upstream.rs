@@ -1,4 +1,9 @@
 //! Resolves references to the outputs of upstream tasks, as text or as files.
+//!
+//! A task's output is a list of values for each key. Later tasks refer to it in their templates, and this
+//! module supplies the values while their launch spec (what a node needs to start a task) is built. Small
+//! lists are in the replicated state, and are copied into the spec. Large ones are pages in the blob store,
+//! which the state machine cannot read, so the node's agent has to request them from a server.
 
 use berth_types::assignment::{FileSource, LaunchFile, VALUES_FILE};
 use berth_types::job_spec::template::{Element, Variable};
@@ -42,6 +47,8 @@ impl<'a> LaunchContext<'a> {
         Ok(items)
     }
 
+    /// Finds the output `key` of the upstream task named `task`, and the values of it that `element` refers
+    /// to.
     fn select<'k>(
         &self,
         task: &str,
@@ -56,6 +63,9 @@ impl<'a> LaunchContext<'a> {
         self.budget.add_work(usize::from(source))?;
 
         let output = self.step_output(source, key);
+
+        // If this array follows the source array index by index, a reference means the source task with this
+        // task's own index, not the whole array.
         let is_own_item = self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source);
         let selection = match (element, &self.spec.count) {
             (Element::At(at), _) if is_own_item => {
@@ -64,8 +74,9 @@ impl<'a> LaunchContext<'a> {
             _ if is_own_item => output.item(self.index),
             (Element::All | Element::Each, _) => Selection::All,
             (Element::At(index), _) => output.select(index)?,
-            // This task stands for one of the source's values, so `[index]` refers to the task that wrote that
-            // value, and to the same position in its list.
+            // This array has one task for each value of the source's output `counted`, and `[index]` selects
+            // the corresponding value of `key`. If the source's tasks wrote `a, b` and `c`, task 2 here
+            // stands for `c`, and gets the first value that the second source task wrote for `key`.
             (Element::OwnIndex, Count::LengthOf { task, key: counted }) if *task == source => {
                 Selection::Value(self.own_position(self.step_output(source, counted))?)
             }
@@ -87,8 +98,10 @@ impl<'a> LaunchContext<'a> {
         StepOutput::new(self.state, self.state.step(self.run.step(position)), key).with_loaded(self.loaded)
     }
 
-    /// Replaces a value that has to be loaded from a large list with `placeholder`, and records it. The agent then
-    /// requests the complete launch spec. A control task has no agent.
+    /// Replaces a value that has to be loaded from a large list with `placeholder`, and records its location.
+    ///
+    /// The agent then requests the complete launch spec, which a server builds with `loaded` set. The error
+    /// is kept in that second pass, and for a control task, which has no agent to make the request.
     pub(super) fn or_defer<T>(
         &self,
         value: Result<T, Error>,

@@ -1,4 +1,8 @@
 //! Resolves template variables for one attempt.
+//!
+//! An attempt is one execution of a task. Rendering its command, environment and files calls `value` for each
+//! `${...}`. The values are returned unescaped, and lookups that can be expensive are charged to the
+//! rendering budget. Secrets are never resolved here, because only the node receives their values.
 
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::job_spec::{Count, json};
@@ -66,7 +70,10 @@ impl LaunchContext<'_> {
         }
     }
 
-    /// Names the tasks of the earlier lists that have failed by themselves, beyond their `allow_failure`.
+    /// Returns the names of the failed tasks, separated by spaces, for an `on_failure` or `finally` task.
+    ///
+    /// Only the spec's lists before this task's own are considered. Tasks that were cancelled, did not run
+    /// because of an upstream failure, or failed within their `allow_failure` are left out.
     fn failed_tasks(&self) -> Result<String, Error> {
         self.budget.add_work(usize::from(self.run.steps))?;
 
@@ -139,6 +146,7 @@ impl LaunchContext<'_> {
                 | Variable::ParamItems(_)
                 | Variable::Secret(_)
                 | Variable::Output { .. } => Err(missing()),
+                // If the array iterates over this very parameter, `task.value` would lead back here.
                 own if own.is_task_value()
                     && matches!(&self.spec.count, Count::Param(list) if list == name) =>
                 {

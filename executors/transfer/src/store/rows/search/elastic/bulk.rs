@@ -1,6 +1,10 @@
 //! Writes documents with the [bulk API], and reads them back by ID.
 //!
 //! [bulk API]: https://www.elastic.co/docs/api/doc/elasticsearch/operation/operation-bulk
+//!
+//! A bulk request is not atomic: its response has a status for each document, in the order of the request.
+//! `write` resends only the documents that failed temporarily, with exponential backoff. Its timeout starts
+//! anew whenever a document gets a final answer, so a slow server does not fail the transfer.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -204,6 +208,7 @@ impl Search {
         items.into_iter().map(|item| self.answer(bulk.operation, &item)).collect()
     }
 
+    /// Interprets the status of one document. An `Err` concerns the whole index, and ends the write.
     fn answer(&self, operation: Operation, item: &Item) -> Result<Answer, Error> {
         let outcome = match item.status {
             200..300 if item.result.as_deref() == Some("noop") => {

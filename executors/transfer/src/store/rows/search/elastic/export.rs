@@ -144,6 +144,9 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Returns searches that together match each document once, each with a sort order that has no ties.
+    ///
+    /// `search_after` continues after the sort values of a page's last hit, so it would skip documents that
+    /// tie with that hit.
     fn requests(&self, query: &Value) -> Vec<Value> {
         if self.product == Product::Elasticsearch {
             return vec![json!({ "query": query, "sort": ["_shard_doc"] })];
@@ -173,6 +176,7 @@ impl<'a> Snapshot<'a> {
         let mut visited = 0;
 
         loop {
+            // The total cannot change within a snapshot, so only the first page asks for it.
             request["track_total_hits"] = json!(expected.is_none());
             let Hits { total, hits } = self.fetch(&mut pager, &request)?;
             expected = expected.or(total["value"].as_u64());

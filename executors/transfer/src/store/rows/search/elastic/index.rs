@@ -1,4 +1,8 @@
 //! Finds, creates and describes indexes and data streams, and keeps the state of transfers in their `_meta`.
+//!
+//! `_meta` is a free-form object in an index's mapping. Keeping the state there means that deleting the index
+//! also deletes the record of what was loaded into it. A data stream is a series of backing indexes of which
+//! only the newest receives writes, and a rollover starts a new one.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +41,7 @@ impl Index {
     }
 }
 
-/// What transfers remember about an index. It lives and dies with the documents that it describes.
+/// What one transfer into an index leaves for the next.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct State {
@@ -76,7 +80,8 @@ impl Search {
         indexes
             .sort_by_key(|index| index.setting("index.creation_date").and_then(|ms| ms.parse::<u64>().ok()));
 
-        // A rollover does not copy `_meta` to the new backing index.
+        // A rollover does not copy `_meta` to the new backing index, so use the newest index that has a
+        // state.
         let state = indexes.iter().rev().find_map(Index::state).unwrap_or_default();
         let Some(index) = indexes.pop() else { return Ok(None) };
 

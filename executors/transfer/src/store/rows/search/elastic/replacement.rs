@@ -91,8 +91,10 @@ impl<'a> Replacement<'a> {
         loading_alias(&self.index)
     }
 
-    /// Gives the index the destination's name. In the same step, the previous index is deleted and its other
-    /// aliases move, unless it was only reached through the alias and someone else created it.
+    /// Atomically points the destination's name at the new index.
+    ///
+    /// The previous index is deleted in the same step, and its aliases move, if it holds that name itself or
+    /// an earlier replacement created it. Any other index belongs to the user, and only loses the alias.
     pub(crate) fn publish(&self) -> Result<(), Error> {
         let Replacement { search, name, index, .. } = self;
         let mut actions = vec![remove(index, &self.write_alias())];
@@ -132,6 +134,7 @@ fn discarded_alias(index: &str) -> String {
     format!("{index}-discarded")
 }
 
+/// Deletes the indexes that other transfers to `name` are still loading, or have discarded but not deleted.
 fn discard_unfinished(search: &Search, name: &str) -> Result<(), Error> {
     let response =
         search.send_json(&Method::GET, &format!("/{}{INFIX}*/_alias", encode(name)), &Value::Null)?;

@@ -1,4 +1,11 @@
 //! Turns rows into documents with IDs.
+//!
+//! The loaders for search indexes call `prepare` with the source's columns, and then `spool`, which writes
+//! all documents to a temporary file and collects the types of their fields (the `Shape`).
+//!
+//! An index has no transactions, so a retry must produce the same IDs to avoid duplicates. The ID is the
+//! row's key: `7` for a single column, and `["de","7"]` for two. A row without a key later gets a hash of its
+//! content.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -33,7 +40,7 @@ pub(super) struct Builder<'a> {
     pub(super) key: Vec<String>,
     /// The field of the destination whose value is the ID of a row without a key.
     unique_key: Option<String>,
-    /// See [`Import::stream`].
+    /// The ID of the stream, such as a Kafka topic, if the rows are a batch of one.
     pub(super) stream: Option<String>,
     /// Keeps the IDs of appended rows without a key apart from those of other runs.
     id_scope: String,
@@ -41,6 +48,8 @@ pub(super) struct Builder<'a> {
 
 impl<'a> Builder<'a> {
     pub(super) fn new(spec: &'a TransferSpec) -> Builder<'a> {
+        // The receipt key identifies an appending run, so a retry gets the same IDs and the next run does
+        // not. An append without such a key gets a unique scope.
         let id_scope = match spec.receipt() {
             Some(receipt) => receipt,
             None if spec.options.rows == RowsMode::Append => {
@@ -60,8 +69,10 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Chooses the key, and returns the columns in which values must arrive. Only a cast converts them beforehand, to
-    /// the type that `field_kind` returns for their field.
+    /// Chooses the key, and returns the columns to which the caller must convert the rows.
+    ///
+    /// A column for which the user has set a `cast` gets the type of its field in the index, which
+    /// `field_kind` looks up. Other values are checked against their fields later, once they are documents.
     pub(super) fn prepare(
         &mut self,
         wanted: &[Column],
@@ -93,7 +104,8 @@ impl<'a> Builder<'a> {
         import: &mut Import,
     ) -> Result<(Shape, Documents), Error> {
         self.stream.clone_from(&import.stream);
-        // A stream's records are written again if their position was not stored.
+        // After a crash, the records since the stream's last stored position are written again. They need a
+        // key to replace their earlier copies.
         if self.stream.is_some() && self.key.is_empty() {
             return Err(Error::invalid(format!("cannot append a stream to {}: {NO_KEY}", self.spec.to)));
         }
@@ -150,7 +162,9 @@ impl<'a> Builder<'a> {
         writer.write(row, &mut text);
         let mut document = Json::parse(&String::from_utf8_lossy(&text))?;
 
-        // A document must not depend on which fields the other documents of its load have.
+        // If the source is documents, the columns are the union of their fields, and a missing field is NULL.
+        // Remove those nulls, or a document would depend on which others were loaded with it. Nulls of table
+        // columns and of JSON columns stay. The members are in column order, so one pass finds all columns.
         if let Json::Object(members) = &mut document {
             let mut in_order = columns.iter();
             members.retain(|(name, value)| {

@@ -1,4 +1,12 @@
-//! The passes over the spool that all kinds of index share: checking documents, and writing them in batches.
+//! Checks, writes and verifies the documents of a load into Elasticsearch, OpenSearch or Solr.
+//!
+//! The documents are in a temporary file, the spool, which is read once per pass. Writes cannot be rolled
+//! back, so `check` first fits every document to the destination's field types, and records bad rows and
+//! losses such as rounding. The spool is never modified. Later passes therefore fit each document again, and
+//! silently skip the ones that `check` has rejected.
+//!
+//! The spool gives each record an occurrence number: how many earlier records have the same key or, without a
+//! key, the same content. A repeated key is rejected, but identical rows without a key are all kept.
 
 use std::collections::{BTreeMap, HashSet};
 use std::thread;
@@ -157,8 +165,9 @@ impl Documents {
         Ok(written)
     }
 
-    /// Compares the documents with an index that has `count` of them. For each one in a batch, `find` returns whether
-    /// the stored one is equal, if there is one.
+    /// Compares the documents with an index that holds `count` documents in total. For each document of a
+    /// batch, `find` returns `None` if the index lacks its ID, and otherwise whether the stored content is
+    /// equal.
     pub(super) fn compare(
         &mut self,
         fields: &impl Fit,
@@ -242,8 +251,8 @@ fn reject(import: &mut Import, Record { header, document }: &Record, reason: &st
     import.rejected.skip(&row, &format!("cannot index {}: {reason}", header.origin))
 }
 
-/// Returns the ID of a record. Without a key, it does not depend on the order of the rows, which may differ in the
-/// next attempt, and identical rows differ in their `occurrence`.
+/// Returns the ID of a record: its key, or else a hash of its content and `occurrence`. A row number would
+/// not do, because a retry may read the rows in another order and must produce the same IDs.
 fn id(scope: &str, record: &Record, occurrence: u64) -> String {
     if let Some(id) = &record.header.id {
         return id.clone();

@@ -2,6 +2,14 @@
 //!
 //! A replacement fills a new index, which the commit gives the destination's name. A merge or an append writes in
 //! place, under IDs that make it repeatable, and the commit only stores the checkpoints.
+//!
+//! Checkpoints record how far incremental loads have come, and are kept in the index's mapping. The row
+//! loader calls `prepare`, `import`, and then `commit` or `rollback`. `import` has four steps:
+//!
+//! 1. Write all documents to a temporary file, and derive the field types that they need.
+//! 2. Create the index if necessary, and add the missing fields to its mapping.
+//! 3. Check every document against the resulting mapping, before any is sent.
+//! 4. Write the documents with the bulk API.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -128,7 +136,8 @@ impl Destination for Elastic<'_> {
         let Some(CheckpointUpdate { previous, next }) = checkpoints else { return Ok(()) };
         self.ensure_position(&current)?;
 
-        // Loads from other sources may have committed in the meantime, and their entries stay.
+        // Loads from other sources may have committed in the meantime. To keep their entries, apply only the
+        // difference between `previous` and `next`: first the removals, then the new and changed entries.
         let stored = &mut current.state.checkpoints;
         stored.retain(|name, _| next.contains_key(name) || !previous.contains_key(name));
         stored.extend(next.into_iter().filter(|(name, value)| previous.get(name) != Some(value)));
@@ -244,7 +253,8 @@ impl<'a> Elastic<'a> {
         Ok(after)
     }
 
-    /// Fails if a merge would not find the documents that it must replace, because their IDs have another origin.
+    /// Fails if a merge uses another key than the existing documents were loaded with. IDs are made from the
+    /// key, so the merge would add duplicates instead of replacing documents.
     fn check_key(&self, target: &Target, key: &[String]) -> Result<(), Error> {
         let Some(stored) = &target.state.key else { return Ok(()) };
         if self.spec.options.rows != RowsMode::Merge || stored == key {
@@ -278,7 +288,9 @@ impl<'a> Elastic<'a> {
         let name = self.written_name();
         search.delete(&name, &builder.deleted_ids(&import.deletions)?)?;
 
-        // A stream's record may have been written by a batch that was killed, and that had fewer columns.
+        // An append normally must not overwrite a document. The exception is a source such as Kafka, whose
+        // IDs are positions: a killed attempt may have written the same record with fewer columns, which
+        // would look like a conflict. An Elasticsearch data stream accepts only `Create`.
         let has_stream_ids = builder.stream.is_some() && options.id.is_none();
         let overwrites = import.rows != RowsMode::Append || has_stream_ids;
         let operation = if overwrites && !options.data_stream { Operation::Index } else { Operation::Create };
@@ -292,6 +304,8 @@ impl<'a> Elastic<'a> {
         let written = documents.write(&fields, options, import, |batch| writer.write(batch))?;
         search.refresh(&name)?;
 
+        // The bulk response does not say which values the server left out of the index. Read the documents
+        // back to find out, skipping the fields whose losses were reported above.
         if ignores_malformed_values(&target.index) {
             let mut ignored = Losses::default();
             documents.for_each_accepted(&fields, |batch| {
@@ -364,6 +378,7 @@ impl Writer<'_> {
             existing.extend(find(search, bulk.target, &conflicts)?);
         }
 
+        // Without a key, the ID is a hash of the content, so an existing document needs no comparison.
         let outcome = |document: &Checked| match existing.get(&document.id) {
             Some(hit) if !document.has_key || matches(hit, document) => Outcome::Written,
             _ => outcomes.remove(document.id.as_str()).unwrap_or(Outcome::Exists),

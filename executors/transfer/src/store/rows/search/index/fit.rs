@@ -3,6 +3,10 @@
 //! The server stores a document as it was sent, but indexes whatever its fields make of the values. Reading a
 //! document back therefore cannot show that `10.5` is searched and summed as `10`. A value that would change
 //! its meaning rejects its row. One that would be rounded or left out of the index is counted.
+//!
+//! The loader for Elasticsearch and OpenSearch calls `Fields::fit` for each document before sending it. That
+//! walks the document and the index's mapping side by side. Throughout this file, `field` is a field's JSON
+//! definition in the mapping, and `Dynamic` is what the mapping does with fields that it does not define.
 
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
@@ -19,7 +23,8 @@ use crate::table::column::{Column, Kind};
 use crate::table::value::number::Decimal;
 use crate::table::value::parse_bool;
 
-/// Digits with which a time since 1970 in milliseconds cannot be mistaken for `20260131`.
+/// The lengths at which a string of digits is accepted as milliseconds since 1970. A shorter one, such as
+/// `20260131`, is more likely a date, which the server would misread.
 const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
 /// Number of digits of the largest `unsigned_long`.
 const MAX_INTEGER_DIGITS: u16 = 20;
@@ -27,7 +32,8 @@ const MAX_HALF_FLOAT: f64 = 65504.0;
 /// A `half_float` has 11 significant bits, of the 24 that a `float` has.
 const HALF_FLOAT_DROPPED_BITS: u32 = 24 - 11;
 
-/// The result of checking one value: what is lost, or why the value is rejected.
+/// `Ok(None)` if a value is indexed exactly, `Ok(Some(reason))` if it is accepted with a loss, and
+/// `Err(reason)` if its row is rejected.
 type Verdict = Result<Option<&'static str>, &'static str>;
 
 /// The fields of an index, and the columns whose text may stand for numbers, Booleans or dates.
@@ -244,6 +250,8 @@ fn check(field: &Value, value: &Json) -> Verdict {
         Class::Boolean => Err("it is neither true nor false"),
         Class::Date => check_date(field, value, text),
         Class::Text => {
+            // The limit is in UTF-16 code units. Text has at least as many bytes, so the cheap test comes
+            // first.
             let exceeds =
                 |limit: u64| text.len() as u64 > limit && text.encode_utf16().count() as u64 > limit;
             let is_ignored = field["ignore_above"].as_u64().is_some_and(exceeds);
@@ -254,6 +262,8 @@ fn check(field: &Value, value: &Json) -> Verdict {
     }
 }
 
+/// Rounds a number as the field's type would, and checks whether that changes it. `exact` has all the digits
+/// of the document's text, and `double` is the nearest `f64`.
 fn check_float(field: &Value, exact: &Decimal, double: f64) -> Verdict {
     #[expect(clippy::cast_possible_truncation, reason = "this is the rounding that the server applies")]
     let single = double as f32;

@@ -2,6 +2,11 @@
 //!
 //! The server's dynamic mapping goes by the first value of a field. If that is `10`, it indexes a later `10.5`
 //! as `10`.
+//!
+//! The loader therefore passes every document to `Shape::add_document` before it creates any field. A `Shape`
+//! is a tree with one node per field, whose type widens as values are seen: `10` makes it `Long`, a later
+//! `10.5` makes it `Double`, and `"n/a"` makes it `Text`. `Shape::definition` turns the result into a
+//! mapping.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +48,7 @@ pub(super) enum Type {
 }
 
 impl Type {
+    /// Returns the type that a column implies, or `None` if only its values can tell.
     fn of_column(column: &Column) -> Option<Type> {
         let kind = if column.kind == Kind::Array { column.element? } else { column.kind };
         let is_inferred = column.native_type.is_none();
@@ -74,6 +80,8 @@ impl Type {
         }
     }
 
+    /// Returns the narrowest type for the values of both types. No field can index both objects and scalars,
+    /// so that mix is `Opaque`.
     fn union(self, other: Type) -> Type {
         match (self, other) {
             _ if self == other => self,
@@ -132,9 +140,12 @@ impl IsoDate {
 #[derive(Debug, Default)]
 pub(super) struct Shape {
     declared: Option<Type>,
+    /// The union of the types of all values so far, or `None` if there were only nulls.
     observed: Option<Type>,
     has_numbers: bool,
+    /// Some value is too long for a `keyword` field.
     has_long_text: bool,
+    /// Some date is outside the range of a `date_nanos` field, which is 1970 to 2262.
     has_date_beyond_nanos: bool,
     fields: BTreeMap<String, Shape>,
     /// Number of fields at any depth.
@@ -196,6 +207,8 @@ impl Shape {
         self.size += field.size - size_before;
     }
 
+    /// Records an object as a value of this field. The field becomes `Opaque`, and stops collecting members,
+    /// if it is nested too deeply, has too many fields, or has one with a blank name.
     fn add_members<'a>(&mut self, members: impl IntoIterator<Item = (&'a str, &'a Json)>, depth: usize) {
         self.observe(Type::Object);
         for (name, value) in members {

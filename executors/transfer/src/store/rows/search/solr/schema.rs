@@ -1,6 +1,11 @@
 //! Reads and extends a collection's schema with the [Schema API].
 //!
 //! [Schema API]: https://solr.apache.org/guide/solr/latest/indexing-guide/schema-api.html
+//!
+//! Transfers use the schema to predict what the server does with a value. Solr can keep a field in three
+//! independent ways: indexed (searchable), stored (returned as it was sent), and as doc values (a column for
+//! sorting, which may be returned too). A dynamic field applies to all names that match a pattern such as
+//! `*_s`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

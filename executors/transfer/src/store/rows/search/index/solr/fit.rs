@@ -2,6 +2,9 @@
 //!
 //! The server would store `10.5` as `10` in an integer field, and `yes` as `false`. A value that would change its
 //! meaning rejects its row. One that is rounded or left out is counted.
+//!
+//! The loader calls `fit` for each document before sending it, and `is_stored` to verify it afterwards.
+//! Nested objects are flattened first, so `{"a": {"b": 1}}` has the single field `a.b`.
 
 use std::fmt::LowerExp;
 use std::str::FromStr;
