@@ -7,7 +7,7 @@
 use berth_client::api::TaskView;
 use berth_client::{Client, TaskFilter, time};
 use berth_transfer_spec::document::Mode;
-use berth_types::job_spec::{Count, Inspection, JobSpec, ProgramSpec, TaskSpec, Trigger};
+use berth_types::job_spec::{Count, Data, Inspection, JobSpec, ProgramSpec, TaskSpec, Trigger};
 use berth_types::name::{NAME_MAX, pluralize};
 use berth_types::time::Timestamp;
 use clap::Subcommand;
@@ -15,7 +15,7 @@ use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 
 use crate::commands::data::one_off_job;
-use crate::commands::jobs::job::{JobOrFile, Target, registered_spec};
+use crate::commands::jobs::job::{JobOrFile, Target, registered_spec, without_triggers};
 use crate::commands::runs::run::RunArg;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -70,6 +70,7 @@ impl Transfer {
                 };
 
                 let spec = read_only_transfers(session, spec, "plan", |_| Inspection::Plan)?;
+                let spec = Box::pin(without_triggers(&client, spec)).await?;
                 Box::pin(one_off_job::run_once(session, &client, spec, |submit| submit, None)).await
             }
             Transfer::Verify { run } => {
@@ -92,6 +93,7 @@ impl Transfer {
 
                 let verify = |name: &str| Inspection::Verify { data_version: data_version(name) };
                 let spec = read_only_transfers(session, spec, "verify", verify)?;
+                let spec = Box::pin(without_triggers(&client, spec)).await?;
 
                 // Reuse the run's parameters and logical date, because the transfers' paths may be templates
                 // that use them.
@@ -174,6 +176,7 @@ fn read_only_transfers(
             session.output.warn(&format!("skipping task `{}`: {error}", task.name));
             continue;
         }
+        task.flow.outputs.clear();
         tasks.push(TaskSpec { after: Vec::new(), trigger: Trigger::default(), ..task });
     }
 
@@ -185,5 +188,10 @@ fn read_only_transfers(
     let suffix = format!("-{mode}");
     let stem_len = spec.name.len().min(NAME_MAX - suffix.len());
     let name = format!("{}{suffix}", &spec.name[..stem_len]);
-    Ok(JobSpec { name, tasks, schedule: None, after: None, notify: Some(Vec::new()), deadline: None, ..spec })
+
+    // The copy needs the job's time windows for its paths. It writes nothing, so it must not claim the job's
+    // outputs, or a run of it would mark them as written.
+    let data =
+        spec.data.map(|data| Data { inputs: Vec::new(), outputs: Vec::new(), rebuilds: false, ..data });
+    Ok(JobSpec { name, tasks, data, ..spec })
 }

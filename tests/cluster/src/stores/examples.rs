@@ -143,3 +143,33 @@ fn job_examples_work_against_real_stores() {
         )
     });
 }
+
+#[test]
+fn verify_reads_the_dated_paths_of_a_deployed_job() {
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+        let data = secure.dir.join("data");
+        fs::create_dir_all(data.join("in"))?;
+        fs::write(data.join("in/orders"), "original")?;
+        fs::set_permissions(&data, fs::Permissions::from_mode(0o777))?;
+
+        // At 02:00 in Tokyo, it is still the previous day in UTC. A path with a window declares an output.
+        for (name, day) in [("dated", "${run.date}"), ("windowed", "${window:%Y-%m-%d}")] {
+            let root = data.display();
+            let spec = format!(
+                "apiVersion: berth/v1\nkind: Job\nname: {name}\n\
+                 schedule: {{ cron: '0 2 * * *', timezone: Asia/Tokyo }}\n\
+                 tasks: [{{ name: copy, transfer: {{ from: '{root}/in/', to: '{root}/{name}-{day}/' }} }}]"
+            );
+            fs::write(secure.dir.join("job.yaml"), spec)?;
+            check_output(&secure.local(&["job", "apply", "job.yaml"])?, exit::OK, &[])?;
+            let run = secure.local(&["job", "run", name, "--wait", "--as-of", "2026-01-31"])?;
+            check_output(&run, exit::OK, &["succeeded"])?;
+
+            check_output(&secure.local(&["transfer", "verify", name])?, exit::OK, &["verified: 1 file"])?;
+            check_output(&secure.local(&["transfer", "plan", name])?, exit::OK, &["1 of 1 file"])?;
+        }
+        Ok(())
+    });
+}

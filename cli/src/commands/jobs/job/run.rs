@@ -239,6 +239,22 @@ async fn dating_schedule(client: &Client, job: &JobSpec) -> Result<Option<Schedu
     Ok(None)
 }
 
+/// Returns a spec that runs only when asked to and notifies nobody, for a copy of a job under another name.
+///
+/// The copy keeps a schedule so that it gets the same dates and time zone as the original. That schedule
+/// never fires, because a job that is only run remains a draft.
+pub(crate) async fn without_triggers(client: &Client, job: JobSpec) -> Result<JobSpec, Failure> {
+    Ok(JobSpec {
+        schedule: Box::pin(dating_schedule(client, &job)).await?,
+        after: None,
+        depends_on_past: false,
+        events: None,
+        deadline: None,
+        notify: Some(Vec::new()),
+        ..job
+    })
+}
+
 /// Rewrites `spec` as a trial if submitting it would change a deployed job. Returns true if it did.
 async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Failure> {
     let job = &mut spec.parsed.job;
@@ -283,19 +299,7 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
         spec.warnings.push(format!("the trial starts a real run of the registered job `{child}`"));
     }
 
-    // The trial keeps a schedule so that it gets the same dates and time zone as the deployed job. That
-    // schedule never fires, because the trial remains a draft.
-    let schedule = Box::pin(dating_schedule(client, job)).await?;
-    *job = JobSpec {
-        name,
-        schedule,
-        after: None,
-        depends_on_past: false,
-        events: None,
-        deadline: None,
-        notify: Some(Vec::new()),
-        ..job.clone()
-    };
+    *job = without_triggers(client, JobSpec { name, ..job.clone() }).await?;
     Ok(true)
 }
 
