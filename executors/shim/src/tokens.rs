@@ -15,6 +15,8 @@ use crate::record::fsync::{OUTPUT_MAX, open_output};
 
 /// Replaces the outputs of a task that wrote a token to them.
 pub const REJECTED_OUTPUT: &[u8] = b"berth-output-contains-token";
+/// Replaces a part of a log that cannot be checked for tokens.
+const OMITTED_TEXT: &[u8] = b"[berth: output omitted, because the tokens to mask cannot be read]\n";
 /// The file in an attempt's secrets directory that has one token per line, newest first.
 const TOKENS_FILE: &str = "tokens";
 /// As for other secrets, the current value and four previous ones are masked.
@@ -71,7 +73,16 @@ impl TokenMask {
 
     /// Returns the next bytes, masked. It holds back what could be the start of a token.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
-        self.reload();
+        // Without the current tokens, any part of the text could be one.
+        if self.reload().is_err() {
+            self.pending.clear();
+            return OMITTED_TEXT.to_vec();
+        }
+        self.mask(bytes)
+    }
+
+    /// Like `push`, with the tokens that are already loaded.
+    fn mask(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut text = self.flush();
         text.extend_from_slice(bytes);
 
@@ -96,15 +107,20 @@ impl TokenMask {
         std::mem::take(&mut self.pending)
     }
 
-    fn reload(&mut self) {
-        let Ok(tokens) = fs::read_to_string(&self.path) else { return };
+    fn reload(&mut self) -> io::Result<()> {
+        let tokens = match fs::read_to_string(&self.path) {
+            // The attempt's secrets have been removed, so it receives no further token.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            tokens => tokens?,
+        };
         if tokens == self.tokens {
-            return;
+            return Ok(());
         }
 
         self.forms = tokens.lines().flat_map(secret_forms::of).collect();
         self.forms.sort_by_key(|form| std::cmp::Reverse(form.len()));
         self.tokens = tokens;
+        Ok(())
     }
 }
 
@@ -112,6 +128,7 @@ impl TokenMask {
 pub(crate) fn check_output(dir: &Path, secrets: Option<&SecretDir>) -> io::Result<()> {
     let Some(mut mask) = TokenMask::of(secrets) else { return Ok(()) };
     let Some(file) = open_output(dir)? else { return Ok(()) };
+    mask.reload()?;
 
     let mut output = file.take(OUTPUT_MAX);
     while !mask.has_matched {
@@ -119,7 +136,7 @@ pub(crate) fn check_output(dir: &Path, secrets: Option<&SecretDir>) -> io::Resul
         if (&mut output).take(CHUNK_BYTES).read_to_end(&mut chunk)? == 0 {
             return Ok(());
         }
-        mask.push(&chunk);
+        mask.mask(&chunk);
     }
 
     // Overwriting in place needs no new blocks on a full disk.
@@ -148,6 +165,19 @@ mod tests {
             masked.extend(mask.flush());
             assert_eq!(masked, b"> ******* ******** first");
         }
+    }
+
+    #[test]
+    fn unreadable_tokens_let_nothing_through() {
+        let home = tempfile::tempdir().unwrap();
+        let secrets = SecretDir(home.path().to_owned());
+        fs::create_dir(home.path().join(TOKENS_FILE)).unwrap();
+        let path = home.path().join(OUTPUT_FILE);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "a=first-1").unwrap();
+
+        assert_eq!(TokenMask::of(Some(&secrets)).unwrap().push(b"first-1"), OMITTED_TEXT);
+        check_output(home.path(), Some(&secrets)).unwrap_err();
     }
 
     #[test]
