@@ -257,13 +257,13 @@ fn check_policy(policy: &Policy, report: &mut impl FnMut(&str, Option<String>)) 
         }
     }
 
-    let security = SecurityOptions {
-        capabilities: policy.capabilities.iter().map(|grant| grant.value.clone()).collect(),
-        devices: policy.devices.iter().map(|grant| grant.value.display().to_string()).collect(),
-        ..SecurityOptions::default()
-    };
-    let key = if policy.capabilities.is_empty() { "policy.devices" } else { "policy.capabilities" };
-    report(key, security.validation_error());
+    let capabilities = policy.capabilities.iter().map(|grant| grant.value.clone()).collect();
+    let options = SecurityOptions { capabilities, ..SecurityOptions::default() };
+    report("policy.capabilities", options.validation_error());
+
+    let devices = policy.devices.iter().map(|grant| grant.value.display().to_string()).collect();
+    let options = SecurityOptions { devices, ..SecurityOptions::default() };
+    report("policy.devices", options.validation_error());
 }
 
 fn invalid_identity(policy: &Policy) -> Option<String> {

@@ -8,7 +8,7 @@
 //!
 //! With only that rule, one busy descendant would keep the bucket empty. Each descendant must therefore leave
 //! a part of the burst unused, equal to a third of its recent usage. In the example, a child that takes 300
-//! units at once has to wait, and the other 100 remain for its siblings. Recent usage decays exponentially,
+//! units at once must then wait, and the other 100 remain for its siblings. Recent usage decays exponentially,
 //! so over time a lone descendant gets the whole rate, and several busy ones get equal parts.
 //!
 //! `SharedRate` is one such limit. `WorkShares` builds on it for work whose cost is known only afterwards.

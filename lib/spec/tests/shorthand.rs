@@ -162,3 +162,14 @@ fn interval_that_ignores_the_time_zone_warns() {
         assert!(parsed.report([]).render(false).contains(expected.unwrap_or("no errors")), "{schedule}");
     }
 }
+
+#[test]
+fn conditions_of_tasks_with_similar_long_names_get_distinct_names() {
+    let stem = "a".repeat(60);
+    let task =
+        |end| format!("{{ name: {stem}{end}, exec: {{ command: [x] }}, preconditions: {{ exists: /in }} }}");
+
+    let job = parse(&format!("tasks: [{}, {}]", task(1), task(2))).unwrap().job;
+    let ends: Vec<_> = job.tasks.iter().map(|task| task.name.trim_start_matches('a')).collect();
+    assert_eq!(ends, ["-ready", "1", "-ready2", "2"]);
+}

@@ -147,24 +147,31 @@ pub(crate) fn parse_sql_type(text: &str) -> Result<String, Error> {
     let is_generic = text.split_once('<').is_some_and(|(name, parameters)| {
         name.chars().all(char::is_alphabetic)
             && parameters.chars().all(|c| c.is_alphanumeric() || " _,<>".contains(c))
+            && is_enclosed(text, '<', '>')
     });
-    if text.len() <= MAX_LEN && text.starts_with(char::is_alphabetic) && (is_generic || is_plain_type(text)) {
+
+    // An SQL type such as `numeric(12, 2)[]`.
+    let is_plain =
+        text.chars().all(|c| c.is_alphanumeric() || " _.[](),".contains(c)) && is_enclosed(text, '(', ')');
+    if text.len() <= MAX_LEN && text.starts_with(char::is_alphabetic) && (is_generic || is_plain) {
         return Ok(text.to_owned());
     }
 
     Err(Error::new("types", "invalid `types`: use the name of an SQL type, such as numeric(12,2)".to_owned()))
 }
 
-/// Returns `true` for a type such as `numeric(12, 2)[]`, whose parentheses are balanced and enclose every comma.
-fn is_plain_type(text: &str) -> bool {
+/// Returns `true` if the brackets `open` and `close` are balanced and enclose every comma.
+fn is_enclosed(text: &str, open: char, close: char) -> bool {
     let mut depth = 0_usize;
     for c in text.chars() {
-        match c {
-            '(' => depth += 1,
-            ')' if depth > 0 => depth -= 1,
-            ',' if depth > 0 => {}
-            _ if c.is_alphanumeric() || " _.[]".contains(c) => {}
-            _ => return false,
+        if depth == 0 && (c == close || c == ',') {
+            return false;
+        }
+
+        if c == open {
+            depth += 1;
+        } else if c == close {
+            depth -= 1;
         }
     }
     depth == 0
@@ -195,7 +202,16 @@ mod tests {
     fn type_cannot_end_its_column_definition() {
         assert!(parse_sql_type("numeric(12, 2)[]").is_ok());
         assert!(parse_sql_type("map<text, frozen<list<int>>>").is_ok());
-        for text in ["", "int, x int", "int); DROP TABLE t", "int --", "char(3", "int default 1<2, x int"] {
+        for text in [
+            "",
+            "int, x int",
+            "int); DROP TABLE t",
+            "int --",
+            "char(3",
+            "int default 1<2, x int",
+            "list<int>, x text",
+            "list<int",
+        ] {
             assert!(parse_sql_type(text).is_err(), "{text}");
         }
     }

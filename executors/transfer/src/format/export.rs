@@ -76,8 +76,8 @@ pub(super) struct Field {
     pub(super) index: usize,
     /// The type of the values, if the file annotates them. The annotation is the next field.
     pub(super) annotation: Option<EdmType>,
+    /// True for the field that holds the type's name, and false for the one that holds the value.
     pub(super) is_annotation: bool,
-/// True for the field that holds the type's name, and false for the one that holds the value.
 }
 
 /// Returns the fields for the `selected` columns, or for all columns if none is selected.

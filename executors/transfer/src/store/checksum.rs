@@ -91,8 +91,8 @@ impl Checksum {
     /// ETag, successive reads are compared with each other, so each round uses different byte ranges to avoid
     /// repeating the same corruption.
     ///
-    /// Round 2 reads the buffer in two halves, round 3 in thirds, and so on. Returns `None` if the file has
-    /// changed.
+    /// For an ETag, round 2 reads the buffer in two halves, round 3 in thirds, and so on. Returns `None` if
+    /// the file has changed.
     pub(crate) fn read_again<T>(
         self,
         round: u32,

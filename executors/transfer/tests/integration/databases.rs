@@ -167,6 +167,11 @@ fn imports_are_atomic() -> Result<()> {
         databases.pg("SELECT string_agg(name || n || s, ',' ORDER BY name) FROM counted")? == "late17,old17"
     );
 
+    for (from, to) in [("pg://crm", "mysql://shop"), ("mysql://shop", "pg://crm")] {
+        let commented = format!("from {from}\nto {to}/commented\nquery SELECT 1 AS n -- a final comment\n");
+        databases.copy(&commented, exit::OK, "complete: 1 row")?;
+    }
+
     databases.maria("CREATE TABLE details (id int REFERENCES orders (id) ON DELETE CASCADE)")?;
     load("id,name\n1,a\n", "", exit::REJECTED, "would delete or modify rows in shop.details")?;
     databases.maria("DROP TABLE details; CREATE TABLE plain (id int, name text) ENGINE = MyISAM")?;

@@ -11,7 +11,7 @@
 //! `merge_handlers` runs earlier, before the graph is checked. It turns `on_failure` and `finally` into tasks
 //! with dependencies and a trigger rule, which says for which results of its dependencies a task runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::job_spec::{
     AllowFailure, Boundary, Count, FULL_NAME_MAX, TaskRole, TaskSpec, Trigger, Wait, link_groups, local_name,
@@ -42,7 +42,7 @@ struct NewIndex {
 /// Returns the tasks in order, with a wait task inserted for each set of conditions. Dependents of a task
 /// also depend on its postconditions.
 pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
-    let names: Vec<String> = tasks.iter().map(|conditional| conditional.task.name.clone()).collect();
+    let mut names: BTreeSet<String> = tasks.iter().map(|conditional| conditional.task.name.clone()).collect();
 
     // A group has no volumes or constraints, so the inputs that it waits for are checked where its first task runs.
     let first_members = Vec::from_iter(tasks.iter().map(|Conditional { task, before, .. }| {
@@ -72,7 +72,7 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         if let Some(wait) = before {
             let mut ready = TaskSpec::waiting_for(
                 first_member.as_ref().unwrap_or(&task),
-                unused_name(&task, &names, "ready"),
+                reserve_name(&task, &mut names, "ready"),
                 wait,
             );
 
@@ -88,7 +88,7 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         }
 
         let own = next_index(&all);
-        let check = after.map(|wait| postcondition_task(&task, own, &names, wait));
+        let check = after.map(|wait| postcondition_task(&task, own, &mut names, wait));
 
         all.push(task);
         let awaited = if check.is_some() { next_index(&all) } else { own };
@@ -101,9 +101,9 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
 }
 
 /// Returns the task that waits for the postconditions of `task`, which has this position in the job.
-fn postcondition_task(task: &TaskSpec, position: u16, names: &[String], wait: Wait) -> TaskSpec {
+fn postcondition_task(task: &TaskSpec, position: u16, names: &mut BTreeSet<String>, wait: Wait) -> TaskSpec {
     let mut check =
-        TaskSpec::waiting_for(task, unused_name(task, names, "check"), with_default_timeout(wait));
+        TaskSpec::waiting_for(task, reserve_name(task, names, "check"), with_default_timeout(wait));
     check.after = vec![position];
     check.flow.is_postcondition = true;
     check.flow.setup = task.flow.setup;
@@ -131,7 +131,8 @@ fn with_default_timeout(wait: Wait) -> Wait {
 }
 
 /// Returns a name for the task that waits for the preconditions or postconditions of `parent`, in the same group.
-fn unused_name(parent: &TaskSpec, names: &[String], purpose: &str) -> String {
+/// Adds it to the `names` that are taken.
+fn reserve_name(parent: &TaskSpec, names: &mut BTreeSet<String>, purpose: &str) -> String {
     // Shorten the parent's name to leave room for a hyphen, the purpose and two digits.
     let local = local_name(&parent.name).len();
     let scope = parent.name.len() - local;
@@ -140,7 +141,9 @@ fn unused_name(parent: &TaskSpec, names: &[String], purpose: &str) -> String {
 
     let numbers = std::iter::once(String::new()).chain((2..).map(|number: u32| number.to_string()));
     let name = numbers.map(|number| format!("{base}-{purpose}{number}")).find(|name| !names.contains(name));
-    name.expect("the sequence of name suffixes is infinite, so one is always unused")
+    let name = name.expect("the sequence of name suffixes is infinite, so one is always unused");
+    names.insert(name.clone());
+    name
 }
 
 /// Moves the `on_failure` and `finally` tasks into `tasks`. A moved task without an `after` field depends on

@@ -237,8 +237,8 @@ fn topological_sort(after: &[Vec<Edge>], entries: &[Option<usize>]) -> Vec<usize
 
     // The ready task with the smallest key comes next. A key lists the places in `order` of the entries of
     // the enclosing groups, outermost first, and then the task's source position plus the number of tasks,
-    // which exceeds every place. With 10 tasks, task 7 in a group entered at place 2 has the key [2, 17], and
-    // precedes the top-level task 3 with [13, 0].
+    // which exceeds every place. With 10 tasks, task 7 in a group entered at place 2 has the key
+    // [2, 17, 0, 0, 0], and precedes the top-level task 3 with [13, 0, 0, 0, 0].
     let priority = |task: usize, places: &[usize]| {
         let around = std::iter::successors(entries[task], |entry| entries[*entry]).take(GROUP_DEPTH_MAX);
         let depth = around.clone().count();

@@ -6,7 +6,7 @@
 //! nodes aside for a step, while the attempts there either are stopped (`Preempts`) or finish by themselves
 //! (`Waits`).
 //!
-//! The leader runs this pass every second. It starts no tasks, and only returns changes to reservations:
+//! The leader runs this pass twice a second. It starts no tasks, and only returns changes to reservations:
 //!
 //! 1. `check_preemptors` revalidates the reservations of *preemptors*, the steps that have already preempted.
 //! 2. `record_waiting` records the `Waits` reservations found by the *trial*, a dry run of the placement

@@ -2,8 +2,8 @@
 //! they agree on which values exist and which task each belongs to.
 //!
 //! A step is one entry of a job's `tasks` within a run, with a task for each array index. Each task can write
-//! a list of values for a key, and the step's output is those lists in index order. If three tasks write `a,
-//! b`, nothing and `c`, an array over the output has three tasks, and its index 2 gets value 0 of task 2.
+//! a list of values for a key, and the step's output is those lists in index order. If three tasks write
+//! `a, b`, nothing and `c`, an array over the output has three tasks, and its index 2 gets value 0 of task 2.
 //! Small lists are "inline" in the state, and large ones are pages in the blob store.
 //!
 //! Every task of such an array has to find its value, and scanning the lists each time would be quadratic. An

@@ -56,15 +56,9 @@ pub(super) struct Tally {
 
 enum Job {
     /// An entry without content, or an unchanged file.
-    Known {
-        record: Box<Record>,
-        is_new: bool,
-    },
+    Known { record: Box<Record>, is_new: bool },
     /// Reads and stores the piece of `file` with this number.
-    Read {
-        file: Arc<Entry>,
-        number: u64,
-    },
+    Read { file: Arc<Entry>, number: u64 },
 }
 
 enum Output {

@@ -116,7 +116,8 @@ impl Postgres {
         let mut client = connect(connection, &display_name)?;
         client.batch_execute(SESSION_SETTINGS).map_err(|error| convert_error(&display_name, &error))?;
 
-        let query = query.map(|query| query.trim().trim_end_matches(';').to_owned());
+        // The query becomes a subquery. The newline keeps a final `--` comment from hiding the closing parenthesis.
+        let query = query.map(|query| format!("{}\n", query.trim().trim_end_matches(';')));
         let mut opened = Postgres {
             client,
             schema: schema.to_owned(),

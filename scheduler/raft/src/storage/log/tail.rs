@@ -103,7 +103,7 @@ impl Tail {
     /// spare followers a snapshot transfer, the log keeps the entries after `slowest`, and a margin before
     /// them that satisfies both `retain_entries` and `retain_bytes`. With `covered` at 100, `slowest` at 80
     /// and a margin of 10 entries, entries up to 70 are dropped. `retain_bytes_max` overrides all of this, so
-    /// that a dead follower cannot make the log grow forever.
+    /// that a slow follower cannot make the log grow forever.
     pub fn compact(&mut self, covered: u64, slowest: u64, policy: &SnapshotPolicy) -> Option<EntryId> {
         // Walk back from the newest covered entry until enough is retained. `behind` counts the entries that even the
         // slowest follower already has.

@@ -80,8 +80,7 @@ def _raise_on_stop() -> None:
         raise Stopped(number)
 
     def restore() -> None:
-        """Restores the defaults in a forked child, because `multiprocessing` ends its workers with SIGTERM.
-        """
+        """Restores the defaults after a fork, because `multiprocessing` ends its workers with SIGTERM."""
         for number in numbers:
             if _signal.getsignal(number) is stop:
                 _signal.signal(number, _signal.SIG_DFL)

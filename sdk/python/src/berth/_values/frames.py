@@ -150,8 +150,7 @@ def _split_columns(pd: Any, columns: list[Any]) -> list[Any]:
 
 
 def _restoration(pd: Any, dtype: Any) -> str | None:
-    """Names the conversion that restores a dtype after reading Parquet, or returns `None` if it needs none.
-    """
+    """Names the conversion that restores a dtype after reading Parquet, if it needs one."""
     if isinstance(dtype, pd.ArrowDtype):
         return "arrow"
     if isinstance(dtype, pd.StringDtype) and dtype.na_value is pd.NA:
