@@ -9,6 +9,10 @@ if ! docker image inspect debian:12 > /dev/null 2>&1 && ! docker pull debian:12;
     root=$(mktemp --suffix .tar)
     trap 'rm -f "$root"' EXIT
     mmdebstrap --variant=minbase --quiet bookworm "$root"
+    # A host without a registry often gets its packages from a mirror, whose certificate authority the builds must trust too.
+    if [ -d /usr/local/share/ca-certificates ]; then
+        tar --append --dereference --file "$root" --directory / ./usr/local/share/ca-certificates
+    fi
     docker import "$root" debian:12
 fi
 for name in ${*:-python postgres nginx spark}; do
