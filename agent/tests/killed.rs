@@ -131,6 +131,8 @@ fn orphans_are_killed_after_a_minute() {
     let home = tempfile::tempdir().unwrap();
     let cgroup = format!("berth-wiped-{}", std::process::id());
     start_and_kill_agent(home.path(), &cgroup, 2);
+
+    // An agent with an empty data directory finds the tasks' cgroups, but has no record of them.
     let wiped = tempfile::tempdir().unwrap();
     let mut agent = Agent::start(wiped.path(), &cgroup);
     let orphans = agent.executor().orphans();
@@ -144,6 +146,8 @@ fn orphans_are_killed_after_a_minute() {
     assert_eq!(orphans, ["a1", "a2"]);
     agent.input(Input::Orphans(ExecutorKind::Exec, orphans.clone()));
     assert_eq!(agent.supervisor.stats().orphans, 2);
+
+    // Shift the agent's clock to just before the end of the minute, and then to just after it.
     agent.clock_offset = Millis(59_000);
     let seen = agent.executor().orphans();
     agent.input(Input::Orphans(ExecutorKind::Exec, seen));
@@ -182,6 +186,8 @@ fn disconnect_timeout_is_enforced_without_agent() {
         std::thread::sleep(Duration::from_millis(50));
     }
     println!("the task exited {} ms after its agent", started_at.elapsed().as_millis());
+
+    // The timeout is 5 s from the last contact, which was a little before the agent was killed.
     assert!(started_at.elapsed() > Duration::from_secs(3), "the task was stopped too early");
     assert!(!record(1).exists(), "the other tasks keep running");
     (1..WITH_DISCONNECT_TIMEOUT)

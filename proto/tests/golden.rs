@@ -70,6 +70,7 @@ fn numbers_have_no_gaps_unless_reserved() {
     }
 }
 
+/// The reserved range from 1 to 2 includes 2 in an enum but not in a message, so the first gaps differ.
 #[test]
 fn finds_gaps_next_to_reserved_numbers() {
     let inner = EnumDescriptorProto {

@@ -5,6 +5,9 @@
 //! ```
 //!
 //! [`suites`] defines what runs. The other modules in the diagram are the runner, and the rest are custom steps.
+//!
+//! A *suite* is a named list of steps. A *step* is a selection of tests with the same prerequisites, and runs
+//! as one or more *jobs*, each a process with its own log and timeout.
 
 pub(crate) mod alerts;
 pub(crate) mod cloud;
@@ -89,6 +92,9 @@ impl Options {
                 })?),
             }
         }
+
+        // Without a named suite, the options that filter or list steps cover all suites. A plain run uses the
+        // default one.
         if options.suites.is_empty() {
             let is_any_suite = options.stale || options.status || options.list || !options.words.is_empty();
             options.suites = all().filter(|name| is_any_suite || *name == suites::DEFAULT).collect();

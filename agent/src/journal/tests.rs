@@ -1,3 +1,9 @@
+//! Tests that the journal, the agent's record of its attempts, survives crashes and detects damage.
+//!
+//! `JOURNAL` is the header file, and `LOG` has one checksummed line per change. `start(1)` is an assignment
+//! to start the attempt `a1`. The ID that is passed to `Journal::open` is used only if no journal exists yet.
+//! `power_loss(seed)` keeps, tears or reverts each write that was not synced.
+
 use berth_types::id::{ClusterId, NodeEpoch};
 use berth_types::reason::EndReason;
 
@@ -117,9 +123,11 @@ fn bit_flip_prevents_startup_only_if_the_attempt_may_be_running() {
         disk.write(LOG, &flipped, Durability::Synced).unwrap();
         assert_eq!(assignments(disk.clone()), []);
 
+        // A launch record shows that the attempt may have been started, so its line cannot be dropped.
         disk.write("attempts/a1/order.rec", b"", Durability::Synced).unwrap();
         assert!(matches!(Journal::open(disk.clone(), NEW_ID, BOOT), Err(Error::Corrupt { .. })));
 
+        // A later line says that the attempt is over, which makes the damage harmless again.
         Change::Forgotten { name: "a1".into(), at: Timestamp(5) }.encode_into(&mut flipped);
         disk.write(LOG, &flipped, Durability::Synced).unwrap();
         assert_eq!(assignments(disk), []);
@@ -131,6 +139,8 @@ fn compaction_bounds_the_log_and_drops_only_removed_attempts() {
     let (mut journal, _) = open(disk_with_attempt().0);
     let mut launch = sample_launch();
     launch.env.push(("B".into(), "x".repeat(3_000)));
+
+    // About 600 assignments of 3 kB are well above the 1 MiB of growth that triggers a compaction.
     for attempt in 2..600 {
         journal.persist_assignments(&[&start_with(attempt, launch.clone())]).unwrap();
         journal.remove(&format!("a{attempt}")).unwrap();
@@ -166,6 +176,8 @@ fn large_assignment_is_durable_outside_the_log() {
 
     let mut disk = journal.into_disk();
     disk.power_loss(1);
+
+    // The log has only a short line that refers to the assignment's own file.
     assert!(disk.read(LOG).unwrap().unwrap().len() < 200);
     assert_eq!(assignments(disk), [large]);
 }
@@ -208,6 +220,9 @@ fn unsupported_format_prevents_startup() {
         Change::Accepted { name: "a1".into(), boot_id: BOOT.into(), assignment }.encode_into(&mut line);
         line
     };
+
+    // Intact records that this release cannot interpret: a newer header, an unknown kind of line, an
+    // incomplete assignment, invalid protobuf, and an assignment whose name differs from that of its line.
     for (path, bytes) in [
         ("journal", with_newer_version("journal", "berth-record 2", "berth-record 3")),
         (LOG, format!("{:08x} []", crc32c::crc32c(b"[]")).into_bytes()),

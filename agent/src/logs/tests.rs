@@ -1,3 +1,8 @@
+//! Tests of streaming a task's log from its node on request.
+//!
+//! `open(n)` requests stdout with a flow-control *credit* of `n` bytes, beyond which nothing is sent.
+//! `located(dir, finished)` describes the attempt. `LogServer::open` returns `None` if it accepts a request.
+
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::path::Path;
@@ -9,6 +14,7 @@ use berth_types::job_spec::ExecutorKind;
 
 use super::*;
 
+/// An arbitrary request ID.
 const ID: u64 = 9;
 
 /// Writes a segment in the shim's format: the data, and an index that starts with the segment's base offset.
@@ -17,6 +23,8 @@ pub(crate) fn segment(dir: &Path, stream: &str, number: u64, base: u64, bytes: &
     fs::create_dir_all(&log).unwrap();
     fs::write(log.join(format!("{stream}.{number}")), bytes).unwrap();
     let mut index = base.to_le_bytes().to_vec();
+
+    // The entry's timestamp, which is arbitrary.
     index.extend(7u64.to_le_bytes());
     fs::write(log.join(format!("{stream}.{number}.idx")), index).unwrap();
 }
@@ -26,6 +34,7 @@ pub(crate) fn append(dir: &Path, bytes: &[u8]) {
     OpenOptions::new().append(true).open(path).unwrap().write_all(bytes).unwrap();
 }
 
+/// Returns a server that allows two requests at a time.
 fn server() -> LogServer {
     LogServer::new(2)
 }
@@ -86,6 +95,8 @@ fn request_without_credit_times_out() {
     segment(home.path(), "stdout", 0, 0, b"0123456789");
     let mut server = server();
     server.open(ID, &open(4), Some(&located(home.path(), true)), BootTime(0));
+
+    // The credit runs out at 1 s, so the request is closed `IDLE_MAX` (30 s) later, at 31 s.
     drain(&mut server, BootTime(1_000));
     assert_eq!(drain(&mut server, BootTime(30_999)), []);
     let frames_after_timeout = drain(&mut server, BootTime(31_000));
@@ -126,6 +137,8 @@ fn log_of_running_attempt_is_incomplete_without_follow() {
 #[test]
 fn honors_tail_and_offset_and_reports_rotated_data_as_gap() {
     let home = tempfile::tempdir().unwrap();
+
+    // Rotation has deleted segments 0 to 2, which held the first 100 bytes.
     segment(home.path(), "stdout", 3, 100, b"a\nb\n");
     segment(home.path(), "stdout", 4, 104, b"c\nd\n");
     for (from, expected) in [

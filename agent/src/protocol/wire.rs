@@ -13,9 +13,6 @@ use crate::protocol::{
     Rejection, ToAgent,
 };
 
-/// The protocol version that this agent implements.
-pub const PROTOCOL: u32 = 1;
-
 /// A malformed message from the leader.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -165,7 +162,7 @@ fn hello(hello: &Hello) -> wire::Hello {
         epoch: hello.fence.epoch.0,
         incarnation: hello.incarnation.to_be_bytes().to_vec().into(),
         facts: Some(facts::to_proto_bounded(&hello.facts)),
-        protocol: PROTOCOL,
+        protocol: berth_proto::AGENT_PROTOCOL_VERSION,
         term: hello.fence.term,
         cluster_epoch: hello.fence.cluster_epoch,
         version: hello.version.clone(),

@@ -253,18 +253,15 @@ fn credentials_rejection(status: &Status) -> Rejection {
     }
 }
 
-/// Logs each assignment in a message from the leader. Stop assignments are logged without a run ID, because
-/// they do not contain the full ID.
+/// Logs each start assignment in a message from the leader. Stop assignments lack the run ID, so the
+/// supervisor logs those.
 fn log_assignments(message: &ToAgent) {
     let ToAgent::Fenced(_, LeaderMessage::Desired(desired)) = message else { return };
     for assignment in &desired.set {
         let name = &assignment.name;
         let id = assignment.attempt.0;
-        match &assignment.intent {
-            Intent::Start(launch) => {
-                tracing::debug!(run = %launch.labels.run, name, attempt.id = id, "assignment received");
-            }
-            Intent::Stop { .. } => tracing::debug!(name, attempt.id = id, "stop request received"),
+        if let Intent::Start(launch) = &assignment.intent {
+            tracing::debug!(run = %launch.labels.run, name, attempt.id = id, "assignment received");
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Tests of the agent with real sockets and files, against a fake leader.
+//!
+//! Tasks are simulated in a `World`, which outlives an agent as real processes do. Shutting down an agent's
+//! `Tasks` stops that agent.
 
 use std::pin::Pin;
 
@@ -138,6 +141,7 @@ impl Session {
         self.to.send(Ok(proto::ToAgent { fence: Some(fence), message: Some(message) })).await.unwrap();
     }
 
+    /// Sends assignments. If `full` is true, they are the node's whole desired state, and otherwise a delta.
     async fn send_desired(&mut self, full: bool, set: Vec<crate::protocol::Assignment>) {
         self.index += 1;
         let generation = Some(proto::Generation { term: TERM, index: self.index });
@@ -232,6 +236,7 @@ fn agent_with(
     start(config, deps, tasks).unwrap()
 }
 
+/// Returns the assignment of a task that succeeds after `runs_for` ms. With 600,000 it outlasts the test.
 fn fake_assignment(attempt: u64, runs_for: u64) -> crate::protocol::Assignment {
     let program =
         crate::protocol::Program::Fake { runs_for: Millis(runs_for), exit_code: 0, output: "k=v\n".into() };
@@ -248,6 +253,7 @@ async fn runs_assignments_and_recovers_them_after_restart() {
     let servers = vec!["127.0.0.1:1".to_owned(), address];
     let config = Config::new("n1", servers, home.path());
 
+    // The first agent finishes the short task, and leaves the long one running when it exits.
     let tasks = Tasks::new();
     agent(config.clone(), &world, &tasks);
     let (mut session, first) = accept_session(&mut streams).await;
@@ -259,11 +265,14 @@ async fn runs_assignments_and_recovers_them_after_restart() {
     tasks.shutdown(Duration::from_secs(10)).await.unwrap();
     assert_eq!(world.running(), [AttemptHandle(2)]);
 
+    // The second agent remembers its registration, adopts the long task, and can stop it with SIGTERM (15).
     let tasks = Tasks::new();
     let handle = agent(config, &world, &tasks);
     let (mut session, again) = accept_session(&mut streams).await;
     assert_eq!((&again.journal, again.epoch, again.term), (&first.journal, EPOCH, TERM));
     assert_ne!(again.incarnation, first.incarnation);
+
+    // Number the desired states above those of the first session.
     session.index = 100;
     session.send_desired(true, vec![fake_assignment(2, 600_000)]).await;
     session.send_desired(false, vec![crate::protocol::Assignment { name: "a2".into(), ..stop(2) }]).await;
@@ -294,6 +303,7 @@ async fn disabled_executor_finishes_its_attempts_and_gets_no_new_ones() {
     assert!(matches!(session.reports().await[0].update, Some(proto::attempt_report::Update::Started(_))));
     tasks.shutdown(Duration::from_secs(10)).await.unwrap();
 
+    // Restart without executors. The agent gets one from `disabled`, only to look after attempt 1.
     let tasks = Tasks::new();
     let (sink, events) = executor_events();
     let later = world.clone();
@@ -387,6 +397,8 @@ async fn serves_logs_within_credit() {
     let (mut session, _) = accept_session(&mut streams).await;
     session.send_desired(true, vec![fake_assignment(1, 10)]).await;
     session.next_result().await;
+
+    // A fake task prints nothing, so write its log by hand. The index has one entry: offset 0 at time 0.
     let log = home.path().join("attempts/a1/log");
     fs::create_dir_all(&log).unwrap();
     fs::write(log.join("stdout.0"), "hello\n").unwrap();
@@ -397,6 +409,8 @@ async fn serves_logs_within_credit() {
     let hello = frames.next().await.unwrap().unwrap();
     assert!(matches!(hello.message, Some(proto::log_frame::Message::Hello(hello)) if hello.epoch == EPOCH));
     let request = |id, message| proto::LogRequest { id, message: Some(message) };
+
+    // Stream 1 is stdout, and 7 is the request's ID. The six bytes need two grants of four bytes of credit.
     let open = proto::LogOpen { attempt: 1, stream: 1, follow: true, credit_bytes: 4, ..Default::default() };
     requests.send(Ok(request(7, proto::log_request::Message::Open(open)))).await.unwrap();
     let mut text = Vec::new();

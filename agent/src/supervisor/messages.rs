@@ -17,7 +17,7 @@ use super::{Output, Supervisor};
 use crate::clock::Now;
 use crate::effect::Effect;
 use crate::protocol::fence::{self, RegistrationKind};
-use crate::protocol::{Desired, Fence, Hello, LeaderMessage, RefusalCode, Rejection};
+use crate::protocol::{Desired, Fence, Hello, Intent, LeaderMessage, RefusalCode, Rejection};
 use crate::supervisor::reconcile::{reconcile, stop_all};
 use crate::supervisor::session::SessionId;
 
@@ -160,8 +160,22 @@ impl Supervisor {
             out.push(Output::Effect(Effect::RetainVolumes(volumes)));
         }
 
+        if tracing::event_enabled!(tracing::Level::DEBUG) {
+            self.log_stop_requests(&desired);
+        }
+
         let actions = reconcile(&self.attempts, |attempt| self.reports.has_result(attempt), desired);
         self.apply(actions, now, out);
+    }
+
+    /// Logs each stop assignment, with the run ID if this node has the attempt's start assignment.
+    fn log_stop_requests(&self, desired: &Desired) {
+        let stops = desired.set.iter().filter(|assignment| matches!(assignment.intent, Intent::Stop { .. }));
+        for stop in stops {
+            let launch = self.attempts.get(stop.attempt).and_then(|attempt| attempt.launch.as_ref());
+            let run = launch.map(|launch| tracing::field::display(&launch.labels.run));
+            tracing::debug!(run, name = stop.name, attempt.id = stop.attempt.0, "stop request received");
+        }
     }
 
     /// Returns the names of the uploaded directories that live attempts need.

@@ -1,3 +1,10 @@
+//! Tests of the supervisor, the agent's state machine, in virtual time. Each test plays the leader.
+//!
+//! `start(n)` assigns attempt `n`, a task that succeeds after 1 s, and `stop(n)` preempts it.
+//! `send_desired(true, ..)` sends the node's full desired state, and `send_desired(false, ..)` a delta.
+//! `advance` takes milliseconds, `welcome` opens a session, and `results` lists the outcomes that the leader
+//! has received. `world` holds the simulated tasks, which survive `kill_agent`.
+
 use std::sync::mpsc::{Receiver, sync_channel};
 
 use berth_executors::executor::Executor;
@@ -99,6 +106,7 @@ impl Harness {
         harness
     }
 
+    /// Both clocks advance together. The wall clock is an arbitrary 1,000,000 ms ahead of the boot clock.
     fn now(&self) -> Now {
         Now { boot: BootTime(self.boot), wall: Timestamp(1_000_000 + self.boot) }
     }
@@ -139,6 +147,7 @@ impl Harness {
         self.runner.as_mut().unwrap().disk_mut()
     }
 
+    /// Handles an input and all that follow from it: the leader's replies, effect results and task events.
     fn input(&mut self, input: Input) -> Result<(), journal::Error> {
         if let Input::Disconnected(closed) = &input {
             self.session.take_if(|session| *session == *closed);
@@ -248,6 +257,7 @@ impl Harness {
         }))
     }
 
+    /// Tells the agent that the leader no longer tracks an attempt.
     fn forget(&mut self, attempt: u64) -> Result<(), journal::Error> {
         self.index += 1;
         let generation = EntryId { term: self.term, index: self.index };
@@ -301,6 +311,8 @@ fn assigned_attempt_starts_finishes_and_is_forgotten() {
     harness.forget(1).unwrap();
     let stats = harness.supervisor().stats();
     assert_eq!((stats.live, stats.ended, stats.forgotten), (0, 0, 1));
+
+    // The files of a forgotten attempt are retained for a day.
     harness.advance(25 * 3600 * 1000).unwrap();
     assert_eq!(harness.supervisor().stats().forgotten, 0);
     assert_eq!(harness.supervisor().locate(AttemptHandle(1)), None);
@@ -370,6 +382,8 @@ fn timeout_counts_from_start_across_restart() {
     let disk = harness.kill_agent();
     harness.advance(100).unwrap();
     harness.start_agent(disk).unwrap();
+
+    // 400 + 100 + 99 ms is one short of the timeout, which includes the time without an agent.
     harness.advance(99).unwrap();
     assert_eq!(harness.world.running().len(), 1);
     harness.advance(1).unwrap();
@@ -415,6 +429,7 @@ fn shutdown_stops_all_attempts_and_starts_none() {
     assert!(harness.supervisor().has_shut_down());
 }
 
+/// Whatever the executor reports, the result is `Preempted`, which does not count as a failure of the task.
 #[test]
 fn start_that_a_shutdown_interrupts_uses_no_retry() {
     for reason in [EndReason::StartFailed("stopped".into()), EndReason::Cancelled("stopped".into())] {

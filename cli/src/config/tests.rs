@@ -1,3 +1,7 @@
+//! Tests of loading and validating the settings of servers and agents.
+//!
+//! `Flag::new(setting, flag, value)` overrides a setting as if that flag were on the command line.
+
 use super::*;
 
 fn loaded(flags: Vec<Flag>) -> Result<Loaded<Settings>, config::Error> {
@@ -109,12 +113,15 @@ fn agent_servers_come_from_flag_or_client_variable() {
 fn agent_accepts_amounts_in_display_format() {
     let agent =
         |memory: &str| loaded(vec![Flag::new("agent.memory", "memory", memory)]).map(|l| l.value.agent);
+
+    // 1.5 GiB is three times 512 MiB.
     assert_eq!(agent("1.5Gi").unwrap().memory_bytes(), Ok(Some(3 << 29)));
     assert!(agent("1.5").unwrap_err().to_string().contains("512Mi"));
 }
 
 #[test]
 fn rejects_invalid_member_lists() {
+    // No port, a non-numeric ID, two members, a list without this server (ID 1), and a duplicate ID.
     for invalid in ["1=a", "x=a:1", "1=a:1,2=b:1", "2=a:1", "1=a:1,1=b:1,3=c:1"] {
         assert!(loaded(vec![Flag::new("server.members", "--member", invalid)]).is_err(), "{invalid}");
     }

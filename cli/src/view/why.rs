@@ -169,7 +169,7 @@ fn preemptions(why: &WhyReply, is_plan: bool) -> Option<String> {
 }
 
 /// Renders each tenant's usage under the heading `used`, next to its limit and its guarantee, which is the
-/// capacity that it always gets on demand.
+/// capacity that it may reclaim from tenants that have borrowed it.
 fn quota(why: &WhyReply, used: &str) -> String {
     let mut table = Table::new(["TENANT", "RESOURCE", used, "GUARANTEE", "LIMIT"]).right([2, 3, 4]);
     for line in &why.quota {

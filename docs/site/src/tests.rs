@@ -1,9 +1,12 @@
+//! Checks the documentation: links resolve, every page is listed, and the tests that it cites exist.
+
 use std::fs;
 use std::path::Path;
 
 use super::*;
 use crate::link::{HOME, Target};
 
+/// Returns the unlisted pages and broken links among `sources`, which are pairs of path and Markdown.
 fn problems(sources: &[(&str, &str)]) -> Vec<String> {
     let pages = pages(sources);
     let navigation = Navigation::new(&pages);
@@ -78,6 +81,8 @@ fn embeds_images_and_detects_missing_ones() {
 fn escapes_raw_html() {
     let page = Page::render("a.md", "# <i>\n\n<i>\n\n[<i>](a.md)\n```console\n$ <i>  # <i>\n<i>\n```");
     let html = layout::document(&page, &Navigation::new(&[]));
+
+    // The source has six tags, and the heading appears again as the page's title.
     assert_eq!(html.matches("&lt;i&gt;").count(), 7, "{html}");
 }
 

@@ -1,7 +1,13 @@
+//! Tests of the cgroup tree and the limits written to it, with temporary directories in place of mounts.
+//!
+//! CPU amounts are in thousandths of a core. One core is a `cpu.weight` of 100 (v2), `cpu.shares` of 1,024
+//! (v1), or a quota of 100,000 microseconds in a period of the same length.
+
 use std::fs;
 
 use super::*;
 
+/// The `/proc/self/mountinfo` of a host with v1 controllers next to a v2 hierarchy.
 const HYBRID: &str = "\
 25 1 0:23 / /sys/fs/cgroup rw,relatime - tmpfs tmpfs rw,mode=755
 26 25 0:24 / /sys/fs/cgroup/cpu,cpuacct rw,nosuid shared:4 - cgroup cgroup rw,cpu,cpuacct
@@ -73,6 +79,8 @@ fn tenant_gets_half_of_the_pids_and_the_weight_of_its_tasks_across_restarts() {
     }
     let attempts = dir.path().join("a/berth/attempts");
     let read = |file| fs::read_to_string(attempts.join(file)).unwrap();
+
+    // Of 1,000 PIDs, all tasks get three quarters and one tenant half. Its weight is 50 for each task.
     assert_eq!(["pids.max", "@acme/pids.max", "@acme/one/pids.max"].map(read), ["750", "500", "64"]);
     assert_eq!(["@acme/cpu.weight", "@acme/cgroup.subtree_control"].map(read), ["100", "+cpu +memory +pids"]);
     assert_eq!(restart().names().unwrap(), ["one", "two"]);
@@ -81,6 +89,8 @@ fn tenant_gets_half_of_the_pids_and_the_weight_of_its_tasks_across_restarts() {
     let cgroups = restart();
     cgroups.assign_tenant("three", "acme--a", &LIMITS).unwrap();
     cgroups.create("three", &LIMITS).unwrap();
+
+    // A child tenant gets three quarters of its parent's PIDs.
     assert_eq!(["@acme/pids.max", "@acme/@acme--a/pids.max"].map(read), ["500", "375"]);
     assert_eq!(restart().groups("three").unified, Some(attempts.join("@acme/@acme--a/three")));
 }
@@ -127,6 +137,8 @@ fn v1_cpu_quota_above_that_of_an_ancestor_is_not_written() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("cpu.cfs_quota_us"), "50000\n").unwrap();
     fs::write(dir.path().join("cpu.cfs_period_us"), "50000\n").unwrap();
+
+    // The ancestor is limited to one core, and cgroup v1 rejects a higher quota below it.
     for (cpu_max, expected) in [(500, Some(50_000)), (1500, None), (u64::MAX, None)] {
         let task = dir.path().join(format!("attempts/{cpu_max}"));
         fs::create_dir_all(&task).unwrap();
@@ -149,6 +161,8 @@ fn every_rejected_limit_is_reported_with_its_errno() {
         ("pids.max", "pids"),
     ] {
         let dir = tempfile::tempdir().unwrap();
+
+        // Every write to this device fails with `ENOSPC`.
         std::os::unix::fs::symlink("/dev/full", dir.path().join(file)).unwrap();
         let groups = CgroupSet { unified: Some(dir.path().into()), ..CgroupSet::default() };
         let result = controllers::limit(&groups, &LIMITS);

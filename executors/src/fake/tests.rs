@@ -1,3 +1,5 @@
+//! Tests of the fake executor. Its tasks live in a `World`, which stands for the host and outlives executors.
+
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
@@ -60,6 +62,7 @@ impl Harness for Fake {
 
 crate::contract_suite!(fake());
 
+/// Returns a task that succeeds after `runs_for` milliseconds.
 fn launch(attempt: u64, runs_for: u64) -> Launch {
     Launch {
         attempt: AttemptHandle(attempt),
@@ -110,11 +113,15 @@ fn work_outlives_executor_but_not_reboot() {
     world.advance(Timestamp(20));
     let (sink, events) = sync_channel(16);
     let mut executor = FakeExecutor::simulated(world.clone(), sink);
+
+    // At 20 ms, the short task has ended and the long one is running. The third was never started.
     let found = executor.recover(vec![short.clone(), long.clone(), gone]);
     assert!(matches!(
         &found[..],
         [Recovered::Ended { .. }, Recovered::Running { started: Timestamp(0), .. }]
     ));
+
+    // A reboot ends the long task at 20 ms, without an event or a result to recover.
     world.reboot();
     world.advance(Timestamp(5_000));
     assert_eq!(all(&events), []);

@@ -1,4 +1,8 @@
 //! Tests of cgroups without an executor.
+//!
+//! Workloads are named by strings: `hog N` touches N MiB, `burn N` spins for N ms, and `daemons N` leaves N
+//! detached processes behind. `spin N` keeps N threads busy on one core, and `count FILE` keeps rewriting a
+//! file.
 
 use std::fs;
 use std::io::Write;
@@ -71,6 +75,8 @@ fn limits_reach_the_kernel() {
         let dir = group.set.v1.get(controller).or(group.set.unified.as_ref()).unwrap();
         fs::read_to_string(dir.join(file)).unwrap().trim().to_owned()
     };
+
+    // The figures are for 1.5 cores. One core is a weight of 100, 1,024 shares, or a quota of 100,000 us.
     if group.cgroups.mode() == Mode::V2 {
         assert_eq!(read("memory", "memory.max"), (32 << 20).to_string());
         assert_eq!(read("memory", "memory.oom.group"), "1");
@@ -136,6 +142,8 @@ fn counts_usage() {
     assert!(group.spawn("burn 100").wait().unwrap().success());
     let mut child = group.spawn("sleep");
     let usage = group.set.usage();
+
+    // `burn` measures wall time, of which a busy host may grant only a fraction.
     assert!(usage.cpu_us >= 20_000, "{usage:?}");
     // Cgroup v2 has no `memory.peak` before Linux 5.19.
     let has_peak = group
@@ -154,6 +162,8 @@ fn neighbor_keeps_cpu_share_next_to_hog() {
     let pair = ["neighbour", "hog"].map(|name| TestCgroup::new(name, &LIMITS));
     let children = [pair[0].spawn("spin 1"), pair[1].spawn("spin 16")];
     let usage = || pair.each_ref().map(|group| group.set.usage());
+
+    // Each process has a main thread besides its spinning ones.
     wait_for("all threads", || usage().map(|usage| usage.pids) == [2, 17]);
     let before = usage();
     let used = || [0, 1].map(|at| usage()[at].cpu_us - before[at].cpu_us);
@@ -163,6 +173,8 @@ fn neighbor_keeps_cpu_share_next_to_hog() {
         group.remove();
         child.wait().unwrap();
     }
+
+    // With equal weights, the neighbor is due half of the time. It must get at least 90% of that.
     assert!(neighbor * 100 >= (neighbor + hog) / 2 * 90, "neighbor: {neighbor} us, hog: {hog} us");
 }
 

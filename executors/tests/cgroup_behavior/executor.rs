@@ -1,4 +1,8 @@
 //! Tests the exec executor, including its shim and init, with real cgroups.
+//!
+//! Workloads are named by strings: `hog N` touches N MiB, `burn N` spins for N ms, and `daemons N` leaves N
+//! detached processes behind. `keep-hog N` runs the hog as a child, and sleeps. Every task is limited to 64
+//! MiB.
 
 use std::fs;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -134,6 +138,8 @@ fn runs_tasks_in_cgroups() {
     }
     let end = fixture.end();
     assert_eq!(end.reason, EndReason::Succeeded);
+
+    // `burn` measures wall time, of which a busy host may grant only a fraction.
     assert!(end.cpu_ms >= 20 && end.memory_peak > 0, "{end:?}");
     fixture.wait_clean();
     let mut fixture = Fixture::new();

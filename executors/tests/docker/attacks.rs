@@ -1,4 +1,8 @@
 //! Tests that try to escape from a container.
+//!
+//! The Docker engine prepares a container as root, so a hostile image tries to make it act on host paths.
+//! `fixture.start()` returns a stand-in for the agent. `agent.rejection(launch)` expects a task not to start,
+//! and returns the cause. `ENV A=b` is a placeholder for images that need no Dockerfile instruction.
 
 use std::fs;
 use std::net::TcpListener;
@@ -92,6 +96,8 @@ fn working_directory_is_entered_as_the_tasks_user() {
     let Some(fixture) = privileged_fixture() else { return };
     let home = tempfile::tempdir_in("/var/tmp").unwrap();
     let share = home.path().display();
+
+    // Only root can reach this directory. A task that cannot enter its working directory exits with 126.
     let inner = format!("{}/closed/open", home.path().display());
     on_host(&fixture, &format!("mkdir -p {inner}; chmod 700 {share}/closed; chmod 777 {share}"));
     let mut agent = with_policy(
@@ -109,6 +115,8 @@ fn working_directory_is_entered_as_the_tasks_user() {
         assert!(stderr.contains("permission denied"), "{line}: {stderr}");
     }
     assert_eq!(fs::read_dir(inner).unwrap().count(), 0);
+
+    // A missing working directory is created, and belongs to the task's user (`test -O`).
     for dir in [format!("{share}/new/dir"), "/not/in/image".to_owned()] {
         let mut launch = script(&fixture, A, "test -O . && pwd");
         launch.params.container.work_dir = Some(dir.clone());
@@ -145,6 +153,8 @@ fn image_cannot_make_engine_create_files_in_host_directory() {
         assert!(cause.contains("leads into the mount"), "{files}; {line}: {cause}");
     }
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
+
+    // A symlink that stays within the image is allowed.
     let image = Image::new(&fixture, "mkdir run var; ln -s ../run var/run", "VOLUME /var/run/app");
     run(&fixture, &mut agent, &image.script("test -d /run/app"));
 }
@@ -215,6 +225,8 @@ fn container_cannot_access_another_run() {
 #[test]
 fn container_reaches_public_but_not_host_local_addresses() {
     let Some(fixture) = privileged_fixture() else { return };
+
+    // Give the host a non-private and a link-local address. Only the first may be reachable.
     let addresses = "203.0.113.77 169.254.77.77";
     let change =
         |how| on_host(&fixture, &format!("for one in {addresses}; do ip addr {how} $one/32 dev lo; done"));
@@ -295,6 +307,8 @@ fn invalid_spec_is_not_a_node_failure() {
 #[test]
 fn dead_engine_is_neither_node_nor_task_failure() {
     let Some(fixture) = privileged_fixture() else { return };
+
+    // Reach the engine through a symlink, whose removal looks like the engine's death.
     let socket = fixture.path().join("docker.sock");
     symlink(fixture.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
     let host = Some(socket.display().to_string());

@@ -1,4 +1,11 @@
 //! Tests that inject faults into containers, the Docker engine and the agent. They use a real engine.
+//!
+//! `fixture.start()` returns a stand-in for the agent, and `fixture.script(text)` describes a container that
+//! runs a shell script. Dropping the agent leaves its containers running, and `recover` makes the next one
+//! adopt them. `fixture.engine` calls Docker behind the agent's back. To make the engine come and go, tests
+//! create and remove a symlink to its socket.
+//!
+//! A *disconnect timeout* stops a task whose node has had no contact with the servers for that long.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -93,6 +100,7 @@ fn reports_oom_kill() {
     launch.params.limits.memory_max = Some(16 << 20);
     assert_eq!(agent.run_to_completion(&launch).reason, EndReason::OomKilled);
     // The same exit code must not be reported as an OOM kill if none occurred.
+    // 137 is 128 + 9, which is how Docker reports a SIGKILL.
     let launch = fixture.script("exit 137");
     assert_eq!(agent.run_to_completion(&launch).reason, EndReason::FailedSignal(9));
 }
@@ -310,6 +318,9 @@ fn sweep_removes_only_containers_of_previous_data_directory() {
     let agents =
         ["wiped", "later", "restored", "other", "never"].map(|word| format!("{}-{word}", fixture.agent));
     let [wiped, newer, restored, other, never] = &agents;
+
+    // The new agent registers as `home(1, 2, 8)`, and may remove only what an earlier registration of its
+    // node has left. The others have a later node epoch, a later cluster epoch, another cluster, or none.
     let left_behind = leave_container(&fixture, wiped, Some(home(1, 2, 7)));
     let others = [
         leave_container(&fixture, newer, Some(home(1, 2, 9))),
@@ -437,6 +448,8 @@ fn container_stopped_by_reboot_is_reported_as_lost() {
     drop(agent);
     kill(&fixture, &launch);
     wait_for("the kill", || !is_running(&fixture, &launch));
+
+    // Simulate a reboot: the record now says that the container started long ago, under another boot ID.
     let record = launch.dir.join("container.rec");
     let mut rewritten = ContainerRecord::read(&record).unwrap().unwrap();
     rewritten.0["boot_id"] = "e7c6a1d2-0000-4000-8000-000000000000".into();
@@ -472,6 +485,9 @@ fn container_is_confined_to_its_writable_paths() {
         "{}",
         stdout(&fixture, &launch)
     );
+
+    // In order: the user `nobody`, the two write checks, no capabilities and no way to gain any, the network
+    // interfaces, the name of PID 1, the home directory, and the mode of `/tmp`.
     let nothing = "0000000000000000";
     let expected = format!(
         "65534\nwritten\nread-only\nCapEff:\t{nothing}\nCapBnd:\t{nothing}\nNoNewPrivs:\t1\neth0\nlo\ninit\n{}\n700\n",
@@ -484,6 +500,8 @@ fn container_is_confined_to_its_writable_paths() {
     let options = None::<InspectContainerOptions>;
     let response = fixture.engine(async |docker| docker.inspect_container(&name, options).await).unwrap();
     let host = response.host_config.unwrap();
+
+    // These are the fixture's limits. Its 0.1 cores are 102 of the 1,024 shares per core.
     assert_eq!((host.memory, host.memory_swap), (Some(64 << 20), Some(64 << 20)));
     assert_eq!((host.pids_limit, host.cpu_shares), (Some(64), Some(102)));
     assert_eq!((host.auto_remove, host.privileged), (Some(false), Some(false)));
@@ -623,6 +641,7 @@ fn volume_persists_across_users() {
     assert!(fixture.path().join("volumes/acme.data.1/files/users").exists());
 }
 
+/// Each run has its own UID, but its files on the host get the tenant's UID, so that later runs can use them.
 #[test]
 fn host_directory_files_belong_to_tenant_across_runs() {
     let fixture = fixture!();
@@ -716,6 +735,8 @@ fn exec_and_usage_work_in_container() {
     let inspector = agent.executor.inspector().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let target = AttemptRef { name: &launch.name, dir: &launch.dir };
+
+    // A command runs in the task's working directory, and its streams and exit code are relayed.
     let frames = runtime.block_on(async {
         let (stdin, input) = tokio::sync::mpsc::channel(4);
         let (output, mut received) = tokio::sync::mpsc::channel(64);
@@ -746,6 +767,8 @@ fn exec_and_usage_work_in_container() {
     assert_eq!(frames.last(), Some(&Frame::Exited(7)));
     let used = runtime.block_on(inspector.usage(target)).unwrap();
     assert!(used.usage.memory > 0 && used.usage.pids > 0, "{used:?}");
+
+    // When the client disconnects, the command's processes must end, so that their number drops back.
     runtime.block_on(async {
         let (_stdin, input) = tokio::sync::mpsc::channel(4);
         let (output, mut received) = tokio::sync::mpsc::channel(64);

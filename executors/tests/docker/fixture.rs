@@ -165,6 +165,8 @@ impl DockerFixture {
         let filters = [("label".to_owned(), vec![format!("berth.agent={}", self.agent)])].into();
         let options = ListContainersOptions { all: true, filters: Some(filters), ..Default::default() };
         let listed = self.engine(async |docker| docker.list_containers(Some(options)).await.unwrap());
+
+        // The engine puts a slash before each name.
         let names = listed.into_iter().filter_map(|one| Some(one.names?.first()?[1..].to_owned()));
         names.collect()
     }

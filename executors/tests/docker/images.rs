@@ -1,4 +1,7 @@
 //! Tests of pulls, and of which tenant may run which image. They use a real engine and a real registry.
+//!
+//! The engine's image cache is shared by all tenants, so a cached image must not bypass the registry's access
+//! control. `agent.rejection(launch)` expects a task not to start, and returns the cause.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
@@ -85,6 +88,7 @@ fn grant(address: &str, tenants: &[&str]) -> RegistryGrant {
     RegistryGrant { host: address.parse().unwrap(), tenants, auth_file: None, plain_http: false }
 }
 
+/// Provides two secrets, `right` and `wrong`, with a valid and an invalid login for the registry.
 #[derive(Debug)]
 pub(crate) struct Logins;
 
@@ -157,6 +161,8 @@ fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
     }
     assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
 
+    // While the registry is down, the cache serves the tenant that has pulled the image, but not another
+    // tenant with the same name.
     drop(registry);
     assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
     let mut namesake = with_secret("good", None);
@@ -233,6 +239,8 @@ fn local_image_runs_only_by_name_and_for_tenants_that_it_is_offered_to() {
     );
     assert!(agent.rejection(&launch(&fixture, "evil", &fixture.image)).contains("only to other tenants"));
     let id = fixture.engine(async |docker| docker.inspect_image(&fixture.image).await).unwrap().id.unwrap();
+
+    // The engine also finds an image by its ID or a prefix of it, which would bypass the grants by name.
     let hex = &id["sha256:".len()..];
     let by_digest = format!("any@{id}");
     for image in [id.as_str(), &id[..9], hex, &hex[..2], &hex[..12], &by_digest] {
@@ -253,6 +261,8 @@ fn engine_does_not_connect_to_loopback_for_a_tenant() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let mut agent = fixture.start();
+
+    // All of these reach the local host. The last is 127.0.0.1 as a single number.
     for host in ["127.0.0.1", "localhost", "LOCALHOST", "0.0.0.0", "127.1", "2130706433"] {
         let cause = agent.rejection(&launch(&fixture, "evil", &format!("{host}:{port}/internal/path:tag")));
         assert!(

@@ -129,6 +129,7 @@ impl Host {
     }
 }
 
+/// Returns the policy entry that lets all tenants pull from a test registry.
 fn listed(registry: &Registry) -> RegistryGrant {
     RegistryGrant {
         host: registry.address.parse().unwrap(),

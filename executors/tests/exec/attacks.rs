@@ -1,4 +1,9 @@
 //! Tests that try to escape from a task's sandbox.
+//!
+//! `fixture.start()` returns a stand-in for the agent, with the fixture's current policy. Each run has its
+//! own UID (`A` or `B`), and each tenant has one for its files on the host (`tenant_user`). The main checks
+//! are repeated in a reused *slot*, a sandbox in which the tasks of a run follow each other, and for tasks
+//! that are forked by a *preloader*, a Python fork server.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -138,6 +143,8 @@ fn task_is_unprivileged() {
     let lines: Vec<&str> = text.lines().collect();
     let user = A.to_string();
     assert_eq!(lines[..3], [user.as_str(); 3], "{text}");
+
+    // All five capability sets are empty. Seccomp mode 2 means that a filter is active.
     for line in &lines[3..8] {
         assert!(line.starts_with("Cap") && line.ends_with("0000000000000000"), "{line}");
     }
@@ -162,6 +169,8 @@ fn task_cannot_modify_host() {
     let seen =
         run(&fixture, &mut agent, A, "echo c > /proc/sysrq-trigger; ls /proc | grep -c '^[0-9]'; ls /");
     let mut lines = seen.lines();
+
+    // At most the init, a preloader, the shell, `ls` and `grep` are visible.
     assert!(lines.next().unwrap().parse::<u32>().unwrap() <= 5, "{seen}");
     assert!(!lines.any(|line| ["home", "root", "boot"].contains(&line)), "{seen}");
 }
@@ -184,8 +193,11 @@ fn seccomp_denies_listed_calls() {
     let text = format!(
         "perl -e 'for (@{{{calls:?}}}) {{ $! = 0; syscall($_, 0, 0, 0, 0, 0, 0); print $! + 0, q( ) }}'"
     );
+
+    // 1 is `EPERM`. `clone3` gets `ENOSYS` (38), which makes the C library fall back to `clone`.
     assert_eq!(run(&fixture, &mut agent, A, &text), "1 1 1 1 1 1 1 38 ");
     if cfg!(target_arch = "x86_64") {
+        // This is `getpid` in the x32 ABI, whose different numbers must not bypass the filter.
         let x32_call = "perl -e 'syscall(0x40000027)'; echo $?";
         assert_eq!(run(&fixture, &mut agent, A, x32_call), format!("{}\n", 128 + libc::SIGSYS));
     }
@@ -221,6 +233,8 @@ fn task_cannot_fill_the_tmpfs_for_secrets() {
         launch.params.files = vec![LaunchFile { path: "pw".into(), executable: false, source }];
         launch
     };
+
+    // 5,000 copies of 64 KiB are over 300 MiB. One copy fits, but the task must be unable to add to it.
     let huge = with_secret(5_000);
     let writer = with_secret(1);
     agent.executor.start(huge.clone());
@@ -352,6 +366,8 @@ fn volume_persists_and_is_mapped_to_each_run() {
         launch.params.volumes = vec![volume(read_only)];
         launch
     };
+
+    // Each run sees the volume's files as its own, even the private file of an earlier run.
     let first = with_volume(
         A,
         false,
@@ -372,6 +388,7 @@ fn volume_persists_and_is_mapped_to_each_run() {
     assert_eq!(agent.run_to_completion(&reader).reason, EndReason::Succeeded);
     assert_eq!(fixture.read_log(&reader, Stream::Stdout), b"2\n");
 
+    // On the host, the file belongs to neither run, and a task without the volume cannot read it.
     let on_disk = fs::metadata(fixture.path().join("volumes/acme.data.1/files/file")).unwrap();
     assert!(![0, A, B].contains(&on_disk.uid()), "{on_disk:?}");
     let text =
@@ -421,6 +438,8 @@ fn task_sees_only_the_host_paths_of_its_tenant() {
     fixture.policy.writable_paths = vec![data.join("${tenant}").into()];
     fixture.policy.host_paths = vec![Grant { value: lake, tenants: Tenants::named(&["good"]) }];
     let mut agent = fixture.start();
+
+    // The shell prints the pattern `lak?` unchanged if `lake` is not visible.
     for (tenant, tenant_user, expected) in
         [("good", 2_113_929_217, "data/good/file lake\n"), ("evil", 2_113_929_218, "data/evil/file lak?\n")]
     {
@@ -453,6 +472,9 @@ fn tenant_symlink_cannot_redirect_volume_mount() {
         launch.params.volumes = paths.iter().enumerate().map(volume).collect();
         launch
     };
+
+    // The first task plants a symlink to `/` in a volume. The next ones try to mount another volume through
+    // that link, and through the one in the shared directory.
     assert_eq!(agent.run_to_completion(&with(&["/var/run/a"])).reason, EndReason::Succeeded);
     for hostile in
         [with(&["/run/a", "/var/run/a/link/mnt"]), with(&[&format!("{}/link/mnt", share.path().display())])]
@@ -514,6 +536,9 @@ fn check_private_network() {
     let name = format!("berth-test-{}", std::process::id());
     let _abstract_listener =
         UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+
+    // The task binds the port that the host also uses. It then tries the remote host, the host's listener,
+    // the cloud's metadata service, and the host's abstract socket. Only the first may answer.
     let text = format!(
         "import socket\n\
          def ask(host, port):\n    \
@@ -572,6 +597,9 @@ fn check_private_network() {
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
     crate::fixture::wait_for("the task", || fixture.read_log(&launch, Stream::Stdout) == b"ready\n");
+
+    // Flush the host's firewall, and then let the task continue with SIGTERM. The cloud endpoint must stay
+    // unreachable, and the remote host reachable.
     assert!(Command::new("iptables").arg("-F").status().unwrap().success());
     agent.executor.stop(launch.attempt, berth_types::time::Millis(60_000));
     agent.wait_ended(&launch);
@@ -736,5 +764,7 @@ fn task_gets_only_privileges_that_policy_allows() {
     let seen = String::from_utf8(fixture.read_log(&allowed, Stream::Stdout)).unwrap();
     let errors = String::from_utf8(fixture.read_log(&allowed, Stream::Stderr)).unwrap();
     assert_eq!(end.reason, EndReason::Succeeded, "{seen}{errors}");
+
+    // 0x2001 has the bits of `CAP_CHOWN` (0) and `CAP_NET_RAW` (13).
     assert_eq!(seen, "0\nCapEff:\t0000000000002001\nSeccomp:\t0\n12345\n/dev/kmsg\n", "{errors}");
 }

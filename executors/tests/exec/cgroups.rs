@@ -1,4 +1,7 @@
 //! Tests the cleanup of cgroups, including orphaned ones and those of other agents.
+//!
+//! An *orphan* is a task cgroup that belongs to no known attempt. `fixture.start()` returns a stand-in for
+//! the agent, and `fixture.script(text)` describes a task that runs a shell script.
 
 use std::fs;
 use std::process::Command;
@@ -108,6 +111,8 @@ fn fork_bombs_of_one_tenant_leave_processes_for_another() {
         (launch.params.labels.tenant, launch.params.limits.pids) = (tenant.to_owned(), 1_000);
         launch
     };
+
+    // The bomb forks until that fails, and prints its number of children: 80 / 2 - 2 = 38.
     let bomb = launch(
         "evil",
         "exec perl -e '$| = 1; while (defined($p = fork)) { $p or sleep 300; $n++ } print $n; sleep 300'",

@@ -1,4 +1,9 @@
 //! Tests of tasks whose disk fills up or loses power.
+//!
+//! A task's *shim*, its supervising process, writes the result to an *exit record*, for which it reserves
+//! space in advance. `fixture.start()` returns a stand-in for the agent, and `fixture.script(text)` describes
+//! a task that runs a shell script. `Best` is the strongest isolation that the host supports, and `Plain` is
+//! none.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! Tests the environment of a task: its limits, variables, processes and files.
+//!
+//! `fixture.start()` returns a stand-in for the agent, and `fixture.script(text)` describes a task that runs
+//! a shell script. `Best` is the strongest isolation that the host supports, and `Plain` is none.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -24,6 +27,8 @@ fn task_has_its_own_open_file_limit() {
         let launch = fixture.script("ulimit -Sn; ulimit -Hn");
         assert_eq!(fixture.start().run_to_completion(&launch).reason, EndReason::Succeeded);
         let text = String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap();
+
+        // Only the soft limit is lowered, not the hard one.
         assert!(text.starts_with("321\n") && !text.ends_with("\n321\n"), "{text}");
     }
 }
@@ -45,6 +50,8 @@ fn default_environment_is_set_and_spec_overrides_it() {
     let temporary = if sandboxed { "/tmp".to_owned() } else { temporary };
     assert_eq!(lines[0], "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
     assert_eq!(lines[1..4], [home.as_str(), &temporary, &home]);
+
+    // A sixth line would be the "no" of a failed `mktemp`.
     assert_eq!(lines.len(), 5, "{text}");
     let mut launch = fixture.script("echo $HOME");
     launch.params.env.push(("HOME".into(), "/elsewhere".into()));
@@ -68,6 +75,8 @@ fn start_fails_if_required_run_directory_is_missing() {
     let end = agent.wait_ended(&first);
     assert!(end.reason.text().contains("is gone"), "{end:?}");
     assert_eq!(end.fault, FailureSource::Task);
+
+    // A task that does not need earlier files creates the directory, after which the other one can start.
     for needs in [false, true] {
         assert_eq!(agent.run_to_completion(&launch(needs)).reason, EndReason::Succeeded);
     }
@@ -121,6 +130,8 @@ fn provides_files_and_fails_on_bad_download() {
             ];
             launch
         };
+
+        // The error for a wrong checksum names the actual one, which the second task then uses.
         let wrong = launch(&"0".repeat(64));
         agent.executor.start(wrong.clone());
         let end = agent.wait_ended(&wrong);

@@ -1,4 +1,8 @@
 //! Tests the exit reasons of tasks and the cleanup of their processes.
+//!
+//! `fixture.start()` returns a stand-in for the agent, and `fixture.script(text)` describes a task that runs
+//! a shell script. `Best` is the strongest isolation that the host supports, and `Plain` is none. Each task
+//! is supervised by a *shim*, a process that survives when the agent is dropped.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -60,6 +64,7 @@ fn plain_task_exit_kills_daemons() {
     check_daemons_are_killed(Plain);
 }
 
+/// Checks that a task dies with its shim. `number` only tells the processes of concurrent tests apart.
 fn check_killed_shim(isolation: IsolationChoice, number: u32) {
     let fixture = ExecFixture::new(isolation);
     let mut agent = fixture.start();
@@ -103,6 +108,7 @@ fn task_stops_when_owner_process_exits() {
     }
 }
 
+/// Records that the servers were reached just now. A shim counts its task's disconnect timeout from then.
 fn write_contact(file: &Path) {
     let contact = Contact::new(clock::boot_ms(), boot_id().unwrap());
     contact.write_atomically(file).unwrap();
@@ -191,6 +197,8 @@ fn reports_oom_kill_and_peak_memory() {
 fn large_output_is_left_to_the_agent_and_symlinks_are_ignored() {
     let fixture = ExecFixture::new(Plain);
     let mut agent = fixture.start();
+
+    // The executor reads at most 64 KiB plus one byte. That byte tells the agent that the output is larger.
     let exact = agent.run_to_completion(&fixture.script("head -c 65536 /dev/zero > $BERTH_OUTPUT"));
     assert_eq!((exact.reason, exact.output.len()), (EndReason::Succeeded, 65_536));
     let large = agent.run_to_completion(&fixture.script("head -c 99999 /dev/zero > $BERTH_OUTPUT"));

@@ -1,5 +1,8 @@
 //! Test fixture for the exec executor: a temporary directory and a root cgroup. Dropping it removes both, and fails the test
 //! if a cgroup is still in use.
+//!
+//! A *slot* is a sandbox in which the tasks of a run follow each other, and a *preloader* is a Python fork
+//! server in it. Setting `REUSED` or `FORKED` runs an unchanged test under those conditions.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -51,6 +54,7 @@ pub(crate) fn python(code: &str, preload: &[&str], args: &[&str]) -> Program {
 
 fn program(command: &[&str]) -> Program {
     if FORKED.get() {
+        // Remove the traces of Python before the exec: it ignores SIGPIPE, and its script is an extra file.
         let code = "import os, signal, sys\nsignal.signal(signal.SIGPIPE, signal.SIG_DFL)\n\
                     os.remove(__file__)\nos.execvp(sys.argv[1], sys.argv[1:])";
         return python(code, &["signal"], command);
@@ -210,6 +214,7 @@ impl Harness for ExecFixture {
             return Box::new(self.exec(sink));
         }
 
+        // Run one task to leave a used slot behind. Only the events after that go to the test's sink.
         let mut agent = self.start();
         let first = self.command(&["true"]);
         agent.run_to_completion(&first);

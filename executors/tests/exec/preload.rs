@@ -1,4 +1,8 @@
 //! Tests of `python` tasks that are forks of a preloader.
+//!
+//! A *preloader* is a Python process that imports modules once, and then forks for each task.
+//! `python(code, preload, args)` describes such a task. Two tasks that print the same `library.IMPORT` were
+//! forked from the same preloader.
 
 use std::fs;
 use std::sync::Arc;
@@ -48,6 +52,7 @@ struct Node {
 }
 
 impl Node {
+    /// Appends `library` to the source of the module. Returns `None` without root.
     fn new(library: &str) -> Option<Node> {
         let mut fixture = require_root().then(|| ExecFixture::new(Best))?;
         fixture.secrets = Secrets::new(fixture.path().join("secrets"), Some(Arc::new(Token)));
@@ -94,6 +99,8 @@ fn run_record(launch: &Launch) -> RunRecord {
 
 #[test]
 fn tasks_share_the_import_and_nothing_else() {
+    /// Expects three processes (init, preloader, task) and four descriptors (the standard ones and the
+    /// listing's).
     const TASK: &str = "
 import library, os, random, sys
 assert not library.state and 'LEFT' not in os.environ and sys.stdin.read() == ''
@@ -107,12 +114,16 @@ print(library.IMPORT, len(open('/proc/mounts').readlines()))
 print(random.random())";
     let Some(mut node) = Node::new("") else { return };
     let outputs = [(); 3].map(|()| node.run(&node.launch(TASK)));
+
+    // The import and the number of mounts are the same, but the random numbers differ.
     for pair in outputs.windows(2) {
         assert_eq!(pair[0].lines().next(), pair[1].lines().next());
         assert_ne!(pair[0].lines().last(), pair[1].lines().last());
     }
 }
 
+/// Each program leaves output that depends on the interpreter's shutdown. A fork must write at least as much
+/// of it as an ordinary interpreter does.
 #[test]
 fn exit_of_a_fork_keeps_what_that_of_an_interpreter_keeps() {
     const IMPORTS: &str = "import atexit, ctypes, gzip, library, sys, threading, weakref";
@@ -165,6 +176,7 @@ fn different_environment_or_user_repeats_the_import() {
 
 #[test]
 fn secret_does_not_reach_the_next_task() {
+    /// Searches the task's own memory. It uses a pattern, so that its source does not contain the secret.
     const SEARCH: &str = "
 import re
 assert '/secrets' not in open('/proc/mounts').read()
@@ -192,6 +204,8 @@ fn preloaded_memory_counts_toward_every_task() {
     let second = node.launch(PRINT_IMPORT);
     assert!(node.agent.run_to_completion(&second).memory_peak > 80 << 20);
     assert_eq!(node.log(&second, Stream::Stdout), first);
+
+    // 80 preloaded and 80 new MiB exceed the limit of 128. The task after that needs a new preloader.
     let greedy = node.launch("more = b'x' * (80 << 20)");
     assert_eq!(node.agent.run_to_completion(&greedy).reason, EndReason::OomKilled);
     assert_ne!(node.run(&node.launch(PRINT_IMPORT)), first);
@@ -253,6 +267,8 @@ fn task_that_cannot_be_forked_gets_an_interpreter() {
     for _ in 0..2 {
         let mut launch = node.launch("");
         launch.params.program = python("import numpy, os; print(os.getppid())", &["numpy"], &[]);
+
+        // The parent is the init (PID 1), so the task has silently fallen back to its own interpreter.
         assert_eq!(node.run(&launch), "1\n");
         assert_eq!(node.log(&launch, Stream::Stderr), "");
     }

@@ -1,4 +1,9 @@
 //! `python` tasks, with the real uv and a local package index.
+//!
+//! The index has versions 1 and 2 of the package `alpha`, whose command prints `tool` and the version. It
+//! stalls lookups while the file `hold` exists, and answers 401 under `/private` to everyone but `ann`. An
+//! *upload* is a project directory that was submitted with a job. `Best` is the strongest isolation that the
+//! host supports, and `Plain` is none.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -155,6 +160,8 @@ assert not os.path.exists(os.environ['CACHE'])
 subprocess.run(['alpha'], check=True)";
     let Some(node) = Node::sandboxed() else { return };
     let mut agent = node.fixture.start();
+
+    // Columns: the tenant's ID, and the total number of builds after its task.
     for (tenant, builds) in [(1, 1), (1, 1), (2, 2), (2, 2)] {
         let mut launch = node.launch(code(CHECKS, &["alpha"]));
         launch.params.labels.tenant_id = TenantId(tenant);
@@ -170,6 +177,8 @@ fn concurrent_tasks_share_a_build_despite_kills_and_restarts() {
     let mut agent = node.fixture.start();
     fs::write(node.path("hold"), "").unwrap();
     let [killed, stopped, first, second] = [(); 4].map(|()| node.launch(code(PRINT_VERSION, &["alpha"])));
+
+    // One task begins the build and hangs on the index. The other three wait for it.
     agent.executor.start(killed.clone());
     wait_for("the first build", || node.requests() == 1);
     for launch in [&stopped, &first, &second] {
@@ -178,6 +187,8 @@ fn concurrent_tasks_share_a_build_despite_kills_and_restarts() {
             node.log(launch, Stream::Stderr).contains("waiting for another task")
         });
     }
+
+    // A waiting task can be stopped. When the builder is killed, one of the remaining two takes over.
     agent.executor.stop(stopped.attempt, Millis(60_000));
     assert_eq!(next_end(&agent).reason, EndReason::FailedSignal(15));
     let shim = RunRecord::read(&killed.dir.join(RUN_FILE)).unwrap().unwrap().shim;
@@ -186,12 +197,15 @@ fn concurrent_tasks_share_a_build_despite_kills_and_restarts() {
     wait_for("another task to take over", || node.requests() == 2);
     assert_eq!(node.environments(), 0);
 
+    // That build continues across a restart of the agent, and serves both tasks.
     drop(agent);
     let mut agent = node.fixture.start();
     agent.executor.recover(vec![first.clone(), second.clone()]);
     fs::remove_file(node.path("hold")).unwrap();
     assert_eq!([(); 2].map(|()| next_end(&agent).reason), [EndReason::Succeeded, EndReason::Succeeded]);
     assert_eq!([first, second].map(|launch| node.log(&launch, Stream::Stdout)), ["2\n", "2\n"]);
+
+    // One lookup by the killed build, and two by the complete one.
     assert_eq!(node.requests(), 3);
 }
 
@@ -313,6 +327,8 @@ fn installs_what_the_upload_declares() {
 fn installs_exactly_the_pins_and_shares_them_between_uploads() {
     let Some(node) = Node::new(Best) else { return };
     let mut agent = node.fixture.start();
+
+    // An upload's name doubles as its `pyproject.toml`, so it is valid TOML and makes each upload different.
     let launch = |upload: &str, requirement: &str, pins: &str| {
         let python = code(PRINT_VERSION, &[requirement]);
         node.upload(upload, &[(&python.pins_path(), pins), ("pyproject.toml", upload)]);
@@ -354,6 +370,8 @@ fn index_password_reaches_only_the_index() {
     let message = start_failure(&mut agent, launch("bob"), FailureSource::Task);
     assert!(message.contains("401"), "{message}");
     let found = Command::new("grep").args(["-rl", "s3cr3t"]).arg(node.fixture.path()).output().unwrap();
+
+    // `grep` exits with 1 if no file contains the password.
     assert_eq!(found.status.code(), Some(1), "{found:?}");
     berth_executors::secrets::unmount(&node.path("secrets"));
 }
@@ -368,6 +386,9 @@ fn hostile_build_sees_neither_cache_nor_task_and_cannot_publish_a_symlink() {
     node.fixture.python.search_path = vec![tools];
     let mut launch = node.launch(code("pass", &[]));
     launch.params.upload = Some("hostile".to_owned());
+
+    // The empty loop leaves the last argument, the environment's path, in `$output`. The symlink is created
+    // only if both directories are hidden, so the expected error proves that too.
     let attack = format!(
         "for output; do :; done; ! ls {} && ! ls {} && ln -s work \"$output\"",
         node.path("venvs").display(),

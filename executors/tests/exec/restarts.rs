@@ -1,4 +1,9 @@
 //! Tests recovery from an executor crash at each stage of an attempt.
+//!
+//! Each task is supervised by a *shim*, a process that survives when the agent is dropped. Recovery goes by
+//! three files, which are written in this order: the *launch spec*, which a live shim keeps locked; the *run
+//! record*, with the PIDs; and the *exit record*, with the result. Most tests forge the files that a crash
+//! would leave. `Best` is the strongest isolation that the host supports, and `Plain` is none.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -91,6 +96,8 @@ fn sample_exit(code: i32) -> ExitRecord {
 fn recovers_from_crash_at_each_stage() {
     let fixture = ExecFixture::new(Plain);
     let mut agent = fixture.start();
+
+    // Recovers a new attempt with the files that `prepare` writes. Returns why it ended, and who is at fault.
     let mut reason = |prepare: &dyn Fn(&Path)| {
         let launch = fixture.script("exit 0");
         prepare(&launch.dir);
@@ -101,6 +108,8 @@ fn recovers_from_crash_at_each_stage() {
         }
     };
     let spec = sample_spec(boot_id().unwrap());
+
+    // A process is identified by its PID and start time, and none has this start time.
     let gone = Process { pid: 1, start_ticks: u64::MAX };
     let run = RunRecord {
         shim: gone,
@@ -118,6 +127,8 @@ fn recovers_from_crash_at_each_stage() {
         "empty launch spec"
     );
     assert!(never_started(reason(&|dir| spec.write(&dir.join(LAUNCH_SPEC_FILE)).unwrap())), "no shim");
+
+    // Even an empty run record means that the task may have run, so the restart is no longer blamed.
     let maybe_started = reason(&|dir| {
         spec.write(&dir.join(LAUNCH_SPEC_FILE)).unwrap();
         fs::write(dir.join(RUN_FILE), "").unwrap();

@@ -1,4 +1,8 @@
 //! Emulates the host's shutdown: the agent stops, and then shims and tasks receive signals.
+//!
+//! A *shim* is the process that supervises a task. A task that a shutdown interrupts must end as `NodeLost`,
+//! even if it exits with 0, and in whichever order the signals arrive. The three scripts are named after
+//! their reaction to SIGTERM. `Best` is the strongest isolation that the host supports, and `Plain` is none.
 
 use std::fs;
 
@@ -36,6 +40,7 @@ fn check(script: &str, expected: &EndReason, disturb: impl Fn(&Launch, &RunRecor
         let run = run_record(&launch.dir);
         wait_for("the task", || !fixture.read_log(&launch, Stream::Stdout).is_empty());
 
+        // The shim's parent exits with the agent, so a new parent shows that the agent is gone.
         let fork_server = parent_of(run.shim.pid);
         drop(agent);
         wait_for("the agent to stop", || parent_of(run.shim.pid) != fork_server);

@@ -1,5 +1,8 @@
 //! Tests that the tasks of a run, which follow each other in a slot, see no trace of each
 //! other. Except for `leaks`, they need only BusyBox, and also run in the cgroup v2 test VM.
+//!
+//! A *slot* is a reusable sandbox with its cgroups and its *shim*, the process that supervises the tasks. Two
+//! tasks with the same shim have thus run in the same slot.
 
 use std::collections::HashSet;
 use std::fs;
@@ -70,6 +73,8 @@ impl Node {
     }
 
     /// Runs the `first` script, then starts the `second` in the same slot.
+    ///
+    /// Returns the result of the first task, the launch of the second, and their shim.
     fn start_after(&mut self, first: &str, second: &str) -> (AttemptResult, Launch, Process) {
         let (end, [_, second], shim) = self.start_pair(first, second);
         (end, second, shim)
@@ -81,6 +86,7 @@ impl Node {
         self.agent.wait_ended(&launch)
     }
 
+    /// Like `start_after`, but returns both launches.
     fn start_pair(&mut self, first: &str, second: &str) -> (AttemptResult, [Launch; 2], Process) {
         for _ in 0..MAX_ATTEMPTS {
             let first = self.task(first);
@@ -124,7 +130,10 @@ fn task_sees_no_ipc_objects_of_previous_task() {
     }
     let Some(mut node) = Node::new() else { return };
     // Each command below creates an IPC object exclusively, so it fails if the object already exists.
+    // The flags are `IPC_CREAT | IPC_EXCL` with mode 0600, and 7 is an arbitrary key.
     let new = 0o3600;
+
+    // The system call number of `mq_open`. Its flags below, 0302, are `O_CREAT | O_EXCL | O_RDWR`.
     let open_queue = if cfg!(target_arch = "x86_64") { 240 } else { 180 };
     for create in [
         format!("defined shmget(7, 4096, {new})"),
@@ -167,6 +176,8 @@ fn each_task_has_its_own_progress() {
     let done = |end: AttemptResult| end.progress.map(|progress| progress.done);
     let (end, second, _) = node.start_after(&report(3, 1), &report(7, 1));
     assert_eq!([end, node.agent.wait_ended(&second)].map(done), [Some(3), Some(7)]);
+
+    // No part of a flood of updates may be left in the socket for the next task.
     let (_, second, _) = node.start_after(&report(5, 1000), "true");
     assert_eq!(done(node.agent.wait_ended(&second)), None);
 }
@@ -184,6 +195,7 @@ fn usage_and_oom_are_per_task() {
     let second = node.agent.wait_ended(&second);
     assert!(second.cpu_ms < first.cpu_ms && second.memory_peak >= 16 << 20, "{first:?} {second:?}");
 
+    // A buffer of 400 MiB exceeds the fixture's limit of 256 MiB.
     let (_, greedy, _) = node.start_after("true", "dd if=/dev/zero of=/dev/null bs=400M count=1");
     assert_eq!(node.agent.wait_ended(&greedy).reason, EndReason::OomKilled);
     assert_eq!(node.run("true").reason, EndReason::Succeeded);
@@ -351,6 +363,8 @@ fn every_task_sees_its_own_limits_and_home() {
         launch.params.limits.cpu_max = Some(500);
         assert_eq!(node.agent.run_to_completion(&launch).reason, EndReason::Succeeded);
 
+        // 64 MiB, and half a core as microseconds per period of 100 ms. The other checks print only on
+        // failure.
         let printed = node.fixture.read_log(&launch, Stream::Stdout);
         assert_eq!(String::from_utf8_lossy(&printed), "67108864\n50000\nC.UTF-8\n");
     }

@@ -1,4 +1,8 @@
 //! Tests with unresponsive shims and unkillable processes.
+//!
+//! Each task is supervised by a *shim*, a process that survives when the agent is dropped. It writes the PIDs
+//! to a *run record*, and the result to an *exit record*. `Best` is the strongest isolation that the host
+//! supports, and `Plain` is none.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,6 +30,7 @@ fn state(process: Process) -> Option<char> {
         return None;
     }
 
+    // The state follows the command's name, which is in parentheses and may itself contain some.
     stat[stat.rfind(')')? + 1..].trim_start().chars().next()
 }
 

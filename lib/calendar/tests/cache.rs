@@ -48,7 +48,9 @@ fn schedule_follows_the_current_calendar_of_its_own_tenant() {
     let days = BusinessDays { calendar: Some("office".to_owned()), ..BusinessDays::default() };
     let when = Recurrence { business_days: Some(Arc::new(days)), ..cron("0 6 * * *") };
     let mut cache = ScheduleCache::default();
-    // The Unix epoch was a Thursday.
+
+    // Each calendar has one business day per week. `day` is its distance from the Unix epoch, a Thursday, and
+    // the schedule fires at 06:00 on it. The last row changes the calendar of tenant `a`.
     for (tenant, weekday, day) in [("a", "thu", 0), ("b", "fri", 1), ("a", "thu", 0), ("a", "sat", 2)] {
         let calendar = Digested::from(BusinessCalendar::parse(&[weekday.to_owned()], &[]).unwrap());
         let owner = ScheduleOwner { calendar: Some(&calendar), ..owner(tenant) };

@@ -1,5 +1,9 @@
 //! Property tests for daylight saving transitions: random cron expressions are checked against a
 //! minute-by-minute reference model.
+//!
+//! With `Dst::Literal`, a schedule fires whenever the local clock matches. `Dst::Vixie` differs for *fixed*
+//! times, whose minute and hour do not start with `*`: a time that the clock skips fires right after the gap,
+//! if that is at most three hours long, and a repeated time fires only at its first occurrence.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -16,6 +20,8 @@ use std::collections::BTreeSet;
 
 const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly", calendar: None };
 const MINUTE: SignedDuration = SignedDuration::from_mins(1);
+/// How far fire times are compared. A test starts less than 48 hours before a transition, so this includes
+/// it.
 const HORIZON: SignedDuration = SignedDuration::from_hours(60);
 
 /// Time zones that cover the kinds of clock change: by an hour, half an hour, two hours or a whole day, at
@@ -82,6 +88,8 @@ impl Expression {
     fn has(&self, at: DateTime) -> bool {
         let day = self.day.values.contains(&at.day());
         let weekday = self.weekday.values.contains(&at.weekday().to_sunday_zero_offset());
+
+        // If both day fields are restricted, cron requires only one of them to match.
         let is_day = match (&*self.day.text, &*self.weekday.text) {
             ("*", _) | (_, "*") => day && weekday,
             _ => day || weekday,
@@ -100,6 +108,9 @@ impl Expression {
         let mut at = from;
         while at <= from + HORIZON {
             let local = zone.to_datetime(at);
+
+            // This is what the clock would show without a transition. Times from here up to `local` were
+            // skipped.
             let expected = zone.to_datetime(at - MINUTE) + MINUTE;
             let gap = local.duration_since(expected);
             let skipped = std::iter::successors(Some(expected), |time| Some(*time + MINUTE));
@@ -130,6 +141,7 @@ fn start(zone: &TimeZone, year: i16, hours: i64) -> jiff::Timestamp {
 }
 
 fn fire_times(plan: &CompiledSchedule, from: jiff::Timestamp) -> Vec<jiff::Timestamp> {
+    // `next_after` is exclusive, so start 1 ms early to include `from`.
     let mut after = Timestamp(u64::try_from(from.as_millisecond()).unwrap() - 1);
     let next = || {
         after = plan.next_after(after)?.at;
@@ -185,6 +197,8 @@ proptest! {
         let from = start(&zone, year, hours);
         let walked = expression.walk(from, &zone, dst);
         prop_assert_eq!(&fire_times(&plan, from), &walked, "{} in {:?} from {}", expression.text(), zone, from);
+
+        // The times must not depend on where in the horizon, of 3,600 minutes, the search starts.
         let other_start = from + later.minutes();
         let rest: Vec<_> = walked.into_iter().filter(|at| *at >= other_start).collect();
         let found = fire_times(&plan, other_start);

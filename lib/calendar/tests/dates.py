@@ -27,6 +27,7 @@ for name, start in [
 ]:
     zone = ZoneInfo(name)
     for text, operation in OPERATIONS.items():
+        # The detour through UTC turns a local time that does not exist into a real one.
         result = operation(datetime.fromisoformat(start).astimezone(zone)).astimezone(UTC).astimezone(zone)
         print("date", name, start, f"run.date{text}:%FT%T%z,%G-%V", result.strftime("%FT%T%z,%G-%V"))
 
@@ -35,15 +36,18 @@ DAYS = np.arange("2026-12-01", "2027-06-01", dtype="datetime64[D]")
 for name, weekdays in [("Europe/Berlin", "Mon Tue Wed Thu Fri"), ("Pacific/Auckland", "Sun Mon Tue Wed Thu")]:
     calendar = np.busdaycalendar(weekdays, HOLIDAYS)
     months = np.unique(DAYS.astype("datetime64[M]"))
+    # The times of the cron expressions `30 2 1,28 * *` and `0 18 26,27 * *`.
     some = [(day, time(2, 30)) for day in DAYS if day.item().day in (1, 28)]
     some += [(day, time(18)) for day in DAYS if day.item().day in (26, 27)]
     cases = {
         rule: [(np.busday_offset(day, 0, roll, busdaycal=calendar), at) for day, at in some]
         for rule, roll in [("skip", "nat"), ("next", "following"), ("previous", "preceding")]
     }
+    # The first and fourth business day of each month, and the last one of the month before.
     selected = np.busday_offset(months, [[0], [3], [-1]], "following", busdaycal=calendar)
     cases["of_month"] = [(day, time(6)) for day in selected.flat]
     for rule, fires in cases.items():
         times = {datetime.combine(day.item(), at, ZoneInfo(name)) for day, at in fires if not np.isnat(day)}
         texts = sorted(at.astimezone(UTC).strftime("%FT%RZ") for at in times)
+        # Drop both ends, where times from outside DAYS could be missing.
         print("schedule", name, weekdays.replace(" ", ","), ",".join(HOLIDAYS), rule, ",".join(texts[3:-3]))

@@ -11,6 +11,7 @@ use berth_types::time::business::{BusinessCalendar, BusinessDays, Roll};
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::{Millis, Timestamp};
 
+/// Returns the remaining `N` words of each line of `dates.txt` that starts with `kind`.
 fn cases<const N: usize>(kind: &str) -> Vec<[&'static str; N]> {
     let lines = include_str!("dates.txt").lines().filter_map(|line| line.strip_prefix(kind));
     let cases: Vec<_> =
@@ -38,6 +39,8 @@ fn date_expressions_match_python() {
 #[test]
 fn business_days_match_numpy_from_any_starting_point() {
     for [zone, weekdays, holidays, rule, expected] in cases("schedule") {
+        // These are the schedules of `dates.py`. A roll skips or moves a time that is not on a business day.
+        // The other rule selects the first, fourth and last business day of each month.
         let (crons, days) = match Roll::ALL.into_iter().find(|roll| roll.as_str() == rule) {
             Some(roll) => {
                 (vec!["30 2 1,28 * *", "0 18 26,27 * *"], BusinessDays { roll, ..BusinessDays::default() })
@@ -53,6 +56,9 @@ fn business_days_match_numpy_from_any_starting_point() {
         let calendar = BusinessCalendar::parse(&list(weekdays), &list(holidays)).unwrap().into();
         let owner = ScheduleOwner { tenant: "acme", job: "close", calendar: Some(&calendar) };
         let schedule = CompiledSchedule::new(&when, owner).unwrap();
+
+        // A moved run starts before or after its scheduled time, and several may start together. So generate
+        // times from well before the expected range to well after it, and compare the distinct starts in it.
         if when.moves_times() {
             let expected = Vec::from_iter(list(expected).iter().map(|text| time(text)));
             let range = expected[0]..=expected[expected.len() - 1];
@@ -63,6 +69,8 @@ fn business_days_match_numpy_from_any_starting_point() {
             assert_eq!(Vec::from_iter(starts), expected, "{rule} in {zone}");
             continue;
         }
+
+        // Between two fire times, search from every fifth hour and from the last millisecond.
         for pair in list(expected).windows(2) {
             let previous = time(&pair[0]);
             let next = time(&pair[1]);
@@ -76,6 +84,7 @@ fn business_days_match_numpy_from_any_starting_point() {
 
 #[test]
 fn rejects_invalid_calendars() {
+    // A calendar may have at most 180 consecutive days without a business day.
     let days = jiff::civil::date(2027, 1, 1).series(jiff::Span::new().days(1));
     let closed: Vec<String> = days.take(200).map(|day| day.to_string()).collect();
     assert!(BusinessCalendar::parse(&[], &closed[..100]).unwrap().check().is_ok());

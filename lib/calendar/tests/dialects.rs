@@ -8,6 +8,7 @@ use berth_types::time::{Millis, Timestamp};
 use proptest::prelude::*;
 
 const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly", calendar: None };
+/// Wednesday, 2025-01-01T00:00:00Z. Searches return times strictly after it.
 const START: Timestamp = Timestamp(1_735_689_600_000);
 
 fn fire_times(pattern: Pattern, owner: ScheduleOwner<'_>, count: usize) -> Vec<String> {
@@ -16,6 +17,7 @@ fn fire_times(pattern: Pattern, owner: ScheduleOwner<'_>, count: usize) -> Vec<S
     std::iter::successors(next(START), |at| next(*at)).take(count).map(Timestamp::rfc3339).collect()
 }
 
+/// Returns the first three fire times.
 fn cron(text: &str) -> Vec<String> {
     fire_times(Pattern::Cron(text.into()), OWNER, 3)
 }
@@ -62,6 +64,7 @@ proptest! {
     }
 }
 
+/// The fields are second, minute, hour, day, month and weekday, so `13 * 6` is Friday the 13th.
 #[test]
 fn quartz_numbers_sunday_as_1_and_requires_both_days() {
     let quartz = |text: &str| fire_times(Pattern::Quartz(text.into()), OWNER, 2);
@@ -73,6 +76,8 @@ fn quartz_numbers_sunday_as_1_and_requires_both_days() {
     assert_eq!(quartz("0 0 9 ? * SAT-SUN"), ["2025-01-04T09:00:00Z", "2025-01-05T09:00:00Z"]);
 }
 
+/// `L-30` is 30 days before a month's last day, and so needs a month of 31 days. In February, `L-28` needs a
+/// leap year. `W` moves to the nearest weekday, and 2032-02-01 is a Sunday.
 #[test]
 fn last_day_offset_skips_short_months() {
     assert_eq!(
@@ -87,6 +92,8 @@ fn last_day_offset_skips_short_months() {
 
 #[test]
 fn hash_is_stable_per_job_and_spreads_jobs() {
+    // `H` is a value derived from a hash of the job. 600 jobs should cover all 60 minutes, which are
+    // characters 14 and 15 of a timestamp.
     let minutes: std::collections::BTreeSet<String> = (0..600)
         .map(|job| {
             let job = format!("job-{job}");
@@ -105,6 +112,8 @@ fn hash_is_stable_per_job_and_spreads_jobs() {
 fn exceptions_and_bounds_exclude_times() {
     let cron = |text: &str| Pattern::Cron(text.into());
     let instant = |day: u64| Timestamp(START.0 + day * 86_400_000);
+
+    // The bounds leave January 2 to 6. The exceptions remove the 2nd, and the weekend of the 4th and 5th.
     let when = Recurrence {
         except: vec![cron("0 9 2 1 *"), cron("* * * * SAT,SUN")],
         not_before: Some(instant(1)),
@@ -204,6 +213,7 @@ fn exception_can_exclude_months_of_minutes() {
             .unwrap()
     };
     for pattern in [Pattern::Cron("* * * * *".into()), Pattern::Every(Millis(60_000))] {
+        // Search from January 31, 23:59, the last minute before the exception.
         let next = plan(pattern).next_after(Timestamp(START.0 + 31 * 86_400_000 - 60_000)).unwrap();
         assert_eq!(next.at.rfc3339(), "2026-01-01T00:00:00Z");
     }

@@ -37,6 +37,8 @@ fn check(vector: &Value) -> Result<(), String> {
             after = plan.next_after(after)?.at;
             Some(after.rfc3339())
         };
+
+        // A `complete` vector lists all times of its schedule. Ask for one more, which must not exist.
         let count = expected.len() + usize::from(complete);
         std::iter::from_fn(next).take(count).collect::<Vec<String>>()
     });

@@ -154,9 +154,14 @@ impl Tasks {
     /// Runs short, blocking work on the runtime's thread pool. [`Tasks::shutdown`] waits for it.
     pub fn spawn_blocking<T: Send + 'static>(
         &self,
+        name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> JoinHandle<T> {
-        self.tracker.spawn_blocking(work)
+        let guard = self.running.register(name);
+        self.tracker.spawn_blocking(move || {
+            let _guard = guard;
+            work()
+        })
     }
 
     /// Spawns an OS thread for blocking work. An error starts a graceful shutdown, and a panic aborts the

@@ -1,7 +1,11 @@
+//! Tests of parsing, type checking and evaluating the supported subset of CEL.
+
 use proptest::prelude::*;
 
 use super::*;
 
+/// Returns the type and value of a test variable. Lists hold "0", "1" and so on. `n` overflows when it is
+/// negated, and any unlisted name, such as `a.gone`, has no value.
 fn variable(path: &Path) -> (Type, Option<Value>) {
     let list = |length: u32| {
         (Type::List(Box::new(Type::String)), Some(Value::List((0..length).map(|n| n.to_string()).collect())))
@@ -23,6 +27,8 @@ fn run(text: &str) -> Result<bool, Error> {
     let expression = Expression::parse(text)?;
     let (types, values): (Vec<_>, Vec<_>) = expression.paths().iter().map(variable).unzip();
     expression.check(&types)?;
+
+    // The second argument is the evaluation cost spent so far.
     expression.evaluate(values, &mut 0)
 }
 
@@ -79,6 +85,8 @@ fn reports_errors() {
     }
 }
 
+/// Tries each operation with operands `A` and `B` of every type. The type checker may refuse a combination,
+/// but one that it accepts must evaluate.
 #[test]
 fn every_accepted_signature_is_implemented() {
     let forms = "A+B A-B A*B A/B A%B -(A) !A A&&B A<B A==B A[B] int(A) double(A) bool(A) string(A) size(A) A.contains(B)";
@@ -94,6 +102,7 @@ fn every_accepted_signature_is_implemented() {
 
 #[test]
 fn nesting_fits_in_half_of_a_default_stack() {
+    // Each pair is repeated before and after `n`. Errors are fine; only a stack overflow fails the test.
     let shapes = [
         ("(", ")"),
         ("[", "]"),
@@ -109,6 +118,7 @@ fn nesting_fits_in_half_of_a_default_stack() {
     ];
     let test = move || {
         for (open, close) in shapes {
+            // The last depth fills the longest allowed text, less 20 bytes for what surrounds the nesting.
             for depth in (0..34).chain([(TEXT_BYTES_MAX - 20) / (open.len() + close.len())]) {
                 let text = format!("({}n{})==1", open.repeat(depth), close.repeat(depth));
                 let _ = (run(&text), run(&format!("few.all(v,{text})")));

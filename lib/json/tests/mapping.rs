@@ -1,4 +1,6 @@
 //! Tests of the JSON mapping and its schemas.
+//!
+//! `time::timestamp` and `time::duration` take milliseconds.
 
 use std::collections::BTreeSet;
 use std::{env, fs};
@@ -38,6 +40,7 @@ fn renders_a_task() {
     };
     let task = v1::TaskView {
         name: "load".to_owned(),
+        // No variant has this number, as if a newer server had sent it.
         state: 99,
         attempts: vec![attempt],
         outputs: [("parts".to_owned(), v1::OutputValues { values: vec!["a".to_owned()] })].into(),
@@ -58,10 +61,13 @@ fn renders_a_task() {
 
 #[test]
 fn replies_are_unwrapped_and_have_no_log_position() {
+    // `as_of_index` and `index` are positions in the Raft log, which the JSON omits.
     let page = v1::ListRunsReply { as_of_index: 7, ..Default::default() };
     assert_eq!(render(&page), json!({ "items": [], "next_page_token": null }));
     assert_eq!(render(&v1::StopJobReply { index: 7 }), json!({}));
 
+    // The reply is rendered as its node, with the facts flattened into it. The node's own `unhealthy`, which
+    // is unset, takes the place of the fact with that name.
     let facts =
         v1::NodeFacts { run_dirs: "/runs".to_owned(), unhealthy: Some("x".to_owned()), ..Default::default() };
     let node = v1::NodeView { facts: Some(facts), ..Default::default() };

@@ -1,3 +1,9 @@
+//! Tests of the limits on a listener's connections.
+//!
+//! At a limit, the oldest unauthenticated connection of the network that has the most is evicted.
+//! `authenticate(owner)` exempts a connection, unless the listener or the optional owner has too many exempt
+//! ones. `reserve(bytes)` accounts for memory, and returns whether the connection remains open.
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
 
@@ -22,6 +28,8 @@ fn flood_evicts_only_its_own_connections() {
         let others = ["10.0.0.1", "::ffff:10.9.9.9"].map(|address| admit(&limiter, address));
         others[0].authenticate(None);
         let flood: Vec<_> = (0..300).map(|n| admit(&limiter, &address(n))).collect();
+
+        // The unauthenticated bystander keeps one of the 100 places. The flood gets 99, and loses 300 - 99.
         assert_eq!((count_open(&others), count_open(&flood), limiter.dropped()), (2, 99, 201));
     }
 }
@@ -29,6 +37,8 @@ fn flood_evicts_only_its_own_connections() {
 #[test]
 fn evicts_oldest_connection_when_networks_tie() {
     let limiter = Limiter::new("test", LIMITS);
+
+    // Each connection has a network of its own, and there are five too many.
     let held: Vec<_> = (0..105).map(|n| admit(&limiter, &format!("2001:db8:{n}::"))).collect();
     assert_eq!((count_open(&held[..5]), count_open(&held)), (0, 100));
     held[0].authenticate(None);
@@ -45,6 +55,8 @@ fn connections_above_the_authenticated_limits_stay_evictable() {
             .filter(Connection::is_authenticated)
             .collect()
     };
+
+    // The first owner reaches its limit of 3, which leaves 2 of the listener's 5. Closing one frees a place.
     let mut loud = open("loud", 10);
     let quiet = open("quiet", 10);
     assert_eq!((loud.len(), quiet.len()), (3, 2));
@@ -75,6 +87,9 @@ async fn only_unauthenticated_connections_expire() {
     let [silent, not_reading, handshaking, known] =
         [(); 4].map(|()| limiter.admit_until(Source::User(1), deadline));
     known.authenticate(None);
+
+    // The peer neither writes nor reads, and the pipe holds one byte, so both directions block until the
+    // deadline.
     let (one, _other) = duplex(1);
     let (reader, writer) = tokio::io::split(one);
     let mut reader = silent.guard(reader);
@@ -89,6 +104,8 @@ async fn only_unauthenticated_connections_expire() {
 async fn reading_pauses_at_the_budget_until_authentication() {
     let connection = admit(&Limiter::new("test", LIMITS), "10.0.0.1");
     let mut stream = connection.guard(tokio::io::repeat(1));
+
+    // This uses up the budget of 8 bytes, so the next read blocks.
     stream.read_u64().await.unwrap();
     assert!(timeout(Duration::ZERO, stream.read_u8()).await.is_err());
     let (read, ()) = tokio::join!(stream.read_u128(), async { connection.authenticate(None) });

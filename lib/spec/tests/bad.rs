@@ -1,4 +1,7 @@
 //! Snapshot tests of the diagnostics for each invalid spec in `bad/`.
+//!
+//! A file is named after the code that it provokes, such as `e727` for E727. The argument of `render` turns
+//! colors on or off.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -33,6 +36,9 @@ fn bad_files_report_the_code_in_their_name() {
         let name = name(&path);
         let report = parse(&fs::read(&path).unwrap(), &name).map(|parsed| parsed.job).expect_err(&name);
         let Some(code) = name.strip_prefix('e').and_then(|rest| rest.get(..3)) else { continue };
+
+        // These two files test the report itself, with many errors at once and with unprintable characters.
+        // Their diagnostics have other codes.
         if matches!(code, "706" | "954") {
             continue;
         }
@@ -98,6 +104,8 @@ fn options_that_cannot_apply_to_control_tasks_or_semaphores_are_rejected() {
 fn secrets_are_masked() {
     let path = files("bad").into_iter().find(|path| name(path).starts_with("e727")).unwrap();
     let report = parse(&fs::read(&path).unwrap(), "e727").map(|parsed| parsed.job).unwrap_err();
+
+    // The file has literal secrets in `DB_PASSWORD`, `UPLOAD`, `DEPLOY_KEY` and `OTHER_SECRET`.
     assert_eq!(report.count(Severity::Warning), 4);
     let text = format!("{}{}", report.render(true), report.to_json());
     for secret in ["hunter2", "AKIAABC", "OPENSSH"] {
@@ -191,6 +199,8 @@ tasks: [{ name: load, exec: { command: [x] } }]
 
 #[test]
 fn overlap_that_discards_missed_times_warns() {
+    // `expected` is the number of warnings. `catch_up: all` requests a run for every missed time, which is
+    // pointless if the overlap policy then skips or cancels those runs.
     for (rules, concurrency, expected) in [
         ("catch_up: all", "{ overlap: skip }", 1),
         ("catch_up: { policy: all, window: 7d }", "{ overlap: cancel_other }", 1),

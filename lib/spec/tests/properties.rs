@@ -1,4 +1,8 @@
 //! Property and fuzz tests for the parser and serializer.
+//!
+//! The `random_*` functions generate valid specs from a fixed seed. Names such as `0`, `no` and `null` check
+//! that the serializer quotes text that YAML would read as another type. Durations are in milliseconds:
+//! 3,600,000 is an hour and 86,400,000 is a day.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -43,6 +47,7 @@ impl Rng {
         (self.below(2) == 0).then(|| generate(self))
     }
 
+    /// Returns up to five pieces of text, most of which need quoting or escaping in YAML or in a template.
     fn text(&mut self) -> String {
         const PIECES: [&str; 18] = [
             "a",
@@ -73,6 +78,8 @@ impl Rng {
         Template::parse(&format!("x{plain}{variable}")).unwrap()
     }
 
+    /// Returns a duration in `min..=max`. It is `min` plus whole milliseconds, seconds, minutes or hours, and
+    /// sometimes one more millisecond, so that both round and odd durations are serialized.
     fn millis(&mut self, min: u64, max: u64) -> Millis {
         let size = [1, 1000, 60_000, 3_600_000][self.index(4)];
         Millis((min + self.below(100) * size + self.below(2)).min(max))
@@ -138,6 +145,7 @@ fn random_schedule(rng: &mut Rng) -> Schedule {
             except: random_patterns(rng, cron, 0),
             timezone: ["", "UTC", "Europe/Berlin"][rng.index(3)].to_owned(),
             dst: [Dst::Vixie, Dst::Literal][rng.index(2)],
+            // The range starts by 2020 and ends in 2128, so it contains every `Pattern::At` (2033 to 2096).
             not_before: rng.maybe(|rng| Timestamp(rng.below(1_600_000_000_000))),
             not_after: rng.maybe(|rng| Timestamp(5_000_000_000_000 + rng.below(1000))),
             business_days: None,
@@ -467,6 +475,8 @@ fn mutated_input_never_panics() {
         let mut text = good[rng.index(good.len())].clone();
         for _ in 0..=rng.below(4) {
             let at = rng.index(text.len());
+
+            // Delete a byte, delete a range, overwrite a byte, truncate, or insert a piece of YAML syntax.
             match rng.below(5) {
                 0 => drop(text.remove(at)),
                 1 => {
@@ -513,6 +523,8 @@ fn task_chain(tasks: usize) -> String {
             "  - {{ name: t{n}, {after}exec: {{ command: [x, \"${{tasks.t0.outputs.a}}\"] }} }}\n"
         ));
     }
+
+    // The first task cannot use its own output.
     text.replacen("x, \"${tasks.t0.outputs.a}\"", "x", 1)
 }
 
@@ -646,6 +658,8 @@ fn cluster_diagnostics_point_into_the_source() {
 #[test]
 fn multiline_files_round_trip() {
     let lines = ["a: 'ü'", "", " ", "\tb ", "  # c", "---"];
+
+    // Try every sequence of three lines: each base-6 digit of `case` selects one.
     for case in 0..lines.len().pow(3) {
         let line = |digit| lines[case / lines.len().pow(digit) % lines.len()];
         let text = format!("{}\n{}\n{}\n", line(0), line(1), line(2));
@@ -707,6 +721,8 @@ fn transfer(rng: &mut Rng) -> Transfer {
     Transfer { from: template(from), to: template(to), options, only: None }
 }
 
+/// Both specs are small, but expand quadratically: 1,500 `finally` tasks that each follow 1,500 tasks, and 32
+/// long inputs for 1,500 tasks.
 #[test]
 fn implied_tasks_and_dependencies_are_limited_before_they_are_generated() {
     let tasks = |prefix: &str| -> String {

@@ -29,6 +29,7 @@ finally:
     assert_eq!(parse(short).unwrap().job, parse(long).unwrap().job);
 }
 
+/// A default of 60 kB would grow to 6 MB when copied into 100 tasks.
 #[test]
 fn defaults_cannot_multiply_beyond_the_size_limit() {
     let tasks: String = (0..100).map(|n| format!("\n  - {{ name: t{n}, fake: {{}} }}")).collect();
@@ -59,6 +60,9 @@ tasks:
 fn reports_each_error_once() {
     const LIST: &str = "params: { p: { type: list } }";
     const FAKE: &str = "fake: {}";
+
+    // Columns: fields of the job, fields of task `a`, and part of the only diagnostic. The job has two tasks,
+    // so an error in `defaults` could be reported twice.
     for (job, task, expected) in [
         ("defaults: { timeout: soon }", FAKE, "soon"),
         ("defaults: { env: { A: '${params.p}' } }", FAKE, "undefined variable"),
@@ -109,6 +113,7 @@ fn reports_each_error_once() {
 
 #[test]
 fn short_forms_equal_the_long_ones() {
+    // The last `_` in each of these specs is replaced with the short or the long form.
     const JOB: &str = "tasks: [{ name: a, fake: {} }]\n_";
     const TASK: &str = "tasks: [{ name: a, fake: {} }, { name: b, _ }]";
     const FAKE: &str = "tasks: [{ name: a, fake: {} }, { name: b, fake: {}, _ }]";
@@ -145,6 +150,7 @@ fn short_forms_equal_the_long_ones() {
 
 #[test]
 fn interval_that_ignores_the_time_zone_warns() {
+    // `expected` is part of the schedule that the warning suggests instead, or `None` for no warning.
     for (schedule, expected) in [
         ("every: 1d, timezone: America/New_York", Some("0 0 * * *")),
         ("every: 1d, timezone: Europe/London", Some("0 0 * * *")),
@@ -163,6 +169,8 @@ fn interval_that_ignores_the_time_zone_warns() {
     }
 }
 
+/// A precondition becomes a task named `TASK-ready`. Shortening these names to fit the suffix removes the
+/// digit in which they differ, so the second gets a number.
 #[test]
 fn conditions_of_tasks_with_similar_long_names_get_distinct_names() {
     let stem = "a".repeat(60);

@@ -247,8 +247,11 @@ impl Credentials {
     /// # Errors
     /// Fails if a file cannot be read or a key is invalid.
     pub fn open(dir: &Path) -> Result<Option<Credentials>, Error> {
-        let Some(bytes) = read(&dir.join(CREDENTIALS))? else { return Ok(None) };
-        let current = CredentialsFile::decode(&bytes[..]).map_err(invalid_key)?.parse()?;
+        let path = dir.join(CREDENTIALS);
+        let Some(bytes) = read(&path)? else { return Ok(None) };
+
+        let parsed = CredentialsFile::decode(&bytes[..]).map_err(invalid_key).and_then(|file| file.parse());
+        let current = parsed.map_err(|error| Error::File { path, source: io::Error::other(error) })?;
         Credentials::load(dir, current).map(Some)
     }
 

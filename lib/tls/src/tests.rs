@@ -1,3 +1,9 @@
+//! Tests of mutual TLS within a cluster, and of renewing certificates and rotating the CA.
+//!
+//! `Credentials::bootstrap(dir, 1)` creates a new CA and the certificate of server 1.
+//! `dialer(fingerprint, credentials)` is a client that trusts the CA with that fingerprint. Certificates last
+//! 90 days, and are due for renewal after 60.
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -87,11 +93,15 @@ async fn peers_authenticate_only_within_the_same_ca() {
     let who = async |policy: &AcceptPolicy, dialer| {
         connect(&server, policy.clone(), dialer).await.unwrap().map(|caller| caller.identity().cloned())
     };
+
+    // An open listener accepts everyone. `Some(None)` is an accepted client without an identity.
     let is_node = Some(Identity::Node("Rack-7.x".into()));
     assert_eq!(who(&everyone, &anonymous).await, Some(None));
     assert_eq!(who(&everyone, &agent).await, Some(is_node));
     assert_eq!(who(&everyone, &peer).await, Some(Some(Identity::Server(1))));
     assert_eq!(who(&everyone, &Dialer::Plain).await, Some(None), "plaintext is accepted");
+
+    // A listener for servers. Columns: whether plaintext is enabled, the client, whether it is accepted.
     for (plain, dialer, allowed) in [
         (false, &peer, true),
         (false, &agent, false),
@@ -107,6 +117,7 @@ async fn peers_authenticate_only_within_the_same_ca() {
         );
     }
 
+    // Neither side trusts a certificate from another cluster's CA.
     let other = Arc::new(Credentials::bootstrap(&dir.path().join("b"), 1).unwrap());
     assert!(connect(&other, everyone.clone(), &anonymous).await.unwrap_err().contains("UnknownIssuer"));
     let foreign = dialer(other.fingerprint(), Some(&node)).unwrap();
@@ -125,6 +136,8 @@ async fn new_peer_evicts_a_stalled_handshake() {
     let peering = Peering { keys: Some(Arc::clone(&server)), limiter, ..Peering::default() };
     let mut connections =
         Box::pin(incoming(listener, Some(server), peering.accept_policy(), peering.limiter.clone()));
+
+    // Take all four slots with clients that send nothing, or only the first byte of a TLS handshake.
     let mut stalled = Vec::new();
     for start in [&b""[..], b"\x16", b"", b"\x16"] {
         stalled.push(TcpStream::connect(&address).await.unwrap());
@@ -223,16 +236,21 @@ async fn rotation_keeps_pinned_clients_and_retirement_locks_out_the_old_ca() {
     let pinned = dialer(server.fingerprint(), None).unwrap();
     let agent = dialer(server.fingerprint(), Some(&node)).unwrap();
     let thief = dialer(server.fingerprint(), Some(&stolen)).unwrap();
+
+    // Clients that know only the first CA keep working for the supported maximum of four rotations.
     for _ in 0..4 {
         rotate_authority(&server);
         assert_eq!(identity_seen(&server, &pinned).await, None);
         assert_eq!(identity_seen(&server, &agent).await, Some(Identity::Node("a".into())));
     }
+
+    // The node renews its certificate, and then the old CAs are retired.
     assert!(server.keyring().is_due_for_renewal(&node.certificate(), SystemTime::now()));
     let (key, bundle) = issue(&server, &Identity::Node("a".into()), SystemTime::now());
     node.renew_node(&key, &bundle).unwrap();
     server.update_keyring(server.keyring().retire_authorities()).unwrap();
 
+    // The stolen copy of the old keys is now useless, both as a client and as a server.
     assert_eq!(identity_seen(&server, &agent).await, Some(Identity::Node("a".into())));
     assert_eq!(identity_seen(&server, &thief).await, None);
     assert!(

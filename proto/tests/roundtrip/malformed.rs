@@ -1,3 +1,6 @@
+//! Tests that malformed or oversized protobuf messages cause an error that names the field, and never a
+//! panic.
+
 use berth_proto::convert::{Error, ErrorKind, assignment, facts, job_spec, reason, report, status};
 use berth_proto::{agent, v1};
 use proptest::collection::vec;
@@ -68,6 +71,9 @@ fn agent_shortens_facts_until_the_server_accepts_them() {
 fn error_that_quotes_the_request_fits_in_the_trailers() {
     let invalid = Error::at(&"p".repeat(100_000), ErrorKind::Custom("\u{e4}".repeat(100_000)));
     let sent = status::to_status(&status::from_invalid(&invalid));
+
+    // gRPC clients commonly limit trailers to 8 KiB. Percent-encoding can triple the message, and Base64
+    // makes the details a third longer.
     assert!(3 * sent.message().len() + sent.details().len() * 4 / 3 < 8_000);
     assert_eq!(status::from_status(&sent).unwrap().violations.len(), 1);
 }

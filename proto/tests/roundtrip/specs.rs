@@ -1,3 +1,6 @@
+//! Tests of the conversion and validation of job specs that arrive as protobuf. `time::duration` takes
+//! milliseconds.
+
 use berth_proto::convert::status::from_invalid;
 use berth_proto::convert::{Error, ErrorKind, job_spec};
 use berth_proto::{time, v1};
@@ -43,6 +46,7 @@ fn spec() -> v1::JobSpec {
     }
 }
 
+/// Applies `change` to a valid chain of three tasks, and validates it as the server does.
 fn checked(change: impl FnOnce(&mut v1::JobSpec)) -> Result<JobSpec, Error> {
     let mut spec = spec();
     change(&mut spec);
@@ -84,6 +88,8 @@ fn spec_with_size(bytes: usize) -> v1::JobSpec {
         spec.tasks[0].program = Some(v1::task_spec::Program::Exec(v1::ExecProgram { command }));
         spec
     };
+
+    // Measure a slightly smaller spec, and lengthen its last argument by the missing bytes.
     let small = checked(|spec| *spec = with(1_000)).expect("the spec should be within the size limit");
     with(1_000 + bytes - stored::write(&small, 1).len())
 }
@@ -100,6 +106,8 @@ fn spec_size_is_limited_to_one_log_entry() {
     assert!(detail.message.contains("786433 bytes") && !detail.violations[0].help.is_empty(), "{detail:?}");
 }
 
+/// `stop_after` is one millisecond below its minimum of 5 s, and `stop_grace` one above its maximum of an
+/// hour. To the kernel, the user ID `u32::MAX` means "keep the current user".
 #[test]
 fn rejects_what_the_parser_rejects() {
     let path_in_task = |change: &dyn Fn(&mut v1::TaskSpec)| error_path(|spec| change(&mut spec.tasks[0]));
@@ -211,6 +219,8 @@ fn templates_may_use_only_upstream_outputs() {
 fn max_parallel_requires_array_that_is_not_gang() {
     let single = v1::task_spec::Count::Single(v1::Single {});
     let array = v1::task_spec::Count::Fixed(3);
+
+    // A task that is not an array, a gang, and a limit of zero.
     for (count, gang, limit) in [(single, false, 2), (array.clone(), true, 2), (array, false, 0)] {
         let path = error_path(|spec| {
             let task = &mut spec.tasks[0];

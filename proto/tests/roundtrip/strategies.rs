@@ -1,4 +1,8 @@
 //! Proptest strategies that generate valid `berth-types` values.
+//!
+//! The values feed protobuf round trips, which only need each field to be set in some cases. Many optional
+//! fields therefore have no strategy of their own, and follow an unrelated value, such as a task's `index` or
+//! whether `user` is set. These pairings are not rules of Berth.
 
 use berth_types::assignment::{
     Assignment, FileSource, Intent, Labels, Launch, LaunchFile, Limits, Part, Program, Volume,

@@ -16,6 +16,7 @@ fn mask(path: &str) -> Option<FieldMask> {
 }
 
 /// Checks that each field can be set alone and reset alone, while all others keep their values.
+/// `convert` turns a message and its optional field mask into an update, and `merge` applies that to a value.
 fn check_fields<M: Clone, T: Clone + PartialEq + Debug>(
     base: &M,
     setters: &[Setter<M>],
@@ -39,12 +40,14 @@ fn check_fields<M: Clone, T: Clone + PartialEq + Debug>(
         let without = all_except(path);
         assert_ne!(without, full, "{path}");
 
+        // Without a mask, an update changes the fields that it sets. A masked field that is unset is reset.
         let mut alone = base.clone();
         set(&mut alone);
         assert_eq!(update(&without, alone, None), full, "{path}");
         assert_eq!(update(&full, base.clone(), mask(path)), without, "{path}");
     }
 
+    // `*` resets everything, `name` changes nothing, and an unknown path is an error.
     let (defaults, _) = convert(base.clone(), None).unwrap();
     assert_eq!(update(&full, base.clone(), mask("*")), defaults);
     assert_eq!(update(&full, base.clone(), mask("name")), full);
@@ -81,6 +84,7 @@ fn tenant_fields_are_independent() {
     check_fields(&acme(), setters, convert_tenant, TenantInTree::with_update);
 }
 
+/// Weights are stored in thousandths, so 1.005 is exact and 1.0005 is not.
 #[test]
 fn weight_is_exact_or_rejected() {
     let convert = |weight: f64| convert_tenant(v1::TenantSpec { weight: Some(weight), ..acme() }, None);

@@ -107,6 +107,7 @@ fn code_works_once_and_only_for_the_client_that_began_the_sign_in() {
     assert_eq!((&*user.name, user.groups.join(" ")), ("ann@example.org", "staff engineers".to_owned()));
     assert!(error(&proof).contains("invalid_grant"), "{}", error(&proof));
 
+    // PKCE (RFC 7636): a code needs the verifier of its own sign-in, which has 43 to 128 characters.
     let stolen = Proof { code: issuer.proof(&provider, |url| url).code, ..proof };
     assert!(error(&stolen).contains("invalid_grant"));
     for length in [0, 42, 129] {
@@ -116,6 +117,7 @@ fn code_works_once_and_only_for_the_client_that_began_the_sign_in() {
     let other_nonce = issuer.proof(&provider, |url| url.replace("nonce=", "nonce=x"));
     assert!(error(&other_nonce).contains("nonce"));
 
+    // Signing in still works after the provider rotates its keys, and for a client without a secret.
     issuer.agent().get(format!("{}/rotate-keys", issuer.url)).call().unwrap();
     assert_eq!(provider.finish(&issuer.proof(&provider, |url| url)).unwrap(), user);
     let public =
@@ -192,6 +194,7 @@ async fn groups_decide_access_and_the_audit_log_names_the_user() {
         Client::connect(servers.clone().token(anonymous.finish_sso(redirect).await?.token))
     };
 
+    // Ann is an engineer, so she is a submitter in `default` and has no other access.
     let ann = sign_in("ann", "").await.unwrap();
     let caller = ann.who_am_i().await.unwrap();
     assert_eq!((&*caller.subject, &*caller.tenant), ("sso:ann@example.org", "default"));
@@ -200,6 +203,7 @@ async fn groups_decide_access_and_the_audit_log_names_the_user() {
     assert!(matches!(sign_in("ann", "other").await, Err(Error::Token(_))));
     assert!(matches!(sign_in("guest", "").await, Err(Error::Token(_))));
 
+    // Olga is an operator. She sees Ann's token and her own, and Ann's actions, newest first.
     let olga = sign_in("olga", "").await.unwrap();
     let tokens = olga.tokens("").await.unwrap();
     assert_eq!(tokens.len(), 2);

@@ -22,6 +22,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Rebuilding the largest index here takes about eight CPU-seconds.
 const WAIT_MAX: Duration = Duration::from_mins(15);
 const NOW_MS: u64 = 1_000_000;
+/// Sample output, in which `#` stands for the number of the fragment.
 const LINES: [&str; 7] = [
     "ERROR connection reset by 10.0.0.#",
     "\x1b[31mKeyError\x1b[0m: 'Größe' in row #",
@@ -52,6 +53,8 @@ const TERMS: [&str; 18] = [
     "group:*",
 ];
 
+/// Writes three lines for each number. Its remainders vary the labels, and multiplying it by a prime scatters
+/// the times. `tenant` is a name, optionally followed by `@ID`.
 fn write(store: &mut Store, tenant: &str, fragments: std::ops::Range<u32>) {
     let fragment = |n: u32| {
         let source = Source {
@@ -107,6 +110,8 @@ fn index_matches_full_scan_for_all_term_pairs() {
     }
     let mut process = start(&store);
     wait_for_index(&mut process, &store);
+
+    // Add lines that the index may not cover yet. Each term must match some lines, but not all.
     write(&mut store, "a", 320..350);
     let all = assert_equal(&mut process, &store, "");
     for one in TERMS {
@@ -124,6 +129,8 @@ fn index_matches_full_scan_for_all_term_pairs() {
 fn index_recovers_from_kills_corruption_and_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::open(dir.path(), Limits { per_group: 1 << 20, ..Limits::default() }).unwrap();
+
+    // Dropping the process kills the indexer, a little later in each round.
     for round in 0..8 {
         write(&mut store, "a", round * 2000..(round + 1) * 2000);
         let _killed_while_busy = start(&store);
@@ -136,6 +143,7 @@ fn index_recovers_from_kills_corruption_and_deletions() {
     };
     let (before, _) = restarted(&store);
 
+    // Corrupt the index files, which forces a rebuild.
     for file in fs::read_dir(dir.path().join(index::DIR)).unwrap().map(|entry| entry.unwrap().path()) {
         if file.extension().is_some_and(|extension| extension == "idx") {
             let mut bytes = fs::read(&file).unwrap();
@@ -146,6 +154,7 @@ fn index_recovers_from_kills_corruption_and_deletions() {
     }
     let (_, mut process) = restarted(&store);
 
+    // Lines that retention deletes must leave the results too.
     store.trim(NOW_MS, Disk::of(dir.path()));
     wait_for_index(&mut process, &store);
     assert!((1..before).contains(&assert_equal(&mut process, &store, "reset")));

@@ -81,7 +81,7 @@ impl Logs for Api {
             index: request.index,
             attempt: request.attempt,
         };
-        let location = find_attempt(&view.state, &task, admitted.scope())?;
+        let location = find_attempt_in_run(&view.state, found, &task)?;
         let mask =
             Mask::for_stream(&view.state, location.run, vault.as_deref()).ok_or_else(too_many_secrets)?;
         let stored = StoredLog::new(&view.state, location.run, location.attempt, location.locator.clone());
@@ -179,7 +179,17 @@ pub(super) fn find_attempt(
     request: &v1::TaskRef,
     scope: &Scope,
 ) -> Result<AttemptLocation, Status> {
-    let FoundRun::Detailed(run) = find_run_by_prefix(state, &request.run, scope)? else {
+    let found = find_run_by_prefix(state, &request.run, scope)?;
+    find_attempt_in_run(state, found, request)
+}
+
+/// Like [`find_attempt`], for a request whose run has already been looked up.
+fn find_attempt_in_run(
+    state: &State,
+    found: FoundRun,
+    request: &v1::TaskRef,
+) -> Result<AttemptLocation, Status> {
+    let FoundRun::Detailed(run) = found else {
         return Err(error_status(
             ErrorCode::LogsUnavailable,
             "the run was compacted and only its summary is retained",

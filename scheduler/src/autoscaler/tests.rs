@@ -1,3 +1,7 @@
+//! Tests of calls to providers, the commands or webhooks that add and remove the machines of a pool.
+//!
+//! `Accepted` only acknowledges a call. `Off` confirms that the machine no longer runs.
+
 use ProviderCall::{Add, Remove, Status};
 use ProviderResponse::{Accepted, Off};
 use berth_types::time::Timestamp;
@@ -11,6 +15,7 @@ fn test_call(kind: ProviderCall, number: usize) -> Call {
     Call { provider: "cloud".into(), kind, instance: format!("p-{number}"), pool: "p".into(), shape }
 }
 
+/// Asks the provider that this TOML section defines to remove the instance `p-1`.
 async fn invoke(section: String) -> Result<ProviderResponse, String> {
     Provider::from_section(&section.parse().unwrap())?
         .invoke(&test_call(Remove, 1), &HttpClient::default(), Timestamp(0))
@@ -62,6 +67,7 @@ async fn webhook_call_is_signed_and_must_report_off() {
     }
 }
 
+/// The delay between calls doubles from 1 s up to a maximum of 15 s.
 #[test]
 fn instance_has_one_call_at_a_time_with_backoff() {
     let mut calls = Calls::default();
@@ -78,6 +84,7 @@ fn instance_has_one_call_at_a_time_with_backoff() {
     assert_eq!(attempts, [0, 1, 3, 7, 15, 30, 45]);
 }
 
+/// Each kind of call has its own concurrency limit, so the status check starts although launches fill theirs.
 #[test]
 fn launches_do_not_delay_status_checks() {
     let due = (1..100).map(|number| test_call(Add, number)).chain([test_call(Status, 0)]);

@@ -1,3 +1,14 @@
+//! Tests of how a server detects a wrong wall clock, and which time it uses instead.
+//!
+//! All figures are milliseconds. `calibrate` compares the wall clock with the monotonic boot clock, with
+//! samples of the peers' clocks, and with cluster time (the time in the replicated state). The rules are:
+//!
+//! - Gaining more than 60,000 on the boot clock is a jump.
+//! - Differing from the peers by more than 5,000 is skew.
+//! - A sample expires after 10,000, and is ignored if its round trip took more than 1,000.
+//! - `Clock::new(now, false)` is a server with peers, which waits up to 10,000 for the first sample.
+//! - While cluster time is ahead of the wall clock, it runs 1% slow.
+
 use super::*;
 
 const START: Now = Now { wall: Timestamp(1_000_000_000), boot: BootTime(50_000) };
@@ -57,6 +68,7 @@ fn gradual_drift_is_not_a_jump() {
     }
 }
 
+/// The closer peer is 20 ahead, so an offset of 5,020 is exactly at the limit.
 #[test]
 fn clock_ahead_uses_peer_time() {
     let mut clock = standalone();
@@ -109,6 +121,8 @@ fn skew_persists_after_peer_samples_expire() {
     }
 }
 
+/// The arguments of a sample are the peer, the times of the request and the response, and the peer's clock. A
+/// reading of 400 halfway through a round trip of 800 means that the peer is exactly right.
 #[test]
 fn compensates_round_trip_and_ignores_slow_samples() {
     let mut clock = standalone();
@@ -145,6 +159,7 @@ fn clock_behind_uses_peer_time() {
     assert!(skew.is_alarm());
 }
 
+/// With one peer, either clock could be wrong. The peer's time is used only if cluster time supports it.
 #[test]
 fn single_peer_needs_state_time_to_override_slow_clock() {
     let mut clock = standalone();
@@ -184,6 +199,7 @@ fn cluster_time_keeps_advancing_while_it_is_ahead() {
     }
 }
 
+/// At 1%, a lead of 3 s takes 300 s to disappear.
 #[test]
 fn small_lead_disappears() {
     let ahead = state(at(0, 3_000));

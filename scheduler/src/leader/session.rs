@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use berth_proto::AGENT_PROTOCOL_VERSION;
 use berth_proto::agent::{self, from_agent, rejected::Code, to_agent};
 use berth_proto::convert::{facts, report};
 use berth_types::command::event::StateEvent;
@@ -28,8 +29,6 @@ use prost::bytes::Bytes;
 use super::assignments::{DesiredStateBuilder, assignment_for};
 use crate::raft_log::views::{RecordedEvent, View};
 
-/// The protocol version of this release.
-const PROTOCOL: u32 = 1;
 /// How long the agent of a removed node waits before reconnecting. It keeps trying because an operator may
 /// readmit the node.
 const REMOVED_RETRY_MS: u64 = 5_000;
@@ -510,8 +509,13 @@ impl Session {
 
 /// Rejects an agent whose protocol version or cluster does not match this server's.
 fn reject_if_incompatible(hello: &agent::Hello, view: &View, cluster: ClusterId) -> Option<Action> {
-    if hello.protocol < PROTOCOL {
-        return Some(Action::reject(Code::Protocol, "this server requires protocol version 1"));
+    if hello.protocol < AGENT_PROTOCOL_VERSION {
+        let message = format!(
+            "the agent uses protocol version {}, but the server requires {AGENT_PROTOCOL_VERSION}; \
+             upgrade the agent to the server's release",
+            hello.protocol
+        );
+        return Some(Action::reject(Code::Protocol, &message));
     }
     if !hello.cluster_id.is_empty() && hello.cluster_id != cluster.0.to_be_bytes()[..] {
         let message = "the agent's data directory belongs to a different cluster";

@@ -1,5 +1,16 @@
 //! Tests the leader without threads, clocks or sockets. The harness applies its proposals and records its
 //! messages.
+//!
+//! Times are in milliseconds. The first argument of `hello`, `send` and `rejection` is a connection number.
+//! Assigning a new `cluster.leader` simulates a failover. The expected figures follow from these rules:
+//!
+//! - A node is lost when its lease expires, 5,000 after its last heartbeat. Tests check both sides of such a
+//!   deadline by advancing 4,999 and then 1.
+//! - An attempt with a disconnect timeout of 30,000 is abandoned 30,030 after that, which allows for 0.1%
+//!   clock drift. That is 35,030 after the last heartbeat.
+//! - If the agent may know of a maintenance window, the disconnect timeout starts at the end of the window.
+//! - Each registration gives a node a new epoch, the index of that log entry. An agent that reconnects
+//!   presents its epoch to avoid registering again.
 
 use std::collections::VecDeque;
 
@@ -30,6 +41,7 @@ struct Cluster {
     leader: Leader,
     sent: Vec<(ConnectionId, agent::ToAgent)>,
     closed: Vec<ConnectionId>,
+    /// The number of times that the leader has proposed to declare a node lost.
     lost: usize,
     /// Whether the leader receives each new view before it receives the outcomes of the proposals applied in
     /// that view.
@@ -119,6 +131,7 @@ impl Cluster {
         Input::View(Arc::new(View::of(&self.machine, EntryId { term: 1, index: self.index })))
     }
 
+    /// Opens a connection and greets the leader as the agent of `n1`. `change` may edit the greeting.
     fn hello(&mut self, connection: u64, change: impl FnOnce(&mut agent::Hello)) {
         let capacity = [("cpu".to_owned(), 1000)].into();
         let facts = NodeFacts { capacity, run_dirs: "/runs".into(), ..test_node("n1").facts };
@@ -126,7 +139,7 @@ impl Cluster {
             node: "n1".into(),
             journal: vec![1; 16].into(),
             facts: Some(facts::to_proto(&facts)),
-            protocol: 1,
+            protocol: berth_proto::AGENT_PROTOCOL_VERSION,
             ..agent::Hello::default()
         };
         change(&mut hello);
@@ -213,6 +226,8 @@ fn erasure_is_repeated_across_leaders_until_the_node_confirms_it() {
     assert_eq!(requested(&mut cluster), None);
 }
 
+/// A request has the oldest page of erasures, and at times a later page. Over 32 minutes of heartbeats, both
+/// forms must occur.
 #[test]
 fn unconfirmed_erasures_do_not_hold_back_later_ones() {
     let page = session::ERASURES_PER_PAGE;
@@ -253,6 +268,16 @@ fn reconnect_keeps_epoch_and_closes_old_session() {
 }
 
 #[test]
+fn rejects_older_protocol_version() {
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |hello| hello.protocol -= 1);
+    assert_eq!(cluster.rejection(1), Some(Code::Protocol));
+
+    cluster.hello(2, |_| {});
+    assert_eq!(cluster.rejection(2), None);
+}
+
+#[test]
 fn rejects_wrong_cluster_and_duplicate_name() {
     let mut cluster = Cluster::new();
     cluster.hello(1, |_| {});
@@ -280,6 +305,7 @@ fn node_is_lost_when_lease_expires() {
     assert_eq!(cluster.rejection(1), Some(Code::StaleEpoch));
 }
 
+/// An idle node may skip three heartbeats, which extends its lease from 5 s to 8 s.
 #[test]
 fn idle_node_in_large_cluster_gets_longer_lease() {
     let large = Config { idle_heartbeat_above_nodes: 0, ..Config::default() };
@@ -360,6 +386,7 @@ fn new_leader_waits_while_agents_reconnect() {
     assert_eq!(cluster.lost, 30, "no agent has reconnected for a second");
 }
 
+/// Six leases are 30 s, which is the time that 60 reconnections take. The other 10 nodes are then lost.
 #[test]
 fn new_leader_waits_at_most_six_leases() {
     assert_eq!(reconnect_slowly(&mut Cluster::new(), 59), 0);
@@ -428,6 +455,8 @@ fn renewing_session_uses_old_epoch_until_welcome() {
     assert_eq!(cluster.rejection(1), None);
 }
 
+/// The new leader starts from an empty state, so it learns of the node from a view and has no session with
+/// it.
 #[test]
 fn node_gets_lease_if_session_closes_before_registration() {
     let mut cluster = Cluster::new();
@@ -504,6 +533,7 @@ fn unmeasured_clock_suspends_schedules() {
     assert_eq!(cluster.machine.state().tables().outcomes().len(), 3);
 }
 
+/// Cluster time moves 25 hours ahead, and then the leader's clock returns to where it was.
 #[test]
 fn timers_use_state_time_when_leader_clock_is_behind() {
     let mut cluster = Cluster::new();
@@ -726,6 +756,8 @@ fn maintenance_window_suspends_disconnect_timeout() {
     assert_eq!(cluster.live(), 0);
 }
 
+/// The agent misses the early end, so its task may run for the announced 100 s plus the timeout of 30 s. The
+/// checks are at 129 s and 131 s.
 #[test]
 fn disconnected_agent_keeps_announced_maintenance_window() {
     let mut cluster = Cluster::with_disconnect_timeout();
@@ -739,6 +771,7 @@ fn disconnected_agent_keeps_announced_maintenance_window() {
     assert_eq!(cluster.live(), 0);
 }
 
+/// The checks are at 190 s, within the announced 200 s, and at 250 s, when the timeout has passed too.
 #[test]
 fn new_leader_assumes_agent_missed_early_end_of_maintenance() {
     let mut cluster = Cluster::with_disconnect_timeout();
@@ -832,6 +865,7 @@ fn clone_is_rejected_until_the_first_agent_is_gone() {
     assert_eq!(cluster.rejection(13), None);
 }
 
+/// The welcome lists one server, the first acknowledgment lists both, and the second has no change to report.
 #[test]
 fn agents_receive_server_addresses_on_change() {
     let mut cluster = Cluster::new();
@@ -869,6 +903,7 @@ fn node_has_few_reports_in_flight_even_across_sessions() {
     assert!(report_proposed(&cluster.leader.handle(Input::Tick, cluster.now)).is_some());
 }
 
+/// The log gets two entries: the registration and the first change.
 #[test]
 fn unchanged_facts_are_not_proposed() {
     let mut cluster = Cluster::new();
@@ -877,6 +912,7 @@ fn unchanged_facts_are_not_proposed() {
     assert_eq!((cluster.index, cluster.rejection(1)), (2, None));
 }
 
+/// After a burst of `START_BURST` sessions, a node may start one every 500 ms.
 #[test]
 fn node_that_registers_too_often_has_to_wait() {
     let mut cluster = Cluster::new();

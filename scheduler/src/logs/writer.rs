@@ -194,7 +194,10 @@ impl Writer {
                 }
             }
             Err(_) if was_failing => {}
-            Err(error) => tracing::warn!(%error, "cannot store task logs"),
+            Err(error) => {
+                let path = self.store.catalog().dir().display();
+                tracing::warn!(%path, %error, "cannot store task logs");
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use berth_types::command::{Command, Placement};
 use berth_types::encoding::canonical::VariantName as _;
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::{AttemptState, RunState, Step, TaskState};
+use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use tracing::{Level, debug};
 
@@ -87,10 +88,11 @@ fn log_command(state: &State, command: &Command, reply: &Reply) {
 fn log_creation(state: &State, handle: RunHandle, id: RunId) {
     let record = state.tables().runs().get(handle);
     let cause = record.map(|run| run.cause.variant_name());
+    let logical_date = record.map(|run| run.logical_date.rfc3339());
     let job = record.map(|run| state.job(run.job));
     let tenant = job.map(|job| state.tenant(job.tenant).name.as_str());
 
-    debug!(run = %id, tenant, job = job.map(|job| job.name.as_str()), cause, "run created");
+    debug!(run = %id, tenant, job = job.map(|job| job.name.as_str()), cause, logical_date, "run created");
 }
 
 /// Logs the runs that have become active. The two states share most of their records, which are not visited.
@@ -171,10 +173,20 @@ pub(crate) fn log_attempt(state: &State, handle: AttemptHandle, message: &str) {
     let Some(task) = state.tables().tasks().get(attempt.task) else { return };
     let Some(StepInRun { run, name, .. }) = StepInRun::find(state, task.step) else { return };
 
-    let result = match &attempt.state {
-        AttemptState::Stopping(reason) | AttemptState::Ended { reason, .. } => Some(reason.as_str()),
+    let reason = match &attempt.state {
+        AttemptState::Stopping(reason) | AttemptState::Ended { reason, .. } => Some(reason),
         AttemptState::Starting | AttemptState::Running => None,
     };
+    let exit_code = if let Some(EndReason::FailedExit(code)) = reason { Some(*code) } else { None };
+    let signal = if let Some(EndReason::FailedSignal(signal)) = reason { Some(*signal) } else { None };
+
+    // The state does not record what preempted an attempt, so log whether its node is being drained.
+    let draining = if matches!(reason, Some(EndReason::Preempted)) {
+        state.tables().nodes().get(attempt.node).map(|node| node.is_draining())
+    } else {
+        None
+    };
+
     debug!(
         %run,
         task = name,
@@ -182,7 +194,10 @@ pub(crate) fn log_attempt(state: &State, handle: AttemptHandle, message: &str) {
         attempt.number = attempt.number,
         attempt.id = handle.0,
         node = node_name(state, attempt.node),
-        result,
+        result = reason.map(EndReason::as_str),
+        exit_code,
+        signal,
+        draining,
         "{message}"
     );
 }

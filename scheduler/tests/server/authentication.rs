@@ -1,4 +1,8 @@
 //! Tests a server that requires authentication: unauthenticated connections, rejected requests and token lifetimes.
+//!
+//! `create(by, name, role, lifetime_ms)` creates a token of `acme` over the connection `by`, and
+//! `connect(name)` uses it. No token is named `wrong`. `operator()` uses the server's Unix socket, which
+//! needs no token.
 
 use std::time::Duration;
 
@@ -147,6 +151,8 @@ async fn new_client_evicts_an_idle_unauthenticated_connection() {
     // The server sends its HTTP/2 settings once it has received the preface.
     after_tls.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     after_tls.read_u8().await.unwrap();
+
+    // Open connections that stall after the first byte of the preface, until the server begins to evict.
     let mut idle = Vec::new();
     while fixture.counter("dropped_connections") == 0 {
         for _ in 0..Limits::default().unauthenticated / 16 {
@@ -155,6 +161,8 @@ async fn new_client_evicts_an_idle_unauthenticated_connection() {
         }
         assert!(idle.len() < 4 * Limits::default().unauthenticated, "nothing was evicted");
     }
+
+    // A real client still gets in. The oldest connection is closed well before it would have timed out.
     assert_eq!(who_am_i(fixture.connect("ann")).await.unwrap(), "acme/ann");
     let _closed =
         timeout(UNAUTHENTICATED_LIFETIME / 2, after_tls.read_to_end(&mut Vec::new())).await.unwrap();
@@ -165,6 +173,9 @@ async fn new_client_evicts_an_idle_unauthenticated_connection() {
 async fn public_methods_hold_little_memory_until_a_connection_authenticates() {
     let fixture = Fixture::start().await;
     create(fixture.operator(), "ann", Role::Submitter, None).await.unwrap();
+
+    // An unauthenticated connection may hold 512 KiB, and each request is charged 32 KiB, so 20 streams get
+    // it dropped.
     for (token, dropped) in [("ann", 0), ("wrong", 1)] {
         let mut health = HealthClient::new(fixture.connect(token));
         let mut streams = Vec::new();
@@ -173,6 +184,8 @@ async fn public_methods_hold_little_memory_until_a_connection_authenticates() {
         }
         assert_eq!(fixture.counter("dropped_connections"), dropped, "{token}");
     }
+
+    // A message to a public method may have 16 KiB.
     let large = v1::EmitSignedRequest { body: vec![0; 20_000].into(), ..Default::default() };
     let rejected = EventsClient::new(fixture.connect("wrong")).emit_signed(large).await.unwrap_err();
     assert_eq!(rejected.code(), Code::OutOfRange);
@@ -180,6 +193,8 @@ async fn public_methods_hold_little_memory_until_a_connection_authenticates() {
     let large =
         v1::SetSecretRequest { tenant: "acme".into(), value: "x".repeat(900_000), ..Default::default() };
     let rejected = SecretsClient::new(fixture.connect("ann")).set(large).await.unwrap_err();
+
+    // This error comes from the handler, so the whole request was read.
     assert_eq!(rejected.code(), Code::InvalidArgument);
     fixture.running.stop().await;
 }
@@ -196,6 +211,7 @@ async fn rejected_requests_are_counted_and_audited_at_a_bounded_rate() {
     SecretsClient::new(fixture.connect("ann")).set(foreign).await.unwrap_err();
     assert_eq!((fixture.counter("failed_requests"), fixture.counter("denied_requests")), (300, 1));
 
+    // The counter has all 300 failures, but the audit log has only one event for them.
     let events = until(async || {
         let listed = AuditClient::new(fixture.operator()).list(v1::ListAuditEventsRequest::default()).await;
         let mut events = listed.unwrap().into_inner().audit_events;
@@ -218,6 +234,8 @@ async fn rejected_requests_are_counted_and_audited_at_a_bounded_rate() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_does_not_outlive_the_token_that_created_it() {
     let fixture = Fixture::start().await;
+
+    // `a` creates `b`, which creates `c`. Both inherit the expiry of `a`, and cannot ask for a later one.
     create(fixture.operator(), "a", Role::Admin, Some(HOUR_MS)).await.unwrap();
     create(fixture.connect("a"), "b", Role::Admin, None).await.unwrap();
     create(fixture.connect("b"), "c", Role::Admin, Some(2 * HOUR_MS)).await.unwrap_err();
@@ -232,6 +250,8 @@ async fn token_does_not_outlive_the_token_that_created_it() {
         let request = v1::RevokeTokenRequest { tenant, name, keep_created, ..Default::default() };
         TokensClient::new(by).revoke(request).await.map(|reply| reply.into_inner().also_revoked)
     };
+
+    // A stolen token must not be able to revoke `a` while keeping the tokens created from it.
     for thief in ["a", "c"] {
         assert_eq!(revoke(fixture.connect(thief), true).await.unwrap_err().code(), Code::PermissionDenied);
     }

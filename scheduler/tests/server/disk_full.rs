@@ -1,5 +1,8 @@
 //! Tests with a small disk that fills up. They need root to mount it, and are skipped with a message
 //! otherwise.
+//!
+//! The numbers passed to `request` and the `submit` functions are idempotency keys: the same number repeats a
+//! request. Key 1 creates the tenant, and loops count from 1,000 or 2,000 to stay clear of the others.
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -159,6 +162,8 @@ async fn low_disk_rejects_new_work_but_allows_cancellation() {
     let Running { tasks, server } = start(disk.dir.path()).await;
     write(&server, tenant()).await.unwrap();
     let run = submit_until_accepted(&server, 2).await.unwrap();
+
+    // With 4% free, new work is rejected, but a run can still be cancelled.
     disk.fill(DISK_BYTES * 4 / 100);
     submit_until_rejected(&server, 1_000).await;
     let again = write(&server, submit(2)).await;
@@ -169,6 +174,7 @@ async fn low_disk_rejects_new_work_but_allows_cancellation() {
     let cancel = request(4, Command::CancelRun { run, skip_finally: false });
     write(&server, cancel).await.unwrap();
 
+    // With 1% free, cancellations are rejected too, as soon as the server has noticed.
     disk.fill(DISK_BYTES / 100);
     let started = Instant::now();
     let mut key = 2_000;
@@ -182,6 +188,8 @@ async fn low_disk_rejects_new_work_but_allows_cancellation() {
     assert!(again.is_ok(), "a recorded reply needs no disk space: {again:?}");
     let alarms = status(&server).await.alarms;
     assert!(alarms.iter().any(|alarm| alarm.contains("less than 2% of disk space")), "{alarms:?}");
+
+    // Freeing space ends both the rejections and the alarm, without a restart.
     disk.empty();
     submit_until_accepted(&server, 3).await;
     let alarms = status(&server).await.alarms;
@@ -196,6 +204,8 @@ async fn full_disk_stops_server_which_recovers_after_restart() {
     let Running { tasks, server } = start(disk.dir.path()).await;
     write(&server, tenant()).await.unwrap();
     submit_until_accepted(&server, 2).await.unwrap();
+
+    // The key of the last job that the server has acknowledged.
     let mut acknowledged = 2;
 
     // Bypass the disk space check, as if the disk had filled up within a second.
@@ -214,6 +224,8 @@ async fn full_disk_stops_server_which_recovers_after_restart() {
     };
     let acknowledged = tokio::time::timeout(DEADLINE, writing).await.unwrap();
     drop(node);
+
+    // The server stops by itself, and names the cause.
     let ended = tokio::time::timeout(DEADLINE, server.join()).await.unwrap().unwrap_err();
     let mut causes = vec![ended.to_string()];
     let mut cause = ended.source();
@@ -225,6 +237,7 @@ async fn full_disk_stops_server_which_recovers_after_restart() {
     assert!(message.contains("cannot write the Raft log") && message.contains("No space left"), "{message}");
     drop(tasks);
 
+    // After a restart with free space, no acknowledged job is missing.
     disk.empty();
     let Running { tasks, server } = start(disk.dir.path()).await;
     let view = server.log().read(false).await.unwrap();

@@ -1,4 +1,7 @@
 //! Tests that an erased tenant's files leave every server, and that a later tenant of its name inherits nothing.
+//!
+//! Every stored blob and log line contains the word `marker`. Logs are filed under a tenant key, which
+//! combines the tenant's name and ID. `until(what, condition)` polls until the condition holds.
 
 use std::fs;
 use std::path::Path;
@@ -98,6 +101,7 @@ fn has_logs(data_dir: &Path, key: &str) -> bool {
     segments.iter().any(|name| name.group.tenant_key() == key)
 }
 
+/// Returns the number of log lines that a search finds in a tenant, or in all tenants for `""`.
 async fn count_markers(server: &Server, tenant: &str) -> u64 {
     let request = v1::FindRequest { query: "marker".into(), tenant: tenant.into(), ..Default::default() };
     SearchClient::new(channel(server)).find(request).await.unwrap().into_inner().lines
@@ -114,6 +118,7 @@ async fn returning_server_erases_only_the_recorded_tenant() {
     let member = follower.server.log().node().identity().member;
     let server = &servers[0].server;
 
+    // All three servers store blobs of two tenants, and then one follower stops.
     let old = add_tenant(server, "acme").await;
     let other = add_tenant(server, "other").await;
     upload(server, "acme").await;
@@ -121,6 +126,7 @@ async fn returning_server_erases_only_the_recorded_tenant() {
     until("the blobs", async || dirs.iter().all(|dir| has_blobs(dir, old) && has_blobs(dir, other))).await;
     follower.stop().await;
 
+    // The erasure waits for that follower, which has the last copy of the blobs.
     TenantsClient::new(channel(server)).erase(erase_request("acme")).await.unwrap();
     until("the running servers", async || progress(server, "acme").await.pending_servers == [member]).await;
     assert_eq!(progress(server, "acme").await.state(), ErasureState::DeletingFiles);
@@ -137,6 +143,7 @@ async fn returning_server_erases_only_the_recorded_tenant() {
     fs::create_dir(&index_dir).unwrap();
     fs::write(index_dir.join("words"), "marker").unwrap();
 
+    // The follower returns, erases the old tenant, and replicates the other logs.
     let returned = Running::start(configs[away].clone()).await;
     until("the erasure", async || progress(server, "acme").await.state() == ErasureState::Complete).await;
     assert!(!index_dir.join("words").exists(), "an index without an indexer is deleted");
@@ -146,6 +153,8 @@ async fn returning_server_erases_only_the_recorded_tenant() {
         assert!(!has_logs(dir, &erased) && !has_blobs(dir, old), "{}", dir.display());
         assert!(has_blobs(dir, other));
     }
+
+    // Three of the four lines remain, and only the successor's belongs to the present `acme`.
     assert_eq!(count_markers(&returned.server, "").await, 3);
     assert_eq!(count_markers(&returned.server, "acme").await, 1);
 
@@ -218,12 +227,14 @@ async fn namesakes_share_no_tokens_streams_replies_or_audit_events() {
     let create = v1::ApplyTenantsRequest { tenants: vec![child], ..Default::default() };
     tenants.apply(create.clone()).await.unwrap();
 
+    // The first tenant of this name gets a token, a run and an open watch.
     let old = admin_of(&cluster, ACME, "old").await;
     let old_run = start(&old, ACME, "old-job").await;
     assert!(reports(early_watch, &old_run).await, "a watch includes descendants that are added later");
     let old_watch = watch(&old).await;
     let parent_watch = watch(&parent).await;
 
+    // Its parent's admin may erase it, but its own admin may not.
     let dry_run = v1::EraseTenantRequest { dry_run: true, ..erase_request(ACME) };
     let preview = tenants.erase(dry_run).await.unwrap().into_inner();
     assert_eq!(preview.contents.map(|contents| (contents.active_runs, contents.tokens)), Some((1, 1)));
@@ -232,6 +243,7 @@ async fn namesakes_share_no_tokens_streams_replies_or_audit_events() {
         ErrorCode::Denied
     );
 
+    // Erasing is idempotent, with or without an idempotency key.
     let confirmed = v1::EraseTenantRequest { id: preview.id, ..erase_request(ACME) };
     let keyed = v1::EraseTenantRequest { idempotency_key: "erase".into(), ..confirmed.clone() };
     tenants.erase(keyed.clone()).await.unwrap();
@@ -240,6 +252,7 @@ async fn namesakes_share_no_tokens_streams_replies_or_audit_events() {
     add_tenant(cluster.leader(), "other").await;
     assert!(reports(parent_watch, &start(&parent, "shop", "own-job").await).await);
 
+    // The name passes to a new tenant, which a repeated request must not erase.
     let release = v1::ReleaseTenantNameRequest { name: ACME.into(), ..Default::default() };
     let mut operator = TenantsClient::new(cluster.operator());
     until("the name's release", async || operator.release_name(release.clone()).await.is_ok()).await;
@@ -247,10 +260,13 @@ async fn namesakes_share_no_tokens_streams_replies_or_audit_events() {
     tenants.apply(create).await.unwrap();
     assert!(tenants.erase(confirmed).await.is_err(), "the ID protects the new tenant");
 
+    // The old watch and token are dead. `start` reuses its idempotency key, which must not find the old
+    // reply.
     let new = admin_of(&cluster, ACME, "new").await;
     assert!(!reports(old_watch, &start(&new, ACME, "new-job").await).await);
     assert_eq!(error_code(RunsClient::new(old).list(v1::ListRunsRequest::default()).await), ErrorCode::Token);
 
+    // The old tenant's history and erasure are visible from above, but not to its namesake.
     assert!(audit_mentions(&new, "new-job").await && !audit_mentions(&new, "old-job").await);
     assert!(audit_mentions(&parent, "old-job").await && audit_mentions(&cluster.operator(), "old-job").await);
 

@@ -1,4 +1,14 @@
 //! Joining, renewal, revocation and bindings, over real mTLS connections.
+//!
+//! A host exchanges a join token for a certificate, which lasts 90 days and is renewed in the last 30. A
+//! binding restricts a node, for example to certain tenants.
+//!
+//! - `join(token, node)` returns the certificate and key of a new host. `renew(keys)` returns their
+//!   successor, or `None` if no renewal is due.
+//! - `caller(token, keys)` connects with a bearer token, a client certificate, both or neither.
+//! - `call(caller, method)` sends an empty request.
+//! - `agent.assignments(n)` waits until a fake agent is told to start `n` attempts, and returns them with its
+//!   epoch.
 
 use std::time::{Duration, SystemTime};
 
@@ -53,6 +63,7 @@ async fn join_token_can_only_join() {
     for (token, allowed) in [(cluster.join_token().await, "JoinNode"), (server_token, "JoinServer")] {
         let caller = cluster.caller(Some(&token), None);
         for (method, _) in METHODS {
+            // `Invalid` shows that the empty request has passed the access check.
             let expected = if method.ends_with(allowed) { ErrorCode::Invalid } else { ErrorCode::Denied };
             assert_eq!(error_code(call(caller.clone(), method).await), expected, "{method}");
         }
@@ -105,6 +116,8 @@ async fn only_a_token_for_the_name_replaces_a_node() {
     let token = cluster.join_token().await;
     let first = cluster.join(&token, "n1").await.unwrap();
     let mut agent = cluster.agent(&first, "n1").await;
+
+    // Neither a general join token nor another node's certificate can take over the name.
     let rejected = cluster.join(&token, "n1").await.unwrap_err();
     assert!(rejected.message().contains("join-token agent --node n1"), "{rejected}");
     let other = cluster.join(&token, "n2").await.unwrap();
@@ -112,6 +125,7 @@ async fn only_a_token_for_the_name_replaces_a_node() {
         assert!(cluster.join_as(cluster.caller(token, Some(keys)), "n1").await.is_err());
     }
 
+    // A token for `n1` works only for that name, and revokes the previous holder.
     let terms = JoinTerms { node: Some("n1".into()), binding: None };
     let named = cluster.token("named", Role::Node, terms).await;
     assert_eq!(error_code(cluster.join(&named, "n3").await), ErrorCode::Denied);
@@ -119,6 +133,8 @@ async fn only_a_token_for_the_name_replaces_a_node() {
     wait_until_closed(&mut agent.inbound).await;
     assert_eq!(error_code(cluster.renew(&first).await), ErrorCode::Revoked);
     assert!(cluster.renew(&second).await.unwrap().is_none());
+
+    // The first join and the replacement.
     assert_eq!(cluster.audit_log().await.iter().filter(|line| *line == "join node n1").count(), 2);
 }
 
@@ -137,6 +153,8 @@ async fn removed_node_loses_its_streams_and_every_method() {
     for (method, _) in METHODS {
         assert_eq!(error_code(call(caller.clone(), method).await), ErrorCode::Revoked, "{method}");
     }
+
+    // Admitting the node again makes the same certificate work.
     cluster.execute(Command::AdmitNode { node: "n1".into() }).await;
     cluster.agent(&keys, "n1").await;
 }
@@ -181,6 +199,9 @@ async fn node_gets_only_the_work_and_secrets_of_its_tenants() {
         assert_eq!(secret_of(cluster.channel(&keys), attempt).await.unwrap(), tenant);
         nodes.push((keys, attempt, agent));
     }
+
+    // Each node and each secret's value is named after its tenant. The node `acme` now tries to act for
+    // `other`.
     let (keys, own, _) = &nodes[0];
     let (_, foreign, _) = &nodes[1];
     assert_eq!(secret_of(cluster.channel(keys), *foreign).await.unwrap_err().code(), Code::PermissionDenied);
@@ -194,6 +215,9 @@ async fn node_gets_only_the_work_and_secrets_of_its_tenants() {
 async fn certificate_is_renewed_near_expiry_or_before_it_is_valid() {
     let cluster = SecureCluster::one_server().await;
     let mut keys = cluster.join(&cluster.join_token().await, "n1").await.unwrap();
+
+    // One certificate has 10 days left, and the other is not valid yet. Each renewal is audited once,
+    // although it is requested twice.
     for issued in [SystemTime::now() - 80 * DAY, SystemTime::now() + 365 * DAY] {
         let due = cluster.reissued_at(&keys, issued);
         cluster.renew(&due).await.unwrap().expect("the certificate is due");

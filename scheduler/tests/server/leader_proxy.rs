@@ -1,4 +1,7 @@
 //! Requests to a follower that only the leader can serve.
+//!
+//! The follower relays them to the leader. All clients here connect to a follower without a client
+//! certificate, and `call` sends an empty request.
 
 use berth_proto::bearer::{Bearer, RELAYED_HEADER};
 use berth_proto::convert::status::from_status;
@@ -25,6 +28,7 @@ async fn follower_relays_once_and_with_the_callers_privileges() {
     until("a relayed reply", async || client.members(v1::MembersRequest::default()).await.is_ok()).await;
 
     // An empty request to an operator's method could change the cluster.
+    // So try only the methods that read or submit. They may fail, but never for lack of a leader.
     for (method, action) in METHODS {
         if matches!(action, Action::Read | Action::Submit)
             && let Err(status) = call(operator.clone(), method).await
@@ -34,10 +38,13 @@ async fn follower_relays_once_and_with_the_callers_privileges() {
         }
     }
 
+    // A request that has been relayed once is not relayed again, which rules out loops.
     let mut relayed = Request::new(v1::MembersRequest::default());
     relayed.metadata_mut().insert(RELAYED_HEADER, "10.0.0.1".parse().unwrap());
     assert_eq!(error_code(client.members(relayed).await), ErrorCode::NotLeader);
 
+    // A relayed request has the privileges of its caller, here a viewer of `acme`, and not those of the
+    // follower.
     let tenant = TenantSpec { name: "acme".into(), weight: 1, limit: [].into(), notify: Vec::new() };
     cluster.execute(Command::apply_tenant(tenant)).await;
     let viewer = TokenSpec {

@@ -1,5 +1,11 @@
 //! Tests one real server over gRPC. A client submits jobs, and a fake agent receives the assignments and
 //! reports results.
+//!
+//! - `test_job(&["a", "b"])` is a job with two independent tasks.
+//! - `submit(cluster, spec, key)` starts a run. `key` is the idempotency key, so equal numbers mean the same
+//!   request.
+//! - `submission(spec, start, key)` builds a request that registers a job, and also runs it if `start` is
+//!   true.
 
 mod access;
 mod blobs;
@@ -102,6 +108,8 @@ async fn interrupted_first_start_is_retried() {
     std::fs::create_dir_all(&data_dir).unwrap();
     // Simulate a server that was killed right after creating its Raft log file.
     std::fs::write(data_dir.join("raft-log.redb"), b"").unwrap();
+
+    // The first start completes the initialization, and the second is an ordinary restart.
     for _ in 0..2 {
         let tasks = Tasks::new();
         let server = Server::start(config(&dir), &tasks, &Registry::new(), &Health::new()).await.unwrap();
@@ -109,6 +117,8 @@ async fn interrupted_first_start_is_retried() {
         tasks.begin_shutdown();
         server.join().await.unwrap();
     }
+
+    // After a successful start, the same empty file means that data was lost.
     std::fs::write(data_dir.join("raft-log.redb"), b"").unwrap();
     let lost = Server::start(config(&dir), &Tasks::new(), &Registry::new(), &Health::new()).await;
     assert!(lost.unwrap_err().to_string().contains("is empty"), "a lost log must not be reinitialized");
@@ -125,12 +135,14 @@ impl FakeAgent {
         let (sender, receiver) = mpsc::channel(16);
         let capacity = [("cpu".to_owned(), 1000), ("memory".to_owned(), 1 << 30)].into();
         let facts = NodeFacts { capacity, run_dirs: "/tmp/runs".into(), ..test_node(name).facts };
+
+        // The journal and the incarnation are arbitrary IDs of 16 bytes.
         let hello = agent::Hello {
             node: name.into(),
             journal: vec![7; 16].into(),
             incarnation: vec![8; 16].into(),
             facts: Some(facts::to_proto(&facts)),
-            protocol: 1,
+            protocol: berth_proto::AGENT_PROTOCOL_VERSION,
             ..agent::Hello::default()
         };
         let message = Some(from_agent::Message::Hello(hello));
@@ -165,6 +177,8 @@ impl FakeAgent {
         }
     }
 
+    /// Reports that an attempt has succeeded, using 3 MiB and 40 ms of CPU. `sequence` numbers the node's
+    /// reports from 1.
     async fn report_success(&self, sequence: u64, order: &agent::Assignment, epoch: u64) {
         let ended = agent::Ended {
             reason: Some(v1::EndReason {
@@ -256,6 +270,7 @@ async fn job_runs_from_submission_to_completion() {
     agent.report_success(1, &assignments[0], epoch).await;
     agent.report_success(2, &assignments[1], epoch).await;
 
+    // The end of the run arrives in the watch's snapshot or as a later event, depending on timing.
     let mut runs = RunsClient::new(cluster.channel.clone());
     let request = v1::WatchRunsRequest { run: submitted.run.clone(), ..Default::default() };
     let mut watch = runs.watch(request).await.unwrap().into_inner();
@@ -284,6 +299,8 @@ async fn job_runs_from_submission_to_completion() {
     assert_eq!(view.tasks_succeeded, 2);
     check_metrics(&cluster.registry.encode());
     assert_eq!(view.reason.unwrap().kind(), v1::end_reason::Kind::Succeeded);
+
+    // The usage from `report_success` reaches the client.
     let request = v1::ListTasksRequest { run: submitted.run.clone(), ..Default::default() };
     let tasks = runs.list_tasks(request).await.unwrap().into_inner().tasks;
     let attempt = &tasks[0].attempts[0];
@@ -298,6 +315,8 @@ async fn rejects_oversized_spec() {
     let cluster = cluster().await;
     wait_for_leader(&cluster).await;
     let mut spec = test_job(&["a"]);
+
+    // The limit is 768 KiB, or 786,432 bytes. 14 of these values have 840,000 bytes, and 13 have 780,000.
     let long = Template::parse(&"x".repeat(60_000)).unwrap();
     spec.tasks[0].env = (0..14).map(|n| (format!("V{n}"), long.clone())).collect();
     let request = |spec: &JobSpec| submission(spec, false, 9);

@@ -1,4 +1,7 @@
 //! Recovery from a wrong clock and from changed addresses, with three real servers.
+//!
+//! `write(server, key, command)` commits a command without gRPC, under an optional idempotency key. Cluster
+//! time is the time in the replicated state, and `Command::Advance` moves it forward.
 
 use std::time::{Duration, Instant};
 
@@ -66,6 +69,7 @@ async fn servers_move_singly_and_all_at_once() {
     servers.push(Running::start(current[2].clone()).await);
     wait_for_members(&servers, &current).await;
 
+    // All three servers restart at new addresses, which only their configurations list.
     let moved = configs(&dir);
     stop_all(servers).await;
     let servers = start_all(&moved).await;
@@ -78,6 +82,8 @@ async fn time_ahead_raises_an_alarm_and_keeps_advancing_until_it_is_reset() {
     let dir = tempfile::tempdir().unwrap();
     let servers = start_all(&configs(&dir)).await;
     let logs: Vec<_> = servers.iter().map(|running| running.server.log()).collect();
+
+    // Put cluster time a year ahead of the hosts' clocks. It must not stand still until they catch up.
     let ahead = clock::now().wall + YEAR;
     let apply = async |command| write(&servers[0].server, None, command).await.is_ok();
     until("the time to be set", async || apply(Command::ResetClock(ahead)).await).await;
@@ -87,6 +93,7 @@ async fn time_ahead_raises_an_alarm_and_keeps_advancing_until_it_is_reset() {
     })
     .await;
 
+    // Reset it through a follower. No server may then bring the wrong time back with a write of its own.
     let follower = &servers[(leader(&servers).await + 1) % 3];
     until("the reset", async || operator(follower).await.reset_clock(ResetClockRequest {}).await.is_ok())
         .await;

@@ -1,5 +1,12 @@
 //! Poison entries. A crash ends the whole process, so each server with the injected bug runs in a child process: this
 //! test binary, running only [`server_process`].
+//!
+//! A poison entry is a log entry that crashes each server that applies it; here, the submission of
+//! `POISON_JOB`. A server names the entry in its log after two consecutive crashes, and an operator then
+//! skips it. `Evidence::Crashed` permits the skip only if this server has crashed at that index, and
+//! `Evidence::Forced` waives that check.
+//!
+//! The number passed to `submit` and `wait_for_rejection` is an idempotency key. The poison entry has key 2.
 
 use std::fs::{self, File};
 use std::hint::black_box;
@@ -37,6 +44,7 @@ enum Crash {
 
 impl Crash {
     fn function(self) -> fn() {
+        // `black_box` keeps the compiler from optimizing the recursion and its stack frames away.
         fn recurse(depth: u64) -> u64 {
             if black_box(true) { recurse(depth + 1) + black_box([depth; 64])[0] } else { 0 }
         }
@@ -94,6 +102,7 @@ impl Process {
 impl Member {
     /// Returns the members of a cluster, one for each of `crashes`.
     fn cluster<const N: usize>(dir: &Path, crashes: [Option<Crash>; N]) -> [Member; N] {
+        // The first `N` addresses are for peers, and the rest for clients.
         let addresses = free_addresses(2 * N);
         std::array::from_fn(|at| Member {
             id: at as u64 + 1,
@@ -195,6 +204,8 @@ async fn server_names_and_skips_the_entry_after_any_kind_of_crash() {
         let dir = tempfile::tempdir().unwrap();
         let [member] = Member::cluster(dir.path(), [Some(crash)]);
         let index = poison(std::slice::from_ref(&member)).await;
+
+        // A wrong index is refused. Even a forced skip needs an entry that is in the log.
         assert!(matches!(member.skip(index + 1, Evidence::Crashed), Err(Error::NoCrash(_))), "{crash:?}");
         assert!(matches!(member.skip(index + 1_000_000, Evidence::Forced), Err(Error::BeyondLog(_))));
         member.skip(index, Evidence::Crashed).unwrap();
@@ -227,6 +238,8 @@ async fn all_members_skip_the_entry_even_if_one_has_applied_it() {
         }
         assert!(!processes.iter_mut().any(Process::has_ended));
     }
+
+    // An entry that a snapshot already includes can no longer be skipped.
     assert!(matches!(members[0].skip(1, Evidence::Forced), Err(Error::InSnapshot(1))));
 }
 
@@ -235,6 +248,8 @@ async fn member_that_does_not_skip_the_entry_stops_as_diverged() {
     let dir = tempfile::tempdir().unwrap();
     let members = Member::cluster(dir.path(), [Some(Crash::Panic), Some(Crash::Panic), None]);
     let index = poison(&members).await;
+
+    // The third member applies the entry that the majority skips, so its state differs from theirs.
     members[..2].iter().for_each(|member| member.skip(index, Evidence::Crashed).unwrap());
     let mut processes = members.each_ref().map(Member::start);
     wait("the third member to stop", async || processes[2].has_ended()).await;
@@ -246,6 +261,9 @@ async fn member_that_does_not_skip_the_entry_stops_as_diverged() {
 async fn killed_server_reports_no_poison_entry() {
     let dir = tempfile::tempdir().unwrap();
     let [member] = Member::cluster(dir.path(), [Some(Crash::Panic)]);
+
+    // Each round ends with SIGKILL when `_process` is dropped. A kill may hit an entry by chance, but one
+    // crash at an index is not enough for a diagnosis.
     for key in 1..=4 {
         let _process = member.start();
         wait("a submission", async || member.submit("job", key).await.is_ok()).await;

@@ -42,6 +42,7 @@ pub(crate) struct SecureCluster {
     pub(crate) leader: usize,
     /// The cluster's first CA, which tokens pin.
     authority: Fingerprint,
+    /// The number of simulated hosts so far. Each is a directory that holds one set of credentials.
     hosts: AtomicU32,
     dir: tempfile::TempDir,
 }
@@ -62,6 +63,8 @@ impl SecureCluster {
         let leader_config = leader::Config { lease: Millis::from_secs(600), ..leader::Config::default() };
         let secure = |config| Config { insecure: false, leader: leader_config, ..config };
         let configs: Vec<_> = configs.into_iter().map(secure).collect();
+
+        // Member 1 creates the CA. The others get their certificates on disk, without joining.
         let keyring = Credentials::bootstrap(&configs[0].data_dir.join(KEYS), 1).unwrap().keyring();
         for (member, config) in (1..).zip(&configs).skip(1) {
             issue(&config.data_dir.join(KEYS), &keyring, &Identity::Server(member), &[], SystemTime::now());
@@ -70,6 +73,8 @@ impl SecureCluster {
         let leader = leader(&servers).await;
         let authority = keyring.fingerprint();
         let cluster = SecureCluster { servers, configs, leader, authority, hosts: AtomicU32::new(0), dir };
+
+        // Once the leader accepts writes, create the token whose secret is `OPERATOR_TOKEN`.
         let mut status = cluster.leader().log().node().status();
         let ready = status.wait_for(|status| status.leader_ready_term.is_some());
         tokio::time::timeout(DEADLINE, ready).await.unwrap().unwrap();
@@ -119,6 +124,7 @@ impl SecureCluster {
         self.channel_to(self.leader, Some(keys))
     }
 
+    /// Connects to the leader with an optional bearer token and an optional client certificate.
     pub(crate) fn caller(&self, token: Option<&str>, keys: Option<&Credentials>) -> Caller {
         InterceptedService::new(self.channel_to(self.leader, keys), Bearer::new(token).unwrap())
     }
@@ -194,6 +200,7 @@ impl SecureCluster {
     }
 }
 
+/// Signs a certificate for a new key with the keyring's CA, and installs the credentials in `dir`.
 fn issue(
     dir: &Path,
     keyring: &Keyring,

@@ -1,4 +1,8 @@
 //! Three real servers in one process.
+//!
+//! `submission(spec, start, key)` is a request that registers a job under an idempotency key, and also runs
+//! it if `start` is true. `write(server, key, command)` commits a command without gRPC, under an optional
+//! idempotency key.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -102,6 +106,8 @@ async fn follower_serves_submissions_while_leader_stops() {
     }
     clients[0].submit(request(1)).await.unwrap();
     stopped.tasks.begin_shutdown();
+
+    // While the leader stops, send eight new requests, alternating between the two followers.
     for (key, client) in (2..=9).zip([0, 1].into_iter().cycle()) {
         let response = tokio::time::timeout(CLIENT_TIMEOUT, clients[client].submit(request(key))).await;
         let reply = response.expect("it responds in time").unwrap().into_inner();
@@ -150,6 +156,7 @@ async fn catch_up(running: &Running, index: u64) {
 
 /// Sends writes through this member until the log reaches the index at which members compare state hashes.
 async fn write_until_compared(running: &Running) {
+    // The latest applied index, and when it was reached. Only a stall times out, not a slow host.
     let mut progress = (0, Instant::now());
     while applied(running) <= HASH_INTERVAL {
         if applied(running) > progress.0 {
@@ -175,6 +182,7 @@ async fn assert_diverged_member_stops(is_leader: bool) {
     write(&servers[0].server, None, Command::apply_tenant(tenant("odd"))).await.unwrap();
     catch_up(&servers[at], applied(&servers[0])).await;
 
+    // Alter a follower's log while it is down. Replaying that log gives it a different state from the others.
     servers.remove(at).stop().await;
     corrupt_log(&configs[at].data_dir);
     let diverged = Running::start(configs[at].clone()).await;
@@ -192,6 +200,7 @@ async fn assert_diverged_member_stops(is_leader: bool) {
     }
     write_until_compared(&healthy[0]).await;
 
+    // The member whose hash is in the minority stops, and leaves a marker file that prevents a restart.
     tokio::time::timeout(DEADLINE, diverged.tasks.stopping()).await.expect("it detects the divergence");
     let failure = diverged.tasks.failure().unwrap();
     assert_eq!(failure.task, "state-hash", "{failure}");

@@ -16,7 +16,9 @@ from cluster import ROOT, wait_until, write
 import berth
 
 MODELS = 20
+# The models form this many independent chains: model N selects from model N - WIDTH.
 WIDTH = 4
+# All tasks together may use this multiple of the CPU time of `dbt build`.
 TARGET = 4
 
 

@@ -1,3 +1,9 @@
+"""How a client finds its servers, authenticates to them, and verifies them.
+
+A token has the form `SECRET.FINGERPRINT`. The fingerprint pins the cluster's CA: it is the first 32 hex
+digits of the SHA-256 hash of the CA's certificate.
+"""
+
 import asyncio
 import ssl
 import subprocess
@@ -57,6 +63,8 @@ def test_rejects_server_with_copied_ca_certificate(tmp_path: Path) -> None:
         line = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -keyout {tmp_path}/key"
         return subprocess.check_output([*line.split(), "-addext", f"subjectAltName=DNS:{name}"], text=True)
 
+    # The impostor presents the pinned CA certificate, which is public, behind a self-signed one. The
+    # fingerprint matches, so only verifying the chain exposes it. The second call overwrites the key file.
     ca = certificate("ca")
     (tmp_path / "chain").write_text(certificate("server.berth.internal") + ca)
     impostor = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

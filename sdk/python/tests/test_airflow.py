@@ -1,4 +1,8 @@
-"""Runs the DAG from the guide, with extra tasks, in a real Airflow."""
+"""Runs the DAG from the guide, with extra tasks, in a real Airflow.
+
+`shell(name, script)` is a job with one task, `work`. `cluster.gate(name)` is a shell command that blocks
+until `cluster.open(name)` is called.
+"""
 
 import json
 import os
@@ -53,6 +57,8 @@ def test_airflow_runs_jobs_shows_logs_and_cancels(
 
     airflow("db migrate").check_returncode()
     process = airflow("dags test greetings 2026-01-31")
+
+    # The DAG fails because of `fails` and `slow`. `again` greets 10, the length of "2026-01-31".
     assert process.returncode != 0
     for text in ["say | hello, 2026-01-31", "say | hello, 10", "work: failed(exit code 3)"]:
         assert text in process.stdout
@@ -68,6 +74,7 @@ def test_lost_response_leaves_no_active_run(
     start = berth.Client.start
 
     def lose_response(*args: Any, **kwargs: Any) -> None:
+        # Fail only the first call, and only once its task has printed a line and thus ignores SIGTERM.
         monkeypatch.setattr(berth.Client, "start", start)
         next(client.logs(start(*args, **kwargs), follow=True))
         raise berth.OutcomeUnknown("the response was lost")

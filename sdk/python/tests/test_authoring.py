@@ -1,4 +1,9 @@
-"""What job functions record and reject. These tests need no cluster."""
+"""What job functions record and reject. These tests need no cluster.
+
+`berth.job` calls its function to record a graph of tasks. Parameters and results are then placeholders, so
+code that needs their values must raise `GraphError`. `same` and `times` are tasks from `project/flows.py`:
+the first returns its argument, and the second multiplies it, by 2 unless told otherwise.
+"""
 
 import json
 import subprocess
@@ -90,6 +95,7 @@ def test_template_is_not_text(use: Callable[[str], object]) -> None:
 
 
 def test_integer_items_compare_exactly() -> None:
+    # 2**53 + 1 is the first integer that a double cannot hold. Compared as doubles, it would equal the item.
     job = berth.job(lambda: berth.group(lambda item: same.options(if_=item == 2**53 + 1)()).map([2**53]))
     assert "int(task.value) == 9007199254740993" in job.text
 
@@ -106,6 +112,8 @@ def test_operators_order_tasks() -> None:
                 previous >> task
             previous = task
 
+    # Each string lists the upstream tasks of one of a to f. `chain` skips the empty list, and `e << d`
+    # evaluates to d, so d also follows a.
     after = ["".join(task.get("after", "")) for task in json.loads(job.text)["tasks"]]
     assert after == ["", "a", "a", "bca", "d", "e"]
 
@@ -149,6 +157,7 @@ def test_params_extend_function_arguments() -> None:
 
 
 def priced(dollars: int) -> None:
+    # The placeholder becomes `${...}`, and `$${` is the escape for a literal `${`.
     same(f"${dollars}")
 
 
@@ -192,6 +201,8 @@ def test_warns_of_absolute_project_paths(kind: type, capsys: pytest.CaptureFixtu
     root = Path(flows.__file__).resolve().parent
 
     def job() -> None:
+        # The first two paths are not absolute paths in the project, and only the first one that is gets a
+        # warning.
         same([kind(path) for path in ("data", f"{root}-other", root / "a.csv", root / "b.csv")])
 
     berth.job(upload=root)(job)

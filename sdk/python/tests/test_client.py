@@ -1,3 +1,10 @@
+"""The client's methods for jobs, runs and logs, against a real cluster.
+
+`client` is a submitter of the tenant `acme`. `shell(name, script)` is a job with one task, `work`. `fake()`
+makes a task simulated, without a process. `cluster.gate(name)` is a shell command that blocks until
+`cluster.open(name)` is called.
+"""
+
 import asyncio
 import pickle
 import time
@@ -17,12 +24,16 @@ def test_runs_file_with_parameters_in_token_tenant(client: berth.Client, tmp_pat
     job.add("work", exec={"command": ["echo", *words]}, timeout=timedelta(minutes=5))
     (tmp_path / "job.json").write_text(job.text)
     spec = berth.Spec.read(tmp_path / "job.json")
+
+    # Both calls return version 1, and only the first reports a change.
     assert [client.apply(spec), client.apply(spec)] == [
         berth.Applied("acme/file", 1, new) for new in (True, False)
     ]
     run = client.start(
         "file", {"day": date(2026, 1, 31), "dry": True}, as_of=datetime(2025, 3, 1, tzinfo=UTC)
     )
+
+    # A prefix of the ID is enough to name a run.
     assert client.wait(run[:12]).status == "succeeded"
     assert list(map(str, client.logs(run))) == [f"work | 2026-01-31 true 2025-03-01 {tmp_path} ${{spec.dir}}"]
 
@@ -31,6 +42,8 @@ def test_invalid_spec_lists_all_errors_with_lines(client: berth.Client) -> None:
     text = "apiVersion: berth/v1\nkind: Job\nname: a\npriorty: 1\ntasks: [{name: a, fake: {}, after: [b]}]"
     with pytest.raises(berth.Invalid, match=r"wrong\.yaml:4:1") as raised:
         client.apply(berth.Spec(text, "wrong.yaml"))
+
+    # E701 is the unknown field `priorty`, and E724 the unknown task `b`.
     assert [violation.code for violation in raised.value.violations] == ["E701", "E724"]
 
 
@@ -62,6 +75,8 @@ def test_approval_and_semaphores(client: berth.Client) -> None:
 def test_failed_run_reports_reason_and_can_be_retried(client: berth.Client, cluster: Cluster) -> None:
     with pytest.raises(berth.RunFailed, match=r"work: failed\(exit code 3\)") as raised:
         client.run(shell("fixed", f"echo try >&2; [ -e {cluster.dir}/fixed ] || exit 3"))
+
+    # The exception must keep its run when it is pickled.
     run = pickle.loads(pickle.dumps(raised.value)).run
     cluster.open("fixed")
     client.retry(run)
@@ -71,6 +86,8 @@ def test_failed_run_reports_reason_and_can_be_retried(client: berth.Client, clus
     ]
     with pytest.raises(berth.Conflict):
         client.retry(run)
+
+    # The run has succeeded, so a further retry must name the task to repeat.
     client.retry(run, "work")
     assert client.wait(run).view.retries.count == 2
 
@@ -108,12 +125,14 @@ def test_rejections_raise_specific_errors(client: berth.Client) -> None:
 
 
 def test_outputs_span_all_pages(client: berth.Client) -> None:
+    # A page holds 1,000 tasks, so the last one is on a second page.
     job = berth.Job("wide")
     job.add("work", count=1001, resources={"cpu": "10m", "memory": "16Mi"}, **fake(output="a=1"))
     assert client.outputs(client.run(job), "work") == {"a": ["1"] * 1001}
 
 
 def test_logs_above_concurrency_limit_are_complete_and_ordered(client: berth.Client) -> None:
+    # The client reads the logs of at most 32 attempts at once.
     lines = list(client.logs(client.start(shell("loud", "seq 500", count=34)), follow=True))
     for index in range(34):
         assert [int(line.text) for line in lines if line.index == index] == list(range(1, 501))
@@ -122,7 +141,11 @@ def test_logs_above_concurrency_limit_are_complete_and_ordered(client: berth.Cli
 def test_splits_chunks_at_any_byte() -> None:
     splitter, data = LineSplitter(), "grün\n\nend".encode()
     assert [line for byte in data for line in splitter.add(bytes([byte]), is_last=False)] == ["grün", ""]
+
+    # The log ends in the middle of a two-byte character.
     assert splitter.add(b"\xc3", is_last=True) == ["end\ufffd"]
+
+    # A line beyond 64 KiB is returned without waiting for its end.
     assert splitter.add(b"x" * 100_000, is_last=False) == ["x" * 100_000]
 
 

@@ -1,4 +1,8 @@
-"""The cloud vendors' own SDKs find a task's credentials. Only the issuer of tokens is a stand-in."""
+"""The cloud vendors' own SDKs find a task's credentials. Only the issuer of tokens is a stand-in.
+
+A node lends its cloud identities to tasks through a local token server. `Issuer` plays all three clouds, and
+issues tokens such as `aws-7` that expire after 10 s, so that a test can see a renewal.
+"""
 
 import itertools
 import json
@@ -33,7 +37,10 @@ try:
 except OSError as error:
     print(error)
 """
+# An expression with which a task fetches its AWS credentials, as JSON.
 TOKEN = "urllib.request.urlopen(os.environ['AWS_CONTAINER_CREDENTIALS_FULL_URI'], timeout=20).read()"
+# Holds 200 idle connections to the token server, and asks for a token only after SIGTERM, in its grace
+# period.
 AWKWARD = f"""
 import os, signal, socket, time, urllib.request
 url = urllib.parse.urlsplit(os.environ["AWS_CONTAINER_CREDENTIALS_FULL_URI"])
@@ -116,6 +123,8 @@ def test_keys_become_variables_unless_that_is_ambiguous(
 ) -> None:
     for name in ["first", "second"]:
         cluster.berth(f"connection set {name} --tenant acme --kind s3 --account {name}-id", b"the-secret-key")
+
+    # Prints the key's ID and the secret's length: 14 for "the-secret-key", or 0 if it is not set.
     show = {"command": ["sh", "-c", 'echo "key: $AWS_ACCESS_KEY_ID $${#AWS_SECRET_ACCESS_KEY}"']}
     assert "key: first-id 14" in run(client, "keys", exec=show, connections="first")
     assert "key: own 0" in run(
@@ -139,6 +148,8 @@ def test_other_fields_bring_no_credentials(
 
 def test_token_server_is_unnoticeable(client: berth.Client, node: dict[str, Any]) -> None:
     fields: dict[str, Any] = {"connections": "aws", **node}
+
+    # `os.wait()` raises `ChildProcessError` only if the token server is not a child of the task.
     code = "import os; print(os.listdir()); os.wait()"
     output = run(client, "children", python={"code": code}, timeout="20s", **fields)
     assert "['__main__.py']" in output and "ChildProcessError" in output, output
@@ -160,6 +171,8 @@ def test_result_cannot_contain_a_token(cluster: Cluster, node: dict[str, Any], t
     @berth.job
     def token(length: int): work(length)
     """
+
+    # The first 5 bytes of the response end before the token, and 999 bytes include it.
     line = "berth job run flows.py --wait -p length="
     cluster.check(write(tmp_path, {"flows.py": flows}), f"{line}5")
     cluster.check(tmp_path, f"{line}999", "a connection's token", succeeds=False)

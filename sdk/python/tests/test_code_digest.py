@@ -1,4 +1,9 @@
-"""Which edits make a function a different task for `retry(current=True)`."""
+"""Which edits make a function a different task for `retry(current=True)`.
+
+A task's definition includes a digest of the code and the globals that its function can reach. Each case
+replaces one text in the sample project, and lists the tasks whose definitions must change. The numbers in the
+project are markers: each occurs once, behind a different kind of reference.
+"""
 
 import json
 import subprocess
@@ -105,19 +110,25 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("old", "new", "changed"),
     [
+        # Only `total` uses the name `math`.
         ("import time", "import math\nimport time", ["total"]),
         ("math.sqrt", "abs", ["total"]),
         ("2 + 10", "2 * 10", ["price"]),
         ("floor as", "ceil as", ["price"]),
+        # A global, its mutation, a method, a default argument, and three forms of import.
         *((number, "1", ["price"]) for number in ("100", "200", "400", "500", "19", "800", "900")),
+        # A decorator, a captured variable, and the body of a nested task.
         *((number, "1", ["letter"]) for number in ("300", "600", "700")),
+        # Formatting, annotations, docstrings and task options are not part of the code.
         ("2 + 10", "(\n2+10  # A comment.\n)", []),
         ("(discount=500):", "(discount: int = 500) -> dict:\n    'A docstring.'", []),
         ('"1h"', '"2h"', []),
+        # Top-level statements matter only if they decide a value that the task reads.
         ("IS_LIVE = True", "IS_LIVE = False", ["price"]),
         ("MODE = 1; MODE = 2", "MODE = 2; MODE = 1", ["price"]),
         *((text, '"new"', ["price"]) for text in ('"a.json"', '"read"', '"patched"')),
         *((text, '"new"', []) for text in ('"unread.json"', '"red"')),
+        # This integer exceeds Python's limit of 4,300 digits for conversion to decimal.
         pytest.param("400", "0x" + "f" * 5000, ["price"], id="huge"),
         ("@berth.job", "@berth.job(preload=['json'], defaults={'retry': {'on': [OSError]}})", []),
         ("UNUSED = 1", "UNUSED = 2", []),
@@ -135,14 +146,18 @@ def test_retry_rejects_an_edited_function_and_names_what_it_keeps(
     cluster: Cluster, client: berth.Client, tmp_path: Path
 ) -> None:
     write(tmp_path)
+
+    # `letter` and `price` succeed. `total` fails, because `math` is not imported.
     cluster.check(tmp_path, "berth job run flow.py --wait", succeeds=False)
     run = next(client.runs("bill"))
     fix = ("import time", "import math\nimport time")
 
+    # A fix that also edits `price` is rejected, because the retry would keep the old result of `price`.
     write(tmp_path, fix, ("2 + 10", "2 * 100"))
     cluster.check(tmp_path, "berth job apply flow.py")
     assert "--from price" in cluster.check(tmp_path, "berth run retry bill --current", succeeds=False)
 
+    # The import alone changes only the failed task.
     write(tmp_path, fix)
     cluster.check(tmp_path, "berth job apply flow.py")
     with pytest.warns(UserWarning, match="kept the results of `letter`, `price`, although"):

@@ -1,4 +1,10 @@
-"""`berth.dbt` with real dbt, DuckDB and PostgreSQL. Every start of dbt takes seconds, so there are few."""
+"""`berth.dbt` with real dbt, DuckDB and PostgreSQL. Every start of dbt takes seconds, so there are few.
+
+`project` is a copy of `examples/dbt`. `record(project, arguments)` returns the tasks that
+`berth.dbt(arguments)` creates, by name, and `call` runs one of them without a cluster. `tables` dumps a
+database, for comparison with the result of a plain `dbt build`. `cluster.check(directory, line, *texts)` runs
+a command line, which must print each text, and must succeed unless `succeeds=False`.
+"""
 
 import json
 import os
@@ -156,6 +162,7 @@ def test_retry_on_duckdb_runs_only_the_fixed_model_and_its_descendants(
     expected = tables(project, project / "library.duckdb")
     assert sorted(expected) == TABLES
 
+    # Break `book_loans`. Every task runs once, except for its descendant `genre_loans`.
     file = cluster.dir / "library.duckdb"
     model = project / "models/book_loans.sql"
     correct = model.read_text()
@@ -172,6 +179,7 @@ def test_retry_on_duckdb_runs_only_the_fixed_model_and_its_descendants(
     )
     assert sorted(tables(project, file)) == ["books", "books_history", "loans"]
 
+    # Fix the model. The retry runs it a second time, and `genre_loans` for the first time.
     model.write_text(correct)
     cluster.check(project, "berth job apply on_duckdb.py")
     client.retry(run, current=True)
@@ -190,11 +198,13 @@ def test_postgres_gets_the_tables_of_dbt_build(cluster: Cluster, project: Path, 
     expected = tables(project, f"{url}/plain")
     assert sorted(expected) == TABLES
 
+    # One task per model, with credentials from a connection.
     connection = f"warehouse --tenant acme --kind pg --endpoint {postgres}/models --account ann"
     cluster.berth(f"connection set {connection}", PASSWORD.encode())
     cluster.check(project, "berth job run on_postgres.py --wait")
     assert tables(project, f"{url}/models") == expected
 
+    # A single task, with the password from a secret.
     cluster.berth("secret set dbt/password --tenant acme", PASSWORD.encode())
     env |= {"WAREHOUSE_DATABASE": "single", "WAREHOUSE_PASSWORD": "${secrets.dbt/password}"}
     write_job(project, f"single_task=True, target='postgres', exclude='genre_loans', env={env!r}")
@@ -211,6 +221,8 @@ def test_task_survives_losing_the_race_to_create_its_schema(project: Path, postg
     def has_session(condition: str) -> str:
         return output(*psql, "-c", f"select pid from pg_stat_activity where {condition}")
 
+    # dbt cannot see the rival's uncommitted schema, so it creates the schema too, and blocks. The rival's
+    # commit then makes that statement fail.
     with ThreadPoolExecutor() as pool, subprocess.Popen(psql, stdin=subprocess.PIPE, text=True) as rival:
         print("begin; create schema library;", file=rival.stdin, flush=True)
         wait_until("the schema", lambda: has_session("backend_xid is not null"))
@@ -236,6 +248,8 @@ def test_graph_has_the_order_of_dbt_build(project: Path) -> None:
     }
     write(project, files | {f"models/{'x' * 70}{n}.sql": "from {{ ref('inlined') }}" for n in (1, 2)})
     graph = dependencies(record(project, "target='postgres', connections='warehouse', vars={'day': day}"))
+
+    # The two long names differ only beyond the limit of 63 characters, and must still yield two tasks.
     shortened = [name for name in graph if name.startswith("x") and len(name) <= 63]
     assert [graph.pop(name) for name in shortened] == [["inlined"], ["inlined"]]
     assert graph == {
@@ -263,6 +277,7 @@ def test_selection_keeps_indirect_dependencies(project: Path) -> None:
 
 
 def test_edit_changes_only_the_tasks_that_run_the_code(project: Path) -> None:
+    # The edit below replaces 111 with 222 everywhere. Each `affected` model reaches a 111 in a different way.
     macros = {
         "outer": "{% if execute %}{{ inner() }}{% endif %}",
         "inner": "111",
@@ -301,10 +316,13 @@ def test_edit_changes_only_the_tasks_that_run_the_code(project: Path) -> None:
     documentation = "models: [{ name: documented, description: a, columns: [{ name: id, description: b }] }]"
     after = record(write(project, {"models/documented.yml": documentation}))
 
+    # `loans` has a new row, and `book_loans` inlines the edited ephemeral model `returned_loans`.
     assert list(before) == list(after)
     assert {name for name in before if before[name] != after[name]} == {"loans", "book_loans", *affected}
 
 
+# `save` takes a map from secret values to their names, and returns None if the parse result may reveal one.
+# `_restore` returns whether a task may use the saved result instead of parsing again.
 REUSE = """
 import os, pathlib, unittest.mock
 from berth._dbt.runner import _open
@@ -347,6 +365,8 @@ def test_task_runs_exactly_its_nodes_or_fails(project: Path, tmp_path: Path) -> 
     }
     tasks = record(write(project, files))
     file = str(tmp_path / "shelves.duckdb")
+
+    # `shelf_rows` also names a directory, whose model `nested` must not be built.
     call(project, tasks["shelf_rows"], LIBRARY_FILE=file)
     with pytest.raises(RuntimeError, match="DbtError: has_no_rows: Got 1 result"):
         call(project, tasks["shelf"], LIBRARY_FILE=file)

@@ -1,4 +1,9 @@
-"""Nodes install what the author's project resolves to. Most tests use the real package index."""
+"""Nodes install what the author's project resolves to. Most tests use the real package index.
+
+`project(name, *dependencies)` is a pyproject.toml with version 1.5. `flows(name, expression, task, job)` is a
+job file whose only task returns the expression; the last two are the arguments of its decorators. Tests pin
+`six` to the old release 1.15.0, so that a node that ignored the pin would report a newer one.
+"""
 
 import subprocess
 import threading
@@ -204,11 +209,15 @@ def test_newer_packages_create_no_version(
     add_wheel(wheels, "1", ">=3.10")
     declare("greeting")
     runner.check("berth job apply flows.py")
+
+    # A new release alone changes neither the plan, nor the job, nor what the node installs.
     add_wheel(wheels, "2")
     viewer = cluster.berth(f"token create acme/{name} --role viewer")["token"]
     runner.check(f"env BERTH_TOKEN={viewer} berth job apply flows.py --plan", "unchanged")
     runner.check("python -c 'import berth, flows; assert not berth.Client().apply(flows.flow).changed'")
     assert runner.run(name) == 1
+
+    # Changing the declared requirement resolves it again.
     declare("greeting>1")
     runner.check("berth job apply flows.py")
     assert runner.run(name) == 2

@@ -1,4 +1,12 @@
-"""A deployed job changes only when someone asks for that."""
+"""A deployed job changes only when someone asks for that.
+
+`job apply` deploys a job. `job run FILE` only tries a file: a job that has never been applied stays a draft
+with inactive triggers, and a file that differs from a deployed job runs as `NAME-trial`.
+
+`flows(name, value)` is a yearly job whose task returns `value`, so another value stands for an edit.
+`cluster.check(directory, line, *texts)` runs a command line, which must print each text, and must succeed
+unless `succeeds=False`.
+"""
 
 import json
 from pathlib import Path

@@ -17,7 +17,7 @@ from berth._runtime.preview import preview_lines
 
 
 def preview(value: object) -> Any:
-    (line,) = preview_lines(value, 1)
+    (line,) = preview_lines(value, 1)  # The result of a single task, not of an array.
     return json.loads(line.removeprefix("berth-preview="))
 
 
@@ -25,7 +25,7 @@ def preview(value: object) -> Any:
 def test_preview_of_a_table_has_its_shape_and_first_rows(table: Any) -> None:
     found = preview(table({"id": list(range(500)), "code": ["CHF"] * 500}))
     assert (found["shape"], found["columns"]) == ([500, 2], ["id", "code"])
-    assert found["rows"] == [[str(number), "CHF"] for number in range(10)]
+    assert found["rows"] == [[str(number), "CHF"] for number in range(10)]  # At most 10 rows are shown.
 
 
 def test_preview_keeps_a_meaningful_index() -> None:
@@ -41,10 +41,10 @@ def test_previews_are_bounded() -> None:
         np.zeros((3,) * 9),
         pd.DataFrame([[text] * 50] * 20),
     ]:
-        for count, limit in [(1, 4096), (16_384, 256)]:
+        for count, limit in [(1, 4096), (16_384, 256)]:  # An array's tasks share 4 MiB, up to 4 KiB each.
             (line,) = preview_lines(value, count)
             assert len(line.partition("=")[2].encode()) <= limit and "\n" not in line
-    assert preview_lines(text, 1_000_000) == []
+    assert preview_lines(text, 1_000_000) == []  # 4 bytes per task is below the minimum of 128.
 
 
 def test_preview_does_not_call_repr() -> None:

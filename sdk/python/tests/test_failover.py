@@ -1,3 +1,13 @@
+"""The client's behavior when servers die, hang or are overloaded.
+
+A failed write raises `Unavailable` if it was certainly not applied, and `OutcomeUnknown` if it may have been.
+SIGSTOP simulates a server that hangs with its connections open. `shell(name, script)` is a job with one task,
+`work`. `cluster.gate(name)` is a shell command that blocks until `cluster.open(name)` is called.
+
+`RetryState(addresses, key)` is the retry policy of one request. Its `on_failure(address, error, remaining_s)`
+returns `NextAttempt(address, delay_s)`, or raises the final error.
+"""
+
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterator
@@ -38,6 +48,8 @@ def test_leader_failover_loses_and_duplicates_nothing(
     async def work() -> None:
         async with berth.AsyncClient(servers, token=cluster.token, timeout=60) as client:
             await client.apply(quick)
+
+            # The task blocks in the middle of the line "two", so the log must resume at the exact byte.
             run = await client.start(shell(name, f"printf 'one\\ntw'; {cluster.gate(name)}; echo o"))
             waiter, lines = asyncio.create_task(client.wait(run)), client.logs(run, follow=True)
             assert (await anext(lines)).text == "one"
@@ -49,6 +61,7 @@ def test_leader_failover_loses_and_duplicates_nothing(
                     if len(started) == 7:
                         cluster.processes[servers[0]].send_signal(fault)
 
+            # Five submitters start four runs each. The leader fails after 7 of the 20, with others in flight.
             await asyncio.gather(*(submit() for _ in range(5)))
             cluster.open(name)
             async with asyncio.timeout(25):
@@ -79,6 +92,7 @@ def test_unsent_write_is_unavailable_not_unknown() -> None:
 
 
 def test_write_with_own_key_is_unknown_until_a_leader_answers() -> None:
+    # Nothing is sent here, but the caller may have used its own key in an earlier call.
     client = berth.Client(free_address(), timeout=0.5)
     with pytest.raises(berth.OutcomeUnknown) as raised:
         client.start(shell("repeated", "true"), idempotency_key="k")
@@ -121,6 +135,8 @@ def test_logs_wait_for_agent_while_attempt_runs(
     run = client.start(shell("agent-down", f"echo one; {cluster.gate('agent-down')}; echo two"))
     lines = berth.Client(cluster.leader_first()[0], token=cluster.token, timeout=3).logs(run, follow=True)
     assert next(lines).text == "one"
+
+    # When stdout and stderr time out, each asks whether the attempt is running, and must then keep waiting.
     cluster.kill("agent")
     try:
         wait_until("the timeout of both streams", lambda: len(results) >= 2)
@@ -133,6 +149,7 @@ def test_logs_wait_for_agent_while_attempt_runs(
 
 def test_reports_gap_of_unknown_size(client: berth.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     async def truncated_stream(*_: object) -> AsyncIterator[LogChunk]:
+        # A size of 1 is the sentinel for "unknown".
         yield LogChunk(gap_bytes=1)
         yield LogChunk(end=LogEnd())
 
@@ -160,6 +177,9 @@ def test_only_waiting_calls_wait_for_the_resume(
         return attempt(*arguments)
 
     monkeypatch.setattr(Pool, "_attempt", restored)
+
+    # A cluster that was restored from a backup answers like this until an operator resumes it. `get` fails on
+    # the first error, and `wait` sits out the other two.
     errors.extend(grpc_error("AWAITING_RESUME", after_ms=1) for _ in range(3))
     with pytest.raises(berth.Unavailable):
         client.get(run.id)
@@ -258,6 +278,8 @@ def test_stream_of_a_stub_fails_if_its_server_hangs(cluster: Cluster) -> None:
 def test_tries_leader_hint_first_and_all_servers_before_backoff() -> None:
     retry = RetryState(["a", "b", "c"], None)
     assert retry.on_failure("a", grpc_error("NOT_LEADER", "c"), 9) == NextAttempt("c", 0)
+
+    # The hint names a server that this round has already tried, so the untried one comes first.
     assert retry.on_failure("c", grpc_error("NOT_LEADER", "a"), 9) == NextAttempt("b", 0)
     assert retry.on_failure("b", grpc_error("NO_LEADER"), 9).delay_s > 0
     assert retry.on_failure("a", grpc_error("OVERLOADED", after_ms=2000), 9) == NextAttempt("a", 2)
@@ -274,6 +296,8 @@ def test_tries_leader_hint_first_and_all_servers_before_backoff() -> None:
 def test_only_committed_rejection_resolves_unknown_outcome(
     error: str, if_unsent: type[Exception], if_sent: type[Exception]
 ) -> None:
+    # `sent` says whether the first attempt reached a server. Of the second attempt's errors, only UNKNOWN_JOB
+    # shows that the first had no effect.
     for sent, expected in [(False, if_unsent), (True, if_sent)]:
         retry = RetryState(["a", "b"], "key")
         retry.on_failure("a", TransportError("connection lost", sent=sent), 9)

@@ -1,4 +1,9 @@
-"""Runs the jobs of `project/flows.py`."""
+"""Runs the jobs of `project/flows.py`.
+
+`berth_run(job, **params)` runs a job and returns its results by task name. In those jobs, `same` and
+`collect` return their argument, `times` multiplies it (by 2 unless told otherwise), and `invert` returns 1 /
+n. Repeated calls are named `times`, `times-2` and so on.
+"""
 
 import json
 import re
@@ -36,7 +41,7 @@ def test_arguments_keep_their_types(client: berth.Client) -> None:
         0.5,
         False,
         "b",
-        "2025-03-01/28",
+        "2025-03-01/28",  # The run's date, and the previous day (February 28).
         "${HOME}",
     ]
     assert client.result(run, "times") == [2, 6]
@@ -63,6 +68,8 @@ def test_large_results_pass_through_the_blob_store(berth_run: RunJob, client: be
 
 
 def test_conditions_select_a_block(berth_run: RunJob) -> None:
+    # The first block runs if `full` is set or 50 rows exceed `limit` (default 10). A skipped block yields
+    # None.
     assert berth_run(flows.conditions)["collect"] == ["bulkbulk", None]
     assert berth_run(flows.conditions, limit=50, full=True)["collect"] == ["bulkbulk", None]
     results = berth_run(flows.conditions, limit=50)
@@ -78,12 +85,15 @@ def test_branch_selects_tasks_by_name(berth_run: RunJob) -> None:
 
 
 def test_items_fail_and_are_skipped_on_their_own(berth_run: RunJob) -> None:
+    # The items are 2, 0, -1, 4 and 8: 0 fails, and -1 skips itself. Only inverses above 0.2 go on, as pairs
+    # of item and inverse, which `times` repeats.
     results = berth_run(flows.groups)
     assert results["each.invert"] == [0.5, 0.25, 0.125]
     assert results["collect"] == [(2, 0.5, 2, 0.5), (4, 0.25, 4, 0.25)]
 
 
 def test_nested_tasks_see_the_values_that_they_capture(berth_run: RunJob) -> None:
+    # Each task captures its own mark from a loop, and repeats it 0 + 1 + 2 times.
     results = berth_run(flows.nested, who="bo")
     assert (results["greet"], results["greet-2"]) == ("HELLO, BO!!!", "HELLO, BO???")
     with pytest.raises(berth.RunFailed, match="`amount` has another value on this node"):
@@ -93,6 +103,8 @@ def test_nested_tasks_see_the_values_that_they_capture(berth_run: RunJob) -> Non
 def test_functions_mix_with_other_tasks(berth_run: RunJob, client: berth.Client) -> None:
     client.apply(flows.child)
     results = berth_run(flows.steps)
+
+    # The shell task echoes "a b" and counts a file's 2 lines. The child job doubles `times(2)`, giving 8.
     assert (results["collect"], results["custom"]) == ("a b 2", "hello")
     assert client.result(next(client.runs("child")), "times") == 8
     assert results["labels.label"] == ["<1>", "<2>"]
@@ -103,6 +115,8 @@ def test_functions_mix_with_other_tasks(berth_run: RunJob, client: berth.Client)
 def test_failures_name_the_users_code(client: berth.Client) -> None:
     run = client.wait(client.start(flows.failures), check=False)
     log = "\n".join(line.text for line in client.logs(run, "invert"))
+
+    # Lines count from the decorator of `invert`: it logs 4 lines below, and calls `share` 7 lines below.
     invert, share = flows.invert.__wrapped__.__code__.co_firstlineno, shop.share.__code__.co_firstlineno
     assert log.startswith(f"INFO flows.py:{invert + 4} inverting 0\nTraceback")
     assert re.findall(r'File "(.*)", line (\d+)', log) == [
@@ -123,4 +137,6 @@ def test_task_reads_secrets_and_connections(berth_run: RunJob, cluster: Cluster)
         "connection set crm --tenant acme --kind pg --endpoint db:5433/crm --account ann",
         stdin=b"12345678",
     )
+
+    # The task reverses both secrets, because a result that contains a secret is rejected.
     assert berth_run(flows.credentials)["read"] == ["hgfedcba", "87654321", 5433]

@@ -41,6 +41,8 @@ def reader_env() -> Iterator[dict[str, str]]:
 
 
 def test_commands_print_the_documented_output(reader_env: dict[str, str]) -> None:
+    # A step is a `$ command` line and the output below it. All steps share one shell, and each is followed by
+    # a marker with its exit code, such as `@@0`, at which the transcript is split.
     steps = re.findall(r"^\$ (.*)\n((?:[^$].*\n)*)", "".join(blocks("console", GUIDE)), re.M)
     script = "".join(f"{command}\necho @@$?\n" for command, _ in steps)
     shell = ["timeout", str(2 * TIMEOUT_S), "bash", "-c", f"exec 2>&1\n{script}"]
@@ -48,6 +50,7 @@ def test_commands_print_the_documented_output(reader_env: dict[str, str]) -> Non
     results = re.findall(r"(.*?)@@(\d+)\n", transcript, re.S)
     assert len(results) == len(steps), transcript
 
+    # The documented lines must appear in order, and `…` matches any text.
     for (command, expected), (printed, code) in zip(steps, results, strict=True):
         assert code == (command.partition("# exit code ")[2] or "0"), f"{command}\n{printed}"
         parts = [part.strip() for part in re.split(r"[\n…]", expected) if part.strip()]
@@ -67,6 +70,7 @@ def test_extractor_omits_nothing_silently(tmp_path: Path) -> None:
     (tmp_path / "logo.png").touch()
     assert subprocess.run(command, capture_output=True).returncode == 1
 
+    # One file is not UTF-8. The other has 100,000 characters, which must be split into lines below 64 KiB.
     (tmp_path / "sub").mkdir()
     (tmp_path / "a.htm").write_text("café", "latin-1")
     (tmp_path / "sub/B.HTML").write_text("interface " * 10_000)

@@ -1,3 +1,8 @@
+"""The client's methods for tenants, tokens, secrets, jobs and nodes, against a real cluster.
+
+`operator` has all rights, through a server's Unix socket. `client` is a submitter of the tenant `acme`.
+"""
+
 import warnings
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta
@@ -18,6 +23,7 @@ def operator(cluster: Cluster) -> Iterator[berth.Client]:
 
 
 def test_amounts_are_written_as_in_a_spec() -> None:
+    # CPUs and GPUs are encoded in thousandths, and memory in bytes.
     amounts = encode_amounts({"cpu": "500m", "memory": "1.5Ki", "gpu": 0.1})
     assert amounts == {"cpu": 500, "memory": 1536, "gpu": 100}
     for amount in ["-1", "many", "1x", "512m"]:
@@ -34,6 +40,7 @@ def test_tenant_update_keeps_what_it_does_not_mention(operator: berth.Client) ->
     operator.apply_tenant("lab", limit={"cpu": 2})
     assert settings() == (0.5, {"cpu": 2, "memory": 1 << 30})
 
+    # A cleared weight returns to its default of 1.
     operator.apply_tenant("lab", limit={"cpu": 3}, clear=["weight"])
     assert settings() == (1, {"cpu": 3, "memory": 1 << 30})
 
@@ -61,6 +68,7 @@ def test_erases_a_subtree_and_releases_a_name(operator: berth.Client) -> None:
     assert (preview.tenants, preview.contents.secrets) == (["firm", "branch"], 1)
     assert operator.tenant("firm").id == preview.id
 
+    # The names of erased tenants stay reserved until an operator releases them.
     operator.erase_tenant("firm", subtree=True, id=preview.id)
     assert {"firm", "branch"} <= {erasure.name for erasure in operator.erasures() if erasure.name_reserved}
     with pytest.raises(berth.Conflict):
@@ -74,6 +82,8 @@ def test_erases_a_subtree_and_releases_a_name(operator: berth.Client) -> None:
     operator.apply_tenant("firm")
     with pytest.raises(berth.Error):
         operator.erase_tenant("firm", id=preview.id)
+
+    # The new tenant has its own ID, so the old preview could not erase it.
     assert operator.tenant("firm").id != preview.id
 
 
@@ -92,6 +102,7 @@ def test_preview_names_the_template_that_keeps_parameters(operator: berth.Client
         with pytest.warns(UserWarning, match="mall/report"):
             operator.preview_erasure("kiosk")
 
+    # No warning is due if the tenant has no parameters, or if the template is erased too or already deleted.
     with warnings.catch_warnings():
         warnings.simplefilter("error", UserWarning)
         operator.preview_erasure("stall")
@@ -158,6 +169,8 @@ def test_manages_a_job(client: berth.Client) -> None:
         job = berth.Job("managed", priority=priority, schedule={"cron": "0 0 29 2 *"})
         job.add("work", **fake())
         client.apply(job)
+
+    # A rollback registers the spec of version 1 as a new version, 3.
     assert client.rollback_job("managed", 1) == berth.Applied("acme/managed", 3, True)
 
     until = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
@@ -180,12 +193,16 @@ def test_drains_a_node(operator: berth.Client) -> None:
     finally:
         operator.undrain_node("node")
     [node] = (node for node in operator.nodes() if node.name == "node")
+
+    # The test cluster configures its agent with 16 cores.
     assert (node.state, node.draining, node.capacity["cpu"]) == ("ready", False, 16)
 
 
 def test_watches_yield_each_status_once(client: berth.Client, cluster: Cluster) -> None:
     job = berth.Job("watched", concurrency=1)
     job.add("gate", approval={"message": "Go?"})
+
+    # The first run waits for an approval, and `concurrency=1` keeps the second waiting behind it.
     first, second = client.start(job), client.start(job)
 
     with berth.Client(cluster.leader_first(), token=cluster.token) as watcher:

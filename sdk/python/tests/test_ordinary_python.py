@@ -34,7 +34,7 @@ class Project:
             if not (links / spec.name).exists():
                 (links / spec.name).symlink_to(Path(str(spec.origin)).parent)
 
-        env |= {"PATH": os.environ["PATH"], "PYTHONPATH": str(links)}
+        env |= {"PATH": os.environ["PATH"], "PYTHONPATH": str(links)}  # Exposes only the linked packages.
         command = [self.python, *map(str, arguments)]
         return subprocess.run(command, cwd=self.root, env=env, capture_output=True, text=True, timeout=120)
 
@@ -190,7 +190,7 @@ def test_fields_map_to_their_source(project: Project, source: str, pointer: str,
     "field", ["container='a'", "env={'A': {1}}", "files=[]", "serializer='x'", "retry={'on': [OSError()]}"]
 )
 def test_values_that_no_spec_can_hold_name_their_line(project: Project, field: str) -> None:
-    assert project.export(flow(task=f"\n{field}")).startswith(f"{FILE}:3: ")
+    assert project.export(flow(task=f"\n{field}")).startswith(f"{FILE}:3: ")  # Just below `@berth.task(`.
 
 
 def test_client_names_the_line_of_a_violation() -> None:
@@ -214,6 +214,9 @@ def test_retry_accepts_classes(project: Project, raised: str, is_retried: bool, 
     fields = {"job": f"defaults=dict({field})"} if is_default else {"task": field}
     code = project.run(flow(f"raise {raised}", **fields)).returncode
 
+    # A spec cannot name classes, so the SDK maps them to exit codes. `ConnectionResetError` and
+    # `BrokenPipeError` are both subclasses of `ConnectionError`, but `not_on` wins. `OSError` is only its
+    # base class.
     retry = (project.spec["defaults"] if is_default else project.spec["tasks"][0])["retry"]
     assert code and "timed_out" in retry["on"]
     assert (code in retry["on"] and code not in retry["not_on"]) == is_retried

@@ -1,4 +1,8 @@
-"""Resolves as a client and installs as a node, without a cluster."""
+"""Resolves as a client and installs as a node, without a cluster.
+
+Pins are the exact packages to which a project's dependencies resolve. `project(name, *dependencies)` is a
+pyproject.toml, and `add_wheel(directory, version, python)` publishes a release of the package `greeting`.
+"""
 
 import subprocess
 import zipfile
@@ -11,6 +15,7 @@ from test_dependencies import BACKEND, POETRY_LOCK, add_wheel, project, wheel_se
 
 from berth._dependencies import Declaration, DependencyError, Uv, install, pin
 
+# Marks the imported fixture as used.
 __all__ = ["wheel_server"]
 
 WORKSPACE = {
@@ -29,6 +34,8 @@ def resolve(root: Path, **fields: Any) -> str:
 
 def installed(root: Path, pins: str) -> str:
     """Installs pins, and returns the version of `greeting`."""
+
+    # Each call adds an entry to `root`, so the count gives a new name.
     venv = root / f".venv{len(list(root.iterdir()))}"
     install(root, pins, venv, Uv(), editable=True)
     code = "import greeting; print(greeting.VERSION, end='')"
@@ -81,8 +88,12 @@ def test_node_installs_only_the_package_that_was_pinned(
     add_wheel(wheels, "1")
     root = write(tmp_path / "p", {"a.py": ""} | files)
     pins = resolve(root, script="a.py")
+
+    # A later release is ignored, and the script's unrelated settings stay out of the pins.
     add_wheel(wheels, "2")
     assert "private" not in pins and installed(root, pins) == "1"
+
+    # Replace release 1 with other content. The node refuses it until the client has pinned it again.
     add_wheel(wheels, "1", ">=3.1")
     with pytest.raises(DependencyError, match="another package than was pinned"):
         installed(root, pins)

@@ -1,4 +1,9 @@
-"""Function tasks that are forked from a preloader."""
+"""Function tasks that are forked from a preloader.
+
+A preloader imports libraries once, and forks each task. The job below detects that by comparing two tasks:
+forks of one process have the same `hash("seed")` and `id(numpy)`, but must still draw different random
+numbers.
+"""
 
 import os
 import subprocess
@@ -72,6 +77,7 @@ def test_modules_of_the_project_are_rejected(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
+    # The source of `etl/__init__.py`, that of `etl/flows.py`, and the libraries to preload.
     ("package", "module", "expected"),
     [
         ("", "'Text.'\nimport os, berth\nimport pandas as pd\nfrom numpy import e", ["numpy", "pandas"]),
@@ -94,6 +100,9 @@ def test_hint_names_the_largest_installed_package(
 ) -> None:
     for name, root in [("small", "venv"), ("large", "venv"), ("own", "files")]:
         monkeypatch.setitem(sys.modules, name, SimpleNamespace(__file__=f"/berth/{root}/{name}/__init__.py"))
+
+    # The arguments are the imported modules and the seconds that they took. `own` has the most modules in the
+    # second call, but belongs to the project, which cannot be preloaded.
     _suggest_preload({"own"}, 1)
     assert not capsys.readouterr().err
     _suggest_preload({"small", "large", "large.a", "own", "own.a", "own.b"}, 1)

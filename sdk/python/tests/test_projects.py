@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from cluster import ROOT, Cluster, write
 
+# The expected price is 100 + 20 (TAX, from another module) + 2 (an uploaded file) + 1 (the task's own file).
 JOB = """
 import berth, dataclasses, pathlib
 
@@ -35,6 +36,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize(
+    # The job's file, the module from which it imports TAX, further files, and Python's argument to run it.
     ("file", "module", "others", "script"),
     [
         ("my-flows.py", "tax", ["tax.py"], "my-flows.py"),
@@ -103,6 +105,7 @@ def test_version_is_that_of_the_workspace() -> None:
     ],
 )
 def test_unguarded_write_is_rejected_before_connecting(tmp_path: Path, call: str) -> None:
+    # The CLI imports a file to find its jobs, which must not change the cluster. Nothing listens on port 1.
     script = tmp_path / "unguarded.py"
     script.write_text(f"import berth\nberth.Client('127.0.0.1:1', timeout=1).{call}\n")
     (tmp_path / "request.json").write_text(json.dumps({"file": str(script)}))

@@ -1,4 +1,7 @@
-"""A task that has succeeded has a result, which is complete and free of its secrets."""
+"""A task that has succeeded has a result, which is complete and free of its secrets.
+
+The jobs are in `project/results.py`.
+"""
 
 from collections import defaultdict
 from datetime import date
@@ -26,6 +29,7 @@ def logs(client: berth.Client, run: berth.Run | str) -> str:
 
 @pytest.mark.parametrize("how", ["_exit", "overwrite", "exec", "exit"])
 def test_exit_without_a_result_fails_the_task(client: berth.Client, how: str) -> None:
+    # The job squares 1, 2 and 3 in three tasks. The second exits with code 0, in the way that `how` names.
     run = client.wait(client.start(results.exits, {"how": how}), check=False)
     assert run.status == "failed"
     (step, _) = run.view.steps
@@ -39,6 +43,7 @@ def test_forked_child_and_unread_exit_are_no_failures(client: berth.Client) -> N
 
 
 def test_stop_signal_runs_finally(client: berth.Client) -> None:
+    # The task times out after 2 s. The stop must run its `finally` block, but not its `except Exception`.
     run = client.wait(client.start(results.stopped), check=False, timeout=50)
     lines = logs(client, run).splitlines()
     assert run.status == "failed" and "cleanup" in lines and "caught" not in lines
@@ -69,6 +74,7 @@ def test_secret_is_found_in_binary_formats(tmp_path: Path, monkeypatch: pytest.M
         tables = [pd.DataFrame({"a": rows}), pl.DataFrame({"a": rows}), pl.DataFrame({"a": rows}).to_arrow()]
         return [*tables, np.array(rows), bytearray(text.encode()), defaultdict(int, a=text), Path(text)]
 
+    # The encoder reads the secret `a` from `secret.0`. `True` allows pickling.
     for leaking, harmless in zip(values(SECRET), values("something else"), strict=True):
         CheckingEncoder(str(tmp_path), ["a"], True).checked_line(harmless)
         with pytest.raises(CodecError, match="contains `a`"):
@@ -77,6 +83,8 @@ def test_secret_is_found_in_binary_formats(tmp_path: Path, monkeypatch: pytest.M
 
 def test_registered_and_pickled_types(client: berth.Client) -> None:
     run = client.run(results.types)
+
+    # 5 cents are doubled twice. `missing` reads an absent key, which gives 0 only in a real `defaultdict`.
     assert client.result(run, "double-2").cents == 20
     assert client.result(run, "missing") == [0]
     with pytest.raises(berth.Invalid, match="allow_pickle"):
@@ -87,6 +95,8 @@ def test_registered_and_pickled_types(client: berth.Client) -> None:
 def test_optional_and_json_parameters(client: berth.Client) -> None:
     run = client.run(results.optional, {"config": {"rows": [1, None]}})
     assert client.result(run, "echo") == ([1, None], None, None, None)
+
+    # The second task runs only if `region` is given.
     assert [step.skipped for step in run.view.steps] == [0, 1]
     given = {"config": {"rows": "${a}"}, "region": "eu", "limit": 0, "day": date(2026, 1, 2)}
     run = client.run(results.optional, given)

@@ -1,4 +1,8 @@
-"""Tests retries and resumed streams against scripted responses."""
+"""Tests retries and resumed streams against scripted responses.
+
+Each list passed to `script` is what one request receives. In a watch, `snapshot(run, index)` shows an active
+run at a log index, a mark completes a series of snapshots, and a gap says that events were lost.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -53,6 +57,8 @@ def snapshot(run: str, index: int) -> runs_pb2.WatchRunsReply:
 
 @pytest.mark.parametrize("has_gap", [True, False])
 def test_watch_reports_runs_that_ended_in_an_outage(monkeypatch: pytest.MonkeyPatch, has_gap: bool) -> None:
+    # Three runs are active before the connection is lost, and only one of them afterwards. The client must
+    # look up the other two (the third and fourth requests), and yield the failed one as its fourth item.
     before = [snapshot(run, 1) for run in ("active", "deleted", "failed")]
     after = [snapshot("active", 2), change(mark={"as_of": {"index": 2}}), snapshot("later", 3)]
     if has_gap:
@@ -86,6 +92,8 @@ def test_key_of_a_request_is_never_offered_as_an_argument(monkeypatch: pytest.Mo
 
 
 def test_rotation_is_retried_only_until_it_is_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The first attempt was never sent, so a second follows. That one may have rotated the key, so no third
+    # does.
     requests = script(monkeypatch, [TransportError("connection refused", sent=False)], [LOST])
     with pytest.raises(berth.OutcomeUnknown):
         connect().call(stubs.Keys.RotateAuthority, keys_pb2.RotateAuthorityRequest())

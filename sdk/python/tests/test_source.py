@@ -1,4 +1,12 @@
-"""Code that would mean something else in a job function than its author expects."""
+"""Code that would mean something else in a job function than its author expects.
+
+A job function runs when the job is recorded, so a time, random number or environment variable that it reads
+is frozen into the spec. The fixture `load(body, top, head)` writes and imports `frozen.py`, and returns its
+job. Within that file, `load` is a task.
+
+The expected line numbers follow from the file's layout: `HEAD` has lines 1 to 8, and `top` starts at line 9.
+If `top` is empty, the decorator and signature in `head` are lines 10 and 11, and `body` starts at line 12.
+"""
 
 import importlib
 import sys
@@ -79,6 +87,7 @@ def test_warns_of_frozen_values(load: Load, body: str, top: str, place: str, rem
 
 
 @pytest.mark.parametrize(
+    # `count` is the number of warnings. Only the factory's second argument reaches a task.
     ("call", "count"),
     [
         ("make(1, getenv('A'))", 1),

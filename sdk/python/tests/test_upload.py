@@ -1,3 +1,5 @@
+"""Uploading a directory with a job, whose tasks find it at `${spec.dir}`."""
+
 import hashlib
 import os
 from pathlib import Path
@@ -21,6 +23,7 @@ def test_multipart_upload_reaches_task(client: berth.Client, tmp_path: Path) -> 
     job.add("list", exec={"command": ["${spec.dir}/list"]})
     (tmp_path / "job.json").write_text(job.text)
 
+    # The script prints its directory, a listing and a checksum. `.git` and the `.env` files are left out.
     assert [line.text for line in client.logs(client.run(job))] == [
         "/berth/files",
         "data empty job.json list",
@@ -44,11 +47,14 @@ def test_rejects_directory_that_cannot_be_uploaded(client: berth.Client, tmp_pat
         client.apply(job)
     (directory / "up").unlink()
     (directory / "large").touch()
+
+    # A sparse file of 2 GiB.
     os.truncate(directory / "large", 2 << 30)
     with pytest.raises(berth.Invalid, match="exceeds the limit of 1024 MiB; its largest file is large"):
         client.apply(job)
 
 
 def test_name_matches_the_rust_sdk() -> None:
+    # The name is the tenant and a digest. These paths sort differently by bytes than by components.
     upload = Upload(None, dict.fromkeys(["é", "a/b", "a.py", "a b"], "x"))
     assert upload.name("t") == "t.3e783a1755a6707ae0177872089a7199ee9e779a632812d45a7ac32e7a942b36"

@@ -1,4 +1,7 @@
-"""Every value either arrives unchanged or is rejected."""
+"""Every value either arrives unchanged or is rejected.
+
+`passed(value, directory)` encodes and decodes a value, as happens between two tasks.
+"""
 
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass
@@ -27,6 +30,7 @@ class Doubled:
     value: int
 
     def __post_init__(self) -> None:
+        # A decoder that called the constructor would double the value again.
         self.value *= 2
 
 
@@ -49,6 +53,7 @@ def passed(value: object, directory: Path) -> Any:
     return archive.read(path)
 
 
+# These days span the start of daylight saving time.
 TIMES = pd.date_range("2026-03-28", periods=3, tz="Europe/Berlin", name="at")
 FRAME = pd.DataFrame(
     {
@@ -76,10 +81,12 @@ FRAME = pd.DataFrame(
 @pytest.mark.parametrize(
     "value",
     [
+        # Strings that could be mistaken for JSON, for a blob reference or for several lines.
         *("", "de", "a b ", "true", "NaN", "1", "blob:00", "a\nb", "a\u2028b", "\ud800\0", None, True),
         [10**30, -0.0, float("nan"), float("-inf"), 1j, Decimal("1.10"), b"\xff", bytes(5000)],
         [{"$date": "x"}, {1: (2,), (3,): {4}}, OrderedDict(a=1), Counter("aab"), range(3), frozenset()],
         [date.max, time(1, tzinfo=UTC), timedelta(-1, 2, 3), datetime.min, UUID(int=1), Path("/a")],
+        # This local time occurs twice, and `fold=1` selects the second.
         datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
         [Doubled(1), Point(1), HTTPStatus.OK, Model(day=date.min)],
         [np.float32(0.1), np.int64(1), np.uint8(1), np.True_, np.datetime64("2026-01"), np.array(1)],
@@ -109,7 +116,7 @@ def test_frame_is_unchanged(frame: Any, tmp_path: Path) -> None:
         restored, frame, check_exact=True, check_index_type=True, check_column_type=True
     )
     assert repr(restored.to_numpy().tolist()) == repr(frame.to_numpy().tolist())
-    # Arrow's buffers are read-only.
+    # The frame must be writable, which it would not be if it still used Arrow's read-only buffers.
     restored.iloc[:1] = restored.iloc[:1].copy()
 
 
@@ -135,6 +142,8 @@ def test_decoding_runs_no_code_that_a_result_names(
 ) -> None:
     with pytest.raises(CodecError):
         Decoder().decode({"$enum": [*name, "id"]})
+
+    # Importing the module `this` would have printed the Zen of Python.
     assert capfd.readouterr().out == ""
 
 

@@ -1,4 +1,10 @@
-"""What is uploaded, and what becomes of the files that tasks write next to it."""
+"""What is uploaded, and what becomes of the files that tasks write next to it.
+
+Each task has its own copy of the uploaded project, so later tasks do not see what it writes there, and Berth
+warns about such files. `job(name, body, calls)` is a job file whose task `work` runs `body`.
+`cluster.check(directory, line, *texts)` runs a command line, which must print each text, and must succeed
+unless `succeeds=False`.
+"""
 
 import random
 import subprocess
@@ -113,6 +119,8 @@ def test_ignored_files_stay_behind(cluster: Cluster, client: berth.Client, tmp_p
     )
     (tmp_path / "data").symlink_to("/usr")
     (tmp_path / ".#flows.py").symlink_to("ann@laptop.1234")
+
+    # The four files are the three below and `.berthignore`, which the task omits from its listing.
     cluster.check(tmp_path, RUN, ": 4 files, ", "note: .env stays on this machine")
     seen = set(client.result(next(client.runs("ignored")), "work"))
     assert {path for path in seen if "pycache" not in path} == {".gitignore", "flows.py", "seed.log"}
@@ -152,6 +160,9 @@ def test_cli_and_sdk_select_what_git_would_track(
         "*",
         "*/",
     ]
+
+    # The project is `p`. Each level gets three patterns, each negated with a chance of one in three. The top
+    # level never gets the last two patterns, which would ignore `p` itself.
     files = {f"p/{path}": path for path in paths}
     for directory in ["", "p/", "p/x/"]:
         lines = (
@@ -161,9 +172,12 @@ def test_cli_and_sdk_select_what_git_would_track(
         files[f"{directory}.gitignore"] = "\n".join(lines)
     project = repository(tmp_path, files) / "p"
     subprocess.run(["git", "add", "-f", choose.choice(sorted(paths))], cwd=project, check=True)
+
+    # Git is the reference for the SDK's selection.
     listed = cluster.check(project, "git ls-files --cached --others --exclude-standard").splitlines()
     assert sorted(map(str, Selection(project))) == sorted(listed)
 
+    # The CLI reports "unchanged" only if it selects the same files as the SDK.
     spec = berth.Job(f"selected-{seed}", upload=project)
     spec.add("work", exec={"command": ["true"]})
     client.apply(spec)
@@ -177,6 +191,9 @@ def test_links_and_wildcards_upload_nothing_private(
     files = dict.fromkeys(["shared", "untracked", "p/a", "p/key", "p/w/.env", "p/w/b"], "")
     project = repository(tmp_path, files | {".gitignore": "key", ".berthignore": "!p/w/*\n!named"}) / "p"
     cluster.check(tmp_path, "git add shared")
+
+    # A link is uploaded only if its target is uploaded (w/0) or tracked by Git (w/1). Other links and `.env`
+    # files must be named in `.berthignore`, as `named` is; a wildcard is not enough.
     for number, target in enumerate(
         ["../a", "../../shared", "../../untracked", "../key", ".env", "/etc/passwd"]
     ):

@@ -19,6 +19,8 @@ fn main() -> io::Result<()> {
     thread::spawn(move || server.incoming().flatten().for_each(|stream| drop(respond(stream))));
     notify("READY=1")?;
     notify(r#"{"metrics": {"orders_accepted_by_the_shop_total": 7}}"#)?;
+
+    // While sick, close the TCP port and stop the watchdog messages. `respond` fails the HTTP check.
     let mut port = None;
     let mut leaked = Vec::new();
     loop {
@@ -49,6 +51,7 @@ fn listen(variable: &str) -> io::Result<TcpListener> {
     TcpListener::bind(format!("0.0.0.0:{}", env::var(variable).unwrap()))
 }
 
+/// Sends a message in the protocol of `sd_notify(3)`.
 fn notify(message: &str) -> io::Result<usize> {
     UnixDatagram::unbound()?.send_to(message.as_bytes(), env::var("NOTIFY_SOCKET").unwrap())
 }

@@ -1,4 +1,9 @@
 //! A cluster with a standby site.
+//!
+//! Standbys are servers at a second site that replicate the log without voting. This file has the workload
+//! that their tests share. `sites.json(n, line)` runs a CLI command on server `n`.
+//!
+//! `specs::shell` builds a job from its name, number of tasks, CPU per task and script.
 
 mod credentials;
 mod promotion;
@@ -26,6 +31,8 @@ async fn start_work(sites: &Sites, tasks: u32) -> Result<()> {
         fs::set_permissions(work.join(file), fs::Permissions::from_mode(0o666))?;
     }
     let work = work.display();
+
+    // Each site has a node of one CPU, which fits one long task (600m) and one scheduled task (300m).
     let script = format!("cd {work}; echo >> starts; until [ -e done ]; do sleep 1; done");
     fs::write(dir.join("long.yaml"), berth_spec::to_yaml(&specs::shell("long", 2, "600m", &script)?))?;
     let mut tick = specs::shell(

@@ -72,6 +72,7 @@ mod tests {
 
     #[test]
     fn counts_must_match_in_both_directions() {
+        // The tolerance is 2 for a count of 100, and the absolute 0.1 for a count of 0.
         assert!(matches(&[("a", 100.0), ("b", 0.0)], &[("a", 101.9), ("b", 0.05)]));
         assert!(!matches(&[("a", 100.0)], &[("a", 102.1)]));
         assert!(!matches(&[("a", 100.0)], &[("a", 97.9)]));

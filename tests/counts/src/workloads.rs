@@ -1,4 +1,7 @@
 //! Deterministic workloads for the hot paths of the scheduler. None uses a clock, a thread or I/O.
+//!
+//! Their allocations and instructions are counted and compared with a committed table, to catch regressions.
+//! Each `prepare` function does the setup, and returns a closure with the work to measure.
 
 use std::any::Any;
 
@@ -64,6 +67,7 @@ fn replay(tasks_per_job: u32) -> Result<Work> {
     Ok(Box::new(move || {
         let mut state = initial.clone();
         for batch in log.chunks(COMMANDS_PER_VIEW) {
+            // Stands for a published view. While it shares the state's data, changes have to copy that data.
             let _view = state.clone();
             for (entry, data) in batch {
                 apply(&mut state, *entry, Envelope::decode(data)?);
@@ -153,6 +157,8 @@ struct Cluster {
 impl Cluster {
     fn new() -> Result<Cluster> {
         let mut cluster = Cluster { state: State::new(), log: Log::new() };
+
+        // Allow the state 1 TiB, so that its size limit rejects nothing.
         cluster.execute(Origin::Client, Command::SetStateMemory { bytes: 1 << 40 })?;
         let tenants = (0..TENANTS).map(|tenant| TenantInTree::new(&format!("tenant-{tenant}"))).collect();
         cluster.execute(Origin::Client, Command::replace_tenants(tenants, false))?;
@@ -209,6 +215,7 @@ impl Cluster {
             feature_level: level::MAX_SUPPORTED,
             cluster_epoch: self.state.tables().header.cluster_epoch,
             term: entry.term,
+            // An arbitrary date in 2023, plus a millisecond per entry.
             time: Timestamp(1_700_000_000_000 + entry.index),
             request: if let Command::Submit(submit) = &command { submit.start } else { None },
             actor: "ann".to_owned(),

@@ -1,4 +1,7 @@
 //! Hostile tar archives, and a check that unpacking one has changed nothing outside its destination.
+//!
+//! The targets are a directory `outside` and its file `canary`. Names with `.wh.` are the whiteouts of OCI
+//! image layers: `.wh.NAME` deletes `NAME`, and `.wh..wh..opq` empties its directory.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -24,6 +27,7 @@ const NAMES: [&str; 12] = [
     "../outside/canary",
 ];
 
+/// The common types are repeated to make them more likely.
 const TYPES: [EntryType; 12] = [
     EntryType::Regular,
     EntryType::Regular,
@@ -61,6 +65,7 @@ impl Outside {
 
     /// Returns an archive whose names and links lead to this directory, and whose numbers may be extreme.
     pub fn attack(&self, fuzzer: &mut Fuzzer) -> Vec<u8> {
+        // A tar archive consists of 512-byte blocks, and ends with two blocks of zeros.
         let mut archive = Vec::new();
         for _ in 0..=fuzzer.below(5) {
             let kind = TYPES[fuzzer.below(TYPES.len())];
@@ -96,6 +101,7 @@ impl Outside {
         header
     }
 
+    /// Returns one of `NAMES`, or the canary's absolute path.
     fn name(&self, fuzzer: &mut Fuzzer) -> String {
         let name = NAMES.get(fuzzer.below(NAMES.len() + 1));
         name.map_or_else(|| self.dir.join("canary").display().to_string(), |name| (*name).to_owned())
@@ -114,6 +120,8 @@ fn pax_record(fuzzer: &mut Fuzzer) -> String {
     format!("{}{rest}", rest.len() + 2)
 }
 
+/// Summarizes what an escape could change: the number of entries, the modes, and the canary's links and
+/// content.
 fn describe(dir: &Path) -> io::Result<String> {
     let canary = dir.join("canary");
     let own = fs::symlink_metadata(dir)?;

@@ -37,6 +37,7 @@ const BOUNDARIES: [u64; 20] = [
     65_535,
     100_000,
     1_000_000,
+    // In milliseconds: an hour, a day, a week, 366 days, and the latest time that a spec can name.
     3_600_000,
     86_400_000,
     604_800_000,
@@ -190,6 +191,8 @@ impl Fuzzer {
         let is_number = self.one_in(2);
         let belongs = |c: char| if is_number { c.is_ascii_digit() } else { c.is_ascii_alphanumeric() };
         let Some((at, _)) = self.pick(text.match_indices(belongs)) else { return };
+
+        // Extend the chosen character to the whole word or number.
         let start = text[..at].trim_end_matches(belongs).len();
         let end = text.len() - text[at..].trim_start_matches(belongs).len();
         let replacement = if is_number { self.number().to_string() } else { self.text() };

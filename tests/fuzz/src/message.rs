@@ -25,6 +25,8 @@ pub fn generate(fuzzer: &mut Fuzzer, descriptor: &MessageDescriptor, hints: &Hin
 /// Changes one field, at any depth.
 pub fn mutate(fuzzer: &mut Fuzzer, message: &mut DynamicMessage) {
     let hints = Hints::new();
+
+    // Counts down to the chosen field. It then wraps around, so no later field matches.
     let mut chosen = fuzzer.below(count_fields(message));
     visit_fields(message, &mut |message, field| {
         if chosen == 0 {
@@ -87,6 +89,7 @@ impl Generator<'_> {
         message
     }
 
+    /// Clears the field, adds an item to its list, changes a value in its map, or replaces it.
     fn change(&mut self, message: &mut DynamicMessage, field: &FieldDescriptor) {
         if self.fuzzer.one_in(8) {
             return message.clear_field(field);
@@ -100,6 +103,7 @@ impl Generator<'_> {
                 message.set_field(field, Value::List(items));
             }
             Value::Map(entries) if !entries.is_empty() => {
+                // Sort the keys, because a hash map's order would keep a seed from being replayed.
                 let mut keys = Vec::from_iter(entries.keys().cloned());
                 keys.sort();
                 let changed = self.fuzzer.pick(keys).zip(map_fields(field));
@@ -136,6 +140,7 @@ impl Generator<'_> {
             Kind::String => Value::String(fuzzer.text()),
             Kind::Bytes => Value::Bytes(fuzzer.text().into()),
             Kind::Enum(descriptor) => {
+                // `i32::MAX` stands for a value that the enum does not define.
                 let numbers = descriptor.values().map(|value| value.number()).chain([i32::MAX]);
                 Value::EnumNumber(fuzzer.pick(numbers).unwrap_or_default())
             }

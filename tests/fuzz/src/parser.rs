@@ -1,4 +1,8 @@
 //! Checks that no text makes a parser panic or overflow its stack (`docs/reference/parsers.md`).
+//!
+//! Recursive parsers overflow on deep nesting such as `[[[1]]]`. Limiting each construct separately is not
+//! enough: in TOML, 70 nested tables whose keys have 70 parts each, like `{a.a.a={a.a.a=1}}`, are 4,900
+//! levels deep. `LEVELS` generates the first kind of text, and `PRODUCTS` the second.
 
 use std::ops::Range;
 use std::{panic, thread};

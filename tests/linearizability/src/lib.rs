@@ -2,6 +2,10 @@
 //!
 //! The search is just-in-time linearization (Lowe, "Testing for linearizability", 2017): it follows the calls and
 //! returns in time order, and keeps every configuration that explains them so far. The model shares no code with Berth.
+//!
+//! A history is linearizable if each operation can be given one instant between its call and its return, such
+//! that a single lock would produce the recorded results. For example, if an acquisition lasts from time 1 to
+//! 4, a read from 2 to 5 may find the lock free, but a read from 5 to 6 may not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +64,9 @@ pub struct Key {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct Configuration {
     key: Key,
+    /// The sessions that have ended.
     ended: BTreeSet<u64>,
+    /// The indexes of the operations that have taken effect but not yet returned.
     linearized: BTreeSet<usize>,
 }
 
@@ -175,6 +181,7 @@ fn linearize(
     let mut results = BTreeSet::new();
     let mut stack: Vec<Configuration> = from.iter().cloned().collect();
     while let Some(mut configuration) = stack.pop() {
+        // Stop once the returning operation has taken effect. The other open ones can still do so later.
         if configuration.linearized.remove(&returning) {
             results.insert(configuration);
             continue;
@@ -195,6 +202,7 @@ mod tests {
     use super::Outcome::{Applied, InvalidSession, Refused, Unknown};
     use super::*;
 
+    /// Checks a history of `(called, returned, action)`.
     fn is_linearizable(history: &[(u64, u64, Action)]) -> bool {
         let operations =
             history.iter().map(|&(called, returned, action)| Operation { called, returned, action });
@@ -227,6 +235,7 @@ mod tests {
 
     #[test]
     fn session_must_not_end_early() {
+        // Each action implies that session 1 has ended, which is possible only from time 4 on.
         let held = (0, 1, acquire(1, Applied));
         for action in
             [acquire(2, Applied), acquire(1, InvalidSession), Action::Renew { session: 1, is_valid: false }]
@@ -234,6 +243,8 @@ mod tests {
             assert!(is_linearizable(&[held, (2, 5, action), (4, 9, END)]));
             assert!(!is_linearizable(&[held, (2, 3, action), (4, 9, END)]));
         }
+
+        // The session was known to have ended at 3, before it was allowed to.
         assert!(!is_linearizable(&[(4, 3, END)]));
     }
 }

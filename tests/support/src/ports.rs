@@ -65,6 +65,8 @@ mod tests {
     fn independent_reservations_never_share_a_port() {
         let mut one = Reservations::new();
         let mut other = Reservations::new();
+
+        // 250 ports take each reservation through at least three blocks.
         let ports: BTreeSet<u16> = (0..250).flat_map(|_| [one.next_port(), other.next_port()]).collect();
         assert_eq!(ports.len(), 500);
     }

@@ -1,4 +1,7 @@
 //! The standard algorithms, in their plain forms and with best-fit node selection. They share no code with Berth.
+//!
+//! They are the baselines with which Berth's schedule for a workload is compared. `run` jumps from one
+//! arrival or completion to the next, and lets the algorithm start queued jobs at each.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +87,8 @@ impl Cluster<'_> {
         self.start_in_order();
         let Some((_, &first)) = self.queue.first_key_value() else { return };
 
-        // The shadow time is when the first job will fit.
+        // The shadow time is when the first queued job will fit. Find it by releasing the running jobs in the
+        // order of their estimated ends, including all that end at that same time.
         self.running.sort_by_key(|running| running.start_s + estimate_s(running.job));
         let mut shadow_s = self.now_s;
         let mut free_then = self.free.clone();
@@ -97,6 +101,7 @@ impl Cluster<'_> {
             release(&mut free_then, running.job, &running.nodes);
         }
 
+        // A later job may start if it ends by the shadow time, or uses only what the first job will not need.
         for (index, job) in self.queue.clone().into_iter().skip(1) {
             let Some(nodes) = best_fit(&self.free, job) else { continue };
             if self.now_s + estimate_s(job) <= shadow_s {
@@ -117,6 +122,7 @@ impl Cluster<'_> {
                 return Some(nodes);
             }
 
+            // These nodes would delay `first`, so try again without them.
             release(free_then, job, &nodes);
             for node in nodes {
                 usable[node] = Amounts::default();
@@ -124,6 +130,7 @@ impl Cluster<'_> {
         }
     }
 
+    /// Keeps starting the oldest job that fits among those whose tenants have the lowest dominant share.
     fn start_by_share(&mut self) {
         let capacity = self.workload.capacity();
         while let Some((&index, job)) = self
@@ -137,6 +144,7 @@ impl Cluster<'_> {
         }
     }
 
+    /// Returns the largest fraction of any one resource that the tenant uses, in parts per million.
     fn dominant_share_ppm(&self, tenant: &str, capacity: Amounts) -> u128 {
         let shares = capacity.into_iter().enumerate().filter_map(|(resource, total)| {
             let own = self.running.iter().map(|running| running.job).filter(|job| job.tenant == tenant);

@@ -1,4 +1,7 @@
 //! Drives the real state machine and planner as a leader would. Tasks start and stop instantly.
+//!
+//! The replay jumps from one arrival or completion to the next in virtual time, and plays the agents' part
+//! too. It returns when each job started, for comparison with the standard algorithms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,6 +75,7 @@ pub(crate) fn run(workload: &Workload, has_guarantees: bool) -> Result<Schedule>
 
 impl Replay<'_> {
     fn create_cluster(&mut self, has_guarantees: bool) -> Result<()> {
+        // Allow the state 1 TiB, so that its size limit rejects nothing.
         self.apply(Command::SetStateMemory { bytes: 1 << 40 })?;
         for (number, capacity) in self.workload.nodes.iter().enumerate() {
             let mut node = test_node(&format!("n{number}"));
@@ -145,6 +149,8 @@ impl Replay<'_> {
         }
     }
 
+    /// Reports an attempt's end as its agent would. The time that a preempted attempt has run counts as lost
+    /// work.
     fn end(&mut self, attempt: AttemptHandle, reason: EndReason) -> Result<()> {
         let job = &self.workload.jobs[self.job_of(attempt)];
         let placed = self.state.attempt(attempt).placed;
@@ -177,6 +183,7 @@ impl Replay<'_> {
         Ok(())
     }
 
+    /// Applies a command, and schedules the end of each attempt that it places.
     fn apply(&mut self, command: Command) -> Result<Reply> {
         let now = self.now();
         let applied = simulate(&mut self.state, command, now);

@@ -77,6 +77,8 @@ pub(crate) fn utilization_percent(
     100.0 * work as f64 / (workload.capacity()[workload.measured] * (until_s - from_s)) as f64
 }
 
+/// Returns the mean of (wait + duration) / duration, where 1 is ideal. The divisor has a lower bound, so that
+/// very short jobs do not dominate.
 pub(crate) fn bounded_slowdown(workload: &Workload, schedule: &Schedule) -> f64 {
     let slowdowns = workload.jobs.iter().zip(&schedule.starts_s).map(|(job, start_s)| {
         let response_s = start_s - job.arrival_s + job.duration_s;

@@ -68,6 +68,8 @@ impl Workload {
     /// Stretches or compresses the arrivals so that the jobs request 80% of the measured resource.
     fn normalize_load(&mut self) {
         let work: u64 = self.jobs.iter().map(|job| self.size_of(job) * job.duration_s).sum();
+
+        // The time that all of the work would take on 4/5 of the cluster.
         let period_s = work / (self.capacity()[self.measured] * 4 / 5);
         let first_s = self.jobs.iter().map(|job| job.arrival_s).min().unwrap_or(0);
         let last_s = self.jobs.iter().map(|job| job.arrival_s).max().unwrap_or(0);
@@ -80,6 +82,7 @@ impl Workload {
 impl Job {
     /// Returns how many of the job's tasks fit in the free resources of one node.
     pub(crate) fn tasks_in(&self, free: &Amounts) -> u64 {
+        // The scarcest resource decides. `checked_div` skips the resources that the job does not request.
         let counts = free.iter().zip(self.request).filter_map(|(free, request)| free.checked_div(request));
         counts.fold(self.tasks.into(), u64::min)
     }

@@ -132,11 +132,15 @@ impl History {
         steps.retain(|step| !self.is_current(&self.read(step)));
         steps.sort_by_cached_key(|step| {
             let record = self.read(step);
+
+            // `false` and `None` sort first: failed steps, and then those that have never passed.
             (record.latest != Some(Outcome::Failed), record.pass.map(|pass| pass.ended_unix_seconds))
         });
         steps
     }
 
+    /// Returns whether the step has passed on this very checkout without avoidable skips, and has not failed
+    /// since.
     fn is_current(&self, record: &Record) -> bool {
         record.latest != Some(Outcome::Failed)
             && record
@@ -195,6 +199,8 @@ fn read_commit() -> String {
         for path in untracked.split_terminator('\0') {
             (path, fs::read(workspace::root().join(path)).ok()).hash(&mut hasher);
         }
+
+        // The top 24 bits make six hexadecimal digits.
         Ok(format!("{commit}+{:06x}", hasher.finish() >> 40))
     };
     identify().unwrap_or_else(|_| UNKNOWN.to_owned())
@@ -251,6 +257,8 @@ mod tests {
         }
         assert_eq!(stale(&history), ["broken", "never", "old"]);
 
+        // Row 0 is the heading, and the rest follow `STEPS`. The words of a row are the suite, step, latest
+        // outcome, date, time, commit, duration and skips.
         let status = history.format_status(&STEPS.each_ref().map(|step| ("suite", step)));
         let rows: Vec<Vec<&str>> = status.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[1][5..9], ["second", "1m01s", "2", "impossible"]);

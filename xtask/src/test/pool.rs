@@ -56,6 +56,9 @@ pub(super) fn concurrency() -> usize {
 pub(super) fn run(jobs: Vec<Job>, slots: usize, mut on_finished: impl FnMut(Finished)) {
     let mut waiting = VecDeque::from(jobs);
     let mut running: Vec<Running> = Vec::new();
+
+    // A job that must run alone takes all slots. No job overtakes the first in the queue, so it cannot
+    // starve.
     let weight = |job: &Job| if job.step.sharing == Sharing::Shared { 1 } else { slots };
     while !(waiting.is_empty() && running.is_empty()) {
         let used: usize = running.iter().map(|running| weight(&running.job)).sum();
@@ -154,6 +157,9 @@ mod tests {
     #[test]
     fn shared_jobs_overlap_and_exclusive_ones_do_not() {
         let dir = tempfile::tempdir().unwrap();
+
+        // `a` and `b` meet at a pipe, so they finish only if they overlap. `c` succeeds only after `a`, and
+        // `d` reaches its exit code 7 only after `c`.
         let jobs = vec![
             job(dir.path(), &SHARED, "a", "mkfifo pipe; cat pipe; touch a.done"),
             job(dir.path(), &SHARED, "b", "until test -p pipe; do sleep 0.01; done; echo > pipe"),
@@ -175,6 +181,8 @@ mod tests {
         let script = "(sleep 600 & echo; wait) & wait";
         let mut child = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
         let mut output = child.stdout.take().unwrap();
+
+        // The newline shows that the grandchild has been started.
         output.read_exact(&mut [0]).unwrap();
         kill_tree(Pid::from_child(&child));
         child.wait().unwrap();

@@ -159,6 +159,7 @@ impl<'a> Report<'a> {
 fn collect_tests(job: &str, duration: Duration, failure: Option<String>, output: Output) -> Vec<Test> {
     let mut tests = output.tests;
     let whole_job = match (failure, output.other_skips.into_iter().next()) {
+        // A failed test already explains why the process failed.
         (Some(_), _) if overall(&tests) == Outcome::Failed => None,
         (Some(reason), _) => Some((Outcome::Failed, reason)),
         (None, Some(reason)) => Some((Outcome::Skipped, reason)),
@@ -196,7 +197,8 @@ mod tests {
     const PASSES: &str = r#"{ "type": "test", "name": "a", "event": "ok" }"#;
     const SKIPS: &str = r#"{ "type": "test", "name": "b", "event": "ok", "stdout": "SKIPPED: needs root" }"#;
 
-    /// Returns whether a run with one job succeeds.
+    /// Returns whether a run with one job succeeds. The job has printed `log`, and `failure` is its exit
+    /// status unless that was 0. `is_ci` applies the stricter rule for skips.
     fn succeeds(log: &str, failure: Option<&str>, is_ci: bool) -> bool {
         let dir = tempfile::tempdir().unwrap();
         let history = History::at(dir.path(), || "abc".to_owned());

@@ -84,6 +84,8 @@ impl Step {
     }
 }
 
+/// Returns a step that runs those tests of the Cargo test target `target` whose names contain one of
+/// `filters`.
 const fn tests(
     name: &'static str,
     minutes: u64,

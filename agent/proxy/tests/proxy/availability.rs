@@ -1,4 +1,14 @@
 //! Drains, unreachable peers, waiting, and replacing the proxy itself.
+//!
+//! A `Cluster` is two service proxies, `near` and `far`, and one service. `node.serve()` starts an instance
+//! that echoes and counts requests, and `route(protocol, endpoints)` lists the ready instances in both
+//! routing tables. `connect(&task)` connects as that task, and `connect_published()` as an outside client.
+//! `post(body)` asserts that the body is echoed.
+//!
+//! `drain(attempt)` stops load balancing to an instance, and returns how many balanced connections or
+//! requests it has left. `drain_and_stop()` returns the number of requests that an instance has received, and
+//! `Load::finish` the number that the background clients have sent. If the totals agree, none was lost or
+//! repeated. Waiting for 20 requests only ensures that traffic is flowing.
 
 use std::fs;
 use std::net::TcpListener;
@@ -31,6 +41,7 @@ fn requests_wait_for_the_first_instance_and_for_a_replacement() {
     let load = Load::start(&cluster);
     let mut received = 0;
     for _ in 0..2 {
+        // `Load` runs three clients per port. It uses two ports on `near`, and one on `far`.
         wait_until(|| cluster.near.counters().waiting == 6 && cluster.far.counters().waiting == 3);
         let app = cluster.far.serve();
         cluster.route(Http, &[&app.endpoint]);
@@ -58,6 +69,8 @@ fn an_unready_instance_is_the_last_resort_whatever_the_table_says() {
         node.client.add_task(Task { health, ..task.clone() }).unwrap();
         // A restarted agent announces the task without a verdict.
         node.client.add_task(task).unwrap();
+
+        // The instance stays unready, so eventually ten requests in a row all go to the healthy one.
         let mut client = cluster.near.connect_published();
         wait_until(|| {
             let before = sick.requests();
@@ -67,6 +80,7 @@ fn an_unready_instance_is_the_last_resort_whatever_the_table_says() {
             sick.requests() == before
         });
 
+        // Once no healthy instance is left, the unready one is better than none.
         let before = sick.requests();
         healthy.drain_and_stop();
         client.post("last resort");
@@ -82,12 +96,15 @@ fn a_restarted_process_gets_no_traffic_that_was_meant_for_its_predecessor() {
     let app = cluster.far.serve_as(&task);
     cluster.route(Tcp, &[&app.endpoint]);
 
+    // The table lists the instance, but its new process has never been ready, so the client has to wait.
     let mut client = cluster.near.connect_published();
     wait_until(|| cluster.near.counters().waiting == 1);
     let health = TaskHealth { is_ready: Some(true), was_ready: true };
     cluster.far.client.add_task(Task { health, ..task }).unwrap();
     client.post("ready");
 
+    // Now the instance is the service's leader, but it was elected before its restart. The client waits until
+    // the table names the current process.
     cluster.near.edit(|table| table.services[0].term = Some(1));
     let mut client = cluster.near.connect_published();
     wait_until(|| cluster.near.counters().waiting == 1);
@@ -115,6 +132,8 @@ fn a_drain_counts_balanced_connections_and_spares_direct_ones() {
     let mut direct = cluster.near.connect(&caller);
     direct.post("direct");
     drop(balanced);
+
+    // The direct connection does not delay the drain. The requests: "ready" twice, "still open", "direct".
     assert_eq!(app.drain_and_stop(), 4);
 }
 
@@ -126,6 +145,8 @@ fn a_silent_peer_gets_no_traffic_until_it_answers_again() {
     cluster.route(Tcp, &[&near.endpoint, &far.endpoint]);
     let post = || cluster.near.connect_published().post("x");
     wait_until(|| post() && far.requests() == 1);
+
+    // While `far` neither answers nor refuses, every new connection must succeed through `near`.
     cluster.far.frozen(|| assert!((0..20).all(|_| post())));
     assert_eq!(far.requests(), 1);
     wait_until(|| post() && far.requests() > 1);
@@ -142,9 +163,13 @@ fn takeovers_lose_no_request() {
     for node in [&mut cluster.near, &mut cluster.far] {
         let before = first.requests();
         wait_until(|| first.requests() > before + 20);
+
+        // A successor that cannot bind its port fails, and must leave the running proxy undisturbed.
         assert!(
             Node::start(Config { peer_listen: occupied.local_addr().ok(), ..node.config.clone() }).is_err()
         );
+
+        // A working successor takes over, and the old proxy exits.
         node.config.release = "2".into();
         let old = node.replace();
         assert_eq!(node.client.status().unwrap().config.release, "2");
@@ -181,12 +206,15 @@ fn a_restart_restores_routes_and_ports_but_not_the_owners_of_addresses() {
     wait_until(|| saved().contains(&app.endpoint.attempt.0.to_string()));
     drop(cluster.near);
 
+    // Restart while another program has the published port. The proxy binds it once it is free.
     let occupied = TcpListener::bind((status.config.publish_address, PUBLISHED)).unwrap();
     let near = Node::start(status.config.clone()).unwrap();
     assert!(near.client.status().unwrap().unavailable_ports[&PUBLISHED].contains("in use"));
     drop(occupied);
     wait_until(|| near.client.status().unwrap() == status);
     near.connect_published().post("restored");
+
+    // Nobody has told the new proxy which task owns the caller's address.
     assert!(!near.connect(&caller).is_answered());
 }
 

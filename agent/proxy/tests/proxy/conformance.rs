@@ -1,5 +1,9 @@
 //! One HTTP suite (RFC 9110 and 9112), whose assertions must hold without a proxy, through one and through two, on both
 //! kinds of ports.
+//!
+//! Each test plays both client and server on raw TCP connections (`Wire`). `head()` reads a message head in
+//! lowercase, `read_through(end)` reads up to and including `end`, and `rest()` reads until EOF. Dropping a
+//! `Wire` closes it normally, whereas `reset()` sends a TCP RST.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -94,6 +98,8 @@ fn curl_tells_complete_responses_from_truncated_ones() {
     if !berth_test_support::require(Command::new("curl").arg("--version").output().is_ok(), "curl") {
         return;
     }
+
+    // Columns: the rest of the response, whether the server ends with a reset, and whether curl must succeed.
     let cases = [
         ("Transfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n0\r\n\r\n", false, true),
         ("Transfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n", false, false),
@@ -101,6 +107,7 @@ fn curl_tells_complete_responses_from_truncated_ones() {
         ("Content-Length: 4\r\n\r\nhalf", true, true),
         ("Content-Length: 9\r\n\r\nhalf", false, false),
         ("Content-Length: 9\r\n\r\nhalf", true, false),
+        // Without a length or chunks, only a normal close marks the body as complete.
         ("\r\nhalf", false, true),
         ("\r\nhalf", true, false),
     ];
@@ -140,8 +147,10 @@ fn a_reset_during_a_response_stays_a_reset() {
 
 #[test]
 fn a_response_survives_the_upload_that_it_rejects() {
+    // 20 MiB exceed the socket buffers, so the client is still sending when the server answers.
     let body = vec![0; 20 << 20];
     on_every_path(|path| {
+        // Closing with unread data causes a reset, which races with the response. Hence the repetitions.
         for _ in 0..20 {
             let (mut client, mut server) =
                 path.open(&format!("POST / HTTP/1.1\r\nHost: web\r\nContent-Length: {}\r\n\r\n", body.len()));
@@ -258,6 +267,8 @@ fn the_server_notices_a_client_that_leaves() {
                     client.head();
                 }
                 leave(client);
+
+                // `WouldBlock` is the read timeout, which would mean that the connection is still open.
                 assert_ne!(server.rest().map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
             }
         }

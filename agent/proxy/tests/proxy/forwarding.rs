@@ -1,4 +1,11 @@
 //! What arrives at the other end, byte for byte.
+//!
+//! A `Cluster` is two service proxies, `near` and `far`, and one service. `node.serve()` starts an instance
+//! that echoes and counts requests, and `route(protocol, endpoints)` lists the ready instances in both
+//! routing tables. `connect(&task)` connects as that task, and `connect_published()` as an outside client.
+//! `post(body)` asserts that the body is echoed. With `node.listen()`, the test plays the instance itself.
+//! `drain(attempt)` stops load balancing to an instance, and returns how many balanced connections or
+//! requests it has left.
 
 use std::io::{ErrorKind, Read as _};
 use std::net::{Shutdown, SocketAddr, TcpListener};
@@ -27,6 +34,8 @@ fn only_safe_requests_are_repeated_after_a_crash() {
     let apps = [cluster.near.serve(), cluster.far.serve()];
     cluster.route(Http, &[&apps[0].endpoint, &apps[1].endpoint]);
     let received = || apps[0].requests() + apps[1].requests();
+
+    // `/crash` makes an instance close the connection without a response. Only the GET is sent again.
     for (method, deliveries) in [("POST", 1), ("POST", 1), ("DELETE", 1), ("GET", 2)] {
         let mut client = cluster.near.connect_published();
         assert!(client.post("fills one pool") && client.post("and the other"));
@@ -35,6 +44,8 @@ fn only_safe_requests_are_repeated_after_a_crash() {
         assert!(client.head().starts_with("http/1.1 502"));
         assert_eq!(received() - before, deliveries, "{method}");
     }
+
+    // One failure for each client request, however often it was delivered.
     assert_eq!(cluster.near.counters().failures_total, 4);
 }
 
@@ -69,6 +80,9 @@ fn every_connection_to_a_port_with_the_proxy_protocol_names_its_client() {
         let check = |mut client: Wire, from: [u8; 4]| {
             let SocketAddr::V4(to) = client.0.get_ref().peer_addr().unwrap() else { panic!("not IPv4") };
             let port = client.0.get_ref().local_addr().unwrap().port();
+
+            // The PROXY protocol's signature (12 bytes), version 2 with the command PROXY (0x21), TCP over
+            // IPv4 (0x11), and the length of the addresses and ports (12). That makes 28 bytes in all.
             let start = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c";
             let expected =
                 [&start[..], &from, &to.ip().octets(), &port.to_be_bytes(), &to.port().to_be_bytes()];
@@ -116,6 +130,8 @@ fn tcp_keeps_the_source_address_half_closes_and_resets() {
         assert_eq!(server.rest().unwrap(), "question");
         server.send("answer\n");
         assert_eq!(client.read_through("\n"), "answer\n");
+
+        // With a linger time of zero, closing sends a reset.
         SockRef::from(server.0.get_ref()).set_linger(Some(Duration::ZERO)).unwrap();
         drop(server);
         assert_eq!(client.rest().unwrap_err().kind(), ErrorKind::ConnectionReset);

@@ -1,3 +1,6 @@
+//! Two real service proxies on loopback addresses, with servers and clients to send traffic through them.
+//! The tests play the agents, which announce tasks and routing tables.
+//!
 //! Without a firewall rule, a caller's virtual IP address is the address on which its proxy listens.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -31,6 +34,8 @@ pub(crate) const MEMORY_BYTES: u64 = 16 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const WORKERS: usize = 2;
 
+/// Returns a new loopback address. Each process takes a block of 1,024 from 127.128.0.0 on, chosen by its
+/// PID, so that concurrent tests can use the same port numbers.
 pub(crate) fn new_address() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     Ipv4Addr::from_bits(0x7f80_0000 + ((std::process::id() % 4_096) << 10) + NEXT.fetch_add(1, SeqCst))
@@ -88,6 +93,7 @@ impl Cluster {
         cluster
     }
 
+    /// Replaces both routing tables with one that has a single service, whose instances are `ready`.
     pub(crate) fn route(&self, protocol: Protocol, ready: &[&Endpoint]) {
         let peers = [&self.near, &self.far].map(|node| {
             let address = node.client.status().unwrap().peer_address;
@@ -168,6 +174,8 @@ impl Node {
 
     /// Blocks the proxy's threads during `work`. Like a partitioned node, it then neither answers nor refuses.
     pub(crate) fn frozen<T>(&self, work: impl FnOnce() -> T) -> T {
+        // Occupy each worker with a task that blocks on a channel. Returning drops the senders, which frees
+        // the workers.
         let mut releases = Vec::new();
         for _ in 0..WORKERS {
             let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
@@ -180,6 +188,7 @@ impl Node {
         work()
     }
 
+    /// Changes the routing table of this node only.
     pub(crate) fn edit(&self, change: impl FnOnce(&mut Table)) {
         let mut table = self.client.table().unwrap();
         change(&mut table);
@@ -190,6 +199,7 @@ impl Node {
         self.client.counters().unwrap().services.into_iter().find(|service| service.tenant == TENANT).unwrap()
     }
 
+    /// Announces a new task of run 1 to the proxy, as the node's agent would.
     pub(crate) fn add_task(&self, tenant: &str) -> Task {
         let address = new_address();
         let task = Task {
@@ -218,6 +228,7 @@ impl Node {
         (Endpoint { attempt: task.attempt, node: self.config.node.clone() }, listener)
     }
 
+    /// Adds a task that runs an echo server. The routing tables do not list it yet.
     pub(crate) fn serve(&self) -> App {
         self.serve_as(&self.add_task(TENANT))
     }
@@ -242,6 +253,7 @@ impl Node {
         app
     }
 
+    /// Connects to the service from the address of `task`, by which the proxy identifies its caller.
     pub(crate) fn connect(&self, task: &Task) -> Wire {
         Wire::open(task.address.unwrap(), (self.address, PORT).into())
     }
@@ -320,6 +332,7 @@ impl Wire {
         text
     }
 
+    /// Reads the head of an HTTP message, and returns it in lowercase.
     #[track_caller]
     pub(crate) fn head(&mut self) -> String {
         self.read_through("\r\n\r\n").to_lowercase()
@@ -329,6 +342,7 @@ impl Wire {
         self.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
     }
 
+    /// Closes the connection with a TCP RST, which is the effect of a linger time of zero.
     pub(crate) fn reset(self) {
         socket2::SockRef::from(self.0.get_ref()).set_linger(Some(Duration::ZERO)).unwrap();
     }
@@ -349,6 +363,7 @@ impl Wire {
         !head.contains("connection: close")
     }
 
+    /// Sends a GET request, and returns whether the status is 200. A closed connection yields false.
     pub(crate) fn is_answered(&mut self) -> bool {
         let _ = self.0.get_mut().write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n");
         self.0.fill_buf().is_ok_and(|bytes| !bytes.is_empty()) && self.head().starts_with("http/1.1 200")

@@ -1,4 +1,10 @@
 //! Who may connect, and how often.
+//!
+//! A `Cluster` is two service proxies, `near` and `far`, and one service of `TENANT`. `add_task(tenant)`
+//! announces a task of run 1, and `serve()` one that runs an HTTP server. `route` points the service at
+//! instances, and `route_direct(tenant, run, endpoint)` replaces it with the name of a single instance.
+//! `connect(&task)` connects as that task, and `connect_published()` as an outside client. `is_answered()`
+//! sends a request and tells whether it succeeded. `replace()` starts a successor of a proxy.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -53,6 +59,9 @@ fn queued_connections_keep_their_tenant_when_an_address_is_reused() {
     cluster.route(Http, &[&app.endpoint]);
     let previous = near.add_task("other");
     let next = Task { attempt: AttemptId(1), tenant: TENANT.into(), ..previous.clone() };
+
+    // While the proxy is suspended, the address's previous owner fills the accept queue, and then the address
+    // goes to another tenant. None of the queued connections may count as the new owner's.
     thread::scope(|scope| {
         near.frozen(|| {
             for _ in 0..500 {
@@ -68,6 +77,9 @@ fn queued_connections_keep_their_tenant_when_an_address_is_reused() {
 #[test]
 fn a_task_on_the_host_network_exposes_only_its_own_ports() {
     let mut cluster = Cluster::start();
+
+    // The listener stands for an unrelated program on the host. A task without an address of its own shares
+    // the host's network, but must not make that program reachable.
     let neighbor = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     neighbor.set_nonblocking(true).unwrap();
     let to = (cluster.near.address, neighbor.local_addr().unwrap().port()).into();
@@ -80,6 +92,7 @@ fn a_task_on_the_host_network_exposes_only_its_own_ports() {
     assert!(!Wire::open(from, to).is_answered());
     assert!(neighbor.accept().is_err());
 
+    // Once the task declares the port, the same connection goes through.
     cluster.far.client.add_task(Task { ports: [("own".into(), to.port())].into(), ..task }).unwrap();
     let _client = Wire::open(from, to);
     wait_until(|| neighbor.accept().is_ok());
@@ -95,6 +108,7 @@ fn both_peers_need_their_own_valid_certificates() {
     let now = SystemTime::now();
     let year = Duration::from_secs(365 * 24 * 3600);
     for own in ["near", "far"] {
+        // Invalid certificates: one from another cluster, an expired one, and one for another node.
         for (authority, name, issued) in [
             (&foreign.authority, own, now),
             (&cluster.authority, own, now - year),
@@ -114,11 +128,14 @@ fn both_peers_need_their_own_valid_certificates() {
         );
         wait_until(|| cluster.near.connect(&caller).is_answered());
     }
+
+    // A proxy without TLS cannot reach one with TLS. Only the request after each renewal has arrived.
     cluster.near.config.keys = None;
     cluster.near.replace();
     assert!(!cluster.near.connect(&caller).is_answered());
     assert_eq!(app.requests(), 2);
 
+    // If neither has keys, they connect without TLS.
     cluster.far.config.keys = None;
     cluster.far.replace();
     wait_until(|| cluster.near.connect(&caller).is_answered());
@@ -130,6 +147,8 @@ fn revoking_a_node_closes_its_tunnels() {
     let app = cluster.far.serve();
     let caller = cluster.near.add_task(TENANT);
     cluster.route_direct(TENANT, None, &app.endpoint);
+
+    // `inherited` stays with the proxy that is replaced, and `open` goes through its successor.
     let mut inherited = cluster.near.connect(&caller);
     assert!(inherited.is_answered());
     let _replaced = cluster.far.replace();
@@ -137,6 +156,8 @@ fn revoking_a_node_closes_its_tunnels() {
     assert!(inherited.is_answered());
     let mut open = cluster.near.connect(&caller);
     assert!(open.is_answered());
+
+    // The certificate of `near` has serial 1, so this revokes it.
     cluster.far.edit(|table| table.peers.get_mut("near").unwrap().min_serial = 2);
     wait_until(|| !open.is_answered() && !inherited.is_answered());
     assert!(!cluster.near.connect(&caller).is_answered());
@@ -176,6 +197,8 @@ fn a_tenant_at_its_limit_affects_neither_others_nor_its_published_ports() {
     let caller = near.add_task(TENANT);
     let other = near.add_task("other");
     let _flood = [(); CONNECTIONS_MAX + 1].map(|()| near.connect(&other));
+
+    // A single client may hold three quarters of its tenant's connections.
     let mut held = [(); CONNECTIONS_MAX * 3 / 4].map(|()| near.connect(&caller));
     assert!(held.iter_mut().all(Wire::is_answered));
     assert!(!near.connect(&caller).is_answered());
@@ -196,6 +219,8 @@ fn idle_connections_of_one_client_leave_room_are_reported_and_time_out() {
     let mut flood = [(); CONNECTIONS_MAX + 4].map(|()| near.connect_published());
     assert!(Wire::open(new_address(), (near.address, PUBLISHED).into()).is_answered());
     assert_eq!(near.client.status().unwrap().saturated_ports, [PUBLISHED].into());
+
+    // This blocks until the proxy closes a connection that never sent a request. The used one stays open.
     assert_eq!(flood[0].rest().unwrap(), "");
     assert!(used.is_answered());
 }
@@ -269,6 +294,9 @@ fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
         // Otherwise the test's own sockets would hold half a gigabyte.
         socket2::SockRef::from(stream).set_send_buffer_size(64 << 10).unwrap();
     }
+
+    // Write until the buffers are full (`WouldBlock`). Any other error means that the proxy has closed the
+    // connection, which it must do until the queued bytes fit the tenant's share.
     let is_open = |stream: &mut TcpStream| loop {
         if let Err(error) = stream.write(&[0; 16 << 10]) {
             return error.kind() == ErrorKind::WouldBlock;

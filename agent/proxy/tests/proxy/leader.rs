@@ -1,10 +1,19 @@
 //! Connections to a service's leader.
+//!
+//! Each change of leader begins a higher *term*. A proxy that learns of one must close the connections of
+//! earlier terms, so that no client keeps talking to a deposed leader.
+//!
+//! A `Cluster` is two service proxies, `near` and `far`, and one service. `node.serve()` starts an instance
+//! that echoes and counts requests, and `route(protocol, endpoints)` lists the ready instances in both
+//! routing tables. `connect(&task)` connects as that task, and `connect_published()` as an outside client.
+//! `post(body)` asserts that the body is echoed.
 
 use berth_proxy::Endpoint;
 use berth_proxy::Protocol::{Http, Tcp};
 
 use crate::harness::{Cluster, Node, Wire, wait_until};
 
+/// Tells one proxy about a term and its leader. `None` means that there is no leader.
 fn elect(node: &Node, term: u64, leader: Option<&Endpoint>) {
     node.edit(|table| {
         table.services[0].term = Some(term);
@@ -17,6 +26,8 @@ fn a_later_term_at_either_end_closes_connections() {
     let cluster = Cluster::start();
     let near = &cluster.near;
     let far = &cluster.far;
+
+    // Columns: the node of the old leader, and the only node that learns that its term has ended.
     for (host, informed) in [(near, near), (far, near), (far, far)] {
         let old = host.serve();
         let new = far.serve();
@@ -26,10 +37,13 @@ fn a_later_term_at_either_end_closes_connections() {
         elect(near, 2, Some(&old.endpoint));
         let mut open = near.connect_published();
         open.post("first");
+
+        // Changes to the tables that bring no later term leave the connection open.
         elect(far, 2, Some(&old.endpoint));
         near.edit(|table| table.peers.get_mut("far").unwrap().min_serial = 0);
         open.post("the same term");
 
+        // A later term closes it, and new connections wait for the next leader.
         elect(informed, 3, None);
         wait_until(|| near.counters().active == 0);
         assert!(!open.is_answered());
@@ -62,6 +76,8 @@ fn replaced_proxies_follow_the_leader() {
     let mut cluster = Cluster::start();
     let app = cluster.near.serve();
     cluster.route(Tcp, &[]);
+
+    // Replace the proxy twice. Each predecessor lives on for the one connection that it holds.
     let mut generations = [(); 2].map(|()| {
         elect(&cluster.near, 1, Some(&app.endpoint));
         let mut wire = cluster.near.connect_published();

@@ -1,3 +1,10 @@
+//! Tests of what a node deletes, stops or blocks when tenants use too much disk space.
+//!
+//! Sizes are in MiB, and each item is named after its size: `AttemptHandle(90)` is the running task that uses
+//! 90 MiB. Files of `finished` work can be deleted and `attempts` can be stopped, but volumes and `active`
+//! runs always stay. The arguments of `relieve_full_disk` are the usage, the bytes to free, and whether the
+//! node's emergency reserve of disk space is used up.
+
 use super::*;
 
 const FIXED_QUOTA: Quota = Quota { bytes: 100 << 20, shortage: None };
@@ -39,6 +46,7 @@ fn tenant_within_quota_is_unaffected() {
 
 #[test]
 fn deletes_largest_finished_run_dirs_if_sufficient() {
+    // 20 + 60 MiB are in use, which leaves room for the directories of 5 and 10 MiB.
     let usage = TenantUsage { finished: run_dirs(&[5, 40, 10]), attempts: attempts(&[20]), ..volume(60) };
     assert_eq!(
         enforce_fixed([usage]),
@@ -69,6 +77,8 @@ fn unmeasurable_usage_exceeds_any_quota() {
     assert!(enforce_fixed([usage]).blocked["a"].contains("berth volume delete a/deep"));
 }
 
+/// The default quota is half of the disk. It applies while the disk is full, or less than 10% of its bytes or
+/// inodes are free. While tenants are blocked, that threshold is 20%.
 #[test]
 fn default_quota_applies_only_when_space_is_low() {
     let disk = |free, free_inodes| Pressure {
@@ -105,9 +115,17 @@ fn default_quota_frees_only_the_deficit_from_finished_runs_first() {
         let actions = enforce(&tenants([usage]), quota);
         (actions.delete.len(), actions.stop.len(), actions.blocked.len())
     };
+
+    // The shortage ends at 100 MiB free, and deletion aims for 200. Here 85 are free: 115 / 5 = 23 runs.
     assert_eq!(deleted_stopped_blocked(550, 72), (23, 0, 0));
+
+    // 95 MiB are free: 105 / 5 = 21 runs.
     assert_eq!(deleted_stopped_blocked(0, 180), (21, 0, 0));
+
+    // Deleting all runs leaves 85 + 60 MiB free. That ends the shortage, so the task is spared.
     assert_eq!(deleted_stopped_blocked(850, 12), (12, 0, 0));
+
+    // 65 + 10 MiB would not end it, so the task is stopped and the tenant is blocked.
     assert_eq!(deleted_stopped_blocked(920, 2), (0, 1, 1));
 }
 
@@ -121,6 +139,7 @@ fn full_disk_reduces_largest_tenant_first() {
     );
 }
 
+/// A tenant is small if it uses less than half as much as the largest one, here 45 MiB.
 #[test]
 fn small_tenant_is_exempt_until_reserve_is_exhausted() {
     let all = tenants([
@@ -134,6 +153,8 @@ fn small_tenant_is_exempt_until_reserve_is_exhausted() {
     assert_eq!(relieve_full_disk(&all, 10 << 20, true), Actions { stop: vec![AttemptHandle(20)], ..first });
 }
 
+/// Runs that the servers do not know are deleted last. The tenant with 20 MiB is exempt, though, because it
+/// uses less than half of their 150 MiB.
 #[test]
 fn keeps_unknown_run_dirs_unless_they_fill_the_disk() {
     let with_unknown_runs = |tenant: &[u64]| {
@@ -155,6 +176,7 @@ fn keeps_unknown_run_dirs_unless_they_fill_the_disk() {
     );
 }
 
+/// Run directories are spared because a retry may need them, and so is up to 1 MiB of small leftovers.
 #[test]
 fn leftovers_stay_limited_while_data_in_use_exceeds_the_quota() {
     let work = Leftover::WorkFiles(AttemptHandle(1));
@@ -195,6 +217,8 @@ fn children_share_one_quota_and_the_largest_is_stopped_first() {
 fn whole_group_is_blocked_only_if_blocking_the_largest_does_not_stop_its_growth() {
     let blocked = |sizes: [u64; 3]| enforce(&children(sizes.map(volume)), FIXED_QUOTA).blocked;
 
+    // A group is blocked above 125% of its quota, where each member counts with at most the quota. The three
+    // sums are thus 100, 120 and 140 MiB.
     assert!(blocked([80, 10, 10]).is_empty());
     assert!(blocked([500, 10, 10]).keys().eq(["shop--a"]));
     assert!(blocked([90, 30, 20]).keys().eq(["shop--*"]));

@@ -1,3 +1,6 @@
+//! Tests of serving a task's files to users. The task controls those files, so none of its symlinks or FIFOs
+//! may expose the host's files or block the agent.
+
 use std::os::unix::fs::symlink;
 
 use nix::sys::stat::Mode;
@@ -18,6 +21,7 @@ fn fixture() -> (tempfile::TempDir, Roots) {
     (home, roots)
 }
 
+/// Returns the reply for `path`. `recursive` includes subdirectories, and `data` includes file contents.
 fn request(roots: &Roots, path: &str, recursive: bool, data: bool) -> Result<Vec<Part>, Error> {
     let mut parts = Vec::new();
     let query = Wanted { task: None, path: path.to_owned(), recursive, data };
@@ -55,6 +59,8 @@ fn lists_roots_directories_and_files() {
     assert_eq!(paths(&request(&roots, "work", false, false).unwrap()), ["work/deep", "work/report"]);
     let all = request(&roots, "/work/", true, true).unwrap();
     assert_eq!(paths(&all), ["work/deep", "work/report", "work/deep/er", "work/deep/er/large"]);
+
+    // `large` has `DATA_MAX + 1` bytes, and `report` has 7.
     assert_eq!(data(&all).len(), DATA_MAX + 8);
     assert_eq!(data(&request(&roots, "run/shared", false, true).unwrap()), b"for all");
     assert!(matches!(request(&roots, "work/deep", false, true), Err(Error::Directory(_))));

@@ -1,16 +1,30 @@
+//! Tests of the *fence*: the deadline at which a node kills a service's leader unless it renews its lock.
+//!
+//! Each test begins with a reply from the servers (`Step::after_*`), in which `Some(1)` says that the
+//! instance's session 1 holds the lock. The verdict decides whether the instance may see that reply.
+
 use super::*;
 
 const NOW: BootTime = BootTime(100_000);
+/// Session 1 was renewed a second ago, and holds the lock.
 const HOLDING: Renewed =
     Renewed { session: 1, sent: BootTime(99_000), ttl: Some(Millis(10_000)), holder: Some(1) };
+/// The session is alive, but has given up the lock.
 const RELEASED: Renewed = Renewed { holder: None, ..HOLDING };
+/// The session no longer exists.
 const ENDED: Renewed = Renewed { ttl: None, ..RELEASED };
+/// A renewal from so long ago that the deadline it grants has already passed.
 const DELAYED: Renewed = Renewed { sent: BootTime(0), ..HOLDING };
+/// The deadline from an earlier renewal.
 const ARMED: Option<Deadline> = Some(Deadline { session: 1, at_ms: 110_000 });
 /// This is twice the TTL after the renewal was sent, less the margin.
+///
+/// In seconds: 99 + 2 * 10 - 2 = 117.
 const EXTENDED: Option<Deadline> = Some(Deadline { session: 1, at_ms: 117_000 });
 
 /// Answers every renewal with `renewed`, and returns the verdict and the final deadline.
+///
+/// `fence` is the initial deadline, or `None` if the fence is not armed.
 fn drive(mut step: Step, mut fence: Option<Deadline>, renewed: Renewed) -> (Verdict, Option<Deadline>) {
     loop {
         step = match step {

@@ -1,3 +1,5 @@
+//! Tests of how the agent forwards its tasks' key-value calls to servers that hang, throttle or lose replies.
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use berth_proto::agent::locks_server::{Locks, LocksServer};
@@ -74,6 +76,8 @@ async fn send(server: FaultyServer, write: Write) -> (Result<KvWriteReply, Error
 async fn calls_that_hang_on_one_server_do_not_block_another() {
     let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
     let servers = connect(&addresses).await;
+
+    // Use up the first server's permits, as hanging calls would.
     servers.pool().calls[&addresses[0]].forget_permits(CALLS_MAX);
 
     servers.connections_of("a").hedge(|_| async { Ok(()) }).await.unwrap();
@@ -105,6 +109,8 @@ async fn throttled_reads_do_not_block_writes() {
     assert!(matches!(sent, (Ok(_), 1)), "{sent:?}");
 }
 
+/// A write whose reply was lost may have been applied. Destroying a session is idempotent, so it is sent once
+/// more. If that fails too, even with a clear refusal, the outcome remains unknown.
 #[tokio::test]
 async fn retries_only_destroy_session_after_lost_reply() {
     let losing = |lost_replies| FaultyServer { lost_replies, ..FaultyServer::default() };

@@ -1,3 +1,9 @@
+//! Tests of uploading task output to the servers.
+//!
+//! `segment(dir, stream, number, offset, data)` writes one log file, which begins at `offset` in its stream.
+//! In `texts(dir, finished, accept)`, `finished` says whether the attempt has ended, and `accept` plays the
+//! server by returning how many bytes of a part it has stored.
+
 use std::path::Path;
 
 use berth_proto::agent::{LogPart, PartReceipt};
@@ -68,6 +74,8 @@ fn uploads_complete_lines_immediately_and_partial_lines_after_delay() {
     node.now_ms += PARTIAL_LINE_TIMEOUT.0;
     assert_eq!(node.texts(dir.path(), false, accept_all), ["4:tw"]);
     append(dir.path(), b"o");
+
+    // The second part marks the end of the empty stderr.
     assert_eq!(node.texts(dir.path(), true, accept_all), ["6:o.", "0:."]);
     assert!(node.texts(dir.path(), true, accept_all).is_empty());
     assert!(node.shipper.waiting.is_empty());
@@ -80,6 +88,8 @@ fn resends_unacknowledged_output_and_resumes_after_restart() {
     segment(dir.path(), "stdout", 0, 0, b"one\ntwo\n");
     assert_eq!(node.texts(dir.path(), false, |_| None), ["0:one\ntwo\n"]);
     assert_eq!(node.texts(dir.path(), false, |_| Some(4)), ["0:one\ntwo\n"]);
+
+    // A new `Node` is a restarted agent, which resumes after the four accepted bytes.
     assert_eq!(Node::default().texts(dir.path(), true, accept_all), ["4:two\n.", "0:."]);
     assert!(Node::default().texts(dir.path(), true, accept_all).is_empty());
 }
@@ -111,5 +121,8 @@ fn noisy_attempt_uploads_continuously_without_starving_others() {
         segment(loud.path(), stream, 0, 0, &b"y\n".repeat(PART_BYTES_MAX));
     }
     let parts = Node::default().ship(&[quiet.path(), loud.path()], false, accept_all);
+
+    // Each stream of the loud attempt (1) needs two parts. After one part per stream, it goes to the back of
+    // the queue, behind the quiet attempt (0).
     assert_eq!(parts.iter().map(|part| part.attempt).collect::<Vec<_>>(), [1, 1, 0, 1, 1]);
 }

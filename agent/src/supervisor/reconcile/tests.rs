@@ -1,3 +1,10 @@
+//! Tests of the actions that bring a node's attempts to the state that the leader wants.
+//!
+//! Most tests use the five attempts of `observed`. `start(n)` and `stop(n)` are assignments for attempt `n`;
+//! a stop has a grace period of 500 ms and the reason `Preempted`. A `full` state lists everything that the
+//! node should have, and a `delta` only changes. The closure passed to `reconcile` says whether an attempt's
+//! result is still awaiting acknowledgment.
+
 use berth_types::command::AttemptUpdate;
 use berth_types::id::EntryId;
 use berth_types::job_spec::ExecutorKind;
@@ -124,6 +131,7 @@ fn full_state_releases_unlisted_attempts() {
     assert_eq!(actions(delta(vec![])), []);
 }
 
+/// The leader still lists the finished attempt 3. Unless its result is on the way, it must have been lost.
 #[test]
 fn resends_result_that_server_lost() {
     let others = || vec![start(1), start(2)];
@@ -170,6 +178,8 @@ fn timeout_counts_from_start() {
             })
             .collect()
     };
+
+    // The deadline is the start at 1,000 ms plus the timeout of 100 ms.
     assert_eq!(causes(1_099), []);
     assert_eq!(causes(1_100), [(1, StopCause::TimedOut)]);
     attempts.update(AttemptHandle(1), |attempt| attempt.stopping = true);

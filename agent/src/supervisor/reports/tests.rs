@@ -1,3 +1,9 @@
+//! Tests of the queue that numbers, batches and resends an agent's status reports.
+//!
+//! `on_welcome(n)` begins a session with a leader that has all reports up to number `n`, and `acknowledge(n)`
+//! confirms those up to `n`. Only one batch is in flight at a time. The argument of `delayed_until` is the
+//! number of attempts that are still starting.
+
 use berth_types::command::{Command, Envelope, NodeReport, Origin};
 use berth_types::id::{JournalId, NodeEpoch, NodeHandle, RequestId};
 use berth_types::reason::EndReason;
@@ -42,6 +48,7 @@ fn largest_result(text: &str, output: usize) -> AttemptUpdate {
     }
 }
 
+/// Returns the sequence number and the attempt of each report.
 fn numbers(batch: Option<Vec<AttemptReport>>) -> Vec<(u64, u64)> {
     batch.unwrap_or_default().iter().map(|report| (report.sequence, report.attempt.0)).collect()
 }
@@ -114,6 +121,8 @@ fn renumbers_reports_after_server_loses_some() {
     }
     assert_eq!(numbers(reports.next_batch(NOW)), [(6, 1), (7, 2), (8, 3)]);
     reports.acknowledge(6);
+
+    // The servers have gone back to report 2. The unacknowledged reports continue from there without a gap.
     reports.on_welcome(2);
     reports.push(AttemptHandle(4), ended());
     assert_eq!(numbers(reports.next_batch(NOW)), [(3, 2), (4, 3), (5, 4)]);
@@ -150,6 +159,8 @@ fn batches_respect_limits_without_dropping_reports() {
     for attempt in 0..100 {
         reports.push(AttemptHandle(attempt), large.clone());
     }
+
+    // A batch is closed at 512 KiB, which about eight outputs of 64 KiB reach.
     assert!(reports.next_batch(NOW).unwrap().len() < 10);
 }
 
@@ -204,6 +215,8 @@ fn largest_batch_fits_in_message_and_log_entry() {
         let batch = reports.next_batch(NOW).unwrap();
         let (message, entry) = encoded(&batch);
         let estimate: usize = batch.iter().map(max_encoded_size).sum();
+
+        // The 100 bytes allow for the message's fields outside the reports.
         assert!(message <= estimate + 100, "{message} {estimate}: the size estimate is too low");
         assert!(message <= report::MESSAGE_BYTES_MAX);
         assert!(entry <= ENTRY_BYTES_MAX, "{entry} with {} reports of {output} bytes of output", batch.len());

@@ -1,4 +1,14 @@
 //! Crash tests: the agent fails at each write in turn, with and without a power failure.
+//!
+//! `start(n)` assigns attempt `n`, a task that succeeds after 1 s, and `stop(n)` preempts it.
+//! `send_desired(true, ..)` sends the node's full desired state, and `send_desired(false, ..)` a delta.
+//! `advance` takes milliseconds, `welcome` opens a session, and `results` lists the outcomes that the leader
+//! has received. `world` holds the simulated tasks, which survive `kill_agent`.
+//!
+//! With `auto_ack` off, the leader acknowledges neither heartbeats nor reports. While `stalled` is set, the
+//! agent's writes, starts and stops pile up in `effects`, as with a hung disk. `power_loss(seed)` keeps,
+//! tears or reverts each unsynced write. Advancing by 25 hours passes the one day for which the files of a
+//! forgotten attempt are retained.
 
 use super::*;
 
@@ -8,6 +18,8 @@ fn converge(harness: &mut Harness, wanted: &[u64]) -> Result<(), journal::Error>
     let ended: BTreeSet<u64> = harness.results().into_iter().map(|(attempt, _)| attempt).collect();
     let assignments = wanted.iter().filter(|attempt| !ended.contains(attempt)).map(|&attempt| start(attempt));
     harness.send_desired(true, assignments.collect())?;
+
+    // Four seconds are ample for tasks of one second.
     for _ in 0..40 {
         harness.advance(100)?;
         let ended: BTreeSet<u64> = harness.results().into_iter().map(|(attempt, _)| attempt).collect();
@@ -58,6 +70,8 @@ fn crash_at(write: u64, power_loss: Option<u64>) -> bool {
 #[test]
 fn crash_at_any_write_never_duplicates_start_or_loses_result() {
     let writes = (0..1_000).find(|write| crash_at(*write, None)).expect("the scenario never completed");
+
+    // Guard against a scenario that writes too little to prove anything.
     assert!(writes > 15, "only {writes} writes were tried");
 }
 
@@ -68,6 +82,7 @@ fn power_loss_at_any_write_never_duplicates_start_or_loses_result() {
     }
 }
 
+/// Tests the method itself: without fsync, some power failure must make an attempt start twice.
 #[test]
 fn detects_disk_that_skips_fsync() {
     let twice = (0..100).any(|seed| {
@@ -151,11 +166,15 @@ fn full_disk_fails_start_but_not_agent() {
 fn node_is_unhealthy_only_while_its_self_test_fails() {
     let mut harness = Harness::connected();
     harness.send_desired(false, vec![start(1)]).unwrap();
+
+    // A failure that is blamed on the node only triggers a self-test, which passes.
     let reason = EndReason::StartFailed("hostile input".into());
     let end = AttemptResult::not_started(reason, FailureSource::Node, Timestamp(1));
     harness.input(Input::Executor(Event::Ended { attempt: AttemptHandle(1), end })).unwrap();
     assert!(!harness.sent.iter().any(|message| matches!(message, FromAgent::FactsChanged(_))));
 
+    // On a full disk, the self-test fails. The waits cover the 2 s between self-tests, and then the 5 s after
+    // which an unhealthy node tests itself again.
     harness.disk().set_full(true);
     harness.send_desired(false, vec![start(2)]).unwrap();
     harness.advance(3_000).unwrap();
@@ -178,6 +197,8 @@ fn stopping_attempt_rejected_by_full_disk_is_not_fatal() {
     assert_eq!((harness.results().len(), harness.world.starts(AttemptHandle(1))), (1, 0));
 }
 
+/// The agent must store a new leader's term before it starts anything for that leader. Otherwise, it could
+/// obey the deposed leader again after a restart.
 #[test]
 fn nothing_starts_under_unpersisted_term() {
     let mut harness = Harness::connected();
@@ -214,6 +235,8 @@ fn hung_disk_delays_starts_but_not_heartbeats() {
     (harness.session, harness.term) = (None, 2);
     harness.welcome().unwrap();
     harness.advance(20_000).unwrap();
+
+    // Heartbeats are sent, and the time of the last contact is recorded, about once per second.
     let heartbeats = harness.sent.iter().filter(|sent| matches!(sent, FromAgent::Heartbeat { .. })).count();
     assert!(heartbeats >= 20, "{heartbeats} heartbeats in 20 s");
     assert_eq!(harness.world.starts(AttemptHandle(2)), 0);
@@ -250,6 +273,8 @@ fn undeletable_directory_is_not_fatal() {
     harness.advance(25 * 3600 * 1000).unwrap();
     let stats = harness.supervisor().stats();
     assert_eq!((stats.forgotten, stats.failed_removals > 1), (2, true), "{stats:?}");
+
+    // The directories expired an hour ago, and a failed removal waits at least ten minutes for its retry.
     assert!(stats.failed_removals < 50, "removals are retried too often: {stats:?}");
     let mut disk = harness.kill_agent();
     // This directory has no assignment, so the agent tries to remove it at startup.

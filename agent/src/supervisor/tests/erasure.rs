@@ -1,4 +1,11 @@
 //! The erasure of tenants. The tests stand in for the deletion of files, and supply its result.
+//!
+//! To *erase* a deleted tenant is to remove all of its traces from the node. The leader numbers erasures, and
+//! repeats its request until the agent confirms all of them `through` a number. A *namesake* is a tenant with
+//! the same name but another ID, and must not be affected.
+//!
+//! `send_desired(true, ..)` sends the node's full desired state, and `send_desired(false, ..)` a delta. Tasks
+//! take 1 s, so they have ended after `advance(1_500)`.
 
 use berth_types::assignment::TenantKey;
 use berth_types::id::TenantId;
@@ -85,6 +92,7 @@ fn erasure_waits_for_another_tenants_attempt_that_uses_its_upload() {
     assert!(confirms(&mut harness, Ok(())));
 }
 
+/// The pause is four times as long as the erasure: 4 * 500 ms = 2 s.
 #[test]
 fn slow_erasure_is_followed_by_a_pause() {
     let mut harness = Harness::connected();
@@ -97,6 +105,8 @@ fn slow_erasure_is_followed_by_a_pause() {
     assert!(confirms(&mut harness, Ok(())));
 }
 
+/// Each step fails in turn: removing attempts, rewriting the journal, and deleting files. The pause after a
+/// failure grows by 1 s each time, so 5 s always outlast it here.
 #[test]
 fn failed_erasure_is_not_confirmed() {
     let mut harness = populated();

@@ -1,4 +1,14 @@
 //! Tests of attempts that are frozen at their disconnect timeout.
+//!
+//! After 10 minutes without the servers, a task's shim (its supervising process) freezes it. The task is
+//! thawed once a leader confirms it by listing it in the desired state, and is lost after 60 frozen minutes.
+//! Shims learn the time of the last contact from a file, here `world.contact()`.
+//!
+//! `send_desired(true, ..)` sends the node's full desired state, and `send_desired(false, ..)` a delta.
+//! `advance` takes milliseconds, `welcome` opens a session, and `results` lists the outcomes that the leader
+//! has received. `world` holds the simulated tasks, which survive `kill_agent`. With `auto_ack` off, the
+//! leader acknowledges neither heartbeats nor reports. While `stalled` is set, the agent's writes, starts and
+//! stops pile up in `effects`, as with a hung disk.
 
 use super::*;
 use crate::protocol::{ElectionStatus, Program, Rejection};
@@ -29,6 +39,7 @@ fn after_outage(attempts: u64, minutes: u64) -> Harness {
 
 #[test]
 fn confirmed_attempt_finishes_and_its_timeout_excludes_the_freeze() {
+    // Just after the freeze, and just before the limit of 10 + 60 minutes. Five minutes of work remain.
     for minutes in [11, 69] {
         let mut harness = after_outage(1, minutes);
         assert_eq!(harness.world.frozen(), [FIRST]);
@@ -53,6 +64,8 @@ fn abandoned_and_stopped_attempts_stay_frozen_until_a_slow_disk_lets_them_be_kil
     let mut harness = after_outage(3, 11);
     harness.stalled = true;
     harness.welcome().unwrap();
+
+    // Attempt 1 is confirmed, 2 is stopped, and 3 is abandoned by being left out.
     harness.send_desired(true, vec![freezable(1), stop(2)]).unwrap();
     harness.advance(MINUTE).unwrap();
     assert_eq!(harness.world.frozen(), [AttemptHandle(2), AttemptHandle(3)]);
@@ -72,6 +85,7 @@ fn contact_without_the_desired_state_thaws_nothing_even_after_a_restart() {
     let disk = harness.kill_agent();
     harness.start_agent(disk).unwrap();
 
+    // A server that reports having no leader counts as contact, but cannot confirm the attempt.
     let no_leader = Rejection {
         code: RefusalCode::NotLeader,
         message: String::new(),
@@ -121,9 +135,13 @@ fn attempt_that_has_not_started_is_stopped() {
 #[test]
 fn attempt_that_its_shim_has_not_frozen_is_stopped() {
     let mut harness = after_outage(1, 10);
+
+    // A contact time in the far future makes the simulated shim leave the task running.
     let never = Contact::new(1_000 * MINUTE, harness.boot_id.clone());
     harness.world.write_contact(never, harness.now().boot);
 
+    // The agent gives the shim 4 s. The task must be gone before the 5 s lease, for which the servers wait,
+    // has passed.
     harness.advance(4_999).unwrap();
     assert_eq!(harness.world.running(), []);
     harness.welcome().unwrap();

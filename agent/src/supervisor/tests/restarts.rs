@@ -1,4 +1,13 @@
 //! Restarts of services.
+//!
+//! When a service's process exits, the agent starts another one after a backoff, within the same attempt.
+//! `world.starts` counts all of these processes. A restarted agent has no session until `welcome`.
+//!
+//! `send_desired(true, ..)` sends the node's full desired state, and `send_desired(false, ..)` a delta.
+//! `advance` takes milliseconds, `welcome` opens a session, and `results` lists the outcomes that the leader
+//! has received. `world` holds the simulated tasks, which survive `kill_agent`. With `auto_ack` off, the
+//! leader acknowledges neither heartbeats nor reports. While `stalled` is set, the agent's writes, starts and
+//! stops pile up in `effects`, as with a hung disk.
 
 use std::sync::Arc;
 
@@ -31,6 +40,8 @@ fn restart_agent(harness: &mut Harness) {
 #[test]
 fn backoff_doubles_and_resets_without_servers_and_across_agent_restarts() {
     let mut harness = with_service(None);
+
+    // Columns: how long the process runs, and the delay after its exit. A full minute resets the backoff.
     for (ready_ms, backoff_ms) in [(0, 1_000), (0, 2_000), (59_000, 4_000), (60_000, 1_000)] {
         harness.advance(ready_ms).unwrap();
         restart_agent(&mut harness);
@@ -73,6 +84,9 @@ fn crash_without_an_agent_is_restarted_unless_the_host_has_rebooted() {
 
 #[test]
 fn fenced_stopped_and_disconnected_instances_are_not_restarted() {
+    // In order: killed for not renewing its leader lock; stopped; stopped during the backoff; forgotten
+    // during the backoff; a backoff of 1 s that spans the disconnect timeout at 20 s; and a timeout that
+    // passes while the agent is down.
     let cases: [fn(&mut Harness); 6] = [
         |harness| kill(harness, EndReason::Fenced),
         |harness| harness.send_desired(false, vec![stop(WEB.0)]).unwrap(),
@@ -113,6 +127,9 @@ fn failed_restart_is_retried_until_the_servers_can_take_over() {
             restart_agent(&mut harness);
         }
         kill(&mut harness, EndReason::OomKilled);
+
+        // Discard the restart that is due after 1 s, and report that it has failed. A connected agent then
+        // ends the attempt, whereas a disconnected one tries again after 5 s.
         harness.stalled = true;
         harness.advance(1_000).unwrap();
         harness.effects.clear();
@@ -140,6 +157,7 @@ fn crash_loop_slows_down_whatever_its_backoff() {
         .send_desired(false, vec![start_with(WEB.0, Launch { program, service, ..sample_launch() })])
         .unwrap();
 
+    // After ten crashes, the backoff is at least 1 s. So: the first start, 10 fast restarts and 5 slow ones.
     harness.advance(5_500).unwrap();
     assert_eq!(harness.world.starts(WEB), 16);
 }

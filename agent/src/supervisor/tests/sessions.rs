@@ -1,4 +1,13 @@
 //! Session tests: fencing, status reports, loss of contact with the servers, and reconnecting.
+//!
+//! A *fence* is the cluster, leader term and node registration (epoch) on each message. The harness grants a
+//! lease of 5 s, with a heartbeat every second. With `auto_ack` off, the leader acknowledges neither
+//! heartbeats nor reports.
+//!
+//! `start(n)` assigns attempt `n`, a task that succeeds after 1 s, and `stop(n)` preempts it.
+//! `send_desired(true, ..)` sends the node's full desired state, and `send_desired(false, ..)` a delta.
+//! `advance` takes milliseconds, `welcome` opens a session, and `results` lists the outcomes that the leader
+//! has received. `world` holds the simulated tasks, which survive `kill_agent`.
 
 use super::*;
 use crate::protocol::{ElectionStatus, Launch, Program, Rejection};
@@ -53,6 +62,8 @@ fn stale_term_is_still_rejected_after_restart() {
 #[test]
 fn ignores_stale_delta_and_rejects_delta_before_full_state() {
     let mut harness = Harness::connected();
+
+    // Make the next delta repeat the generation number of the previous message.
     harness.index -= 1;
     harness.send_desired(false, vec![start(1)]).unwrap();
     assert_eq!(harness.world.starts(AttemptHandle(1)), 0);
@@ -97,6 +108,9 @@ fn batches_reports_and_resends_after_reconnect() {
     harness.welcome().unwrap();
     let sent: Vec<(u64, u64)> =
         harness.reports.iter().map(|report| (report.sequence, report.attempt.0)).collect();
+
+    // The start of attempt 1 is resent, and the three results follow. The other two starts were never sent,
+    // so their results have replaced them.
     assert_eq!(sent, [(1, 1), (2, 1), (3, 2), (4, 3)]);
     assert_eq!(harness.results().iter().map(|(attempt, _)| *attempt).collect::<Vec<_>>(), [1, 2, 3]);
     assert!(harness.supervisor().all_reported());
@@ -109,6 +123,8 @@ fn resends_unacknowledged_report_within_session() {
     harness.auto_ack = false;
     harness.send_desired(false, vec![stop(1)]).unwrap();
     assert_eq!(harness.reports.len(), 1);
+
+    // Acknowledge only heartbeats. A report is resent after one lease, which happens once in 7 s.
     for _ in 0..7 {
         harness.advance(1_000).unwrap();
         let boot = BootTime(harness.boot);
@@ -136,6 +152,8 @@ fn disconnect_timeout_counts_from_last_acknowledged_heartbeat() {
     harness.advance(5_500).unwrap();
     // The last acknowledged heartbeat was sent at 5,000 ms.
     harness.auto_ack = false;
+
+    // The deadline is thus at 15,000 ms. Check at 14,900 and 15,100 ms.
     harness.advance(9_400).unwrap();
     assert_eq!(harness.world.running().len(), 2);
     harness.advance(200).unwrap();
@@ -156,6 +174,8 @@ fn disconnect_timeout_survives_agent_restart() {
     let disk = harness.kill_agent();
     harness.advance(8_000).unwrap();
     harness.start_agent(disk).unwrap();
+
+    // The last contact was at 3 s, so the deadline is at 13 s. This advances to 13.5 s.
     harness.advance(2_500).unwrap();
     assert_eq!(harness.world.running(), []);
 }
@@ -182,6 +202,8 @@ fn leaves_unresponsive_leader_before_lease_expires() {
     let mut harness = Harness::connected();
     harness.auto_ack = false;
     harness.dialed.clear();
+
+    // The agent gives up after three fifths of the lease (3 s), and dials within another 250 ms.
     harness.advance(3_300).unwrap();
     assert_eq!(harness.dialed, ["s2:1"]);
 }
@@ -205,6 +227,8 @@ fn follows_leader_hint_and_tries_all_servers_without_delay() {
     }
     assert_eq!(harness.dialed, ["s1:1", "leader:1", "s2:1", "s3:1"]);
     harness.input(Input::Disconnected(harness.session.unwrap())).unwrap();
+
+    // Only now that every server has failed does the agent back off, at first for at most 50 ms.
     assert!(harness.supervisor().next_wakeup() <= BootTime(50));
 }
 
@@ -249,6 +273,7 @@ fn removed_node_always_honors_retry_after() {
     }
 }
 
+/// Connecting may take 2 s, and the handshake 5 s.
 #[test]
 fn connect_and_handshake_time_out() {
     let mut harness = Harness::new();
@@ -326,5 +351,7 @@ fn pending_report_does_not_cause_busy_loop() {
         harness.input(Input::Tick).unwrap();
         wakes += 1;
     }
+
+    // A busy loop would wake up thousands of times in 20 s.
     assert!(wakes < 100, "{wakes}");
 }

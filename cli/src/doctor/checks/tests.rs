@@ -1,3 +1,5 @@
+//! Tests of the checks of `berth doctor`. Each one alters a `Survey`, the data collected from a cluster.
+
 use berth_client::api::{
     AlarmKind, CertificateView, DrainView, ErasureState, ErasureView, ExecutorStatus, InstanceView,
     JobHealthView, MemberView, NodeBinding, NodeFacts, NodeRelease, PoolSpec, Release, RetentionView,
@@ -36,12 +38,14 @@ fn findings_after(change: impl FnOnce(&mut Survey)) -> Vec<Finding> {
     run_checks(&survey)
 }
 
+/// Returns the names of the checks that report something, separated by spaces. Empty means healthy.
 fn checks(change: impl FnOnce(&mut Survey)) -> String {
     findings_after(change).iter().map(|finding| finding.check).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn detects_missing_leader_and_unreachable_or_lagging_servers() {
+    // The others are at entry 50,000, and a server lags if it is more than 10,000 entries behind.
     assert_eq!(checks(|survey| survey.members[1].match_index = Some(49_000)), "");
     assert_eq!(checks(|survey| survey.members[1].match_index = Some(7)), "server_lags");
     assert_eq!(checks(|survey| survey.members[1].reachable = Some(false)), "server_unreachable");
@@ -67,6 +71,7 @@ fn groups_identical_alarms_into_one_finding() {
     for (kinds, check) in [
         (vec![AlarmKind::ClockSkew.into()], "clock_skew"),
         (vec![AlarmKind::TimeAhead.into()], "time_ahead"),
+        // An alarm of an unknown kind, or of none, gets the generic name.
         (vec![99], "alarm"),
         (vec![], "alarm"),
     ] {
@@ -93,6 +98,7 @@ fn checks_metrics_of_each_server() {
         ("berth_logs_failing 0\nberth_logs_unindexed_bytes 9000", ""),
         ("# TYPE berth_logs_failing gauge\nberth_logs_failing 1", "logs_not_stored"),
         ("berth_logs_unindexed_bytes 90000000", "search_index_lag"),
+        // Late timers matter only on the leader.
         ("berth_scheduler_timer_lag_seconds 90", ""),
         ("berth_scheduler_timer_lag_seconds 90\nberth_scheduler_leading_servers 1", "schedules_late"),
         ("berth_scheduler_standby_lag_seconds 60", ""),
@@ -146,6 +152,7 @@ fn lost_node_is_a_problem_unless_drained() {
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "restricted_engine");
 }
 
+/// The cluster's own certificates are reported 21 days ahead, and the operator's gRPC certificate 7 days.
 #[test]
 fn reports_certificates_before_and_after_they_expire() {
     for (expires_ms, check) in
@@ -201,6 +208,7 @@ fn unreadable_list_is_a_problem_unless_permission_denied() {
     }
 }
 
+/// A notification without a trigger is a test. Any other abandoned one is reported for a day.
 #[test]
 fn ignores_test_notifications_and_old_failures() {
     let with = |occasion, at_ms| {
@@ -218,6 +226,7 @@ fn ignores_test_notifications_and_old_failures() {
     );
 }
 
+/// A token is reported in its last 7 days, unless its whole lifetime is no longer than that.
 #[test]
 fn warns_about_expiry_of_long_lived_tokens_only() {
     let with = |created_ms, days| {
@@ -306,6 +315,7 @@ fn a_cluster_without_nodes_is_healthy_only_if_a_pool_can_grow() {
     }
 }
 
+/// The erasure of a deleted tenant's data counts as stuck after 15 minutes.
 #[test]
 fn reports_only_old_incomplete_erasures() {
     for (state, requested_ms, expected) in [

@@ -1,3 +1,5 @@
+//! Snapshots of how the CLI prints runs and their tasks.
+
 use berth_client::api::TaskView;
 use berth_client::api::{
     AttemptState, AttemptView, Disconnection, EndReason, TaskState, WaitReason, end_reason, wait_reason,
@@ -6,8 +8,10 @@ use berth_client::api::{
 use super::*;
 use crate::view::task::{LastLines, tasks};
 
+/// 2026-07-31 at 12:03:59 UTC, in Unix milliseconds.
 const NOW: u64 = 1_785_499_439_000;
 
+/// Returns a step (one row of the table) with `size` tasks, of which `succeeded` are done.
 fn step(name: &str, state: StepState, size: Option<u32>, succeeded: u32) -> StepView {
     StepView { name: name.into(), state: state.into(), size, succeeded, ..StepView::default() }
 }
@@ -119,6 +123,8 @@ fn shows_failure_reason_and_log_tail() {
         memory_max_bytes: Some(256 << 20),
         ..task.clone()
     };
+
+    // Four failed tasks are shown, which leaves "10 more".
     run.tasks_failed = 14;
     let other = TaskView { index: 1, array: true, ..task.clone() };
     let no_lines = LastLines { stdout: Some(vec![]), stderr: None };
@@ -212,6 +218,8 @@ fn lists_tasks_with_node_and_reason() {
         ..TaskView::default()
     };
     let good = EndReason { kind: end_reason::Kind::Succeeded.into(), ..EndReason::default() };
+
+    // The column TOOK counts from the placement, not from the start.
     let ended = [finished("pull", Some(good), 9_600), finished("check", exit(1), 300)];
     insta::assert_snapshot!(tasks(&ended, NOW), @r"
     TASK   STATE      ATTEMPT  NODE    TOOK   WHY

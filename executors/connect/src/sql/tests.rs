@@ -1,4 +1,6 @@
 //! Golden files with the type mappings and statements of each dialect. `BERTH_UPDATE_GOLDEN=1` rewrites them.
+//!
+//! No database is involved. A `Recorder` takes its place, and its log of statements is what gets compared.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -96,6 +98,7 @@ fn rows(lines: &[&str]) -> Vec<Row> {
 }
 
 impl Recorder {
+    /// Makes each later query that contains `part` return these rows.
     fn answer(&self, part: &str, lines: &[&str]) {
         self.results.borrow_mut().push((part.to_owned(), rows(lines)));
     }
@@ -124,6 +127,9 @@ impl Session for Recorder {
 
     fn modify(&self, sql: &str, rows: &[&[Value]]) -> Result<u64> {
         self.record(sql, rows);
+
+        // From now on, the catalogs of SQL Server and Oracle know the table: its name, its ID, and `1` for
+        // "not a view".
         if sql.starts_with("CREATE TABLE \"") {
             self.answer("IN ('U', 'V')", &["orders|7|1"]);
             self.answer("all_objects", &["ORDERS|7|1"]);
@@ -166,6 +172,7 @@ impl Session for Recorder {
     }
 }
 
+/// Loads three rows. Neither database can store the infinite timestamp of the last one, so two are committed.
 fn load(table: &dyn Connector, mode: Mode, checkpoints: Option<CheckpointUpdate>) {
     let columns = vec![
         Column { key: Some(0), ..Column::new("id", Type::Int32) },
@@ -182,6 +189,9 @@ fn load(table: &dyn Connector, mode: Mode, checkpoints: Option<CheckpointUpdate>
 }
 
 /// Returns the statements of each request. `existing` is the catalog's description of the columns `id` and `at`.
+///
+/// Its fields are the name, type, collation, `1` for `NOT NULL`, `identity`, and the position in the primary
+/// key.
 fn statements<D: Dialect>(existing: &[&str]) -> String {
     let recorder = Recorder::default();
     let catalog = D::CATALOG;
@@ -203,6 +213,8 @@ fn statements<D: Dialect>(existing: &[&str]) -> String {
     for key in ["\"id\" FROM #", "\"ID\" FROM BERTH"] {
         recorder.answer(&format!("\", {key}"), &["0|4"]);
     }
+
+    // The two boundaries between the three splits that are read below.
     recorder.answer("ROW_NUMBER", &["10", "20"]);
 
     recorder.section("Append to a new table, with checkpoints.");
@@ -247,6 +259,7 @@ fn oracle_matches_its_golden_files() {
     check_golden("oracle.sql", &statements::<Oracle>(&existing));
 }
 
+/// Each text is the SQL that precedes a placeholder.
 #[test]
 fn placeholders_in_quotes_or_comments_are_found() {
     for sql in ["a = '", "a = 'it''s ", "[a", "-- a", "/* ' */ /* ", "'--' \""] {

@@ -1,3 +1,8 @@
+//! Tests of reading and killing cgroups, with temporary directories in place of the kernel's files.
+//!
+//! `kill(timeout)` returns whether the cgroup has become empty. Without `cgroup.kill`, it freezes the cgroup
+//! so that nothing can fork, signals each process, and thaws it so that the signals take effect.
+
 use std::io::{Read, Write};
 
 use super::*;
@@ -132,6 +137,8 @@ fn read_error_does_not_leave_cgroup_frozen() {
     let kernel = ScriptedCgroup::new(&["freezer.state", "cgroup.procs"]);
     let cgroups = kernel.v1();
     let killing = thread::spawn(move || cgroups.kill(Duration::ZERO));
+
+    // Report a PID that cannot exist. Then put a directory in the file's place, so that the next read fails.
     kernel.expect_read("cgroup.procs", "1000000000");
     let members = kernel.0.path().join("cgroup.procs");
     fs::remove_file(&members).unwrap();

@@ -1,3 +1,8 @@
+//! Tests of writing and reading a task's log, which is a series of numbered files called *segments*.
+//!
+//! `writer(dir, 100, 3)` keeps three segments of up to 100 bytes: the first one and the latest two. A reader
+//! sees missing bytes as a *gap*, and gets `Wait` instead of `End` until the task's exit record exists.
+
 use super::*;
 use crate::record::{EXIT_FILE, LogSizes};
 
@@ -48,6 +53,8 @@ fn rotation_skips_a_segment_with_an_unreadable_index() {
     fs::create_dir(&index).unwrap();
 
     log.write(&[b'x'; 500]);
+
+    // 700 bytes fill segments 0 to 6. The damaged segment 1 stays, but 2 to 4 are deleted as usual.
     assert_eq!(segment_numbers(dir.path(), Stream::Stdout).unwrap(), [0, 1, 5, 6]);
 }
 
@@ -61,6 +68,8 @@ fn reports_write_times() {
     let mut reader = Reader::new(dir.path(), Stream::Stdout, 4).with_times();
     let mut buffer = [0; 100];
     let mut next = || reader.read(&mut buffer).unwrap();
+
+    // The index records a time about once per second, so "two" shares that of "one".
     assert_eq!(next(), Chunk::Data { offset: 4, bytes: 4, written_ms: Some(5_000) });
     assert_eq!(next(), Chunk::Data { offset: 8, bytes: 6, written_ms: Some(9_000) });
     assert_eq!(next(), Chunk::Wait);
@@ -134,6 +143,8 @@ fn retry_is_unaffected_by_wall_clock_jumps() {
     let hour = 3_600_000;
     log.write_at(b"lost", writer::Now { wall_ms: hour, boot_ms: 5000 });
     make_writable(dir.path());
+
+    // The writer tries again 1,000 ms after the failure, by the boot clock.
     log.write_at(b"lost", writer::Now { wall_ms: 2 * hour, boot_ms: 5999 });
     log.write_at(b"kept", writer::Now { wall_ms: 0, boot_ms: 6000 });
     assert_eq!(read_all(dir.path(), 0), (b"kept".to_vec(), 8, Chunk::Wait));
@@ -167,6 +178,8 @@ fn since_starts_at_line_boundary() {
         let offset = since(dir.path(), Stream::Stdout, ms).unwrap();
         String::from_utf8(read_all(dir.path(), offset).0).unwrap()
     };
+
+    // Write 18 was at 90 s, but begins in the middle of a line, so the output starts with the next line.
     assert_eq!(from(90_000), "andat 19\nand");
     assert!(from(0).starts_with("at 0\n"));
     assert_eq!(from(200_000), "");
@@ -174,6 +187,7 @@ fn since_starts_at_line_boundary() {
 
 #[test]
 fn uploaded_bytes_are_not_lost_by_rotation() {
+    // Rotation deletes bytes 100 to 300 of the 500. Only those beyond the uploaded offset count as lost.
     for (shipped, lost) in [(0u64, 200), (150, 150), (300, 0)] {
         let dir = attempt();
         let offsets = [shipped, 0].map(u64::to_le_bytes);

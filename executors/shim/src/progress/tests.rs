@@ -1,3 +1,7 @@
+//! Tests of parsing and storing the progress that a task reports.
+//!
+//! `save(dir, false)` writes at most once per second. `save(dir, true)` is the final save, which never waits.
+
 use super::*;
 
 fn update(text: &str) -> Update {
@@ -24,6 +28,7 @@ fn parses_all_update_formats() {
 
 #[test]
 fn finds_markers_across_chunk_boundaries() {
+    // Only a valid marker that fills a whole, terminated line counts. Three of these do.
     let output = b"text\n::berth progress 1/3::\nno ::berth progress 9/9::\n::berth progress 2/3 two::\r\n\n::berth pro\n::berth progress x::\n::berth progress {\"done\":3}::\n::berth progress 8/8";
     for size in 1..output.len() {
         let mut scanner = MarkerScanner::default();
@@ -44,6 +49,8 @@ fn rate_covers_last_minute_and_resets_when_count_drops() {
         let done = if second < 30 { second * 10 } else { 300 + (second - 30) * 20 };
         tracker.apply_at(update(&format!("{done}/5000")), second * 1000);
     }
+
+    // The last minute saw only the faster rate, and 20 per second are 20,000 per 1,000 seconds.
     assert_eq!(tracker.current.per_1000_s, Some(20_000));
     assert_eq!(tracker.current.total, Some(5000));
     tracker.apply_at(update("1"), 100_000);
@@ -61,6 +68,8 @@ fn record_round_trips_within_limits() {
     let read = Progress::load(dir.path()).unwrap();
     assert_eq!(read, tracker.current);
     assert_eq!((read.note.len(), read.unit.as_str()), (NOTE_MAX, "rows"));
+
+    // Of the 40 metrics, 20 are kept. An extra one counts the other 20.
     assert_eq!(read.metrics[METRICS_MAX..], [(DROPPED_METRIC.to_owned(), "20".to_owned())]);
     tracker.apply(update("2/2"));
     tracker.save(dir.path(), false);

@@ -1,9 +1,13 @@
+//! Tests of the checksummed files through which the agent and a task's shim exchange its spec and result.
+
 use std::fs;
 
 use super::*;
 use crate::cgroup::CgroupSet;
 use crate::process::Process;
 
+/// Returns a spec with nearly every field set. The values are arbitrary, and include strings that are awkward
+/// to encode.
 pub(crate) fn sample_spec() -> LaunchSpec {
     LaunchSpec {
         attempt: 7,

@@ -1,3 +1,7 @@
+//! Tests that a container's output is copied exactly once, although Docker replays it after a reconnect.
+//!
+//! Calling `log` again for the same directory stands for a restart of the agent.
+
 use berth_shim::log::{Chunk, Reader, UNKNOWN_GAP};
 
 use super::*;
@@ -10,6 +14,7 @@ fn stdout_message(second: u32, text: &str) -> LogOutput {
     LogOutput::StdOut { message: format!("2026-01-02T03:04:{second:02}.000000001Z {text}").into() }
 }
 
+/// Prepares the log for a replay, as for a new connection to the engine.
 fn rewind(log: &mut OutputLog) {
     log.streams.iter_mut().for_each(StreamState::rewind);
 }
@@ -30,6 +35,8 @@ fn messages() -> Vec<LogOutput> {
 #[test]
 fn replayed_log_is_written_once() {
     let home = tempfile::tempdir().unwrap();
+
+    // The first agent stops after `cut` messages, and the second receives all four twice.
     for cut in 0..=4 {
         let dir = home.path().join(cut.to_string());
         let mut first = log(&dir);
@@ -49,6 +56,8 @@ fn replayed_log_is_written_once() {
 fn log_that_was_unreadable_at_first_continues_at_its_end() {
     let home = tempfile::tempdir().unwrap();
     log(home.path()).append(stdout_message(1, "a\n"));
+
+    // A directory in place of the index makes the log unreadable.
     let index = home.path().join(LOG_DIR).join("stdout.0.idx");
     let moved = home.path().join("index");
     fs::rename(&index, &moved).unwrap();
@@ -104,6 +113,8 @@ fn rotated_messages_become_gap_and_new_ones_survive() {
     drop(first);
     let mut second = log(home.path());
     rewind(&mut second);
+
+    // The replay begins after the saved position, so the engine may have dropped messages in between.
     second.append(stdout_message(9, "z\n"));
     second.append(stdout_message(10, "y\n"));
     assert_eq!(second.lost(), UNKNOWN_GAP, "the size of the gap is unknown");
@@ -111,6 +122,8 @@ fn rotated_messages_become_gap_and_new_ones_survive() {
     let mut buffer = [0; 1024];
     assert_eq!(reader.read(&mut buffer).unwrap(), Chunk::Data { offset: 0, bytes: 5, written_ms: None });
     assert_eq!(reader.read(&mut buffer).unwrap(), Chunk::Gap { bytes: UNKNOWN_GAP });
+
+    // The offset is that of the five earlier bytes, plus one byte that stands for the gap.
     assert_eq!(reader.read(&mut buffer).unwrap(), Chunk::Data { offset: 6, bytes: 4, written_ms: None });
     assert_eq!(&buffer[..4], b"z\ny\n");
 }

@@ -19,6 +19,8 @@ import os
 import sys
 
 DESCRIPTOR_BYTES = 4
+# The init reads at most `MESSAGE_BYTES_MAX` (960) bytes of a message.
+MESSAGE_CHARACTERS_MAX = 900
 PR_SET_DUMPABLE = 4
 # The SDK preloads these without being asked, so a problem with them must not fail a task.
 DEFAULT_PACKAGES = ("berth", "numpy", "pandas", "pyarrow")
@@ -106,8 +108,9 @@ def import_checked(name, looked_up):
 # inherits.
 def shared_generators():
     modules = dict(sys.modules)
-    # `warn` is just a placeholder for the classes of a module that is not loaded. It is no value's type.
-    kinds = {id(getattr(modules.get(module), kind, warn)) for module in GENERATORS for kind in GENERATORS[module]}
+    classes = (getattr(modules.get(module), kind, None) for module in GENERATORS for kind in GENERATORS[module])
+    kinds = {id(kind) for kind in classes if kind is not None}
+
     for name, module in modules.items():
         variables = vars(module) if type(module) is type(sys) else {}
         yield from (f"{name}.{key}" for key, value in variables.items() if id(type(value)) in kinds)
@@ -161,7 +164,9 @@ def serve(channel):
     channel.send(b"ready")
 
     while True:
-        _, [(_, _, data)], *_ = channel.recvmsg(1, _socket.CMSG_SPACE(3 * DESCRIPTOR_BYTES))
+        # A request has one control message, with the three descriptors that `become_task` takes.
+        _byte, control_messages, _flags, _sender = channel.recvmsg(1, _socket.CMSG_SPACE(3 * DESCRIPTOR_BYTES))
+        [(_level, _type, data)] = control_messages
         received = memoryview(data).cast("i").tolist()
         if (task := os.fork()) == 0:
             channel.send(b"forked %d" % os.getpid())
@@ -292,8 +297,9 @@ def main():
 
     gc.disable()
     libc = load_libc()
-    if (message := import_all(modules) if libc else "declined") != "ready":
-        channel.send(message[:900].encode(errors="replace"))
+    message = import_all(modules) if libc else "declined"
+    if message != "ready":
+        channel.send(message[:MESSAGE_CHARACTERS_MAX].encode(errors="replace"))
         # The init must read the message before it sees this process exit.
         channel.recv(1)
         os._exit(1)

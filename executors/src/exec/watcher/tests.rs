@@ -1,3 +1,8 @@
+//! Tests of the thread that watches shims (the processes that supervise tasks) and reports starts and ends.
+//!
+//! Ordinary programs stand in for the shims. One that ends without an exit record counts as killed (signal
+//! 9).
+
 use berth_shim::process::Pidfd;
 use berth_types::time::Timestamp;
 use std::fs::File;
@@ -58,6 +63,8 @@ fn reported_start_counts_even_without_run_record() {
     let watching = thread::spawn(move || watcher.run());
     File::create(dir.join(LAUNCH_SPEC_FILE)).unwrap();
     let (status_reader, status_writer) = std::io::pipe().unwrap();
+
+    // This shim reports a start at time 5 on its status pipe, and dies before it has written any record.
     let shim = Program::new("/bin/sh")
         .args(["-c", "echo started 5; kill -9 $$"])
         .stdout(status_writer)
@@ -131,6 +138,8 @@ fn polls_shim_that_epoll_cannot_watch() {
     let timeout = Duration::from_secs(20);
     let at = Timestamp(5);
     assert_eq!(events.recv_timeout(timeout), Ok(Event::Started { attempt, at, ports: Vec::new() }));
+
+    // `cat` exits at the end of its input, which releases the lock that it holds through its stderr.
     drop(shim.stdin.take());
     match events.recv_timeout(timeout) {
         Ok(Event::Ended { end, .. }) => assert_eq!(end.reason, EndReason::FailedSignal(9)),

@@ -1,4 +1,8 @@
 //! Attacks by root in a container.
+//!
+//! `host.script(image, text)` describes a container that runs a shell script, and `agent.output` runs it,
+//! expects success and returns its stdout. `registry.push(tag, config, layers)` adds an image. The image
+//! `base` has a shell and the users `root` and `app` (UID 1000).
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -11,6 +15,7 @@ use super::tasks::with_volume;
 use super::{Host, Layer, RUN_USER};
 use crate::attack_scripts::{VICTIM, attacker, host_attacks};
 
+/// The script prints each attack that succeeds. The allowed ones affect only the container itself.
 #[test]
 fn root_has_power_only_over_its_own_files_and_processes() {
     let Some(host) = Host::new() else { return };
@@ -37,6 +42,8 @@ fn root_has_power_only_over_its_own_files_and_processes() {
 fn runs_share_no_id_and_see_nothing_of_each_other() {
     let Some(host) = Host::new() else { return };
     let mut agent = host.start();
+
+    // Each line of an ID map has the first ID inside, the first ID on the host, and a count.
     let host_ids = |printed: &str| -> Vec<std::ops::Range<u64>> {
         let numbers: Vec<u64> = printed.split_whitespace().flat_map(str::parse).collect();
         numbers.chunks(3).map(|line| line[1]..line[1] + line[2]).collect()
@@ -51,6 +58,8 @@ fn runs_share_no_id_and_see_nothing_of_each_other() {
     let victim = host.script("base", &format!("{maps}; {VICTIM}"));
     let own = host_ids(&agent.start_until_up(&victim));
     let others = host_ids(&agent.output(&other_run(maps)));
+
+    // The host IDs are far above those of real users, and the ranges of the two runs are disjoint.
     assert!(!own.is_empty() && own.iter().all(|ids| ids.start > 1 << 30), "{own:?}");
     assert!(
         own.iter().all(|ids| others.iter().all(|other| ids.end <= other.start || other.end <= ids.start))
@@ -70,6 +79,8 @@ fn setuid_files_and_devices_on_volumes_have_no_effect() {
 
     let files = host.path("volumes/data/files");
     assert_eq!(files.join("busybox").metadata().unwrap().uid(), VOLUME_OWNER);
+
+    // The task could not create a device, so plant a copy of `/dev/zero` (1, 5) from the host.
     assert!(
         Command::new("mknod")
             .args(["-m", "666"])
@@ -81,6 +92,7 @@ fn setuid_files_and_devices_on_volumes_have_no_effect() {
     );
 
     // The same file works in the container's own root file system.
+    // So only the first of the three commands prints anything: the UID 0.
     let script = "cp -p /data/busybox /busybox; su app -c '/busybox su -c \"id -u\"; /data/busybox su -c \"id -u\"; head -c1 /data/zero; true'";
     assert_eq!(agent.output(&with_volume(host.script("base", script), "/data")), "0\n");
 }
@@ -115,6 +127,8 @@ fn symlinks_in_the_image_cannot_redirect_mounts_to_the_host() {
 fn symlinks_to_inherited_descriptors_reach_neither_layers_nor_the_host() {
     let Some(host) = Host::new() else { return };
     let mut agent = host.start();
+
+    // The test does not know which descriptors are open while the sandbox is set up, so it tries a range.
     let link = |layer: Layer, fd| layer.symlink(&format!("fd{fd}"), &format!("/proc/self/fd/{fd}"));
     host.registry.push("links", "{}", &[Layer::base(), (3..40).fold(Layer::default(), link)]);
 

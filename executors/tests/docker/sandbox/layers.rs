@@ -1,4 +1,12 @@
 //! Tests of unusual and hostile layers.
+//!
+//! A layer is a tar archive, to which `entry(type, name, mode, owner, contents)` adds an entry. In the OCI
+//! format, the *whiteout* `.wh.NAME` deletes `NAME` from the lower layers, and `.wh..wh..opq` hides all that
+//! they have in its directory.
+//!
+//! `host.script(image, text)` describes a container that runs a shell script, and `agent.output` runs it,
+//! expects success and returns its stdout. `registry.push(tag, config, layers)` adds an image. The image
+//! `base` has a shell and the users `root` and `app` (UID 1000).
 
 use std::fs;
 use std::process::Command;
@@ -43,6 +51,7 @@ fn owners_and_modes_survive_and_are_harmless_on_the_host() {
     let script = "id -u; stat -c '%u %a' /private /private/setuid; test ! -e /disk";
     assert_eq!(host.start().output(&host.script("owners", script)), "1000700000\n1000700000 700\n0 4755\n");
 
+    // On the host, root's set-user-ID file belongs to an ID far above those of real users.
     let found = Command::new("find")
         .arg(host.path("layers"))
         .args(["-name", "setuid", "-printf", "%U"])
@@ -69,6 +78,7 @@ fn links_and_whiteouts_cannot_reach_the_host() {
         vec![link.clone(), Layer::default().file("out/.wh.victim", "")],
         vec![link, Layer::default().file("out/.wh..wh..opq", "")],
         vec![Layer::default().symlink("out", &climb).file("out/new", "")],
+        // A whiteout for `..`.
         vec![Layer::default().file(".wh...", "")],
     ] {
         host.registry.push("hostile", "{}", &layers);
@@ -106,6 +116,8 @@ fn hostile_image_changes_nothing_outside_its_directory() {
 fn bombs_are_refused_and_leave_nothing() {
     let Some(host) = Host::new() else { return };
     let zeros = vec![0; usize::try_from(CACHE_BYTES).unwrap() + 1];
+
+    // Even empty files count toward the size limit.
     let many_files =
         (0..CACHE_BYTES / 4096).fold(Layer::default(), |layer, n| layer.file(&n.to_string(), ""));
     let deep = "d/".repeat(300).into_bytes();

@@ -1,4 +1,11 @@
 //! Tests of pulls from registries that fail or lie, and of which tenant may use which cached layer.
+//!
+//! `host.script(image, text)` describes a container that runs a shell script, and `agent.output` runs it,
+//! expects success and returns its stdout. `registry.push(tag, config, layers)` adds an image. The image
+//! `base` has a shell and the users `root` and `app` (UID 1000).
+//!
+//! `intercept` sees the head of each request, and returns a fault, or `None` to serve it normally. The
+//! secrets `right` and `wrong` hold a valid and an invalid login.
 
 use std::fs;
 use std::process::Command;
@@ -23,6 +30,7 @@ fn status(code: u16) -> Option<Fault> {
     Some(Fault::Status(code, String::new()))
 }
 
+/// Returns a response that sends the client to the token service at `realm`.
 fn challenge(realm: &str) -> Option<Fault> {
     Some(Fault::Status(
         401,
@@ -42,6 +50,7 @@ fn cache_stands_in_for_an_unreachable_registry_but_not_for_a_denial() {
     assert_eq!(cached.digest, digest);
     assert!(cached.warning.unwrap().contains("503"));
 
+    // The order matters: after a denial, the cached image no longer covers an outage (503) either.
     for code in [401, 403, 503] {
         host.registry.intercept(move |_| status(code));
         assert!(pull().unwrap_err().contains(&code.to_string()));
@@ -76,6 +85,8 @@ fn only_layers_that_were_pulled_anonymously_are_shared() {
     agent.pull(&as_tenant("evil", None, host.script("base", ""))).unwrap();
     assert_eq!(agent.output(&as_tenant("good", Some("right"), host.script("private", "cat /key"))), "secret");
     assert!(agent.pull(&as_tenant("evil", None, host.script("private", ""))).unwrap_err().contains("401"));
+
+    // The public layer was downloaded only once for both tenants.
     assert_eq!(host.registry.count_requests(&Layer::base().digest()), 1);
 }
 
@@ -87,6 +98,8 @@ fn token_reaches_the_registry_and_not_the_target_of_a_redirect() {
     host.policy.registries.push(listed(&storage));
 
     let [own, other] = [&host.registry, &storage].map(|registry| registry.address.clone());
+
+    // The registry trades the password for a token, demands that token, and redirects blobs to `storage`.
     host.registry.intercept(move |head| match head.split(' ').nth(1)? {
         "/token?scope=repository%3Atest%3Apull&service=test" if head.contains(PASSWORD) => {
             Some(Fault::Body(br#"{"token": "t0ken"}"#.into()))
@@ -185,6 +198,7 @@ fn operator_offers_images_without_a_registry() {
         assert!(agent.pull(&version("evil", image)).unwrap_err().contains("only to other tenants"));
     }
 
+    // A run that has pinned the digest keeps its version when the operator changes the image.
     let mut earlier_run = version("good", "tools");
     earlier_run.params.image_digest = Some(agent.pull(&version("good", "tools")).unwrap().digest);
     fs::write(dir.join("tools/version"), "2").unwrap();

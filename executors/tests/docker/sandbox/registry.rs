@@ -51,6 +51,8 @@ impl Layer {
         mut contents: &[u8],
     ) -> Layer {
         let mut header = Header::new_gnu();
+
+        // Write the name directly, because `set_path` rejects `..` and absolute paths.
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
         if matches!(kind, EntryType::Link | EntryType::Symlink) {
             header.set_link_name_literal(std::mem::take(&mut contents)).unwrap();
@@ -159,6 +161,8 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     let head: Vec<String> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
     let head = head.join("\n");
+
+    // The last segment of the request's path is the tag or digest.
     let name = head.split(' ').nth(1)?.rsplit('/').next()?;
 
     let (stored, fault) = {

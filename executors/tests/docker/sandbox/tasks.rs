@@ -1,4 +1,8 @@
 //! Tests that volumes, secrets, ports and the rest work in a container as in any task.
+//!
+//! `host.script(image, text)` describes a container that runs a shell script, and `agent.output` runs it,
+//! expects success and returns its stdout. `registry.push(tag, config, layers)` adds an image. The image
+//! `base` has a shell and the users `root` and `app` (UID 1000).
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream, UdpSocket};
@@ -34,6 +38,8 @@ fn without_image(mut launch: Launch) -> Launch {
     launch
 }
 
+/// A tenant that is granted the Docker engine gets it. Others get the sandbox, unless the task needs a
+/// capability that the sandbox does not offer.
 #[test]
 fn runtime_is_chosen_in_order() {
     let Some(mut host) = Host::new() else { return };
@@ -59,6 +65,8 @@ fn every_kind_of_task_can_use_the_same_volume() {
     let mut agent = host.start();
     let mut run = |launch| agent.output(&with_volume(launch, "/data"));
 
+    // The new volume starts with the image's files. A private file then stays usable for a task without an
+    // image, for root, and for `app` even after root has given it to another user.
     run(host.script("app", "cp /data/seed /data/log; chmod 600 /data/log"));
     run(without_image(host.script("", "echo exec >> /data/log")));
     assert_eq!(run(host.script("base", "stat -c %u /data/log; chown -R 999:999 /data")), "1000\n");
@@ -97,6 +105,8 @@ fn published_ports_outlast_the_agent_and_end_with_the_task() {
     let mut launch = host.script("base", script);
     let port = |name: &str, udp| Port { name: name.to_owned(), container: 80, node: None, udp };
     launch.params.container.ports = vec![port("tcp", false), port("udp", true)];
+
+    // This agent is dropped at once, and the next one adopts the container.
     host.start().start_until_up(&launch);
 
     let mut agent = host.start();
@@ -130,6 +140,7 @@ fn published_ports_outlast_the_agent_and_end_with_the_task() {
     assert!(!launch.dir.join(berth_shim::WRITABLE_LAYER_DIR).exists());
 }
 
+/// Binds UDP port 80 in a container's network. It uses a new thread, because `setns` moves its caller.
 fn bind_in_network(launch: &Launch) -> UdpSocket {
     use berth_shim::record::{RUN_FILE, Record, RunRecord};
 

@@ -1,4 +1,7 @@
 //! Compares the first task of a slot with those that follow a task which has left behind whatever it can.
+//!
+//! A *slot* is a sandbox that the tasks of a run use one after another, and a *preloader* is a Python fork
+//! server in it. `PROBE` prints what a task can observe, which must be the same after every attack.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -27,6 +30,7 @@ const HARMLESS: [&str; 11] = [
     "os.environ['LEFT'] = sys.left = '1'; os.umask(0); os.nice(3); resource.setrlimit(resource.RLIMIT_NOFILE, (99, 99))",
     "socket.create_server(('', 8080)); os.openpty()",
 ];
+/// After these, the sandbox may be replaced instead of reused.
 const HARMFUL: [&str; 7] = [
     "subprocess.Popen(['sleep', '300'], start_new_session=True)",
     "assert ctypes.CDLL(None).shmget(7, 4096, 0o1600) >= 0",
@@ -105,6 +109,8 @@ impl Probed {
                 let differences =
                     Vec::from_iter(later.lines().zip(first.lines()).filter(|(new, old)| new != old));
                 assert!(later == first, "after `{attack}`: {differences:#?}");
+
+                // PIDs start over in a new sandbox, so a higher one proves that it was reused.
                 pid > first_pid || !HARMLESS.contains(attack)
             });
             assert!(was_tested, "the sandbox was never reused after `{attack}`");
@@ -141,6 +147,8 @@ shutil.rmtree('pkg/__pycache__')
 os.mkdir('pkg/__pycache__')
 print(os.stat('pkg/deep/b').st_ctime_ns)";
     let Some(mut probed) = Probed::new(&[]) else { return };
+
+    // A file that was copied again would have a new ctime.
     wait_for("two tasks to get the same file", || probed.run(TASK).0 == probed.run(TASK).0);
 
     let spare_copies = probed.node.fixture.path().join(berth_shim::project::SPARE_COPIES_DIR);

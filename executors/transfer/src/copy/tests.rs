@@ -1,4 +1,8 @@
 //! Transfers between simulated stores that can crash at any step while the source changes.
+//!
+//! `mirror: Some(n)` deletes files that the source lacks, unless they exceed `n` percent of the destination.
+//! A *shard* is one of several tasks that share a transfer. Shard 0 completes the multipart files, and
+//! uploads any parts that the others have not.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -48,6 +52,7 @@ impl Store {
         self.state.lock().unwrap()
     }
 
+    /// Marks a point at which the transfer can crash. Fails once `calls_left` is used up.
     fn step(&self) -> Result<(), Error> {
         if self.calls_left.fetch_sub(1, Relaxed) <= 0 { Err(Error::stopped()) } else { Ok(()) }
     }
@@ -186,6 +191,7 @@ fn spec(options: Options) -> TransferSpec {
     TransferSpec { options, ..TransferSpec::default() }
 }
 
+/// Runs a transfer that crashes after `calls_left` steps of either store. With `i64::MAX`, it never does.
 fn copy(
     source: &Store,
     sink: &Store,
@@ -207,6 +213,7 @@ fn copy(
     (result, counts)
 }
 
+/// Returns `size` pseudorandom bytes.
 fn content(seed: u64, size: usize) -> Vec<u8> {
     let mut reader = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
     let mut bytes = vec![0; size];
@@ -249,6 +256,8 @@ proptest! {
         prop_assert_eq!(counts.done_files.load(Relaxed), sizes.len() as u64);
         // Each crash wastes at most the data that was in flight.
         let once: u64 = source.contents().values().map(|bytes| bytes.len() as u64).sum();
+
+        // That is one part per worker. For a changed file, both versions may have been sent.
         let twice = (crash_points.len() * at_once) as u64 * SMALL_PART + changed_bytes;
         prop_assert!(sink.sent.load(Relaxed) <= once + twice, "{} of {once}", sink.sent.load(Relaxed));
         // A second transfer has nothing to do.
@@ -304,6 +313,8 @@ fn first_shard_uploads_parts_of_missing_shards() {
     let options = Options { shard: Some(Shard { index: 0, count: 3 }), ..Options::default() };
     let summary = copy(&source, &sink, i64::MAX, &options).0.unwrap();
     assert_eq!(source.contents(), sink.contents());
+
+    // The summary counts only the files that were assigned to this shard.
     assert!(summary.files < 9, "{summary:?}");
 }
 
@@ -355,9 +366,13 @@ fn plan_reports_deletion_limit_and_truncates_listing() {
             Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
         Transfer::new(&ends, &spec(options), &Counts::default()).unwrap().plan().unwrap()
     };
+
+    // After the copy, the destination has 120 + 111 = 231 files. Deleting 111 is just over 48% of them.
     let refused = plan(10);
     let why = refused.rejection.unwrap();
     assert!(why.contains("111 of the 231 files") && why.contains("more than 10%"), "{why}");
+
+    // The plan lists 100 deletions and 100 copies, each followed by a line that counts the rest.
     assert_eq!((refused.lines.len(), refused.surplus), (202, 111));
     assert_eq!([&refused.lines[100], &refused.lines[201]], ["delete  11 more", "copy    20 more"]);
     // The real transfer counts the same files as the dry run, with or without a verification pass.
@@ -381,6 +396,9 @@ fn verification_by_data_version_needs_no_source() {
     let spec = spec(options);
     let counts = Counts::default();
     let transfer = Transfer { part_size: SMALL_PART, ..Transfer::new(&ends, &spec, &counts).unwrap() };
+
+    // With `true`, `verify` compares the copies with the source. With `false`, it only reads them, which
+    // yields their *data version*, a digest of the whole set.
     let verification = transfer.verify(&sink, true).unwrap();
     assert_eq!((verification.files, verification.bytes), (9, 27_000));
     assert_eq!(transfer.verify(&sink, false).unwrap().data_version(), verification.data_version());
@@ -397,6 +415,8 @@ fn shards_together_respect_deletion_limit() {
     let sink = Store::default();
     (0..100).for_each(|n| source.add(&format!("f{n}"), vec![n]));
     copy(&source, &sink, i64::MAX, &Options::default()).0.unwrap();
+
+    // Keep `f0` to `f9`. Each shard's deletions are below half of all files, but together they are 90%.
     source.state().objects.retain(|name, _| name.len() < 3);
     let all = (0..4).map(|index| {
         let options =
@@ -516,6 +536,8 @@ fn file_that_is_renamed_during_a_mirror_keeps_its_copy_or_is_reported() {
         }
     });
     let sink = Store::default();
+
+    // Copy `f1` in advance. Both files vanish after the listing, so only `f2` is missing from the nine.
     let only_f1 = Options { include: vec!["f1".into()], ..Options::default() };
     copy(&Store { after_listing: None, ..source.clone() }, &sink, i64::MAX, &only_f1).0.unwrap();
     let (summary, warnings) = mirror_and_verify(&source, &sink, None);
@@ -524,6 +546,7 @@ fn file_that_is_renamed_during_a_mirror_keeps_its_copy_or_is_reported() {
     assert!(sink.contents().contains_key("f1"));
 }
 
+/// Simulates a rename of `f8` to `a` during a listing. Deleting `f8` without copying `a` would lose the data.
 #[test]
 fn mirror_copies_a_file_that_its_first_listing_missed_under_both_names() {
     let source = changing_source(|store| {

@@ -43,6 +43,9 @@ pub fn stop_on_parent_exit() {
 }
 
 /// Treats SIGTERM and SIGINT as shutdown requests. Call this before spawning any other thread.
+///
+/// This blocks both signals, and child processes inherit the mask. A shell command may therefore need
+/// `kill -KILL` to stop its own background processes.
 pub fn install_signal_handler() {
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGTERM);

@@ -1,4 +1,9 @@
 //! Unpacks archives that `tar`, `zip` and Python have written, and lets those programs read packed ones.
+//!
+//! `workspace.run(spec)` runs `berth-transfer` in a temporary directory (`$DIR`), with one option per line.
+//! `expect(code, text)` checks the exit code and that stderr contains `text`, and `expect_output` checks one
+//! of the transfer's named outputs. With `exact true`, a transfer fails instead of skipping or altering an
+//! entry.
 
 use std::process::Command;
 
@@ -125,6 +130,9 @@ fn expands_sparse_files() -> Result<()> {
 #[test]
 fn names_what_it_cannot_read() -> Result<()> {
     let workspace = Workspace::new()?;
+
+    // 44,544 bytes are the header of `a` and its 86 blocks of 512 bytes, so that cut falls between two
+    // entries. `cut-nested.zip` loses its own directory, but still contains that of the inner archive.
     shell(
         &workspace,
         r"seq 9000 > a; seq 5 > b; tar -cf a.tar a b; zip -q a.zip a b; zip -q -P secret locked.zip a
@@ -200,6 +208,8 @@ fn reports_hard_links_replaced_entries_and_unsafe_modes() -> Result<()> {
     )?;
     unpack(&workspace, "a.tar", "exact true\n")?.expect(exit::REJECTED, "hard link")?;
     ensure!(!workspace.path("out-a.tar").exists());
+
+    // Altered: the hard link becomes a copy, and `tool` loses its set-user-ID bit. Skipped: the older `a`.
     unpack(&workspace, "a.tar", "")?
         .expect(exit::OK, "hard link")?
         .expect_output("altered", 2)?
@@ -267,6 +277,8 @@ fn hostile_or_damaged_archive_neither_crashes_nor_escapes() -> Result<()> {
     for mut fuzzer in berth_fuzz::cases(60) {
         let workspace = Workspace::new()?;
         let outside = Outside::new(workspace.dir())?;
+
+        // Half of the cases damage one of the four samples, and the others build a hostile archive.
         let archive = match ["0.zip", "1.zip", "2.tgz", "3.txz"].get(fuzzer.below(8)) {
             Some(name) => {
                 let mut bytes = samples.read(name)?;

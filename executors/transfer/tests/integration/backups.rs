@@ -1,4 +1,10 @@
 //! Backups in generations, and restores. Trees are compared with `find` and `sha256sum`.
+//!
+//! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
+//! named by their SHA-256 hash. A file in `leases/` announces a running backup or a *sweep*, which deletes
+//! unreferenced objects. This file has the helpers of the submodules.
+//!
+//! `workspace.run(spec)` runs `berth-transfer` in a temporary directory (`$DIR`), with one option per line.
 
 mod damage;
 mod retention;
@@ -45,6 +51,7 @@ fn generations(workspace: &Workspace, location: &str) -> Result<Vec<Value>> {
 
 /// Returns the contents of the objects in `bk`, sorted and separated by spaces.
 fn objects(workspace: &Workspace) -> Result<String> {
+    // `awk 1` prints each file with a final newline, even if it has none.
     let contents = workspace.sh("find bk/objects -type f -exec awk 1 {} + | sort | xargs")?;
     Ok(contents.trim().to_owned())
 }

@@ -2,6 +2,9 @@
 //!
 //! These tests need `berth-connect` next to `berth-transfer`, and `BERTH_TEST_MONGODB`, `BERTH_TEST_POSTGRES` and
 //! `BERTH_TEST_CLIENTS`, a Python interpreter with both libraries. `cargo xtask test mongodb connectors` provides them.
+//!
+//! A *connector* is a child process through which `berth-transfer` reads and writes the rows of a store. This
+//! file has the fixture of the submodules. Its constructors return `None` if the test must be skipped.
 
 mod absent_fields;
 pub(crate) mod cassandra;
@@ -98,6 +101,7 @@ impl Fixture {
         Ok(Some(Fixture { mongod: Some(mongod), ..self }))
     }
 
+    /// Runs a transfer to its end. `options` has one `name value` pair per line.
     fn copy(&self, from: &str, to: &str, options: &str) -> Result<Run> {
         Run::of(&mut self.command(from, to, options)?)
     }
@@ -151,6 +155,8 @@ impl Fixture {
         );
         let imports =
             "from datetime import date, datetime, time, timezone; from decimal import Decimal; import uuid";
+
+        // `if True:` opens a block, so that the code can keep the indentation that it has in the Rust source.
         let script = format!("{client}\n{imports}\nif True:\n        {code}");
         stdout_of(Command::new(&self.python).args(["-c", &script]).current_dir(self.workspace.dir()))
     }

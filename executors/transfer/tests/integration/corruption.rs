@@ -1,4 +1,7 @@
 //! Data corruption in transit.
+//!
+//! A proxy flips one bit in each of the next `corruptions` large bodies; that number is the last argument of
+//! `upload` and `copy`. A transfer must recover from one corruption, and fail if every attempt is corrupted.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,6 +18,7 @@ use tempfile::TempDir;
 
 use crate::support::{Azurite, FakeGcs, ObjectStore, SeaweedFs, Server, documents};
 
+/// One size that is copied whole, and one that takes several parts of 8 MiB.
 const SIZES: [usize; 2] = [16 << 10, 20 << 20];
 const ALWAYS: u32 = u32::MAX;
 
@@ -45,6 +49,9 @@ impl CorruptingProxy {
         let corruptions = proxy.corruptions.clone();
         let corrupt = move |bytes: &mut [u8]| {
             let mut left = corruptions.lock().unwrap_or_else(PoisonError::into_inner);
+
+            // The threshold spares short messages, such as listings. Flipping a bit near the end avoids the
+            // headers of a response.
             if *left > 0 && bytes.len() > 3000 {
                 *left -= 1;
                 bytes[bytes.len() - 100] ^= 1;
@@ -170,6 +177,7 @@ fn serve_file(size: usize, etag: String, extra_headers: String) -> Result<Corrup
         <ETag>\"{etag}\"</ETag><Size>{size}</Size></Contents></R>"
     );
     CorruptingProxy::start(move |head, _| {
+        // `range[6..]` skips `bytes=`.
         let (status, body) = match header(head, "range").and_then(|range| range[6..].split_once('-')) {
             Some((first, last)) => (206, &bytes[first.parse()?..=last.parse()?]),
             None if head.contains("list-type") => (200, list.as_bytes()),
@@ -198,6 +206,8 @@ fn verifies_http_download_by_content_md5() -> Result<()> {
 
 #[test]
 fn accepts_object_whose_etag_is_not_an_md5() -> Result<()> {
+    // The ETag looks like an MD5, but is not that of the content. S3 appends the number of parts, here 20 MiB
+    // / 5 MiB.
     for (size, parts) in SIZES.into_iter().zip(["", "-4"]) {
         serve_file(size, "7".repeat(32) + parts, String::new())?
             .assert_downloads_correct_or_absent("s3://s3/raw/x", size)?;

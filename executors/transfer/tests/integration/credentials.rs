@@ -50,10 +50,12 @@ impl Cloud<'_> {
     /// Checks that a task cannot use a provider of the machine itself, but can use the token that the agent
     /// fetches from it.
     fn ensure_lent_only_by_the_agent(&self, provider: &str) -> Result<()> {
+        // This variable tells the program that it runs as a task.
         let task = [("BERTH_TASK", "copy")];
         self.connect(provider, "")?;
         self.upload("node", &task)?.expect(exit::ACCESS_DENIED, "--auth node")?;
 
+        // Act as the agent: fetch a token, and put it next to the connection.
         let mut fetch = Command::new(env!("CARGO_BIN_EXE_berth-transfer"));
         without_cloud_variables(&mut fetch).arg("--fetch-token").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = fetch.spawn()?;

@@ -1,6 +1,10 @@
 //! Transfers between databases. `BERTH_TEST_POSTGRES` is PostgreSQL's bin directory, and `BERTH_TEST_MARIADB`
 //! the MariaDB server binary. `BERTH_TEST_AZURITE` is Azurite's blob service, with `azurite-table` in the
 //! same directory.
+//!
+//! `databases.copy(spec, code, text)` runs a transfer, and checks its exit code and that stderr contains
+//! `text`. `databases.pg` and `databases.maria` run SQL on `pg://crm` and `mysql://shop`, and return one
+//! value.
 
 use std::fs;
 
@@ -16,6 +20,7 @@ pub(crate) mod servers;
 mod sql;
 mod tls;
 
+/// The rows in each fixture: 12,000 ordinary ones, one of edge cases, and one of NULLs.
 const ROWS: &str = "12002";
 
 /// SQL that creates a test table with many ordinary rows, one row of edge-case values, and one row of NULLs.
@@ -45,6 +50,8 @@ INSERT INTO wide (id, part) VALUES (0, '');"#;
 fn round_trips_common_types_between_databases() -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
     let complete = format!("complete: {ROWS} rows");
+
+    // From PostgreSQL to MariaDB and back, both the values and the column types survive.
     databases.pg(POSTGRES_FIXTURE)?;
     databases.copy("from pg://crm/wide\nto mysql://shop/from_pg\n", exit::OK, &complete)?;
     databases.copy("from mysql://shop/from_pg\nto pg://crm/back\n", exit::OK, &complete)?;
@@ -61,6 +68,7 @@ fn round_trips_common_types_between_databases() -> Result<()> {
     };
     ensure!(types("wide")? == types("back")?, "{}", types("back")?);
 
+    // The other way round (`back`), and within MariaDB (`same`).
     databases.maria(MARIADB_FIXTURE)?;
     databases.copy("from mysql://shop/wide\nto pg://crm/from_maria\n", exit::OK, &complete)?;
     databases.maria("CREATE TABLE back LIKE wide")?;
@@ -97,6 +105,8 @@ fn imports_are_atomic() -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
     databases
         .maria("CREATE TABLE orders (id int PRIMARY KEY, name varchar(10) UNIQUE, at datetime, extra int)")?;
+
+    // Each row is shown as its ID, its name or `-`, and its `extra`: `5-7` is (5, NULL, 7).
     let all = || {
         databases
             .maria("SELECT group_concat(id, ifnull(name, '-'), ifnull(extra, '') ORDER BY id) FROM orders")
@@ -118,6 +128,9 @@ fn imports_are_atomic() -> Result<()> {
     load("id,name\n3,c\n4.5,d\n", "", exit::REJECTED, "`4.5` would lose digits")?;
     load("id,nam\n3,c\n", "", exit::INVALID, "no column `nam`")?;
     expect_rows("1a,2b")?;
+
+    // Three rows are bad: a long name, a repeated ID, and an ID that is no number. `bad-rows.csv` lists them
+    // below a header.
     load(
         "id,name\n3,c\n4,12345678901\n3,d\nx,e\n5,\n",
         "bad_rows 3\n",
@@ -129,6 +142,7 @@ fn imports_are_atomic() -> Result<()> {
     ensure!(bad.lines().count() == 4 && bad.contains("`12345678901` is too long"), "{bad}");
     load("id,name\n6,x\n7,12345678901\n8,12345678901\n", "bad_rows 1\n", exit::REJECTED, "more than 1 rows")?;
 
+    // Two attempts of the same run append only once.
     fs::write(&file, "id,name\n9,i\n")?;
     let spec = format!("from {}\nto mysql://shop/orders\nrows append\n", file.display());
     for expected in ["complete: 1 rows", "this run already appended its rows"] {
@@ -150,6 +164,9 @@ fn imports_are_atomic() -> Result<()> {
         exit::INVALID,
         "column \"amont\" does not exist",
     )?;
+
+    // The first incremental load reads all rows, whatever times the destination has. The second reads only
+    // the newest row again.
     databases.pg("CREATE TABLE orders (id int, name text, at timestamp); \
                   INSERT INTO orders VALUES (3, 'old', '2026-01-31 09:49:59'), (5, 'late', '2026-01-31 09:50:00'), (12, 'new', '2026-02-01')")?;
     let newer = "from pg://crm/orders\nto mysql://shop/orders\nrows merge\nnewer_by at\n";
@@ -161,6 +178,8 @@ fn imports_are_atomic() -> Result<()> {
     databases.copy(newer, exit::OK, "complete: 5 rows")?;
     // Rows with a NULL timestamp are always copied.
     databases.copy(newer, exit::OK, "complete: 2 rows")?;
+
+    // A query can be the source. `late17` is the name, a count of 1 and a sum of 7.
     let query = "from mysql://shop\nto pg://crm/counted\nquery SELECT name, count(*) AS n, sum(extra) AS s FROM orders WHERE id < 6 GROUP BY name;\n";
     databases.copy(query, exit::OK, "complete: 2 rows")?;
     ensure!(
@@ -172,6 +191,7 @@ fn imports_are_atomic() -> Result<()> {
         databases.copy(&commented, exit::OK, "complete: 1 row")?;
     }
 
+    // A replacement is refused if it would cascade to another table, or could not be rolled back.
     databases.maria("CREATE TABLE details (id int REFERENCES orders (id) ON DELETE CASCADE)")?;
     load("id,name\n1,a\n", "", exit::REJECTED, "would delete or modify rows in shop.details")?;
     databases.maria("DROP TABLE details; CREATE TABLE plain (id int, name text) ENGINE = MyISAM")?;

@@ -1,4 +1,8 @@
 //! Rows in CSV and JSON files, and the types of Azure Table Storage.
+//!
+//! `stores.copy(from, to, options)` runs a transfer with one `NAME VALUE` option per line.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`. Query results have one line
+//! per row and `|` between values. Later cases reuse files that earlier ones have written.
 
 use std::process::Command;
 
@@ -104,6 +108,7 @@ fn malformed_files_change_nothing(stores: &TableStores) -> Result<()> {
 }
 
 fn bad_rows_skips_malformed_records(stores: &TableStores) -> Result<()> {
+    // Lines 3 to 5 are bad: invalid UTF-8, a missing field, and an ID that is no number.
     stores.workspace.write("some.csv", b"id,item\n1,a\n2,caf\xe9\n3\nx,y\n5,e\n")?;
     load(stores, "some.csv", "bad_rows 2\n", exit::REJECTED, "more than 2 rows")?;
     load(stores, "some.csv", "bad_rows 3\n", exit::OK, "3 skipped")?;
@@ -215,6 +220,8 @@ fn entities_keep_their_types(stores: &TableStores) -> Result<()> {
 }
 
 fn entities_are_stored_exactly_or_rejected(stores: &TableStores) -> Result<()> {
+    // Only the first row is valid. The others have a repeated key, no key, a `/` in the key, more digits than
+    // a double holds, and a date before the range of the service.
     let rows = r#"{"RowKey":"good","v":1.5}
         {"RowKey":"good","v":2}
         {"RowKey":null}

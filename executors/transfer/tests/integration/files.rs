@@ -1,5 +1,9 @@
 //! Copies between local directories, which show the engine's behavior without any server. Results are checked
 //! with `diff` and `find`.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`. `mirror N` deletes files that the source lacks, up to N
+//! percent of the destination's. `exact true` fails a transfer that would skip or alter anything.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -44,6 +48,9 @@ fn copies_change_that_keeps_size_and_time() -> Result<()> {
     let workspace = source("printf 1111 > a; touch -d @1700000000 a")?;
     copy(&workspace, "")?.expect(exit::OK, "1 copied")?;
     copy(&workspace, "")?.expect(exit::OK, "0 copied")?;
+
+    // All changes keep the size: a later time, the same time again, an older file that is moved into place,
+    // and an edit of the copy.
     for change in [
         "printf 2222 > s/a; touch -d @1700000001.5 s/a",
         "printf 3333 > s/a; touch -d @1700000001.5 s/a",
@@ -114,6 +121,8 @@ fn copies_any_name_that_the_disk_allows() -> Result<()> {
     let workspace = source("echo a > a; echo z > z")?;
     workspace.write(OsStr::from_bytes(b"s/m\xff/caf\xe9.txt"), "Latin-1")?;
     workspace.write(OsStr::from_bytes(b"s/m\xff/caf\\xe9.txt"), "its escaped form")?;
+
+    // These names leave no room for a temporary suffix. The second file is one byte over the part size.
     workspace.write(format!("s/{}", "n".repeat(255)), "long")?;
     workspace.write(format!("s/{}", "m".repeat(250)), vec![7; (8 << 20) + 1])?;
     copy(&workspace, "verify read_back\n")?.expect(exit::OK, "6 files")?;
@@ -145,6 +154,9 @@ fn mirror_replaces_entries_of_another_kind_without_following_symlinks() -> Resul
          cd ..; mkdir -p out/was-dir/deep out/gone/empty outside; echo 4 > out/was-dir/deep/a; echo 5 > out/was-file
          echo safe > outside/a; ln -s ../outside out/was-link; ln -s ../outside out/link",
     )?;
+
+    // Entries are in the way unless `mirror` may delete enough. The four deletions are `was-dir/deep/a`,
+    // `was-file` and the two symlinks; directories are not counted.
     copy(&workspace, "")?.expect(exit::REJECTED, "cannot copy")?;
     copy(&workspace, "mirror 10\n")?.expect(exit::REJECTED, "mirroring was not completed")?;
     copy(&workspace, "mirror 100\n")?.expect(exit::OK, "4 deleted")?;
@@ -199,6 +211,8 @@ fn rejects_file_whose_size_hides_its_content() -> Result<()> {
 #[test]
 fn reports_file_that_a_command_did_not_read() -> Result<()> {
     let workspace = source("head -c 300000 /dev/zero > large.bin; echo small > small.bin")?;
+
+    // `head` reads all of the small file but only the start of the large one, and `true` reads neither.
     for (command, skipped) in [("cat > /dev/null", 0), ("head -c 1000", 1), ("true", 2)] {
         workspace
             .run(&format!("from s/\nto pipe:{command}\n"))?

@@ -64,6 +64,8 @@ fn transfer_reports_summary() -> Result<()> {
     fs::write(home.path().join("in/b"), "1")?;
     expect_status(&spec, exit::OK, "1 of 2 files were new")?;
     expect_status(&format!("from {shown}/none\nto {shown}/out/\n"), exit::NOT_FOUND, "cannot read")?;
+
+    // Mirroring now deletes one of two files, which exceeds a limit of 10 percent but not one of 50.
     fs::remove_file(home.path().join("in/a"))?;
     expect_status(&format!("{spec}mirror 10\n"), exit::CONFLICT, "1 of the 2 files at the destination")?;
     expect_status(&format!("{spec}mirror 10\nonly plan\n"), exit::CONFLICT, "the transfer would fail")?;
@@ -74,6 +76,8 @@ fn transfer_reports_summary() -> Result<()> {
 fn wait_reports_outcome() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("file");
+
+    // Checks once whether the file exists. With `runs_anyway`, the wait succeeds even if it does not.
     let expect_status = |runs_anyway: bool, code: i32, expected: &str| -> Result<()> {
         let wait = Wait { runs_anyway, ..Wait::once(Subject::Exists(file.display().to_string())) };
         documents::write(dir.path(), &Document::Wait(wait))?;
@@ -120,6 +124,8 @@ fn hints_about_the_sandbox_do_not_depend_on_the_wording_of_an_error() -> Result<
     let workspace = Workspace::new()?;
     let run_as_task =
         |document: Document| Run::of(workspace.command_for(&document)?.env("BERTH_TASK", "copy"));
+
+    // The source is a missing local file whose name looks like an HTTP error.
     run_as_task(documents::transfer("from log: HTTP 403\nto out/\n")?)?
         .expect(exit::NOT_FOUND, "`host_paths`")?;
     let wait = Wait::once(Subject::Tcp("127.0.0.1:1".to_owned()));

@@ -1,4 +1,7 @@
 //! Downloads from HTTP servers that offer less than an object store does, or that misbehave.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`.
 
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -91,6 +94,8 @@ fn send_until(stream: &mut TcpStream, request: &Request, body: &[u8], end: usize
 #[test]
 fn reads_generated_body_to_its_end() -> Result<()> {
     let site = Site::start(|request, stream| {
+        // Each response repeats its request's number, in chunks of 605 (0x25d) and 5,400 (0x1518) bytes. So
+        // the digit in the file shows that each transfer has sent only one request.
         let report = request.number.to_string().repeat(6005);
         let chunks = format!("25d\r\n{}\r\n1518\r\n{}\r\n0\r\n\r\n", &report[..605], &report[605..]);
         send(stream, "200 OK", &["Transfer-Encoding: chunked"], chunks.as_bytes())
@@ -130,6 +135,7 @@ fn resumes_interrupted_body_where_it_ended() -> Result<()> {
     Ok(())
 }
 
+/// The first response breaks off ten bytes early, and the file has a new version when the download resumes.
 #[test]
 fn never_joins_two_versions() -> Result<()> {
     let site = Site::start(|request, stream| match request.number {
@@ -155,6 +161,8 @@ fn does_not_accept_an_incomplete_body() -> Result<()> {
         workspace.run(&site.spec())?.expect(code, "cannot read")?;
         ensure!(!workspace.path("out/x.bin").exists(), "{status}, {header}");
     }
+
+    // With neither a length nor chunks, completeness cannot be checked, so the transfer only warns.
     let site = Site::start(|_, stream| send(stream, "200 OK", &[], b"abc"))?;
     Workspace::new()?
         .run(&site.spec())?
@@ -165,6 +173,7 @@ fn does_not_accept_an_incomplete_body() -> Result<()> {
 #[test]
 fn sends_credentials_but_never_shows_them() -> Result<()> {
     let site = Site::start(|request, stream| {
+        // The Base64 text is `u:SECRET`.
         if request.head.contains("/x.csv?sig=SECRET") && request.head.contains("Basic dTpTRUNSRVQ=") {
             send_whole(stream, &[], b"id\n")
         } else {
@@ -202,6 +211,8 @@ fn killed_download_resumes_within_the_file() -> Result<()> {
             return send_until(stream, request, &served, served.len());
         }
         send_until(stream, request, &served, SENT)?;
+
+        // Keep the connection open until the client is killed.
         io::copy(stream, &mut io::sink()).map(drop)
     })?;
     let workspace = Workspace::new()?;
@@ -232,6 +243,8 @@ fn downloads_new_redirect_target_with_the_same_etag() -> Result<()> {
         send_whole(stream, &["ETag: \"1\""], request.number.to_string().as_bytes())
     })?;
     let workspace = Workspace::new()?;
+
+    // Requests 0 and 2 are redirected, and requests 1 and 3 get their own number as the content.
     for content in [b"1", b"3"] {
         workspace.run(&site.spec())?.expect(exit::OK, "1 copied")?;
         ensure!(workspace.read("out/x.bin")? == content);

@@ -1,4 +1,9 @@
 //! Azure Blob Storage and S3, against Azurite and SeaweedFS. Each test starts one server for a group of cases.
+//!
+//! `fixture.run(from, to, options)` runs a transfer, in which `$RAW` is the container or bucket `raw`.
+//! `fixture.copy` also requires it to succeed with nothing skipped or altered. `fixture.store` reaches the
+//! store without Berth, as in `put(path, headers, body)`. `mirror N` deletes files that the source lacks, up
+//! to N percent of the destination's.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -146,6 +151,8 @@ fn replaces_large_object(fixture: &Fixture<'_>) -> Result<()> {
 
 fn copies_on_the_server_unless_forbidden(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/near", &[], &random_bytes(1 << 20))?;
+
+    // The proxy counts a request of 1 MiB as large. A server-side copy sends no such request.
     for (mode, uploads) in [("auto", 0), ("never", 1)] {
         let run = fixture.copy("$RAW/near", &format!("$RAW/near-{mode}"), &format!("server_side {mode}"))?;
         ensure_no_fallback(&run)?;
@@ -195,6 +202,8 @@ fn keeps_time_and_mode_of_files(fixture: &Fixture<'_>) -> Result<()> {
 }
 
 fn accepts_any_listing_order(fixture: &Fixture<'_>) -> Result<()> {
+    // Stores disagree on where `/` sorts among `.` and `-`, and `😀` and `ﬁ` sort differently in UTF-8 and
+    // UTF-16.
     let names = ["orders/p0.csv", "orders.json", "orders-2/a", "zz", "😀", "ﬁ", "a b+c%20&<?#"];
     for name in names {
         fixture.workspace.write(format!("mixed/{name}"), name)?;
@@ -230,6 +239,7 @@ fn uploads_small_file_with_one_request(fixture: &Fixture<'_>) -> Result<()> {
 }
 
 fn resumes_upload_after_kill(fixture: &Fixture<'_>) -> Result<()> {
+    // 18 MiB are three parts of up to 8 MiB. Two arrive before the kill, so the retry uploads one.
     let content = random_bytes(2 * LARGE);
     let file = fixture.workspace.write("big", &content)?;
     fixture.kill_after_parts(2, "big", "$RAW/big")?;

@@ -1,4 +1,8 @@
 //! `extract: html`.
+//!
+//! The option turns each HTML file into a row with its path, title, main text and language.
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`. `bad_rows N` lets a load skip up to N invalid rows.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -50,6 +54,9 @@ fn pages_become_documents() -> Result<()> {
 #[test]
 fn doubtful_pages_are_reported() -> Result<()> {
     let workspace = Workspace::new()?;
+
+    // The first page counts as altered, because its encoding must be guessed. The truncated page and the
+    // oversized one are skipped.
     workspace.write("site/guessed.html", b"<p>Caf\xe9")?;
     workspace.write("site/cut.html.gz", b"\x1f\x8b\x08")?;
     workspace.write("site/large.html", format!("<p>{}", "a".repeat(5 << 20)))?;

@@ -1,4 +1,7 @@
 //! The poller of an Azure queue, against Azurite. The test takes the part of the servers.
+//!
+//! Each poll writes a report with messages and a checkpoint. Berth's servers turn the messages into events,
+//! and pass the checkpoint to the next poll, which only then deletes those messages from the queue.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -60,6 +63,8 @@ impl<'a> Queue<'a> {
     fn poll(&mut self) -> Result<String> {
         let output = self.poller()?.output()?;
         let report = fs::read_to_string(self.workspace.path("report"))?;
+
+        // The report must fit the limit on a task's outputs.
         ensure!(report.len() <= 64 << 10);
         for (name, value) in report.lines().filter_map(|line| line.split_once('=')) {
             match (name, value.split_once(' ')) {
@@ -84,12 +89,16 @@ fn deletes_a_message_only_after_its_event_was_accepted() -> Result<()> {
     let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
     let mut queue = Queue::create(azurite.account(), "orders")?;
     queue.workspace.test_connection("acme")?.expect(exit::OK, "")?;
+
+    // Twenty rounds send four messages each. They sort by their prefix, and grow to just under the limit of
+    // 4,096 bytes.
     let sent: Vec<String> = (0..80).map(|n| format!("{n:02}{}", "x".repeat(n * 50))).collect();
     for (round, messages) in sent.chunks(4).enumerate() {
         messages.iter().try_for_each(|text| queue.send(text))?;
         // Lose a report, or kill the poller after it has had some time to delete and to receive.
         let mut child = queue.poller()?.stderr(Stdio::null()).spawn()?;
         if round % 4 > 0 {
+            // This request only serves as a short delay.
             queue.is_empty()?;
             child.kill()?;
         }
@@ -105,8 +114,12 @@ fn decodes_base64_and_moves_unusable_messages_to_the_poison_queue() -> Result<()
     let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
     let mut queue = Queue::create(azurite.account(), "orders")?;
     queue.base64 = true;
+
+    // In order: 6,000 bytes where 4,096 are allowed, invalid Base64, invalid UTF-8, and a NUL character.
     let unusable = ["eHh4".repeat(2000), "a &lt; b &amp; c".to_owned(), "/w==".to_owned(), "AA==".to_owned()];
     unusable.iter().try_for_each(|text| queue.send(text))?;
+
+    // This is valid JSON with a line break, which becomes a space.
     queue.send("ewoiw6kiOiAxfQ==")?;
     let log = queue.poll()?;
     for expected in ["moved 4 messages to azqueue://acme/orders-poison", "has 6000 bytes", "is not Base64"] {
@@ -126,6 +139,8 @@ fn moves_a_message_that_the_servers_rejected_to_the_poison_queue() -> Result<()>
     let mut queue = Queue::create(azurite.account(), "orders")?;
     ["first", "old secret"].iter().try_for_each(|text| queue.send(text))?;
     queue.poll()?;
+
+    // The servers reject a message that contains a secret by appending its ID to the checkpoint.
     let rejected = queue.events.iter().filter(|(_, data)| *data == "old secret").map(|(id, _)| id.clone());
     let id: String = rejected.collect();
     ensure!(queue.events.remove(&id).is_some());

@@ -1,5 +1,9 @@
 //! Remote jobs and HDFS. Livy, YARN and HDFS are the real servers, and results are checked with `curl` and with the files
 //! that the jobs write. Scripted services inject faults and stand in for other APIs.
+//!
+//! All attempts of a task share a key, by which they find a job that was already submitted. `task.run()` runs
+//! one attempt to its end. `task.start(text)` returns a running attempt once its progress contains `text`,
+//! and dropping that attempt kills it.
 
 mod generic;
 mod hdfs;

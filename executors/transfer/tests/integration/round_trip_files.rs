@@ -1,6 +1,11 @@
 //! Properties that must hold between every pair of file stores.
 //!
 //! `BERTH_TEST_TREES` selects the seeds of the random trees, as in `0..100`.
+//!
+//! A random tree is copied to a first store, on to a second store or an archive, and back to the disk. A
+//! *portable* entry, which is a regular file with a name that all stores accept, must come back unchanged.
+//! Any other is *awkward*, and may be left out if a message names it. Each name has a unique `tag` to find it
+//! by.
 
 mod stores;
 mod tree;

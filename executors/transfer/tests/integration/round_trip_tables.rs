@@ -144,6 +144,8 @@ impl Trip<'_> {
         Ok(())
     }
 
+    /// Accepts a failure only for an extreme value on a route through MariaDB or Azure, and only if the error
+    /// names the column.
     fn check_failure(&self, run: &Run) -> Result<()> {
         let holds_everything = self.route.iter().all(|stop| *stop == Stop::Postgres || stop.is_file());
         ensure!(self.table.is_extreme && !holds_everything, "exit code {}: {}", run.code, run.stderr);

@@ -1,4 +1,8 @@
 //! Failures that the emulators never produce, from scripted services that follow the providers' documentation.
+//!
+//! `workspace(kind, secret, files, handler)` starts such a service. `workspace.run(spec)` runs a transfer
+//! that is given as `NAME VALUE` lines. `.expect(code, text)` checks the exit code and that stderr contains
+//! `text`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -68,6 +72,8 @@ fn expired_sas_stops_the_transfer_but_a_missing_permission_does_not() -> Result<
     const FILES: usize = 10;
     const ACCEPTED: usize = 3;
 
+    // The service accepts three uploads and refuses the rest. `year` is when the SAS expires, and `tried` is
+    // the number of uploads that the transfer should attempt.
     let expired = ["stopped after copying 3 of the files", "the SAS expired at 2020-01-01T00:00:00Z"];
     let forbidden = ["cannot copy 7 files", "all others were copied"];
     for (year, code, tried, exit, texts) in [

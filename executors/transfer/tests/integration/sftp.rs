@@ -1,4 +1,8 @@
 //! Transfers to and from OpenSSH, checked in the server's directory.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `$DIR` is the test's directory.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`. The number in `ensure_copied`
+//! is how many files the transfer must copy, not counting those that are up to date.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -48,6 +52,8 @@ fn round_trips_directory_and_copies_only_changes() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
     let workspace = workspace_for(&sshd)?;
     let there = sshd.home().join("there");
+
+    // This name has 254 bytes, one below the limit.
     let long = "ü".repeat(127);
     let odd =
         ["a b", "ä'\"$x", "new\nline", ".hidden", "-f", "%41", "*", "a.b", "a/z", "\u{fffd}", &long, "c\\d"];
@@ -61,6 +67,7 @@ fn round_trips_directory_and_copies_only_changes() -> Result<()> {
     fs::set_permissions(&large, fs::Permissions::from_mode(0o600))?;
     fs::create_dir(workspace.path("in/empty"))?;
 
+    // There are 163 files: 12 with odd names, 150 numbered ones, and the large one.
     let mirror = format!("{UPLOAD}mirror 50\n");
     ensure_copied(&workspace, &format!("{mirror}verify read_back\n"), 163)?;
     ensure_same(&workspace.path("in"), &there)?;
@@ -149,6 +156,7 @@ fn reports_symlinks_special_files_and_invalid_names() -> Result<()> {
 
 #[test]
 fn reports_a_weaker_comparison_if_the_server_keeps_no_times() -> Result<()> {
+    // `-P` makes the server refuse these requests. Without `fsetstat`, an upload cannot set a file's time.
     let Some(sshd) = Sshd::start_with("internal-sftp -P fsetstat,posix-rename")? else { return Ok(()) };
     let workspace = workspace_for(&sshd)?;
     write_at(&workspace.path("in/a"), "1", 0)?;
@@ -176,6 +184,7 @@ fn works_with_binary_handles_and_unknown_status_codes() -> Result<()> {
     ensure_copied(&workspace, DOWNLOAD, 1)?;
     ensure_same(&workspace.path("in"), &workspace.path("back"))?;
 
+    // `odd_server.py` omits the size of any file that has 13 bytes.
     fs::write(sshd.home().join("there/no size"), [0; 13])?;
     workspace.run(DOWNLOAD)?.expect(exit::REJECTED, "reports no size")?;
     ensure!(!workspace.path("back/no size").exists());
@@ -221,6 +230,8 @@ impl Proxy {
             if sent >= self.stall_at.load(Relaxed) {
                 continue;
             }
+
+            // `u64::MAX` means never. The swap disarms the cut, so that only one connection is closed.
             let is_cut = sent >= self.cut_at.load(Relaxed) && self.cut_at.swap(u64::MAX, Relaxed) != u64::MAX;
             if is_cut || to.write_all(&buffer[..length]).is_err() {
                 break;
@@ -242,6 +253,8 @@ fn resumes_killed_upload_over_broken_connection() -> Result<()> {
     };
     workspace.write("in/large", random_bytes(usize::try_from(3 * PART)?))?;
     let spec = format!("{UPLOAD}at_once 1\n");
+
+    // The first attempt stalls 1 MiB into the last of three parts, and is killed.
     let proxy = connect()?;
     proxy.stall_at.store(2 * PART + (1 << 20), Relaxed);
     let mut first = workspace.command(&spec)?.stderr(Stdio::null()).spawn()?;
@@ -252,6 +265,7 @@ fn resumes_killed_upload_over_broken_connection() -> Result<()> {
     stalled?;
     ensure!(!sshd.home().join("there/large").exists());
 
+    // The second loses its connection after 1 MiB. It must send that much and the last part, but no other.
     let proxy = connect()?;
     proxy.cut_at.store(1 << 20, Relaxed);
     ensure_copied(&workspace, &spec, 1)?;

@@ -1,3 +1,8 @@
+//! Loads a small configuration tree from a file, environment variables and flags.
+//!
+//! `Flag::new(key, flag, value)` is a command-line flag that sets a key. An *origin* says where a value was
+//! set.
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::iter;
@@ -67,6 +72,7 @@ impl Sections for Tree {
     const ALIASES: &'static [(&'static str, &'static str)] = &[("BERTH_TEST_MEMBERS", "server.members")];
 }
 
+/// Loads `text` as the file `berth.toml`. The temporary directory is removed from the error's text.
 fn load_from(text: &str, env: &[(&str, &str)], flags: Vec<Flag>) -> Result<Loaded<Tree>, String> {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("berth.toml");

@@ -1,3 +1,7 @@
+//! Tests of metric names, and of the HTTP endpoint for `/metrics` and `/health`.
+//!
+//! The `false` in `Endpoint::bind` is `insecure`, which a loopback address does not need.
+
 use std::net::SocketAddr;
 
 use berth_listener::UNAUTHENTICATED_LIFETIME;
@@ -109,6 +113,9 @@ async fn scrape_evicts_an_idle_connection() {
         idle.push(TcpStream::connect(address).await.unwrap());
     }
     assert!(get(address, "/metrics").await.starts_with("HTTP/1.1 200"));
+
+    // The oldest connection was closed to make room. Waiting only half its lifetime rules out that it
+    // expired.
     let closed = tokio::time::timeout(UNAUTHENTICATED_LIFETIME / 2, idle[0].read_u8()).await;
     assert!(closed.unwrap().is_err());
 }

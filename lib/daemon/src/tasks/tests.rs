@@ -1,3 +1,8 @@
+//! Tests of how supervised tasks and threads shut down, fail and panic.
+//!
+//! The assertions with the message "on purpose" are always false where they run. Unlike `panic!`, they leave
+//! the task with the result type `()`.
+
 use std::env;
 use std::future::pending;
 use std::io;
@@ -71,6 +76,8 @@ async fn group_shutdown_leaves_parent_running() {
 #[tokio::test]
 async fn shutdown_waits_for_threads_and_records_their_errors() {
     let tasks = Tasks::new();
+
+    // The thread ignores the shutdown and blocks until `release` is dropped, which makes it fail.
     let (release, held) = std::sync::mpsc::sync_channel::<()>(1);
     tasks.spawn_thread("test.thread", move || held.recv().map_err(|_| "nobody sent")).unwrap();
     let late = tasks.shutdown(Duration::from_millis(20)).await.unwrap_err();
@@ -78,6 +85,19 @@ async fn shutdown_waits_for_threads_and_records_their_errors() {
     drop(release);
     tasks.shutdown(TIMEOUT).await.unwrap();
     assert_eq!(tasks.failure().unwrap().reason, "nobody sent");
+}
+
+#[tokio::test]
+async fn shutdown_reports_unfinished_blocking_work() {
+    let tasks = Tasks::new();
+    let (release, held) = std::sync::mpsc::sync_channel::<()>(1);
+    tasks.spawn_blocking("test.blocking", move || held.recv());
+    let late = tasks.shutdown(Duration::from_millis(20)).await.unwrap_err();
+    assert_eq!(late.names, ["test.blocking"]);
+
+    drop(release);
+    tasks.shutdown(TIMEOUT).await.unwrap();
+    assert!(tasks.names().is_empty());
 }
 
 #[tokio::test]

@@ -101,6 +101,8 @@ async fn stock_client_verifies_any_name_and_the_servers_addresses() {
     assert!(server.dial("203.0.113.8", &server.ca()).await.is_none());
 }
 
+/// A handshake carries cross-certificates for the last four rotations of the CA, so the fifth cuts off a
+/// client that trusts only the first CA.
 #[tokio::test]
 async fn ca_file_survives_four_rotations() {
     let server = Server::new();
@@ -142,8 +144,11 @@ async fn reload_replaces_the_certificate_only_with_a_valid_one() {
     fs::write(server.files().key, pem("PRIVATE KEY", &unrelated_key)).unwrap();
     assert!(certificate.reload().is_err());
     assert!(server.dial("localhost", &first_ca).await.is_some());
+
+    // 2100-01-01 in Unix seconds: the first certificate is still in use.
     assert_eq!(certificate.expiry_seconds(), 4_102_444_800);
 
+    // The renewal completes, and the expiry moves to 2101-01-01.
     let second_ca = server.write_certificate(&["localhost"], 2101);
     certificate.reload().unwrap();
     assert!(server.dial("localhost", &second_ca).await.is_some());

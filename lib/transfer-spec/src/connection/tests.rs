@@ -1,3 +1,6 @@
+//! Tests of the validation of connection settings, which are written here as `name=value` pairs. `QQ==` is a
+//! Base64 placeholder for a certificate.
+
 use super::*;
 
 fn settings(text: &str) -> Settings {
@@ -5,6 +8,7 @@ fn settings(text: &str) -> Settings {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
+/// Returns the name of the setting that validation rejects, or `None` if the connection is valid.
 fn faulty_setting(text: &str) -> Option<String> {
     let settings = settings(text);
     check(&settings["kind"], &settings).err().map(|error| error.option)

@@ -1,3 +1,9 @@
+//! Tests of the log store on real files: torn writes, corruption, replication and retention.
+//!
+//! Each write appends a compressed chunk to a segment file, and a row to the segment's chunk list, a second
+//! file that can be rebuilt from the first. `trim(now_ms, disk)` applies retention. Tests make a segment
+//! unreadable by putting a directory in its place.
+
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -18,6 +24,8 @@ fn new_store() -> (TempDir, Store) {
     (dir, store)
 }
 
+/// Appends task output at a byte offset, which also serves as its time in milliseconds. The chunk also gets a
+/// `?` from another attempt, which reads must filter out.
 fn write(store: &mut Store, offset: usize, text: &str) {
     let fragment =
         Fragment { offset: offset as u64, time_ms: offset as u64, text: text.into(), ..Fragment::default() };
@@ -31,6 +39,7 @@ fn write(store: &mut Store, offset: usize, text: &str) {
         .unwrap();
 }
 
+/// Returns a store with one segment of three chunks. Their lines start at offsets 0, 4 and 8, and end at 14.
 fn three_lines() -> (TempDir, Store, LogSegment) {
     let (dir, mut store) = new_store();
     for (offset, text) in [(0, "one\n"), (4, "two\n"), (8, "three\n")] {
@@ -55,6 +64,7 @@ fn torn_segment_keeps_complete_chunks_and_catches_up() {
     let rows = fs::read(segment.name.list_path(dir.path())).unwrap();
     let chunks = whole.catalog().chunks_of(&segment, 0);
     for cut in 0..=bytes.len() {
+        // Cut the segment at this byte. Of the list's three rows, keep at most those of complete chunks.
         let torn = tempdir().unwrap();
         fs::write(segment.name.path(torn.path()), &bytes[..cut]).unwrap();
         let complete = chunks.iter().filter(|chunk| chunk.end as usize <= cut).count();
@@ -62,6 +72,7 @@ fn torn_segment_keeps_complete_chunks_and_catches_up() {
         let mut store = Store::open(torn.path(), Limits::default()).unwrap();
         assert_eq!(read(&store).lines().count(), complete, "cut at {cut}");
 
+        // Replicating the rest restores both files, even if it is delivered twice.
         let from = store.catalog().length_of(segment.name.id);
         for _twice in 0..2 {
             store
@@ -170,6 +181,8 @@ fn reopened_store_starts_new_segment_and_deletes_expired_files() {
     let mut reopened = Store::open(dir.path(), Limits::default()).unwrap();
     write(&mut reopened, 14, "four");
     assert_eq!(reopened.catalog().length_of(segment.name.id), segment.last.end);
+
+    // Expire what was written before time 10. Two files remain: the new segment and its list.
     reopened.trim(Limits::default().retention_ms + 10, Disk::of(dir.path()));
     assert_eq!((read(&reopened).as_str(), fs::read_dir(dir.path()).unwrap().count()), ("four", 2));
 }
@@ -198,6 +211,7 @@ fn erasure_deletes_the_files_of_one_tenant_and_spares_its_namesake() {
 
     store.erase(|group| group.tenant_id() == "1").unwrap();
 
+    // The namesake keeps its output and its history, each a segment with a list.
     let has_output = |key: &str| !Stream::find(store.catalog(), key, &Source::default(), 0).is_empty();
     assert!(!has_output(&old) && has_output(&new));
     assert_eq!(store.catalog().segments().count(), 2);
@@ -207,12 +221,16 @@ fn erasure_deletes_the_files_of_one_tenant_and_spares_its_namesake() {
 #[test]
 fn low_disk_evicts_old_logs() {
     let (_dir, mut store, segment) = three_lines();
+
+    // When space becomes low, the logs are capped at their size, so the next write evicts the old segment.
     let low = Disk { free_bytes: 900, bytes: 10_000 };
     store.trim(0, low);
     assert_eq!(read(&store), "one\ntwo\nthree\n");
     write(&mut store, 14, "four\n");
     store.trim(0, low);
     assert_eq!(read(&store), "four\n");
+
+    // Once there is space again, the cap is lifted.
     (0..5).for_each(|at| write(&mut store, 19 + at, "\n"));
     store.trim(0, Disk { free_bytes: 5_000, ..low });
     assert!(store.catalog().weight() > segment.last.weight);

@@ -1,3 +1,10 @@
+//! Tests of the reasons that users are given for a pending task. A prefix such as `c19_` refers to a worked
+//! example in `scheduler/planner/fair-share.md`.
+//!
+//! A test node has 4 CPUs. `test_task(name, after)` needs 1 CPU and depends on the tasks at the positions
+//! `after`. `cluster.task(run, position, index)` is one array index of the task at that position in the job.
+//! `cluster.place(task, node)` returns the new attempt, or `None` if the placement is rejected.
+
 use berth_state::testing::Cluster;
 use berth_state::testing::lake::{DAYS, HOURS, Lake, data_job};
 use berth_types::command::event::StateEvent;
@@ -24,6 +31,7 @@ fn container(task: TaskSpec) -> TaskSpec {
     TaskSpec { program, ..task }
 }
 
+/// Makes a task use the run's directory, which ties it to the nodes that have that directory.
 fn with_files(task: TaskSpec) -> TaskSpec {
     TaskSpec { env: vec![("DIR".into(), Template::parse("${run.dir}").unwrap())], ..task }
 }
@@ -193,11 +201,13 @@ fn volume_pins_tasks_until_deleted() {
     let other =
         cluster.state.tables().nodes().iter().map(|(node, _)| node).find(|node| *node != home).unwrap();
 
+    // The first task has created the volume on `home`, so another job that mounts it must run there too.
     let second = cluster.run(test_job("k", vec![with_volume]));
     planner.observe(&cluster.state, &[StateEvent::StepOpened(cluster.step(second, 0))]);
     assert_eq!(planner.pass(&cluster.state, 10).iter().map(|placed| placed.node).collect::<Vec<_>>(), [home]);
     assert_eq!(cluster.place(cluster.task(second, 0, 0), other), None);
 
+    // That job waits while the node drains.
     let name = cluster.state.node(home).name.clone();
     cluster.execute(Command::DrainNode {
         node: name.clone(),
@@ -207,6 +217,8 @@ fn volume_pins_tasks_until_deleted() {
         wait_reason(&cluster, second, 0),
         format!("placement: its volume `data` is on node {name}, which is draining")
     );
+
+    // A mounted volume cannot be deleted, and a node with a volume cannot be removed.
     let remove = || Command::DeleteVolume { tenant: "default".into(), volume: "data".into() };
     assert!(matches!(cluster.execute(remove()), Reply::Rejected(Rejection::InUse(_))));
     cluster.end(attempt, EndReason::Succeeded);
@@ -214,6 +226,8 @@ fn volume_pins_tasks_until_deleted() {
         cluster.execute(Command::RemoveNode { node: name, dead: false }),
         Reply::Rejected(Rejection::InUse(_))
     ));
+
+    // Deleting the volume frees the job to run elsewhere.
     assert_eq!(cluster.execute(remove()), Reply::Done);
     assert_eq!(
         planner.pass(&cluster.state, 10).iter().map(|placed| placed.node).collect::<Vec<_>>(),
@@ -227,6 +241,8 @@ fn using(volume: &str, task: TaskSpec) -> TaskSpec {
     TaskSpec { volumes, ..task }
 }
 
+/// `load` needs both the volume and the files of `extract`, so `extract` must already go to the volume's
+/// node.
 #[test]
 fn first_task_is_placed_with_downstream_volumes() {
     let mut cluster = Cluster::new();
@@ -384,6 +400,7 @@ fn counts_nodes_without_shared_directory() {
     );
 }
 
+/// The clock starts at 00:16:40, and the first backoff is 10 s by default.
 #[test]
 fn reports_retry_time() {
     let mut cluster = Cluster::new();
@@ -396,6 +413,7 @@ fn reports_retry_time() {
     assert_eq!(task_wait_reason(&cluster.state, cluster.task(run, 0, 0)).unwrap().as_str(), "retry");
 }
 
+/// A new task queues behind those of equal or higher priority: one at 90, five at 50 and one at 10.
 #[test]
 fn counts_tasks_ahead_by_priority() {
     let mut cluster = Cluster::new();

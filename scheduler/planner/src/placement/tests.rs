@@ -1,5 +1,9 @@
 //! Placement tests, all run through the state machine. A prefix such as `d4_` refers to a worked example in
 //! `scheduler/planner/fair-share.md`.
+//!
+//! This file is the harness. Capacities and requests are written `cpu/memory/gpu`, and tenants as a name
+//! followed by settings. A placement pass assigns free capacity to pending tasks. A preemption pass reserves
+//! capacity for tasks that do not fit, and stops running tasks for tenants with a guarantee.
 
 mod advice;
 mod backfill;
@@ -141,6 +145,7 @@ fn tenant(text: &str) -> TenantInTree {
     tenant
 }
 
+/// Returns an array of `count` tasks that each request these `cpu/memory/gpu` amounts.
 fn tasks(count: u32, request: &str) -> TaskSpec {
     TaskSpec { resources: amounts(request), ..array("a", count) }
 }
@@ -206,6 +211,7 @@ impl TestLeader {
         run
     }
 
+    /// Returns why the run's first step is pending, or an empty string if it is not.
     fn wait_reason(&self, run: RunHandle) -> String {
         explain::step_wait_reason(self.state(), self.cluster.step(run, 0))
             .map(|why| why.to_string())
@@ -220,12 +226,14 @@ impl TestLeader {
             .collect()
     }
 
+    /// Lets this many of the run's running tasks succeed.
     fn finish(&mut self, run: RunHandle, tasks: usize) {
         for attempt in self.attempts_of(run).into_iter().take(tasks) {
             self.end(attempt, EndReason::Succeeded);
         }
     }
 
+    /// Counts the running tasks of each tenant, without those of its children.
     fn running<const N: usize>(&self, tenants: [&str; N]) -> [u64; N] {
         tenants.map(|name| {
             self.state().index().quotas.account(self.state().tenant_named(name).unwrap()).own.running
@@ -268,10 +276,13 @@ impl TestLeader {
     fn settle(&mut self) -> Vec<(String, PreemptionCause)> {
         let mut victims = Vec::new();
         for _ in 0..100 {
+            // `|` does not short-circuit, so both passes run.
             let busy = !self.pass(4096).is_empty() | self.preemption_pass();
             if !busy && self.state().index().stopping().is_empty() {
                 return victims;
             }
+
+            // Act as the agents: every attempt that was told to stop exits on SIGTERM.
             for attempt in self.state().index().stopping().clone() {
                 let state = self.state();
                 let name = &state.tenant(state.tenant_of_step(state.step_of_attempt(attempt))).name;

@@ -1,3 +1,9 @@
+//! Tests of autoscaling and recycling the instances of a service, in simulated time.
+//!
+//! Load is averaged over 10 s. A service grows when it is more than 10% above its target, and shrinks to the
+//! largest count that it needed in the last 300 s. An empty result of `run` means that the count did not
+//! change.
+
 use berth_calendar::ScheduleCache;
 use berth_state::testing::Cluster;
 use berth_types::command::reply::Reply;
@@ -106,11 +112,14 @@ impl TestService {
         self.cluster.state.service(self.job).unwrap().replicas
     }
 
+    /// Returns the number of instances created so far.
     fn starts(&self) -> u64 {
         self.cluster.state.service(self.job).unwrap().next_serial
     }
 }
 
+/// Each target equals 50 connections per instance, so 150 need three. The noise peaks at 160, within the
+/// tolerated 165, and its dips last only 30 s.
 #[test]
 fn grows_at_once_ignores_noise_and_shrinks_after_five_minutes() {
     for target in ["cpu: 50%", "connections: 50", "metric: jobs, value: 50"] {
@@ -129,10 +138,14 @@ fn grows_at_once_ignores_noise_and_shrinks_after_five_minutes() {
 fn does_not_shrink_without_data() {
     let mut service = TestService::new("replicas: { min: 0, max: 3, target: { cpu: 50% }, idle: 1m }");
     service.run(20, |_| 150);
+
+    // Neither silence nor reports from a node without instances show that the service is idle.
     for reporter in [None, Some(service.cluster.node("other"))] {
         service.reporter = reporter;
         assert!(service.run(400, |_| 0).is_empty(), "{reporter:?}");
     }
+
+    // It stops only after one leader has seen a full idle minute: 50 + 20 s, not 50 + 50 s across a failover.
     service.reporter = Some(service.node);
     assert!(service.run(50, |_| 0).is_empty());
     service.scaler = ReplicaScaler::default();
@@ -144,13 +157,20 @@ fn does_not_shrink_without_data() {
 fn waiting_connections_cause_one_start() {
     let mut service = TestService::new("replicas: { min: 0, max: 4, target: { connections: 10 }, idle: 1m }");
     assert_eq!(service.run(100, |_| 0), [0]);
+
+    // A burst of 50 connections wakes the service with one instance, which is its second start overall.
     assert_eq!((service.run(30, |second| if second < 2 { 50 } else { 0 }), service.starts()), (vec![1], 2));
+
+    // One connection every 50 s keeps it from being idle for a minute.
     assert!(service.run(600, |second| u32::from(second % 50 == 0)).is_empty());
     assert_eq!(service.run(60, |_| 0), [0]);
+
+    // Connections do not wake a service that a user has stopped.
     service.cluster.execute(Command::StopJob { tenant: "default".into(), job: "web".into() });
     assert!(service.run(5, |_| 50).is_empty());
 }
 
+/// The schedule begins at 00:20, which is 200 s after the clock starts, and ends 600 s later.
 #[test]
 fn schedule_raises_the_minimum_for_its_duration() {
     let mut service = TestService::new(
@@ -160,6 +180,8 @@ fn schedule_raises_the_minimum_for_its_duration() {
     assert_eq!(changes, [vec![], vec![3], vec![], vec![1]]);
 }
 
+/// Recycling is first due 200 s after the clock starts. It replaces the three instances once, although the
+/// leader changes every 5 s, and only once more after five missed hours.
 #[test]
 fn cron_recycles_each_instance_once_across_failovers_and_outages() {
     let mut service = TestService::new("replicas: 3\nrecycle: { cron: '20 * * * *' }");

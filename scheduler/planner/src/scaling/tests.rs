@@ -1,3 +1,10 @@
+//! Tests of the autoscaler, which requests machines (instances) for a pool from a provider and releases them.
+//!
+//! `TestPool::new(min, max)` sets the bounds of the pool, and `submit(count, cores)` queues tasks. An
+//! instance is `Requested`, `Starting` once the provider accepts, `Up` once its node registers, and finally
+//! `Terminating` and `Off`. It is released after `COOL_DOWN` without work, or `START_TIMEOUT` without
+//! registering.
+
 use berth_state::testing::Cluster;
 use berth_state::testing::Fixture;
 use berth_types::command::reply::{Rejection, Reply};
@@ -88,6 +95,7 @@ impl TestPool {
         instances.iter().map(|instance| instance.state).collect()
     }
 
+    /// Returns the name of the oldest instance, on which `register`, `due` and `respond` act.
     fn first(&self) -> String {
         self.cluster
             .state
@@ -133,6 +141,8 @@ fn requests_needed_instances_once_up_to_max() {
     let mut pool = TestPool::new(0, 5);
     pool.cluster.execute(apply_pool("p-spare", 0, 2));
     pool.cluster.node("own");
+
+    // The existing node takes 4 tasks, and the other 9 need three instances.
     pool.submit(13, 1);
     assert_eq!(
         decide(&pool.cluster.state, &[], &pool.idleness, pool.cluster.now),
@@ -144,9 +154,13 @@ fn requests_needed_instances_once_up_to_max() {
         decided,
         [Scale::Grow { pool: "p".into(), expected: 0, count: 3, reason: "9 tasks were pending".into() }]
     );
+
+    // A duplicate of the decision has no effect.
     pool.cluster.execute(Command::Scale([decided.clone(), decided].concat()));
     assert_eq!(pool.after(COOL_DOWN), [Requested; 3]);
     assert_eq!(pool.outlook(), "pool `p` has requested 3 more instances; pool `p-spare` can still grow");
+
+    // A flood fills both pools, with 5 and 2 instances.
     pool.submit(100, 1);
     assert_eq!(pool.after(Millis(1)), [Requested; 7]);
     assert_eq!(pool.cluster.state.pool_size("p"), 5);
@@ -158,6 +172,8 @@ fn oversized_or_over_quota_tasks_do_not_scale_up() {
     pool.submit(1, 5);
     assert_eq!(pool.after(Millis(1)), []);
     assert_eq!(pool.outlook(), "a new instance in pool `p` would not have enough cpu");
+
+    // A tenant that is limited to 6 cores can use only two instances.
     let mut tables = pool.cluster.state.tables().clone();
     Fixture(&mut tables).tenants().update(&TenantHandle(0), |tenant| tenant.limit.insert("cpu".into(), 6000));
     pool.cluster.state = State::from_tables(tables);
@@ -179,6 +195,8 @@ fn scales_up_only_for_tasks_that_can_get_permits() {
     assert_eq!(pool.after(COOL_DOWN), [Requested; 2]);
 }
 
+/// An instance that comes up with 3 cores shows that the pool cannot run the task. Applying the pool again
+/// makes the autoscaler trust the declared 4 cores.
 #[test]
 fn undersized_instance_is_not_requested_again() {
     let mut pool = TestPool::new(0, 9);
@@ -205,6 +223,8 @@ fn idle_instance_is_released_and_counts_until_terminated() {
     {
         assert!(matches!(pool.cluster.execute(command), Reply::Rejected(Rejection::InUse(_))));
     }
+
+    // The instance occupies the pool's only place until the provider confirms that it is off.
     pool.submit(1, 1);
     pool.respond(Remove, ProviderResponse::Accepted);
     assert_eq!((pool.after(Millis(1)), pool.due()), (vec![Terminating], Some(Remove)));
@@ -335,6 +355,7 @@ fn grows_for_waiting_replicas_as_if_they_were_packed() {
     }
 }
 
+/// The service takes one core of every new node. A task of 4 cores never fits, and four of 1 need two nodes.
 #[test]
 fn per_node_instances_take_up_room_on_new_nodes() {
     let mut pool = TestPool::new(0, 9);
@@ -392,6 +413,7 @@ impl TestPool {
 
 #[test]
 fn grows_the_pools_that_waste_least() {
+    // Columns: the number of tasks, the cores and GPUs of each, and the pool of each requested instance.
     for (tasks, cores, gpus, expected) in [
         (1, 1, 0, &["p"][..]),
         (1, 5, 0, &["large"]),
@@ -409,6 +431,8 @@ fn grows_the_pools_that_waste_least() {
     }
 }
 
+/// Each task needs an instance of its own, and later pools waste fewer cores. The last pool supplies its
+/// maximum of 9, so the tenth instance comes from the one before it, whose name sorts first.
 #[test]
 fn pools_beyond_the_trial_budget_still_grow_in_order_of_waste() {
     let mut pool = TestPool::new(0, 0);
@@ -453,6 +477,8 @@ fn demand_moves_on_from_pools_whose_instances_never_join() {
     assert_eq!([(); 3].map(|()| pool.starting_after(START_TIMEOUT)), [["p"], ["q"], ["r"]]);
 }
 
+/// The two instances never register. The pool pauses for one start timeout after the first failure, and for
+/// two after the second, which are the zeros between the requests.
 #[test]
 fn backoff_doubles_and_is_reported_until_the_pool_is_applied_again() {
     let mut pool = TestPool::new(0, 9);
@@ -477,6 +503,7 @@ fn the_shape_is_tried_again_after_one_bad_instance() {
     assert_eq!(pool.starting_after(Millis(1)), ["p"]);
 }
 
+/// The permanent node takes 16 tasks before the instance gets one, although the instance is the tighter fit.
 #[test]
 fn an_idle_instance_is_the_last_choice() {
     let (mut pool, instance, _) = TestPool::with_instance();

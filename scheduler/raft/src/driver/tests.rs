@@ -1,3 +1,11 @@
+//! Tests of the Raft driver on a simulated network and simulated disks.
+//!
+//! `Cluster::new(seed, members)` numbers the members from 1. Fault rates are in thousandths per step of 5 ms.
+//!
+//! `cluster.run(ms, faults, load)` advances virtual time, with clients proposing entries if `load` is true.
+//! `crash(member, ms)` cuts the power of a member for that long. `heal_and_check()` ends all faults, and
+//! asserts that the members agree and have every acknowledged write.
+
 use std::panic::AssertUnwindSafe;
 
 use raft::Storage as _;
@@ -58,6 +66,7 @@ fn regression_seeds() {
     cluster.heal_and_check();
 }
 
+/// The entries of an append must start right after `message.index`.
 #[test]
 fn detects_non_contiguous_append() {
     let mut message = Message::default();
@@ -81,6 +90,8 @@ fn simulation_is_deterministic() {
     assert!(run(5) == run(5));
 }
 
+/// Checks the simulation itself: with disks that lose synced writes, at least one seed must fail. The panic
+/// hook is replaced to keep that expected failure out of the output.
 #[test]
 fn detects_disk_that_ignores_fsync() {
     let quiet = std::panic::take_hook();
@@ -97,6 +108,7 @@ fn detects_disk_that_ignores_fsync() {
     assert!(found);
 }
 
+/// Member 3 is down for so long that the others compact the entries that it lacks.
 #[test]
 fn lagging_member_receives_snapshot() {
     let mut cluster = Cluster::new(3, 3);
@@ -267,6 +279,8 @@ fn adds_and_removes_members_under_faults() {
     }
 }
 
+/// With one follower down, removing the other would leave one live voter of two. The leader cannot be removed
+/// either, but the crashed follower can.
 #[test]
 fn rejects_removal_that_breaks_quorum() {
     let mut cluster = Cluster::new(9, 3);
@@ -335,6 +349,8 @@ fn rejects_proposal_before_queuing() {
         propose_rejected(&mut cluster, leader, term, max + 1),
         ProposeError::TooLarge { bytes: max + 1, max }
     );
+
+    // Fill the limit of 64 MiB of pending proposals.
     for request in 0..64 {
         cluster.member(leader).step(Input::Propose { request, term, data: vec![1; max].into() });
     }

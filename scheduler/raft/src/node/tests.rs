@@ -1,3 +1,9 @@
+//! Tests of complete Raft members, with real threads, sockets and files.
+//!
+//! Member `n` is at `running[n - 1]`, which is `None` while it is stopped. An incarnation identifies one data
+//! directory of a member: `100 * n` is the original, and any other number stands for a recreated one. Peers
+//! must reject such a member, because it has forgotten its votes and the entries that it acknowledged.
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +30,7 @@ use crate::transport::{self, ForwardHandler, Rejection};
 /// A request to which the handler never responds.
 const NEVER: &[u8] = b"never";
 
+/// Answers a forwarded request by appending this member ID, which shows who handled it.
 struct Echo(u64);
 
 #[async_trait]
@@ -162,6 +169,7 @@ async fn propose(running: &[Option<Running>], text: &str) -> u64 {
     }
 }
 
+/// Starts three members, and picks an address for a fourth that may join.
 async fn start_three() -> (Members, Vec<Option<Running>>) {
     let (members, listeners) = Members::new(4).await;
     let running = (1..).zip(listeners).take(3).map(|(id, l)| Some(members.start(id, l))).collect();
@@ -247,6 +255,8 @@ async fn forwarded_request_fails_on_timeout_or_leader_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_member_gets_snapshot_and_is_promoted() {
     let (members, mut running) = start_three().await;
+
+    // Build up a history for the new member to catch up on.
     for number in 0..200 {
         propose(&running, &format!("{number}")).await;
     }
@@ -282,11 +292,14 @@ async fn rejects_member_that_lost_its_directory() {
     running[victim].take().unwrap().stop().await.unwrap();
     std::fs::remove_dir_all(members.path(member)).unwrap();
 
+    // An ordinary restart fails on the empty directory.
     let listener = members.rebind(member).await;
     let error = members.start_with(member, listener, StartMode::Existing).err().unwrap();
     assert!(matches!(error, StartError::Recovery(recovery::Error::Empty)), "{error}");
 
     let listener = members.rebind(member).await;
+
+    // Bootstrapping again succeeds locally, but the peers remember the first incarnation.
     let identity = members.identity(member, 777);
     let mode = StartMode::Bootstrap { identity, membership: members.membership() };
     let again = members.start_with(member, listener, mode).unwrap();
@@ -306,6 +319,7 @@ async fn rejects_new_incarnation_using_membership_record() {
     let absent_id = u64::try_from(absent).unwrap() + 1;
     running[absent].take().unwrap().stop().await.unwrap();
 
+    // Member 4 joins and stops while `absent` is down, so the two never meet.
     let leader = running.iter().flatten().find(|m| m.is_leader()).unwrap();
     let address = members.addresses[3].clone();
     leader.handle.change_membership(ChangeRequest::Add { address }).await.unwrap();
@@ -317,11 +331,13 @@ async fn rejects_new_incarnation_using_membership_record() {
     tokio::time::timeout(Duration::from_secs(20), voter).await.unwrap().unwrap();
     fourth.stop().await.unwrap();
 
+    // `absent` learns of member 4 from the log, and is then the only member running.
     let back = members.start(absent_id, members.rebind(absent_id).await);
     let last = propose(&running, "two").await;
     back.handle.wait_applied(last).await.unwrap();
     stop_all(running).await;
 
+    // That record is enough to reject member 4 with a new directory.
     std::fs::remove_dir_all(members.path(4)).unwrap();
     let mode = StartMode::Join { identity: members.identity(4, 444) };
     let again = members.start_with(4, members.rebind(4).await, mode).unwrap();
@@ -371,6 +387,7 @@ async fn assert_rollback_detected(was_leader: bool, files: &[&str]) {
         }
     };
 
+    // Let the member acknowledge writes that the copies lack, and then put the copies back.
     running[victim] = Some(again().await.unwrap());
     for number in 0..20 {
         propose(&running, &format!("{number}")).await;
@@ -399,6 +416,8 @@ async fn assert_rollback_detected(was_leader: bool, files: &[&str]) {
         matches!(result, Err(FatalError::Rejected { rejection: Rejection::RolledBack { .. }, .. })),
         "{result:?}"
     );
+
+    // The member has marked its log as unusable, so the next start fails without asking a peer.
     let error = again().await.err().unwrap();
     let corrupt = matches!(error, StartError::Recovery(recovery::Error::Log(log::Error::Corrupt { .. })));
     assert!(corrupt, "{error}");
@@ -443,6 +462,8 @@ async fn removed_member_is_notified_and_stops() {
     stop_all(running).await;
 }
 
+/// A new cluster elects no leader until all initial members have met. The two wiped members therefore wait
+/// for member 1, which rejects their new incarnations.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_majority_cannot_form_empty_cluster() {
     let (members, mut running) = start_three().await;

@@ -69,8 +69,10 @@ pub enum Error {
     /// The stored data is corrupt.
     #[error(
         "this server's Raft log is corrupt ({reason}). It may have lost acknowledged votes and \
-         entries, so it must not reuse its ID. Run `berth operator remove` on a healthy server, \
-         empty this data directory, and rejoin with a token from `berth operator join-token server`"
+         entries, so it must not reuse its ID. Move this data directory aside, and keep it for its keys \
+         and task logs. Then run `berth operator remove` on a healthy server, and rejoin with a token \
+         from `berth operator join-token server`. If this is the only server, restore a backup with \
+         `berth operator snapshot restore` instead"
     )]
     Corrupt { reason: String },
     /// The disk or the database failed.

@@ -39,9 +39,11 @@ const CHUNKS_PER_SYNC: u32 = 16;
 pub enum Error {
     /// The stored data is corrupt.
     #[error(
-        "this server's snapshots are corrupt ({reason}) and the log before them was compacted. Run \
-         `berth operator remove` on a healthy server, empty this data directory, and rejoin with a \
-         token from `berth operator join-token server`"
+        "this server's snapshots are corrupt ({reason}) and the log before \
+         them was compacted. Move this data directory aside, and keep it for its keys \
+         and task logs. Then run `berth operator remove` on a healthy server, and rejoin with a token \
+         from `berth operator join-token server`. If this is the only server, restore a backup with \
+         `berth operator snapshot restore` instead"
     )]
     Corrupt { reason: String },
     /// The disk or the database failed.

@@ -4,7 +4,7 @@
 //! often involve other tenants, whose names are left out unless they are in the caller's `Scope`.
 //!
 //! A *step* is one task of a run's spec with all of its indexes. A tenant's *guarantee* is the capacity that
-//! it always gets on demand. Usage above it is *borrowed*, and can be preempted when another tenant reclaims
+//! it has first claim to. Usage above it is *borrowed*, and can be preempted when another tenant reclaims
 //! its guarantee.
 
 use std::cmp::Reverse;

@@ -55,7 +55,7 @@ impl Account {
                 is_pending.then_some(work)
             };
 
-            let Ok(Some(unfinished)) = tasks.spawn_blocking(poll).await else { return };
+            let Ok(Some(unfinished)) = tasks.spawn_blocking("api.poll", poll).await else { return };
             work = unfinished;
             wakeup.0.notified().await;
         }

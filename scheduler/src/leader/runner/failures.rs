@@ -76,6 +76,6 @@ impl FailureCounters {
         self.failed_runs.inc();
         let job = state.job(run.job);
         let tenant = &state.tenant(job.tenant).name;
-        tracing::warn!(tenant, job = job.name, run.id = %run.id, reason = reason.as_str(), "run failed");
+        tracing::warn!(tenant, job = job.name, run = %run.id, reason = reason.as_str(), "run failed");
     }
 }

@@ -1,3 +1,7 @@
+//! Tests of parsing notification channels, from the server's TOML file and from tenants' definitions.
+//!
+//! The last argument of `check_tenant_channel` says whether the caller is an operator.
+
 use std::fs::{self, Permissions};
 
 use super::*;
@@ -39,6 +43,7 @@ fn rejects_file_readable_by_others() {
     assert!(ops("", 0o400).unwrap_err().contains("add a section `[ops]`"));
 }
 
+/// `hidden` stands for a secret. Each row has a file and part of its error, which must not quote the secret.
 #[test]
 fn errors_do_not_reveal_secrets() {
     let webhook = |rest: &str| format!("[ops]\nkind = \"webhook\"\n{rest}\n");
@@ -82,6 +87,8 @@ fn only_operators_let_a_tenant_reach_private_addresses_or_send_email() {
     }
 }
 
+/// Dotted keys and inline tables both nest, and their depths multiply: `a={a.a={a.a=1}}` has two tables with
+/// one dot each.
 #[test]
 fn deep_definitions_do_not_overflow_the_stack() {
     for (dots, tables) in [(75, 75), (47, 2), (0, 79), (1, 48)] {

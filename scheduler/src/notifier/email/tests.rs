@@ -135,6 +135,8 @@ async fn sends_password_only_over_verified_tls() {
         sent.unwrap();
         assert!(received.contains(plain) && received.contains("berth run retry"), "{received}");
     }
+
+    // A server that offers authentication but no TLS must not receive the password.
     let (sent, received) = send("smtp://ann:a%40b@localhost:PORT", OPS, "AUTH PLAIN").await;
     assert!(matches!(sent, Err(Error::NoStartTls)) && !received.contains("AUTH"), "{sent:?} {received}");
 }
@@ -146,6 +148,7 @@ async fn error_includes_server_response() {
     assert_eq!(error, "cannot send the email: permanent error (550): no such user");
 }
 
+/// `hidden` stands for a password. Each row has a section and part of its error, which must not quote it.
 #[test]
 fn errors_do_not_reveal_password() {
     for (section, part) in [

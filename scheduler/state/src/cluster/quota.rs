@@ -2,7 +2,7 @@
 //! explanations all share this logic.
 //!
 //! Tenants form a tree, and a request must fit the limits of its tenant and of every ancestor. A tenant's
-//! guarantee is capacity that it always gets on demand. Usage above the guarantee is borrowed from the idle
+//! guarantee is capacity that it has first claim to. Usage above the guarantee is borrowed from the idle
 //! capacity of others. A lending limit caps how much of a guarantee others may borrow. The rest is
 //! "unlendable", and while it is idle ("unlent") it counts toward the ancestors' limits as if it were in use.
 //!

@@ -1,6 +1,6 @@
 //! The tenant hierarchy: `ApplyTenants`. A submodule deletes tenants.
 //!
-//! A tenant owns jobs, and has limits and a guarantee (capacity that it always gets on demand).
+//! A tenant owns jobs, and has limits and a guarantee (capacity that it has first claim to).
 //! `ApplyTenants` creates or updates several tenants, all or none. It also maintains the quota tree, a
 //! derived index that sums guarantees and usage over each subtree. Moving a tenant or changing a guarantee or
 //! lending limit rebuilds that tree, and most other changes update it in place.

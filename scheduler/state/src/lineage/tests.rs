@@ -1,4 +1,14 @@
 //! Tests for data lineage: links between datasets, stale time windows and repairs.
+//!
+//! A job builds its dataset one window (an hour or a day) at a time. A window is stale if an input has
+//! changed since it was built. A repair rebuilds some windows and everything downstream, three at a time
+//! here.
+//!
+//! - `data_job("TENANT/JOB", size, inputs)` defines a job. `"a/raw 2026-03-01T05"` selects a window, and
+//!   ranges include both ends.
+//! - `fill` builds windows and everything downstream through a repair, and `start` starts one manual run.
+//! - `run_all` lets runs succeed until none is left, and returns their windows in order.
+//! - `apply(spec, stores)` submits a job. `stores` maps its connection names to the stores behind them.
 
 mod random;
 
@@ -34,6 +44,7 @@ fn one_day() -> Lake {
 }
 
 const BAD_HOUR: &str = "a/raw 2026-03-01T05";
+/// The bad hour and the windows that are built from it, in dependency order.
 const AFFECTED: [&str; 4] = [BAD_HOUR, "a/clean 2026-03-01T05", "a/daily 2026-03-01", "b/report 2026-03-01"];
 
 #[test]
@@ -57,6 +68,7 @@ fn repair_rebuilds_only_downstream_windows_once_in_order() {
 
 #[test]
 fn daily_window_starts_after_last_hour_across_dst() {
+    // Columns: a day in Berlin, all of its UTC hours but the last, the last hour, and its length in hours.
     for (day, hours, last, count) in [
         ("2026-03-29", "2026-03-28T23..2026-03-29T20", "2026-03-29T21", 23),
         ("2026-10-25", "2026-10-24T22..2026-10-25T21", "2026-10-25T22", 25),
@@ -145,6 +157,8 @@ fn repair_leaves_out_of_scope_windows_stale_and_waits() {
     assert_eq!(lake.state_of(id), BatchState::Succeeded);
 }
 
+/// The repair has 12 windows: five raw hours, five clean hours, the day and the report. Three finish during
+/// the pause, one fails, and five more do not depend on it. The failed window and the rest stay stale.
 #[test]
 fn repair_limits_parallelism_and_can_pause_resume_and_cancel() {
     let mut lake = one_day();
@@ -228,6 +242,9 @@ fn links_by_store_address_and_requires_consent_across_tenants() {
             data.inputs = vec![Input { from: from.into(), ..Input::new(uri("az://theirs/raw", HOURS)) }]
         })
     };
+
+    // Columns: the tenants that the producer lets read, the tenant that the consumer reads from, the
+    // consumer's store, and whether the jobs are linked. Both must name each other, and use the same store.
     for (readers, from, store, is_linked) in [
         (&["b"][..], "a", "one", true),
         (&[], "a", "one", false),
@@ -280,6 +297,8 @@ fn failed_rerun_leaves_window_stale() {
     assert_eq!(lake.stale(), AFFECTED[1..]);
 }
 
+/// The job `a/clean` is either deleted or given another output. With `is_late`, that happens after the repair
+/// has started. Either way, the repair must not rebuild `a/daily` from the old output.
 #[test]
 fn does_not_rebuild_from_deleted_or_moved_output() {
     for (is_deleted, is_late) in [(true, false), (true, true), (false, false)] {
@@ -320,6 +339,8 @@ fn repair_skips_newer_jobs_and_uses_latest_version() {
     assert_eq!(materializations(&lake.cluster.state, lake.window(AFFECTED[1]))[1].job_version, 2);
 }
 
+/// A day with a lookback of 9 would read 14,400 minutes, above the limit of 3,000. Within a tenant, the
+/// producer is rejected. Another tenant's reader cannot block it, and is left unlinked.
 #[test]
 fn limits_edges_per_window_in_either_apply_order() {
     let location = Uri(Template::literal("t://all"));
@@ -397,6 +418,7 @@ fn auto_rebuild_ignores_no_downstream_and_notifies_on_failure() {
     assert!(lake.notifications().contains(&"a/clean stale".to_owned()));
 }
 
+/// `a/year` is about as large as any dataset of `b`, but `b` has four months in total and `a` has two.
 #[test]
 fn evicts_windows_of_largest_tenant_first() {
     let mut lake = Lake::with(["a/year", "b/one", "b/two", "b/three"].map(|name| data_job(name, HOURS, &[])));
@@ -423,6 +445,8 @@ fn limits_writers_per_shared_output() {
     assert!(lake.apply(writer(32), &[]).unwrap_err().contains("32 jobs already write"));
 }
 
+/// Scheduled runs of version 1 queue up, and a change of priority creates version 2. The repaired window must
+/// be built only once, by version 2.
 #[test]
 fn repair_supersedes_queued_runs_of_old_version() {
     const HOUR: Millis = Millis::from_secs(3600);

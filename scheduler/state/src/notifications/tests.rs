@@ -1,4 +1,8 @@
 //! Tests of notifications and the outbox.
+//!
+//! The outbox is the replicated table of notifications, which are numbered from 0. `Notify::always(channel)`
+//! subscribes to the default triggers, which include the first failure of a streak and the recovery from it.
+//! `cluster.task(run, 0, 0)` is a run's only task.
 
 mod deadline;
 mod health;
@@ -31,6 +35,7 @@ impl Cluster {
         self.state.tables().notifications().len()
     }
 
+    /// Returns the trigger of each notification, with the number of consecutive failed runs that it reports.
     fn sent(&self) -> Vec<(NotificationTrigger, u32)> {
         let notifications = self.state.tables().notifications().iter();
         let sent = |event: &NotificationEvent| match event {
@@ -85,6 +90,9 @@ fn reports_every_failure_and_resolves_only_what_a_channel_received() {
         run
     });
     let ids = runs.map(|run| cluster.state.run(run).id);
+
+    // Retry the second run twice. Its failure is resolved once, and only for `all`, because `ops` never got
+    // it.
     for from in [vec![], vec!["a".to_owned()]] {
         let retry = RetryRun { run: ids[1], from, current: false, downstream: false, repair: None };
         cluster.execute(Command::RetryRun(retry));
@@ -202,6 +210,7 @@ fn delivery_backs_off_and_is_abandoned_after_one_day() {
     );
 }
 
+/// The clock stands at 1,000 s, so a wait of 90 s ends at 1,090 s, and the cap of 3,600 s at 4,600 s.
 #[test]
 fn retry_after_is_capped_at_one_hour() {
     let mut cluster = Cluster::new();
@@ -244,6 +253,8 @@ fn manual_retry_resends_only_undelivered_notifications() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     cluster.run_to(notifying(Some("ops")), node, EndReason::OomKilled);
+
+    // A notification is abandoned once it is a day old and has failed ten times.
     cluster.sleep(Millis(24 * HOUR.0));
     let abandoned = (0..10).map(|_| cluster.record_delivery(NotificationHandle(0), failed())).last();
     assert_eq!(abandoned, Some(NotificationState::Abandoned { at: cluster.now }));

@@ -1,4 +1,17 @@
 //! Tests that a cluster restored from a backup adopts the work its nodes have done since.
+//!
+//! Nodes keep journals of their attempts. A restored cluster collects them, and replays (adopts) them when an
+//! operator resumes it, so that finished work does not run again. `OriginalCluster` is the cluster before the
+//! disaster, with nodes 0 and 1:
+//!
+//! - `save()` takes the backup.
+//! - `start(run, position, index, node)` places one array index of the task at that position in the job.
+//! - `finish(run, (position, index), node, result)` also ends it, with two values for the output `k`.
+//! - `restore(nodes)` returns the restored cluster, to which only these nodes have reported.
+//! - `resumed()` resumes that cluster without waiting for other nodes, and adopts what was reported.
+//!
+//! The last argument of `plan_resume`, a dry run of the resume, says whether schedules catch up on missed
+//! times.
 
 pub(crate) mod original;
 
@@ -53,6 +66,8 @@ fn places_nothing_until_resume_which_waits_for_all_nodes() {
     assert!(matches!(rejected, Reply::Rejected(Rejection::InUse(message)) if message.contains(": n1.")));
     let mut restored = restored.resumed();
     assert_eq!(restored.place(task, NodeHandle(1)), None, "the node has not reported its attempts yet");
+
+    // A restore skips at least 2^20 attempt handles, so that none from after the backup is reused.
     assert!(restored.place(task, NodeHandle(0)).unwrap().0 > 1_000_000);
 }
 
@@ -142,6 +157,8 @@ fn adopted_results_do_not_time_out_or_notify_again() {
     );
 }
 
+/// A standby site is promoted, and hears only from node 0, which ran the first of four scheduled times. The
+/// other three may have run at the old site, so they are skipped unless the operator asks to catch up.
 #[test]
 fn promotion_lists_and_skips_times_that_may_have_fired_elsewhere() {
     for catch_up in [false, true] {
@@ -181,6 +198,8 @@ fn promotion_lists_and_skips_times_that_may_have_fired_elsewhere() {
     }
 }
 
+/// Only node 0 reports, so its three runs are adopted. The first and third times, which ran on node 1, are
+/// recorded as one skip with a count of 2.
 #[test]
 fn skipped_times_are_recorded_even_if_a_later_one_was_recovered() {
     for is_stopped in [false, true] {
@@ -231,6 +250,8 @@ fn fired_and_downstream_runs_are_not_repeated() {
                 original.finish(original.cluster.active()[0], (0, 0), node, OK);
             }
         }
+
+        // The backup lacks the job `next`, so its three runs would be dropped.
         let mut restored = original.restore(&[1, 0]);
         let forecast = forecast::plan_resume(
             &restored.state,
@@ -243,6 +264,8 @@ fn fired_and_downstream_runs_are_not_repeated() {
             Vec::from_iter(forecast.diverged_jobs.into_values()),
             [DivergedJob { unknown: true, dropped: 3, ..DivergedJob::default() }]
         );
+
+        // Applying it before the resume saves them. Both jobs then have three finished runs.
         restored.execute(downstream);
         let mut restored = restored.resumed();
         restored.fire_all();
@@ -274,6 +297,9 @@ fn reruns_only_indexes_of_unreported_node_unless_it_reports_in_time() {
     original.cluster.sleep(HOUR);
     original.cluster.advance_all();
     original.finish(run, (0, 0), 0, OK);
+
+    // Node 0 reports the successes of index 2 and, at its second attempt, index 0. Index 1 is queued again
+    // until node 1 reports it.
     let mut restored = original.restore(&[0]).resumed();
     let step = restored.state.step(restored.step(run, 0));
     assert_eq!((step.succeeded, step.ready(), restored.state.task(step.task(0)).attempts), (2, 1, 2));
@@ -281,6 +307,8 @@ fn reruns_only_indexes_of_unreported_node_unless_it_reports_in_time() {
     assert_eq!(restored.resumed().result_of(run), Some(OK));
 }
 
+/// Each index of `load` follows the same index of `fetch`. Index 1 has passed both, while index 0 is still
+/// fetching and index 2 has not started.
 #[test]
 fn adopts_items_that_overtook_others() {
     let mut original = OriginalCluster::new();
@@ -343,6 +371,7 @@ fn run_retried_after_backup_keeps_latest_result() {
     }
 }
 
+/// The group's start takes position 0, so `a` is at position 1 and `b` at 2.
 #[test]
 fn replays_the_retry_of_a_run_that_ended_with_a_false_condition() {
     let fields = "timeout: 1m
@@ -367,6 +396,7 @@ tasks:
     assert_eq!(original.restore(&[0, 1]).resumed().result_of(handle), Some(OK));
 }
 
+/// Groups take positions of their own, so `a`, `b` and `c` are at 1, 2 and 5. Only the node of `c` reports.
 #[test]
 fn does_not_rerun_a_group_whose_downstream_already_started() {
     let fields = "tasks:
@@ -438,6 +468,8 @@ fn run_keeps_version_when_spec_changes_before_resume() {
     assert_eq!(restored.resumed().result_of(run), Some(OK));
 }
 
+/// Directories are named `TENANT.VOLUME.TENANT_ID.NUMBER`. The highest number of a known tenant's volume
+/// wins.
 #[test]
 fn volumes_created_after_backup_are_adopted_or_left_alone() {
     let mut original = OriginalCluster::new();
@@ -531,6 +563,7 @@ fn adopting_many_unknown_volumes_updates_their_list_once() {
     assert_eq!(restored.state.tables().unknown_volumes().get(&NodeHandle(0)).unwrap().len(), 2_000);
 }
 
+/// Recovered attempts get 4 MiB here. One node may fill about half of that, which is four reports of 512 KiB.
 #[test]
 fn one_node_cannot_fill_the_state_with_recovered_attempts() {
     let mut original = OriginalCluster::new();

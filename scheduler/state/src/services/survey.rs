@@ -382,6 +382,9 @@ impl Surveyor<'_> {
     }
 
     /// Returns an instance's status, except for [`InstanceStatus::due`].
+    ///
+    /// The order of the operands of `&&` and `||` matters here. [`Self::has_passed`] schedules another survey
+    /// for a deadline in the future, so it comes after the conditions under which that deadline applies.
     fn observe(&self, index: u32, handle: RunHandle, record: &ServiceInstance) -> InstanceStatus {
         let state = self.state;
         let run = self.state.run(handle);
@@ -394,6 +397,7 @@ impl Surveyor<'_> {
         let host = node.map(|node| state.node(node));
         let phase = self.phase(run, task);
 
+        // Both closures call `has_passed`, so they may schedule a survey too.
         let is_ready_for = |duration: Millis| phase == Phase::Ready && self.has_passed(since + duration);
         let is_unplaced = task.is_none() && run.state == RunState::Active;
         let has_waited =
@@ -401,6 +405,8 @@ impl Surveyor<'_> {
         let start_timeout =
             spec.tasks[0].service.as_ref().map_or(Millis(0), |service| service.health.start_timeout);
 
+        // An instance is tied if its successor would need the same node. It lacks room if it has waited too
+        // long for a place, either for its first attempt or for a restart.
         let is_tied = self.is_tied(run, record);
         let lacks_room = (has_waited(PLACEMENT_WAIT) && !self.has_kept_place(run))
             || (phase == Phase::Waiting && task.is_some_and(|task| self.cannot_restart(task)));
@@ -422,6 +428,7 @@ impl Surveyor<'_> {
             || is_cut_off
             || (lacks_room && self.waits_for_node(run, record));
 
+        // Crashes stop counting once the instance has stayed ready for long enough.
         let task_handle = task.map(|_| state.step(run.first_step).first_task);
         let crashes = task_handle.map_or(0, |task| state.crashes(task));
         let crashes = if crashes > 0 && is_ready_for(Restart::RESET_AFTER) { 0 } else { crashes };
@@ -441,20 +448,24 @@ impl Surveyor<'_> {
             }
         };
 
-        let may_share =
+        // Whether the specs let a successor run beside this instance. `may_overlap` also considers the node.
+        let specs_allow_overlap =
             self.policy.update.overlap && may_run_twice && spec.tasks[0].overlap_conflict().is_none();
         let outdated = record.unknown_spec || !self.has_same_task(run.spec, self.current.spec);
+
+        // Either of these makes the instance `stalled`. A repair starts an index that was down anyway.
         let is_failing = overdue || crashes >= CRASHES_MAX;
         let is_slow_repair = phase == Phase::Starting
             && record.replaces_ready_on.is_none()
             && !is_tied
             && self.has_passed(since + REPAIR_WAIT);
+
         // If even the stable version fails on this index, the next version is not to blame for failing there.
         // Clearing `replaces_ready_on` below marks the index as one that was broken already.
         let fails_anyway = outdated
             && is_failing
             && self.service.stable.is_some_and(|stable| self.has_same_task(run.spec, stable.spec));
-        let is_successor = is_unplaced && predecessor(state, handle).is_some();
+        let is_unplaced_successor = is_unplaced && predecessor(state, handle).is_some();
 
         InstanceStatus {
             run: handle,
@@ -476,10 +487,10 @@ impl Surveyor<'_> {
             proven: record.proven,
             overdue,
             may_overlap: may_abandon
-                || (may_share && host.is_some_and(|host| !is_tied || host.drain.is_none())),
+                || (specs_allow_overlap && host.is_some_and(|host| !is_tied || host.drain.is_none())),
             may_abandon,
-            lacks_capacity: is_successor && has_waited(CAPACITY_WAIT),
-            lacks_quota: is_successor && has_waited(QUOTA_WAIT) && self.lacks_quota(run),
+            lacks_capacity: is_unplaced_successor && has_waited(CAPACITY_WAIT),
+            lacks_quota: is_unplaced_successor && has_waited(QUOTA_WAIT) && self.lacks_quota(run),
         }
     }
 

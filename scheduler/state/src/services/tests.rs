@@ -1,4 +1,8 @@
 //! Services, driven by a minimal planner and by agents whose processes behave as their version's label says.
+//!
+//! This file is the fixture of the modules below. `World` has one service, `web`. Each of its instances is a
+//! run with one task, and an attempt is a placement of that task on a node. Nodes are given by number: 0 is
+//! `n0`.
 
 mod commands;
 mod discovery;
@@ -30,6 +34,7 @@ use super::{InstanceStatus, Phase, ServiceStatus};
 use crate::testing::{Cluster, submit};
 use crate::triggers::due;
 
+/// The service is the first job of its cluster.
 const WEB: JobHandle = JobHandle(0);
 
 /// A service whose instances take a quarter of a node. With the label `exits` they exit at once, with `hangs` they
@@ -47,6 +52,7 @@ fn with(mut spec: JobSpec, change: impl FnOnce(&mut ServiceSpec)) -> JobSpec {
     spec
 }
 
+/// Gives each instance its own volume (`data-0` and so on), and sets the default update policy for that case.
 fn with_volume(mut spec: JobSpec) -> JobSpec {
     let name = format!("data-{}", VolumeMount::INDEX);
     spec.tasks[0].volumes = vec![VolumeMount { name, path: "/data".into(), read_only: false, shared: false }];
@@ -84,6 +90,7 @@ impl World {
         assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
     }
 
+    /// Applies a spec, and simulates ten minutes for its rollout.
     fn deploy(&mut self, spec: JobSpec) {
         self.apply(spec);
         self.run_for(600);
@@ -131,6 +138,7 @@ impl World {
         }));
     }
 
+    /// Reports the result of a health check. The process is running, so any backoff has ended.
     fn set_ready(&mut self, attempt: AttemptHandle, ready: bool) {
         let crashes = self.health(attempt).crashes.map(|crashes| Crashes { in_backoff: false, ..crashes });
         self.report(attempt, HealthStatus { ready, crashes, ..HealthStatus::default() });
@@ -168,18 +176,23 @@ impl World {
         self.attempts().into_iter().map(|attempt| self.cluster.pin_image(attempt, content)).collect()
     }
 
+    /// Simulates this many seconds, and updates `extremes` after every step.
     fn run_for(&mut self, seconds: u64) {
         let until = self.cluster.now + Millis::from_secs(seconds);
         for _ in 0..10_000 {
             self.cluster.advance_all();
             let (ready, live) = self.extremes;
             self.extremes = (ready.min(self.status().ready), live.max(self.attempts().len()));
+
+            // Time stands still while anyone has something to do.
             if leader::elect(self) || self.status().instances.iter().any(|instance| self.react(instance)) {
                 continue;
             }
             if self.cluster.now == until {
                 return;
             }
+
+            // Jump to the next restart or timer.
             let restarts = self.attempts().into_iter().filter_map(|attempt| self.restart_time(attempt));
             let next = restarts
                 .filter(|at| *at > self.cluster.now)
@@ -199,11 +212,14 @@ impl World {
         if self.cluster.state.node(node).state != NodeState::Ready {
             return false;
         } else if !self.cluster.is_stoppable(attempt) {
+            // The attempt was asked to stop, and does so at once.
             self.cluster.end(attempt, EndReason::Succeeded);
         } else if let Some(at) = self.restart_time(attempt) {
             if at > self.cluster.now {
                 return false;
             }
+
+            // The backoff is over, so the process starts again.
             self.set_ready(attempt, false);
         } else if label == "exits" || self.bad_node == Some(node) {
             self.crash(attempt, 0);
@@ -224,6 +240,9 @@ impl World {
             step.ready() > 0
                 && (state.node(*node).unschedulable_reason().is_none() || state.may_restart_on(step, *node))
         });
+
+        // Prefer nodes in service, then those with the fewest places kept for other instances, then the
+        // emptiest.
         nodes.sort_by_key(|node| {
             let kept = state.keepers_on(*node).filter(|keeper| keeper.run != run).count();
             (state.node(*node).drain.is_some(), kept, state.index.attempts_on(*node).count())

@@ -1,6 +1,6 @@
 //! The hierarchical quota tree: usage and guarantees per tenant.
 //!
-//! A guarantee is capacity that a tenant always gets on demand. Usage above it is borrowed, and can be
+//! A guarantee is capacity that a tenant has first claim to. Usage above it is borrowed, and can be
 //! preempted. An idle guarantee is lent to other tenants, up to the tenant's `lending_limit`. The rest of it
 //! is unlendable, and the part of that which is idle is withheld from everyone outside the tenant's subtree.
 //!

@@ -1,4 +1,8 @@
 //! Hash examples for commands. Each name identifies an entry of the golden file.
+//!
+//! `hashes.add(name, value)` records a hash, which `main.rs` compares with the entry of that name in
+//! `golden.txt`, so that hashes stay the same across releases. The values are arbitrary. Existing examples
+//! must keep their values and names, even where a type now has another name.
 
 use std::sync::Arc;
 

@@ -1,4 +1,9 @@
 //! Hash examples for data lineage, batches and trigger events.
+//!
+//! `hashes.add(name, value)` records a hash, which `main.rs` compares with the entry of that name in
+//! `golden.txt`, so that hashes stay the same across releases. `add_all` numbers its values by position. The
+//! values are arbitrary. Existing examples must keep their values and names, even where a type now has
+//! another name.
 
 use std::sync::Arc;
 

@@ -1,6 +1,9 @@
 //! Golden tests for hash stability. Snapshots, cached replies and other members hold hashes computed by
 //! earlier releases, so a hash in the golden file must never change. Each example sets every field, so that
 //! all fields are covered.
+//!
+//! Each module adds named examples with arbitrary values. `golden.txt` has one line per example: the hash in
+//! hexadecimal, and the name.
 
 mod calendars;
 mod commands;
@@ -98,6 +101,8 @@ fn hashes_match_earlier_releases() {
     assert!(new.is_empty(), "new hashes; if they are intended, run with UPDATE_GOLDEN=1:\n{}", lines(&new));
 }
 
+/// Examples of one kind, which is the first word of their names, must differ. Equal hashes would mean that a
+/// field or variant is left out of the hash.
 #[test]
 fn example_hashes_are_distinct() {
     let hashes = Hashes::of_all();

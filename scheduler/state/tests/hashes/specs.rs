@@ -1,3 +1,10 @@
+//! Hash examples for job specs and their parts.
+//!
+//! `hashes.add(name, value)` records a hash, which `main.rs` compares with the entry of that name in
+//! `golden.txt`, so that hashes stay the same across releases. `add_all` numbers its values by position. The
+//! values are arbitrary. Existing examples must keep their values and names, even where a type now has
+//! another name.
+
 use berth_types::job_spec::template::{PLAIN_VARIABLES, Template};
 use berth_types::job_spec::{
     CatchUp, Container, Count, Deadline, Dst, ExecutorKind, FailureKind, FakeProgram, JobKind, JobSpec,

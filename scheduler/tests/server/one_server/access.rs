@@ -1,5 +1,9 @@
 //! End-to-end access control tests. Every method is called through the middleware and its handler, with each
 //! role.
+//!
+//! A caller's role decides which methods it may call, and its scope which tenant it sees. `ANN` is a
+//! submitter in `acme`, and `OPERATOR` may do anything. The last argument of `start` and `start_request` is
+//! an idempotency key, which only has to differ between requests.
 
 mod shares;
 
@@ -143,6 +147,7 @@ impl Cluster {
     }
 }
 
+/// Builds a submission that names `tenant` in the request and `spec_tenant` in the spec. Empty means unset.
 fn start_request(tenant: &str, spec_tenant: &str, key: u8) -> v1::SubmitRequest {
     let spec = JobSpec { tenant: spec_tenant.into(), ..test_job(&["a"]) };
     v1::SubmitRequest { tenant: tenant.into(), ..submission(&spec, true, key) }
@@ -405,6 +410,7 @@ async fn unset_tenant_is_that_of_the_spec_or_else_the_callers() {
     cluster.add_tenant("acme").await;
     let mut runs = RunsClient::new(cluster.channel_as(OPERATOR));
 
+    // Columns: the caller, the tenant in the spec, and the tenant that gets the run.
     let cases = [(ANN, "", "acme"), (OPERATOR, "", "default"), (OPERATOR, "acme", "acme")];
     for (key, (caller, spec_tenant, expected)) in (1..).zip(cases) {
         let mut jobs = JobsClient::new(cluster.channel_as(caller));
@@ -497,6 +503,8 @@ async fn tokens_secrets_and_audit_events_are_tenant_isolated() {
 
     let mut tokens = TokensClient::new(cluster.channel_as(admin));
     let mut secrets = SecretsClient::new(cluster.channel_as(admin));
+
+    // A foreign tenant and one that does not exist give the same error. Role 1 is the viewer.
     for tenant in ["other", "nowhere"] {
         let name = || tenant.to_owned();
         let list = v1::ListAuditEventsRequest { tenant: name(), ..Default::default() };
@@ -605,6 +613,8 @@ async fn watch_omits_other_tenants() {
     let (seen, mark_id) = read_until_mark(&mut watch).await;
     assert_eq!(seen, [first]);
 
+    // The snapshot was filtered. So are later events, on the open watch and on one that resumes after the
+    // snapshot.
     cluster.start(OPERATOR, "other", 3).await.unwrap();
     let second = cluster.start(ANN, "acme", 4).await.unwrap();
     let after = v1::WatchRunsRequest { after: mark_id, ..Default::default() };

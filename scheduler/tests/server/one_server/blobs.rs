@@ -1,4 +1,13 @@
 //! Tests what the blob store accepts, whom it serves, and when it deletes files.
+//!
+//! A blob is content that is addressed by its digest. A client reserves it, writes it and commits it. An
+//! upload is a directory: a blob per file, and a manifest blob that lists them. The helpers name a blob by
+//! its content.
+//!
+//! - `submit(cluster, spec, key)` starts a run. `key` is the idempotency key, so equal numbers mean the same
+//!   request.
+//! - `agent.assignments(n)` waits until a fake agent is told to start `n` attempts, and returns them with its
+//!   epoch.
 
 use std::fs;
 
@@ -40,6 +49,7 @@ impl Tenant {
         Ok(self.client.reserve(request).await?.into_inner().blobs.len())
     }
 
+    /// Sends `data` under the digest of `declared`.
     async fn write(&mut self, declared: &str, data: &str) -> Result<(), Status> {
         let parts = vec![convert::part_to_proto(Blob::of(declared.as_bytes()).range_at(0), data.into())];
         self.client.write(v1::WriteBlobsRequest { tenant: self.name.clone(), parts }).await.map(drop)
@@ -98,11 +108,15 @@ async fn execute(cluster: &Cluster, command: Command, later: Millis) {
 async fn stores_only_reserved_and_verified_content() {
     let cluster = cluster().await;
     let mut tenant = Tenant::new(&cluster, "default").await;
+
+    // A write needs a reservation, and must match the reserved digest and size.
     assert_eq!(error_code(tenant.write("good", "good").await), ErrorCode::Invalid);
     assert_eq!(tenant.reserve(&["good"]).await.unwrap(), 1);
     for wrong in ["evil", "too long"] {
         assert_eq!(error_code(tenant.write("good", wrong).await), ErrorCode::Invalid);
     }
+
+    // The blob is missing until it is written, and unreadable until it is committed.
     assert_eq!(tenant.commit(&["good"], None).await.unwrap(), 1);
     tenant.write("good", "good").await.unwrap();
     assert_eq!(error_code(tenant.read("good").await), ErrorCode::UnknownBlob);
@@ -111,6 +125,8 @@ async fn stores_only_reserved_and_verified_content() {
     assert_eq!(tenant.reserve(&["good", "new"]).await.unwrap(), 1);
 
     assert!(tenant.upload("../x", "").await.unwrap_err().message().contains("../x"));
+
+    // A tenant gets half of the space, and 600 KiB are more than half of 1 MiB.
     execute(&cluster, Command::SetBlobSpace { bytes: 1 << 20 }, Millis(0)).await;
     assert_eq!(error_code(tenant.reserve(&[&"x".repeat(600 << 10)]).await), ErrorCode::Full);
     cluster.tasks.begin_shutdown();
@@ -124,6 +140,7 @@ async fn digest_gives_no_access_to_other_tenants_or_uploads() {
     let job = owner.upload("file", "private").await.unwrap();
     owner.upload("file", "unrelated").await.unwrap();
 
+    // Another tenant knows the digest and copies the manifest, but must still supply the file itself.
     assert_eq!(error_code(other.read("private").await), ErrorCode::UnknownBlob);
     let copy = manifest("file", "private");
     assert_eq!(other.reserve(&["private", &copy]).await.unwrap(), 2);
@@ -131,6 +148,7 @@ async fn digest_gives_no_access_to_other_tenants_or_uploads() {
     assert_eq!(other.commit(&["private", &copy], Some(&copy)).await.unwrap(), 1);
     assert_eq!(error_code(other.commit(&[&copy], Some(&copy)).await), ErrorCode::Invalid);
 
+    // An agent may read only the upload of an existing attempt's job.
     let mut agent = FakeAgent::connect(&cluster.channel, "node").await;
     submit(&cluster, &job, 1).await;
     let attempt = agent.assignments(1).await.0[0].attempt;
@@ -155,8 +173,11 @@ async fn unused_files_are_deleted_after_their_lease() {
     tenant.reserve(&["interrupted"]).await.unwrap();
     tenant.write("interrupted", "inter").await.unwrap();
     let blobs = fs::read_dir(dir.path().join("blobs")).unwrap().next().unwrap().unwrap().path();
+
+    // Two uploads with a file and a manifest each, and the partial blob.
     assert_eq!(fs::read_dir(&blobs).unwrap().count(), 5);
 
+    // Only the file and the manifest that the job uses remain.
     execute(&cluster, Command::Advance, LEASE).await;
     until("the collection", async || fs::read_dir(&blobs).unwrap().count() == 2).await;
     assert_eq!(tenant.read("used").await.unwrap(), b"used");

@@ -1,4 +1,11 @@
 //! Tests that no spec or request can exceed what a server or an agent can handle.
+//!
+//! - `submit(cluster, spec, key)` starts a run. `key` is the idempotency key, so equal numbers mean the same
+//!   request.
+//! - `submission(spec, start, key)` builds a request that registers a job, and also runs it if `start` is
+//!   true.
+//! - `agent.assignments(n)` waits until a fake agent is told to start `n` attempts, and returns them with its
+//!   epoch.
 
 use berth_types::job_spec::{Count, Param, ParamKind};
 use berth_types::time::Millis;
@@ -49,6 +56,9 @@ async fn next_stop(agent: &mut FakeAgent) -> agent::Stop {
 async fn spec_that_expands_fails_only_its_own_attempt() {
     let cluster = cluster().await;
     wait_for_leader(&cluster).await;
+
+    // One variable of 1.1 GB, one of 19 MB, and 300 of 64 kB. The limits are 128 KiB for each and at most 1
+    // MiB in total.
     for (key, spec) in (1..).zip([expanding_job(1, 70_000), expanding_job(1, 1_200), expanding_job(300, 4)]) {
         let run = submit(&cluster, &spec, key).await.run;
         // A fake agent sends no heartbeats, so one lease might not last for all three jobs.
@@ -56,6 +66,8 @@ async fn spec_that_expands_fails_only_its_own_attempt() {
         let reason = result_of(&cluster, run).await;
         assert_eq!(reason.kind(), v1::end_reason::Kind::StartFailed, "{reason:?}");
     }
+
+    // The server still runs other jobs.
     let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     submit(&cluster, &test_job(&["good"]), 9).await;
     assert!(agent.assignments(1).await.0[0].name.contains(".good."));
@@ -70,6 +82,8 @@ async fn array_of_large_launch_specs_is_placed_over_several_entries() {
     let mut spec = test_job(&["a"]);
     let task = &mut spec.tasks[0];
     task.env = vec![("X".into(), Template::parse(&"${attempt}".repeat(60_000)).unwrap())];
+
+    // The allowed work grows with a task's memory. 12 * 80 MiB just fit into the fake agent's 1 GiB.
     (task.count, task.resources) =
         (Count::Fixed(12), [("cpu".into(), 1), ("memory".into(), 80 << 20)].into());
     submit(&cluster, &spec, 1).await;
@@ -102,6 +116,8 @@ async fn request_with_too_many_items_is_rejected_before_it_is_decoded() {
     let cluster = cluster().await;
     wait_for_leader(&cluster).await;
     // Field 1 of the request is the spec, and field 6 of the spec is a task. A `Vec<u8>` encodes as field 1.
+    // Each pair of bytes is an empty task: the tag of field 6 with wire type 2 (length-delimited), and the
+    // length 0.
     let request = tonic::Request::new([(6_u8 << 3) | 2, 0].repeat(1_000_000));
     let mut client = tonic::client::Grpc::new(cluster.channel.clone());
     client.ready().await.unwrap();

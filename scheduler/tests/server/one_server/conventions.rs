@@ -1,5 +1,11 @@
 //! Tests the conventions that generated clients rely on: errors, defaults, updates, pages, idempotency keys,
 //! watches that end, and reflection.
+//!
+//! - `submit(cluster, spec, key)` starts a run. `key` is the idempotency key, so equal numbers mean the same
+//!   request.
+//! - `submission(spec, start, key)` builds a request that registers a job, and also runs it if `start` is
+//!   true.
+//! - `test_job(&["a"])` is the job `j` with the task `a`. No agent connects, so tasks never start.
 
 use std::collections::BTreeMap;
 
@@ -152,6 +158,7 @@ async fn tenant_needs_only_a_name_and_keeps_what_an_update_omits() {
     let created = apply(&cluster, tenant("acme"), &[]).await.unwrap();
     assert_eq!((created.weight, created.limit), (1.0, amounts(&[])));
 
+    // Without a mask, an update is merged into the tenant.
     let memory = ("memory", 1 << 30);
     let cpu = ("cpu", 2_000);
     let first = v1::TenantSpec { weight: Some(2.5), limit: amounts(&[memory]), ..tenant("acme") };
@@ -160,6 +167,7 @@ async fn tenant_needs_only_a_name_and_keeps_what_an_update_omits() {
     let merged = apply(&cluster, second, &[]).await.unwrap();
     assert_eq!((merged.weight, merged.limit), (2.5, amounts(&[cpu, memory])));
 
+    // A path that is in the mask but has no value in the request is cleared.
     let cleared = apply(&cluster, tenant("acme"), &["limit.memory"]).await.unwrap();
     assert_eq!((cleared.weight, cleared.limit), (2.5, amounts(&[cpu])));
 
@@ -168,6 +176,7 @@ async fn tenant_needs_only_a_name_and_keeps_what_an_update_omits() {
         assert_eq!(error_code(apply(&cluster, tenant("acme"), &[typo]).await), ErrorCode::Invalid);
     }
 
+    // The mask `*` resets everything that the request omits.
     let replaced = apply(&cluster, tenant("acme"), &["*"]).await.unwrap();
     assert_eq!((replaced.weight, replaced.limit), (1.0, amounts(&[])));
 
@@ -200,6 +209,7 @@ async fn next_page_skips_nothing_after_deletions() {
     let first = secrets.list(page(String::new())).await.unwrap().into_inner();
     assert_eq!(names(&first), ["a/x", "a/y"]);
 
+    // Delete one secret on each side of the page boundary. A token that was an offset would now skip `a-b/x`.
     for name in ["x", "z"] {
         let request = v1::DeleteSecretRequest { tenant: "a".into(), name: name.into(), ..Default::default() };
         secrets.delete(request).await.unwrap();
@@ -226,6 +236,7 @@ async fn idempotency_key_is_optional_and_can_be_text() {
     assert_eq!(start("nightly-export-2026-03-01").await.unwrap(), first);
     assert_ne!(start("nightly-export-2026-03-02").await.unwrap(), first);
 
+    // A key may have at most 128 bytes.
     start(&"k".repeat(128)).await.unwrap();
     assert_eq!(error_code(start(&"k".repeat(129)).await), ErrorCode::Invalid);
 }
@@ -246,6 +257,7 @@ async fn watch_until_ended_ends_with_its_run() {
     let late = runs.watch(request.clone()).await.unwrap().into_inner();
     assert_eq!(last_state(late).await.unwrap(), v1::RunState::Ended);
 
+    // `until_ended` needs a run, and cannot be combined with `after`.
     let without_run = v1::WatchRunsRequest { run: String::new(), ..request.clone() };
     let resumed = v1::WatchRunsRequest { after: Some(v1::EventId::default()), ..request };
     for request in [without_run, resumed] {
@@ -300,6 +312,7 @@ async fn log_of_a_task_without_attempts_is_retryable_until_the_task_ends() {
         LogsClient::new(cluster.channel.clone()).read(request).await.unwrap_err()
     };
 
+    // Index 0 may yet start, so its error is one that clients retry. Index 1 does not exist.
     for task in ["a", "b"] {
         assert_status(&read(task, 0).await, Code::Unavailable, "has not started");
         assert_status(&read(task, 1).await, Code::NotFound, "has 1 indexes");

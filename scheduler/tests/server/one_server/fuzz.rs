@@ -1,5 +1,9 @@
 //! Fuzzes the public API and the agent protocol of a real server. Requests are generated from the protobuf
 //! descriptors, so new methods and fields are covered without being listed.
+//!
+//! Random names would be rejected before they reach interesting code, so the generator gets hints: plausible
+//! values by field name, such as the IDs of existing runs. Any response is acceptable, as long as the server
+//! does not panic and still serves reads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{panic, thread};
@@ -40,6 +44,8 @@ impl Target {
         wait_for_leader(&cluster).await;
         let pool = DescriptorPool::decode(berth_proto::DESCRIPTORS).unwrap();
         let agent = FakeAgent::connect(&cluster.channel, "n1").await;
+
+        // Create a connection and semaphores for the specs of the corpus to refer to.
         let connection = v1::SetSecretRequest {
             tenant: "default".into(),
             name: format!("{CONNECTION_PREFIX}crm"),
@@ -68,6 +74,8 @@ impl Target {
             target.hint("job", [Value::String(spec.name.clone())]);
             target.hint("subject", [Value::String(spec.name)]);
         }
+
+        // Each row is a field name and its hints. The long page token is `u64::MAX` and `u32::MAX`.
         let strings = [
             ("tenant", &["default"][..]),
             ("node", &["n1"]),
@@ -93,6 +101,8 @@ impl Target {
         reflected
     }
 
+    /// Sends one generated request, and ignores the response. A unary call looks like a stream of one message
+    /// on the wire, so the streaming client works for every method.
     async fn call(&mut self, fuzzer: &mut Fuzzer, method: &MethodDescriptor) {
         let key = u128::from(fuzzer.bits()).to_be_bytes().to_vec();
         self.hints.insert("idempotency_key", vec![Value::Bytes(key.into())]);
@@ -139,6 +149,9 @@ impl Target {
         ]);
         let mut message = self.reflect(&agent::FromAgent { message: valid });
         (0..=fuzzer.below(2)).for_each(|_| message::mutate(fuzzer, &mut message));
+
+        // The acknowledgment echoes `boot_ms`, so the arbitrary value 7 tells this heartbeat from a fuzzed
+        // one.
         let heartbeat =
             Some(from_agent::Message::Heartbeat(agent::Heartbeat { boot_ms: 7, ..Default::default() }));
         for message in [message.transcode_to().unwrap(), agent::FromAgent { message: heartbeat }] {
@@ -155,6 +168,7 @@ impl Target {
     }
 
     async fn assert_alive(&self, input: &str) {
+        // `false` forbids a stale read, so the leader must confirm it.
         let read = tokio::time::timeout(DEADLINE, self.cluster.server.log().read(false)).await;
         assert!(
             matches!(read, Ok(Ok(_))) && !PANICKED.load(Ordering::Relaxed),
@@ -165,6 +179,8 @@ impl Target {
 
 #[test]
 fn no_request_or_agent_message_makes_the_server_panic() {
+    // The panic hook is shared by all tests of this process, so it recognizes this server by its threads'
+    // name.
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         PANICKED.fetch_or(thread::current().name() == Some(THREAD_NAME), Ordering::Relaxed);
@@ -172,6 +188,7 @@ fn no_request_or_agent_message_makes_the_server_panic() {
     }));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(2).thread_name(THREAD_NAME).enable_all().build().unwrap().block_on(async {
+        // A normal run has one seed, with 50 agent messages and 50 * 6 = 300 requests.
         for mut fuzzer in cases(1) {
             let mut target = Target::start().await;
             let methods: Vec<MethodDescriptor> =

@@ -1,4 +1,7 @@
 //! Tests the requests that a server rejects, and its error messages.
+//!
+//! `submission(spec, start, key)` is a request that registers a job under an idempotency key, and also runs
+//! it if `start` is true.
 
 use std::sync::Arc;
 
@@ -87,6 +90,9 @@ async fn duplicate_request_gets_original_reply_despite_admission() {
     let cluster = cluster().await;
     wait_for_leader(&cluster).await;
     let mut spec = test_job(&["a"]);
+
+    // The task needs 5 cores, and the fake agent's node will have 1. While there is no node, the job is
+    // accepted.
     spec.tasks[0].resources.insert("cpu".into(), 5_000);
     let request = |key: u8| submission(&spec, true, key);
     let mut jobs = JobsClient::new(cluster.channel.clone());
@@ -95,6 +101,8 @@ async fn duplicate_request_gets_original_reply_despite_admission() {
     // is in the state.
     let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     agent.next().await;
+
+    // A new key is now rejected, but a repetition of the first key gets the original reply.
     let rejected = status::from_status(&jobs.submit(request(2)).await.unwrap_err()).unwrap();
     assert_eq!((rejected.error(), rejected.code.as_str()), (ErrorCode::NeverFits, "E802"), "{rejected:?}");
     let again = jobs.submit(request(1)).await.unwrap().into_inner();
@@ -109,6 +117,8 @@ async fn rejects_invalid_schedule_and_lists_next_times() {
     let cron = |text: &str| Pattern::Cron(text.to_owned());
     let mut spec = test_job(&["a"]);
     let when = Recurrence { timezone: "Europe/Berlin".to_owned(), ..Recurrence::new(cron("0 2 * * *")) };
+
+    // There are two errors: the second exception has only four fields, and `Berlin` is not an IANA time zone.
     let except = vec![cron("0 2 1 1 *"), cron("0 2 * *")];
     let invalid = Recurrence { except, timezone: "Berlin".to_owned(), ..when.clone() };
     spec.schedule = Some(Schedule::new(invalid, Overlap::Skip));

@@ -17,6 +17,7 @@ use crate::auth::LoginMethods;
 use crate::listener::LIMITS;
 use crate::rest::routes::ROUTES;
 
+/// The status of a request that the router has accepted and tried to forward to the absent server.
 const FORWARDED: u16 = 503;
 
 struct Fixture {
@@ -124,6 +125,8 @@ async fn every_route_is_served_and_requires_authentication() {
 #[tokio::test]
 async fn unknown_paths_and_methods_get_json_errors_after_authentication() {
     let fixture = Fixture::new().await;
+
+    // Anonymous callers get 401 for every row. The status and message apply once signed in.
     for (line, status, part) in [
         ("GET /v1/", 404, "unknown path /v1/;"),
         ("GET /v1/run", 404, "see /v1/openapi.json for all paths"),
@@ -163,6 +166,7 @@ async fn foreign_hosts_and_origins_are_rejected_on_every_kind_of_route() {
         "POST /v1/session",
         "POST /v1/hooks/a/b",
     ] {
+        // A foreign `Host`, as in a DNS rebinding attack, gets 421 (Misdirected Request).
         let mut rebound = fixture.signed_in(line);
         rebound.headers_mut().unwrap().insert("host", "evil.example:7080".parse().unwrap());
         assert_eq!(fixture.error(rebound, "").await.0, 421, "{line}");
@@ -186,6 +190,9 @@ async fn a_session_requires_both_the_cookie_and_the_csrf_token() {
 #[tokio::test]
 async fn bodies_have_size_limits() {
     let fixture = Fixture::new().await;
+
+    // A body of exactly `limit` bytes passes the size check, and gets 400 where it must be JSON. One more
+    // byte gets 413 (Content Too Large).
     for (line, limit, status_at_limit) in [
         ("POST /v1/session", 8 << 10, 400),
         ("POST /v1/hooks/acme/order", 4 << 10, FORWARDED),
@@ -217,6 +224,10 @@ async fn a_stalled_body_times_out_and_is_not_read_before_authentication() {
 #[tokio::test]
 async fn path_parameters_are_percent_decoded_once() {
     let fixture = Fixture::new().await;
+
+    // `%31` is `1`, a valid batch ID. `%2531` is `%31`, which only a second decoding would make valid. `%2F`
+    // is a slash, which must not split the segment, and `%FF` is not UTF-8. `%6E` is `n`, but the fixed
+    // segments of a route are not decoded.
     for (line, status) in [
         ("GET /v1/batches/%31", FORWARDED),
         ("GET /v1/batches/%2531", 400),
@@ -265,6 +276,8 @@ async fn live_topics_are_streamed_until_sign_out() {
     let fixture = Fixture::new().await;
     fixture.error(fixture.signed_in("GET /v1/runs"), "").await;
     assert!(!fixture.connection.is_authenticated(), "a failed request must not authenticate the connection");
+
+    // Each topic is a path to GET: `a` is valid, `b` is unknown, and `c` supports only POST.
     let topics = json!({ "topics": { "a": "/v1/batches/%31", "b": "/v1/run", "c": "/v1/runs/1z/cancel" } });
     let response = fixture.send(fixture.signed_in("POST /v1/live"), topics.to_string()).await;
     assert_eq!(header(&response, "content-type"), "application/x-ndjson");
@@ -280,6 +293,7 @@ async fn live_topics_are_streamed_until_sign_out() {
     }
     assert_eq!(Value::from(statuses), json!({ "a": FORWARDED, "b": 404, "c": 405 }));
 
+    // Signing out ends the open stream as well as the session.
     assert_eq!(fixture.send(fixture.signed_in("DELETE /v1/session"), "").await.status(), 200);
     assert!(lines.next().await.is_none());
     assert_eq!(fixture.error(fixture.signed_in("GET /v1/runs"), "").await.0, 401);

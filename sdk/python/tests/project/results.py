@@ -13,6 +13,8 @@ import berth
 
 @berth.task
 def square(number: int, how: str) -> int:
+    # Only item 2 misbehaves. The first four ways exit with code 0 but store no result. With "fork", both the
+    # child and its parent return from this function.
     if number == 2 and how == "_exit":
         os._exit(0)
     if number == 2 and how == "overwrite":

@@ -1,5 +1,15 @@
 //! Failover tests against scripted gRPC servers that are down, frozen, leaderless or overloaded, or that
 //! disconnect mid-response.
+//!
+//! A `ScriptedServer` answers each request with its next `Step`. If the last step is a stream, the server
+//! dies after sending it. The server records what it was asked: `keys()` has the idempotency key of each
+//! submission, `resumed_after()` the starting point of each watch, and `log_requests()` the attempt and byte
+//! offset of each log read.
+//!
+//! In a watch, `event(n)` is a change at log index `n`, `mark(n)` says that the stream is complete up to `n`,
+//! and `gap(n)` says that the events after `n` are lost, so snapshots follow. In a log,
+//! `chunk(offset, bytes, attempt)` is data and `end_of_log(offset)` the end. A step that is repeated 1,000
+//! times or more stands for a condition that never ends.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -55,6 +65,8 @@ async fn write_is_retried_with_its_key_until_a_leader_exists() {
     .await;
     let key = IdempotencyKey::random();
     client(&[server.address()]).submit(Submit::job("acme", "nightly").start().key(key)).await.unwrap();
+
+    // The three failed attempts and the successful one all carried the same key.
     assert_eq!(server.keys(), vec![key.bytes().to_vec(); 4]);
 }
 
@@ -103,6 +115,8 @@ async fn unknown_outcome_returns_the_key() {
     assert!(matches!(error, Error::OutcomeUnknown { key: k, .. } if k == key), "{error:?}");
 }
 
+/// The caller may have used its own key in an earlier call, so the client cannot claim that nothing was
+/// applied.
 #[tokio::test]
 async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
     let key = IdempotencyKey::random();
@@ -125,6 +139,7 @@ async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
     assert!(matches!(error, Error::NeverFits(_)), "the leader's answer is final: {error:?}");
 }
 
+/// The second server's errors do not reveal whether the first server has applied the write.
 #[tokio::test]
 async fn inconclusive_rejection_leaves_outcome_unknown() {
     let inconclusive = [ErrorCode::Internal, ErrorCode::DiskFull, ErrorCode::NeverFits].map(Step::Fail);
@@ -157,6 +172,8 @@ async fn skips_a_frozen_server() {
     let client = client(&[frozen.local_addr().unwrap().to_string(), server.address()]);
     let started = std::time::Instant::now();
     client.submit(Submit::job("acme", "nightly")).await.unwrap();
+
+    // The frozen server may cost one attempt timeout (2 s), but not the whole deadline (5 s).
     assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
@@ -198,6 +215,8 @@ async fn watch_resumes_after_the_last_event() {
     assert_eq!(second.resumed_after(), [Some(EventId { index: 7, ordinal: 0 })]);
 }
 
+/// The first server dies before the mark that completes its snapshots. Resuming at index 9 could miss some of
+/// them, so the client asks from index 3 again, and sees the gap once per server.
 #[tokio::test]
 async fn watch_interrupted_after_a_gap_repeats_the_gap() {
     let first = ScriptedServer::start([Step::Watch(vec![scripted::gap(3), scripted::snapshot(9)])]).await;
@@ -236,6 +255,9 @@ async fn logs_resume_at_the_next_byte_of_the_same_attempt() {
     }
     assert_eq!(text, b"one two");
     assert!(matches!(pieces.last(), Some(LogItem::End { complete: true, .. })), "{pieces:?}");
+
+    // Attempt 0 asks for the latest. The second request names the attempt that was served, and starts after
+    // the 4 bytes received at offset 100.
     assert_eq!(first.log_requests(), [(0, None)]);
     assert_eq!(second.log_requests(), [(2, Some(104))]);
 }
@@ -245,6 +267,8 @@ async fn wait_survives_server_failure() {
     let first = ScriptedServer::start([Step::Run { ended: false }, Step::Watch(vec![mark(5)])]).await;
     let second =
         ScriptedServer::start([Step::Watch(vec![scripted::run_ended(8)]), Step::Run { ended: true }]).await;
+
+    // `the` is a prefix of the run's ID.
     let result = client(&[first.address(), second.address()]).wait("the").await.unwrap();
     assert!(result.succeeded());
     assert_eq!(result.run.id, "therun");
@@ -252,6 +276,8 @@ async fn wait_survives_server_failure() {
 
 #[tokio::test]
 async fn lookup_before_the_resume_is_retryable_and_waiting_outlasts_the_deadline() {
+    // A cluster that was restored from a backup answers like this until an operator resumes it. The lookup
+    // fails with that error, and `wait` sits out the remaining ones.
     let mut steps = vec![Step::Fail(ErrorCode::AwaitingResume); 4];
     steps.push(Step::Run { ended: true });
     let server = ScriptedServer::start(steps).await;
@@ -317,6 +343,8 @@ async fn log_read_outlasts_an_outage_and_then_waits_for_the_agent() {
 
     let seen: Vec<_> = Client::connect(config).unwrap().logs(query).collect().await;
     assert!(matches!(seen[..], [Ok(LogItem::Data { .. }), Ok(LogItem::End { .. })]), "{seen:?}");
+
+    // The read resumed in attempt 2, after the 3 bytes of `one`.
     assert_eq!(server.log_requests().last(), Some(&(2, Some(3))));
 }
 

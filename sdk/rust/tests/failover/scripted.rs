@@ -22,6 +22,8 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
+/// The response to one request. The three errors fit any method; any other step panics in the wrong method.
+/// `NotLeader` holds the leader's address, and `Overloaded` the delay after which to retry.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
     Fail(ErrorCode),
@@ -86,10 +88,12 @@ impl ScriptedServer {
         self.address.to_string()
     }
 
+    /// Returns the idempotency key of each submission.
     pub(crate) fn keys(&self) -> Vec<Vec<u8>> {
         self.record.lock().unwrap().keys.clone()
     }
 
+    /// Returns the event after which each watch asked to start.
     pub(crate) fn resumed_after(&self) -> Vec<Option<EventId>> {
         self.record.lock().unwrap().after.clone()
     }
@@ -286,10 +290,12 @@ fn id(index: u64) -> Option<EventId> {
     Some(EventId { index, ordinal: 0 })
 }
 
+/// Says that the watch is complete up to this log index.
 pub(crate) fn mark(index: u64) -> WatchRunsReply {
     WatchRunsReply { message: Some(Message::Mark(Mark { as_of: id(index) })) }
 }
 
+/// Says that the events after this log index are no longer available.
 pub(crate) fn gap(index: u64) -> WatchRunsReply {
     WatchRunsReply { message: Some(Message::Gap(Gap { after: id(index) })) }
 }
@@ -324,6 +330,7 @@ pub(crate) fn chunk(offset: u64, bytes: &'static [u8], attempt: u32) -> LogChunk
     LogChunk { locator: locator(attempt), offset, piece, written_at: None }
 }
 
+/// Ends the log of attempt 2, which is the one that the tests read.
 pub(crate) fn end_of_log(offset: u64) -> LogChunk {
     let piece = Some(Piece::End(LogEnd { complete: true }));
     LogChunk { locator: locator(2), offset, piece, written_at: None }

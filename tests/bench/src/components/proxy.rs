@@ -1,5 +1,8 @@
 //! Sends POST requests over keep-alive connections with `wrk`, through the service proxy and through HAProxy. Both
 //! have one thread per core, and forward to a second HAProxy that answers every request itself.
+//!
+//! The node `near` hosts the backend, so its requests cross one proxy. Those to `far` cross both.
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -54,6 +57,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         [backend.port, haproxy.port, nodes[0].port, nodes[1].port].map(|port| (port, Vec::new(), Vec::new()));
     for _ in 0..size.pick(7, 3) {
         for (port, rates, latencies) in &mut all {
+            // Measure throughput under load, and then latency on one connection for one second.
             rates.push(wrk(&script, *port, CONNECTIONS, size.pick(2, 1))?.rate);
             latencies.push(wrk(&script, *port, 1, 1)?.latency);
         }

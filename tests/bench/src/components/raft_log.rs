@@ -1,5 +1,7 @@
 //! Sends 200-byte proposals through three members, each a separate process with an on-disk log. The baseline
 //! is the fsync rate of three writers on the same disk.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 pub(crate) mod member;
 mod group;

@@ -1,5 +1,7 @@
 //! Indexes and searches 5 GB of logs with the log store and the real `berth-search`. The baseline is a full
 //! scan.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -53,6 +55,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
 
     let started = Instant::now();
     let mut process = Process::start(&std::env::current_exe()?.with_file_name(index::PROGRAM), dir.path())?;
+
+    // Indexing is complete when the index covers every segment up to its end.
     let all: Coverage = catalog.segments().map(|pack| (pack.name.id, pack.last.end)).collect();
     let mut memory = 0;
     while process.covered()?.as_ref() != Some(&all) {
@@ -123,6 +127,8 @@ fn fill(dir: &Path, bytes: u64) -> Result<Catalog> {
             break;
         }
 
+        // A batch holds the output of 40 attempts. One batch also gets the line that the query "unique ID"
+        // finds.
         let mut fragments: Vec<Fragment> =
             (0..40).map(|at| fragment(log_batch * 40 + at, time_ms, &mut random)).collect();
         if log_batch == 1 {

@@ -1,4 +1,6 @@
 //! Benchmarks `berth-transfer` against `cp`, rclone, `pg_dump` and Python scripts.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -23,6 +25,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let home = tempfile::tempdir()?;
     // Number of runs per tool.
     let rounds = size.pick(5, 3);
+
+    // The size of the large file, in MiB.
     let large = size.pick(1024, 256);
 
     for (name, files, bytes) in [("one large file", 1, large << 20), ("small files", 2_000, 16 << 10)] {
@@ -91,6 +95,7 @@ fn copy(home: &Path, from: &str, to: &str) -> Result<f64> {
     let spec_dir = home.join("order");
     fs::create_dir_all(&spec_dir)?;
 
+    // A trailing slash marks a directory.
     let end = if from.starts_with("pg://") { "" } else { "/" };
     write_spec(&spec_dir, &format!("{from}{end}"), &format!("{to}{end}"))?;
     timed(Command::new(std::env::current_exe()?.with_file_name("berth-transfer")).arg(spec_dir))

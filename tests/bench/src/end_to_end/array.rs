@@ -1,6 +1,9 @@
 //! Runs an array of `/bin/true` tasks through a server and an agent, with the full sandbox and all fsyncs.
 //! The baselines are a plain spawn loop and the other sandboxes installed on this host, none of which persist
 //! state or logs.
+//!
+//! A shim is the process that supervises a task. `size.pick(full, short)` chooses a figure for the full or
+//! the short form of the benchmark.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -80,6 +83,8 @@ fn compare_with_sandboxes(dir: &Path, rate: f64, report: &mut Report) {
 /// peak memory of the shim of a sleeping task.
 async fn measure(cluster: &Cluster, tasks: usize) -> Result<(f64, u64)> {
     let client = cluster.client()?;
+
+    // `/bin/true` exits too soon to be observed, so sample the shims of 20 sleeping tasks first.
     let mut shim = None;
     let mut sleepers = Box::pin(array(&client, 20, "[/bin/sleep, \"2\"]"));
     loop {

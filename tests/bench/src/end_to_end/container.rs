@@ -1,5 +1,8 @@
 //! Times a job with one `/bin/true` task from a cached image, from its submission to its result, next to `docker run` of the
 //! same image. Only Berth's container has a network, because the engine of the tests has no default bridge.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
+//! `per_mille(500)` is the median.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,6 +1,8 @@
 //! Runs 1,000 jobs that are each scheduled every second, on three servers with fsync enabled. Measures the
 //! scheduling delay, and the latency of other requests compared with an idle cluster. The tasks require an
 //! executor that the node lacks, so they stay queued.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::time::{Duration, Instant};
 
@@ -80,6 +82,8 @@ async fn measure(client: &Client, duration: Duration) -> Result<Latencies> {
     let started_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_millis())?;
     let busy = requests(client, duration).await?;
 
+    // Each job has created one run per second. Ignore runs that were due while jobs were still being
+    // registered.
     let expected = usize::try_from(duration.as_secs())? * JOBS;
     let runs = client.runs(RunFilter::default()).take(expected).try_collect::<Vec<_>>().await?;
     let during_load = runs.iter().filter(|run| {
@@ -99,6 +103,9 @@ async fn requests(client: &Client, duration: Duration) -> Result<Distribution> {
     let mut latencies = Vec::new();
     while started.elapsed() < duration {
         let sent = Instant::now();
+
+        // Alternate between reading the job, without any runs, and changing its priority to force a new
+        // version.
         if latencies.len() % 2 == 0 {
             client.job("default", "probe", 0).await?;
         } else {

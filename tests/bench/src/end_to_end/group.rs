@@ -1,5 +1,9 @@
 //! Runs a mapped group of three `/bin/true` tasks through a server and an agent. The baseline is the same tasks as
 //! three plain arrays, measured before and after.
+//!
+//! Both forms run `a`, `b` and `c` for each item. In a mapped group, each item proceeds independently; with
+//! arrays, all of `a` finishes before `b` starts. `size.pick(full, short)` chooses a figure for the full or
+//! the short form of the benchmark.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,9 @@
 //! The `cluster` benchmark: three servers with fsync and thousands of simulated nodes. They all share this
 //! host, so the leader's CPU time is more meaningful than the rates.
+//!
+//! The phases measure memory, peak throughput, placement latency under a backlog, and a failover. The last
+//! two submit jobs at half of the measured peak rate. `size.pick(full, short)` chooses a figure for the full
+//! or the short form of the benchmark.
 
 mod load;
 
@@ -179,8 +183,12 @@ impl Bench<'_> {
 
         // A task could still be stopped after its node is back, so the surviving servers finish the jobs first.
         self.load = Load::new(self.cluster.client()?).await?;
+
+        // The one run that remains is that of the long-running tasks.
         self.load.wait_for_active_runs(1).await?;
         let stopped = nodes.stopped_tasks() - stopped_before;
+
+        // A node that was declared lost has registered again, which gave it a new epoch.
         let lost =
             nodes.epochs().into_iter().zip(epochs_before).filter(|(now, before)| now != before).count();
 

@@ -3,6 +3,8 @@
 //!
 //! Wait a minute between runs. A run creates about 15,000 files, and ext4 skips recently deleted inodes when
 //! allocating new ones, which doubles the CPU time per job.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,6 +1,8 @@
 //! Runs a chain of trivial Python functions, each of which receives the previous result. The baseline is starting the
 //! same interpreter as many times, in alternation with the runs. The chain also runs in a large project.
 //! Another chain imports pandas, and its baseline is one import.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::fs;
 use std::process::Command;
@@ -83,6 +85,8 @@ fn measure(
 ) -> Result<(f64, f64)> {
     let project = tempfile::tempdir()?;
     fs::write(project.path().join("flows.py"), source)?;
+
+    // Pad the project with unused modules, 25 to a directory.
     for number in 1..files {
         let package = project.path().join(format!("package_{}", number / 25));
         fs::create_dir_all(&package)?;

@@ -4,6 +4,8 @@
 //! The Raft log grows until a snapshot compacts it, which would take this workload many hours. Each round therefore
 //! also submits a large, unchanged spec. The result compares the peaks of the second and the last third of the run,
 //! each of which then spans several compactions.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -127,6 +129,8 @@ async fn run_round(client: &Client, number: usize, padding: &JobSpec) -> Result<
     let [succeeds, fails, cancelled] = &names;
     let sleeping = start(client, one_task(cancelled, "[sleep, '30']", 1)?).await?;
 
+    // The timeout differs in each round, which makes the pipeline a new version. The failing job has two
+    // attempts.
     for (spec, is_success) in [
         (job("pipeline", &format!("timeout: {}s\n{PIPELINE}", 600 + number))?, true),
         (one_task(succeeds, "[seq, '100']", 1)?, true),
@@ -183,6 +187,8 @@ fn measure(cluster: &Cluster, directory: &Path) -> Result<[u64; 5]> {
 /// Returns the bytes allocated to a file or a directory tree. Files may be deleted meanwhile.
 fn disk_usage(path: &Path) -> io::Result<u64> {
     let metadata = fs::symlink_metadata(path)?;
+
+    // stat(2) counts blocks of 512 bytes on every file system.
     let mut bytes = 512 * metadata.blocks();
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {

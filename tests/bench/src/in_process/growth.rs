@@ -1,5 +1,7 @@
 //! Doubles one dimension of a workload at a time, and reports how the CPU time of the state machine and the planner
 //! grows. A factor of 2 is linear, and 4 is quadratic.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,6 +38,8 @@ const PASS_SIZE: usize = 256;
 type Workload = fn(&mut Cluster, u32) -> Result<()>;
 
 pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
+    // Each row has a name, the smallest size and a workload. The result compares four times that size with
+    // twice it.
     let dimensions: [(&str, u32, Workload); 6] = [
         ("tasks", size.pick(100_000, 500), tasks),
         ("outputs", size.pick(25_000, 500), outputs),
@@ -85,6 +89,8 @@ fn tasks(cluster: &mut Cluster, count: u32) -> Result<()> {
 /// Runs an array, and a second one with a task for each of its outputs.
 fn outputs(cluster: &mut Cluster, count: u32) -> Result<()> {
     let value = Template::parse("${task.value}").ok().context("the template is invalid")?;
+
+    // Each task of the first array (position 0) outputs one `item`, so there are `2 * count` tasks in all.
     let mapped = TaskSpec {
         count: Count::LengthOf { task: 0, key: "item".into() },
         env: vec![("ITEM".into(), value)],
@@ -155,6 +161,8 @@ impl Cluster {
         let mut cluster = Cluster { driver, planner };
         cluster.apply((0..NODES).map(|number| {
             let mut node = test_node(&format!("node-{number}"));
+
+            // With 512 cores each, the nodes hold 4,096 one-core tasks at once.
             node.facts.capacity.insert("cpu".into(), 512_000);
             Command::RegisterNode(node)
         }));
@@ -170,6 +178,7 @@ impl Cluster {
 
     /// Submits jobs, and starts a run of each.
     fn start(&mut self, specs: impl IntoIterator<Item = JobSpec>) {
+        // Each submission advances the log index, so keys that start from it are never reused.
         let keys = (u128::from(self.driver.applied().index)..).map(RequestId);
         self.apply(specs.into_iter().zip(keys).map(|(spec, key)| submit(spec, Some(key))));
     }

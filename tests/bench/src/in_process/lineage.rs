@@ -1,5 +1,9 @@
 //! Benchmarks lineage for a year of hourly windows in a tree of jobs. Each window has only one input, which
 //! is the worst case for memory per dependency. Uses the server's state machine and queries, without gRPC.
+//!
+//! A window is the hour of a job's output that one run produces. It depends on the same hour of the parent
+//! job, and job 0 is the root. `size.pick(full, short)` chooses a figure for the full or the short form of
+//! the benchmark.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,6 +29,7 @@ const EDGE_BYTES_MAX: f64 = 64.0;
 const QUERY_SECS_MAX: f64 = 0.2;
 
 pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
+    // Every job but the root has one edge per hour: 115 * 8,760 is just over a million.
     let jobs: usize = size.pick(116, 60);
     let edges = (jobs - 1) * HOURS;
     report.section(&format!("{edges} edges: one year of hourly windows in {jobs} jobs"));
@@ -59,11 +64,14 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         Ok(())
     };
 
+    // The second argument is the expected number of windows. One hour of the root reaches one window in each
+    // job.
     time("lineage of a file", jobs, &|| {
         let file = subject::of_uri(state, &datasets, "/lake/0/2022/03/01/05/a.json");
         Ok(Graph::around(state, &file).vertices.len())
     })?;
 
+    // No run has produced any of these windows, so the search finds none.
     time("lookup of an expired run", 0, &|| {
         Ok(subject::of_runs(state, &datasets, &(RunId(1)..=RunId(2))).len())
     })?;
@@ -84,6 +92,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
 /// Returns the spec of a job in a tree with a fan-out of three.
 fn spec(job: usize) -> Result<JobSpec> {
     let uri = |job: usize| Template::parse(&format!("/lake/{job}/${{window:%Y/%m/%d/%H}}/")).map(Uri);
+
+    // Jobs 1 to 3 read job 0, jobs 4 to 6 read job 1, and so on.
     let parent = job.checked_sub(1).map(|before| before / 3);
     let parent_output = parent.map(uri).transpose()?;
     let inputs = parent_output.into_iter().map(Input::new).collect();

@@ -1,5 +1,9 @@
 //! Benchmarks the planner on one core: 10,000 nodes, a tree of 1,000 tenants, and 1,000,000 queued tasks in
 //! 2,000 classes.
+//!
+//! A class is a set of tasks with identical requirements. A pass evaluates each class once, so its cost
+//! should hardly depend on the length of the queue. `size.pick(full, short)` chooses a figure for the full or
+//! the short form of the benchmark.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -50,6 +54,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     leader.planner.preemption_pass(&leader.state, leader.state.time());
     report.row(Row::time("preemption pass, cluster full", started.elapsed().as_secs_f64(), &map_updates));
 
+    // At full size, a queue that is 100 times as long may make a placement at most 1.5 times as slow.
     let with_few = second_pass(&few)?;
     let with_many = second_pass(&many)?;
     let reference = Baseline::from_seconds("same with 10,000 queued tasks", with_few);
@@ -102,12 +107,16 @@ impl Leader {
     }
 }
 
+/// Builds an idle cluster of varied nodes and tenants.
 fn cluster(nodes: u64) -> Result<State> {
     let mut state = State::new();
     execute(&mut state, Command::SetStateMemory { bytes: 1 << 40 })?;
 
     for at in 0..nodes {
         let mut node = test_node(&format!("n{at}"));
+
+        // Nodes have 8 to 128 cores with 2, 4 or 8 GiB each, in 100 racks. The moduli are coprime, so that
+        // size, zone and generation vary independently.
         let cores = 8u64 << (at % 5);
         node.facts.capacity =
             [("cpu".into(), cores * 1000), ("memory".into(), cores << (31 + at % 3))].into();
@@ -116,6 +125,8 @@ fn cluster(nodes: u64) -> Result<State> {
         execute(&mut state, Command::RegisterNode(node))?;
     }
 
+    // Weights are 1 to 3. A node averages 49.6 cores, so an equal share for 1,000 tenants is about 50
+    // millicores per node. Every second tenant is guaranteed 40% of that, and every seventh is limited to it.
     let children = (0..TENANTS).map(|at| {
         let mut tenant =
             TenantInTree { parent: format!("p{}", at % PARENTS), ..TenantInTree::new(&format!("t{at}")) };
@@ -133,11 +144,15 @@ fn cluster(nodes: u64) -> Result<State> {
     Ok(state)
 }
 
+/// Returns a copy of `idle` with `jobs` queued jobs of `tasks` tasks each, dealt to the tenants in turn.
 fn with_jobs(idle: &State, jobs: u64, tasks: u32) -> Result<State> {
     let mut state = idle.clone();
     for at in 0..jobs {
         let tenant = format!("t{}", at % TENANTS);
         let job = format!("j{at}");
+
+        // Tenant `t` uses the ten classes `2t`, `2t + 201`, `2t + 402` and so on. The stride is odd, so that
+        // the odd classes are used too.
         let class = (at % TENANTS * 2 + at / TENANTS % CLASSES_PER_TENANT * 201) % CLASSES;
         let task = TaskSpec { count: Count::Fixed(tasks), ..class_task(class)? };
         let spec = Some(Arc::new(JobSpec { tenant: tenant.clone(), ..test_job(&job, vec![task]) }));
@@ -151,6 +166,7 @@ fn with_jobs(idle: &State, jobs: u64, tasks: u32) -> Result<State> {
     Ok(state)
 }
 
+/// Returns the task of a class. 40 CPU sizes times 50 memory sizes make all 2,000 classes distinct.
 fn class_task(class: u64) -> Result<TaskSpec> {
     let texts = match class % 3 {
         0 => vec![format!("zone == {}", class % 7)],

@@ -1,5 +1,7 @@
 //! Measures the memory of 1,000,000 idle schedules, and how fast 100,000 simultaneously due schedules become
 //! runs. Uses the server's calendar and state machine, without the Raft log.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,6 +53,8 @@ fn measure_idle_memory(idle: u32, plans: &mut ScheduleCache, report: &mut Report
 fn measure_firing(due: u32, plans: &mut ScheduleCache, report: &mut Report) {
     report.section(&format!("{due} schedules due simultaneously"));
     let mut driver = Driver::new();
+
+    // 2027-01-15 12:00 UTC, well after the driver's initial time. The first `fire` therefore starts no run.
     let noon = Timestamp(1_800_014_400_000);
     submit(&mut driver, "due", due, &Pattern::At(noon), 100);
     fire(&mut driver, plans, &mut Vec::new());
@@ -78,6 +82,7 @@ fn measure_next_time(plans: &mut ScheduleCache, report: &mut Report) {
     };
     let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
 
+    // Step through 10,000 days from 2023-11-14, including their daylight saving transitions.
     let mut after = Timestamp(1_700_000_000_000);
     for _ in 0..10_000 {
         let started = Instant::now();

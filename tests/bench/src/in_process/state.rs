@@ -1,5 +1,9 @@
 //! Measures 1,000,000 live tasks in 10,000 jobs: memory, transition rate, slowdown during a snapshot, and
 //! restore time. Also measures the size of finished tasks.
+//!
+//! A transition is a task being placed, started, finished or requeued. `Fleet` generates the commands of
+//! clients and agents, and `Driver` applies and times them. `size.pick(full, short)` chooses a figure for the
+//! full or the short form of the benchmark.
 
 pub(crate) mod driver;
 mod finished;
@@ -33,7 +37,7 @@ const TASKS_PER_JOB: u32 = 100;
 const NODES: u32 = 1_000;
 
 pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
-    // One steady-state round has about 4,000 transitions.
+    // One steady-state round has about 4,000 transitions: 64 nodes * 16 tasks * 4 kinds of transition.
     let (jobs, rounds) = size.pick((10_000, 250), (2_000, 100));
     let _finished = finished::measure(report)?;
     let mut fleet = Fleet::new(jobs);

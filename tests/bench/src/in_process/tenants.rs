@@ -1,5 +1,7 @@
 //! Runs a daily job in each of 10,000 tenants for 100 days, and then reads their usage. Uses the server's calendar,
 //! planner and state machine, without the Raft log.
+//!
+//! `size.pick(full, short)` chooses a figure for the full or the short form of the benchmark.
 
 use std::time::Instant;
 
@@ -48,6 +50,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let usage = UsageReport::new(state, days, state.time());
     let rows: usize = state.tables().tenants().iter().map(|(tenant, _)| usage.of(*tenant).len()).sum();
     let reading = started.elapsed().as_secs_f64();
+
+    // The report has one row per tenant and day, which is also the number of runs.
     ensure!(rows as u64 == u64::from(tenants) * USAGE_RETENTION_DAYS, "the report has {rows} rows");
 
     let total: f64 = seconds.iter().sum();

@@ -126,6 +126,8 @@ mod tests {
 
     const TENTH: Baseline = Baseline { name: "ten a second", value: 10.0 };
 
+    /// Against ten operations a second, five a second is half the rate, and 0.2 s is the time of two
+    /// operations.
     #[test]
     fn ratio_is_relative_to_baseline() {
         assert_eq!(Row::rate("rate", 5.0, &TENTH).ratio, 0.5);
@@ -133,6 +135,8 @@ mod tests {
         assert_eq!(Row::size("size", 2_097_152.0, &Baseline::MIB).ratio, 2.0);
     }
 
+    /// Both ratios have halved, from 1 to 0.5 and from 4 to 2. That is worse for a rate, and better for a
+    /// time.
     #[test]
     fn regression_direction_depends_on_kind() {
         assert_eq!(Row::rate("rate", 5.0, &TENTH).regression_factor(1.0), 2.0);

@@ -106,12 +106,16 @@ The end.
     fn flags_regressions_above_25_percent() {
         let page = Page(TEXT.to_owned());
         let jobs = |rate| page.is_slower(&Row::rate("launch: jobs", rate, &LOOP));
+
+        // The recorded rate is 500, so anything below 500 / 1.25 = 400 is a regression.
         assert_eq!([jobs(600.0), jobs(410.0), jobs(390.0)], [false, false, true]);
         assert!(!page.is_slower(&Row::rate("launch: new", 1.0, &LOOP)));
     }
 
     #[test]
     fn saves_tiny_ratios_precisely_enough_to_compare() {
+        // The saved ratio is 0.00025, which three decimal places would round to zero. 3.5 is 40% more than
+        // 2.5.
         let lookup = |seconds| Row::time("search: lookup", seconds, &LOOP);
         let page = Page(TEXT.to_owned()).with_rows(&[lookup(2.5e-7)]);
         assert!(!page.is_slower(&lookup(2.5e-7)));

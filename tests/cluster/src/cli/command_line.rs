@@ -1,4 +1,7 @@
 //! Tests the CLI's output and exit codes against a real cluster.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `check_output(output, code, texts)` requires that exit code, and each text in stdout or stderr.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -10,6 +13,7 @@ use serde_json::Value;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::{exit, ports, programs};
 
+/// A job whose task prints one line to each stream. Tests replace `CODE` with its exit code.
 const GOOD: &str = r#"
 apiVersion: berth/v1
 kind: Job
@@ -33,6 +37,8 @@ fn exit_code_reflects_run_result() {
         check_output(&cluster.berth(&["run", "job.yaml"])?, exit::USAGE, &["berth job run"])?;
         check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, exit::OK, &["valid"])?;
 
+        // `code` is the task's exit code, and `exit` the CLI's. Each file runs twice, with text and JSON
+        // output.
         for (file, code, exit, expected) in
             [("good.yaml", 0, exit::OK, "succeeded"), ("bad.yaml", 3, exit::RUN_FAILED, "failed")]
         {
@@ -54,6 +60,8 @@ fn exit_code_reflects_run_result() {
             let logs = cluster.berth(&["logs", &run])?;
             check_output(&logs, exit::OK, &["out"])?;
         }
+
+        // The order matters: the filters count the four runs above, and the last check kills the servers.
         check_json_output(cluster)?;
         check_run_list_filters(cluster)?;
         check_operator_retention(cluster)?;
@@ -76,6 +84,8 @@ fn check_cancelled_run_has_cancelled_steps(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Kills all servers during a wait, which must outlast the request timeout and end only at `--timeout`. The
+/// previous check has written `long.yaml`.
 fn check_wait_outlasts_lost_cluster(cluster: &mut Cluster) -> Result<()> {
     let mut command = cluster.command();
     let command = command.args(["job", "run", "long.yaml", "--wait", "--request-timeout", "3s"]);
@@ -272,6 +282,7 @@ fn daemons_reject_unsafe_configuration() {
         let any = "127.0.0.1:0";
         let listen = ["--listen", any, "--peer-listen", any, "--metrics-listen", any];
 
+        // A data directory that is in use is refused, with the PID of its owner.
         let second = berth(&[&["server", "--data-dir", &server][..], &listen].concat())?;
         let owner = |daemon: &Option<crate::harness::daemon::Daemon>| {
             daemon.as_ref().map_or(0, |d| d.pid()).to_string()
@@ -297,6 +308,7 @@ fn daemons_reject_unsafe_configuration() {
         let open = berth(&["agent", "--data-dir", &new, "--metrics-listen", "0.0.0.0:0"])?;
         check_output(&open, exit::INVALID_SPEC, &["metrics_public", "0.0.0.0:0"])?;
 
+        // A misspelled setting is an error that names the correct one.
         let file = cluster.path().join("berth.toml");
         fs::write(&file, "[server]\nlisten = \"127.0.0.1:0\"\ndata_dri = \"/nowhere\"\n")?;
         let unknown = berth(&["server", "--config", &file.display().to_string()])?;

@@ -1,4 +1,10 @@
 //! Tests Python job files, and deploying a directory from Git: pruning, versions and rollbacks.
+//!
+//! A job remembers its source: the Git repository and path from which it was applied, or the name given to
+//! `--source`. `--prune` deletes the jobs of that source that are no longer defined there.
+//!
+//! `with_cluster(1, ..)` starts one server. `berth(cluster, line, code, texts)` requires that exit code and
+//! each text in the output. `spec(name, fields)` is a job that waits for an hour, so its run stays active.
 
 use std::fs;
 use std::path::Path;
@@ -66,6 +72,8 @@ fn check_jobs(cluster: &Cluster, tenant: &str, expected: &[&str]) -> Result<()> 
 #[test]
 fn another_checkout_prunes_only_the_jobs_that_are_gone() {
     with_cluster(1, async |cluster| {
+        // Two checkouts name the same repository, by SSH and by HTTPS. `other` (from a directory with a
+        // similar name) and `manual` (from outside the repository) must never be pruned.
         let one = cluster.path().join("one");
         let two = cluster.path().join("two");
         for (name, fields) in [("a", ""), ("b", "after: { jobs: [a] }"), ("busy", ""), ("moved", "")] {
@@ -92,6 +100,7 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
         berth(cluster, "job versions a", exit::OK, &[&git(&one, "rev-parse HEAD")?[..12]])?;
         berth(cluster, "job apply two/jobs --prune --plan", exit::OK, &[])?;
 
+        // A file that is skipped or invalid must not be mistaken for a deleted one.
         write(cluster, "two/jobs/b.yaml", &spec("b", "").replace("apiVersion", "apiVerison"))?;
         berth(cluster, "job apply two/jobs --prune", exit::CONFLICT, &["b.yaml` exists but was skipped"])?;
         git(&two, "rm -f jobs/a.yaml jobs/b.yaml jobs/busy.yaml")?;
@@ -99,6 +108,8 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
         write(cluster, "two/jobs/broken.yaml", &spec("broken", "labels: ["))?;
         berth(cluster, "job apply two/jobs --prune", exit::INVALID_SPEC, &["none were applied"])?;
         fs::remove_file(two.join("jobs/broken.yaml"))?;
+
+        // Nothing is deleted by `--plan`, or without `--prune`.
         berth(cluster, "job run one/jobs/busy.yaml", exit::OK, &[])?;
         berth(
             cluster,
@@ -115,6 +126,8 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
             exit::CONFLICT,
             &["default/a: deleted", "cannot prune default/busy"],
         )?;
+
+        // Only `a` and `b` are gone: `busy` has an active run, and the file of `moved` was merely renamed.
         check_jobs(cluster, "default", &["busy", "manual", "moved", "other"])?;
         check_jobs(cluster, "staging", &["a", "b", "busy", "moved"])
     });
@@ -132,6 +145,7 @@ fn deployments_keep_other_tenants_jobs_and_report_takeovers() {
         berth(cluster, "job apply staging --source one --prune --plan", exit::OK, &["kept default/a"])?;
         check_jobs(cluster, "staging", &["a"])?;
 
+        // Another source takes the job over, which is reported until it has been applied once.
         let warning = ["default/a was last applied from `one`"];
         berth(cluster, "job apply default --source two --plan", exit::OK, &warning)?;
         berth(cluster, "job apply default --source two", exit::OK, &warning)?;
@@ -148,6 +162,8 @@ fn job_with_outputs_is_renamed_in_two_steps() {
         let outputs = "outputs: \"table://sales/${window:%Y%m%d}\"";
         write(cluster, "jobs/a.yaml", &spec("old", outputs))?;
         berth(cluster, "job apply jobs", exit::OK, &[])?;
+
+        // Two jobs cannot declare the same output, so the old one must be deleted first.
         write(cluster, "jobs/a.yaml", &spec("new", outputs))?;
         berth(cluster, "job apply jobs --prune", exit::INVALID_SPEC, &[])?;
         berth(cluster, "job delete old", exit::OK, &[])?;
@@ -161,6 +177,8 @@ fn rollback_and_prune_reach_the_instances_of_a_template() {
     with_cluster(1, async |cluster| {
         berth(cluster, "tenant apply customers", exit::OK, &[])?;
         berth(cluster, "tenant apply acme --parent customers", exit::OK, &[])?;
+
+        // Apply two versions of a template, of which the child tenant `acme` gets an instance.
         for owner in ["alice", "bob"] {
             let fields = format!("tenant: customers\nfor_each_tenant: true\nowner: {owner}");
             write(cluster, &format!("{owner}/sync.yaml"), &spec("sync", &fields))?;
@@ -195,6 +213,8 @@ fn python_project_is_deployed_and_rolled_back_with_its_files() {
             write(cluster, &format!("{dir}/words.py"), "WORD = 'old'")?;
             write(cluster, &format!("{dir}/script.py"), "import berth\nraise SystemExit('executed')")?;
         }
+
+        // Files without jobs are skipped, not executed, and an identical copy of the project changes nothing.
         let applied: Value =
             serde_json::from_slice(&berth(cluster, "job apply one -o json", exit::OK, &[])?)?;
         ensure!(applied["skipped"] == serde_json::json!(["one/script.py", "one/words.py"]), "{applied}");
@@ -204,6 +224,7 @@ fn python_project_is_deployed_and_rolled_back_with_its_files() {
         validate.args(["job", "validate", "one/flows.py"]).env("BERTH_PYTHON", "/missing/python");
         check_output(&validate.output()?, exit::ERROR, &["cannot start /missing/python"])?;
 
+        // An import error prunes nothing.
         write(cluster, "one/words.py", "\nWORD = 1 / 0")?;
         berth(
             cluster,
@@ -213,6 +234,7 @@ fn python_project_is_deployed_and_rolled_back_with_its_files() {
         )?;
         check_jobs(cluster, "default", &["first", "second"])?;
 
+        // Deploy a changed module. The rollback must restore the old module along with the spec.
         write(cluster, "one/words.py", "WORD = 'brand new'")?;
         write(cluster, "one/flows.py", &FLOWS.replace("second", "third"))?;
         berth(cluster, "job apply one --prune", exit::OK, &["default/second: deleted"])?;
@@ -238,6 +260,8 @@ fn deployment_never_discards_pending_events_silently() {
         berth(cluster, "job rollback load 1", exit::OK, &[])?;
         berth(cluster, "job apply jobs --source shop", exit::OK, &[])?;
 
+        // The paused job queues an event. A rollback to version 1, which takes no events, and pruning are
+        // refused. An explicit apply succeeds, but reports the event.
         berth(cluster, "job pause load", exit::OK, &[])?;
         berth(cluster, "event emit order", exit::OK, &[])?;
         berth(cluster, "job rollback load 1", exit::INVALID_SPEC, &["1 pending event"])?;

@@ -1,4 +1,9 @@
 //! Tests `berth dev` and the lifetime of the tasks that it runs.
+//!
+//! `berth dev` is a server and an agent in one process, so `with_cluster(0, ..)` starts no server and only
+//! provides a directory. `specs::shell(name, count, cpu, script)` is a job of `count` tasks that each request
+//! `cpu` and run the script. `check_output(output, code, texts)` requires that exit code, and each text in
+//! stdout or stderr.
 
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
@@ -27,6 +32,7 @@ const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const NOBODY: u32 = 65_534;
 
 /// Kills anything that a failed test leaves behind.
+/// The fields are the `TMPDIR` and the PID of `berth dev`.
 struct CleanupGuard(PathBuf, u32);
 
 impl Drop for CleanupGuard {
@@ -44,7 +50,8 @@ fn array_tasks_reuse_slots_and_allow_huge_pages() -> Result<()> {
         return Ok(());
     }
     let dir = tempfile::tempdir()?;
-    // The first task of a slot has PID 2.
+    // A slot is a sandbox in which tasks follow each other. Its init has PID 1 and its first task PID 2, so a
+    // later task prints `reused-1`. The `grep` fails the task if transparent huge pages are disabled.
     let spec = "{ apiVersion: berth/v1, kind: Job, name: a, tasks: [{ name: each, count: 20, resources: { cpu: 1, memory: 16Mi }, \
                 exec: { command: [sh, -c, 'read pid rest < /proc/self/stat; test $pid = 2 || echo reused-$PPID; ! grep THP_enabled:.0 /proc/self/status'] } }] }";
     fs::write(dir.path().join("a.yaml"), spec)?;
@@ -65,6 +72,8 @@ fn run_prints_the_last_output_before_tolerated_failures_and_delays() -> Result<(
                 { name: pause, after: [lint], delay: 1ms }] }";
     fs::write(dir.path().join("a.yaml"), spec)?;
     let output = programs::command("berth").args(["dev", "--run"]).arg(dir.path().join("a.yaml")).output()?;
+
+    // The sum does not occur in the spec, so it can only be the task's output.
     check_output(&output, exit::OK, &["123456", "tolerated"])
 }
 
@@ -191,12 +200,17 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
                            grep -E '^(CapEff|NoNewPrivs|Seccomp):' /proc/self/status; unshare -U true || echo held",
         )?;
         let text = String::from_utf8_lossy(&output.stdout);
+
+        // The first two lines are the user ID and the number of visible processes. `Seccomp: 2` means that a
+        // filter is active, and `held` that the command could not create a user namespace.
         let lines: Vec<&str> = text.lines().collect();
         ensure!(lines[0].parse::<u32>()? == NOBODY || !nix::unistd::geteuid().is_root(), "{text}");
         ensure!(lines[1].parse::<u32>()? < 10, "the task can see other processes: {text}");
         for expected in ["CapEff:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2", "held"] {
             ensure!(lines.contains(&expected), "{expected}: {text}");
         }
+
+        // Both files of `touch` are refused, and at least two of the three listed directories do not exist.
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(errors.matches("Read-only file system").count() == 2, "{errors}");
         ensure!(errors.matches("No such file").count() >= 2, "the task can see home directories: {errors}");

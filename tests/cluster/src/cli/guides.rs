@@ -130,6 +130,7 @@ pub(super) fn with_dev(test: impl AsyncFnOnce(&mut Shell) -> Result<()>) {
     });
 }
 
+/// Runs guides that start their own servers, in order and in one shell.
 fn run_standalone(guides: &[&str]) {
     with_cluster(0, async |cluster| {
         let mut shell = prepare(&unprivileged_dev(cluster, "reader")?.0)?;
@@ -158,6 +159,8 @@ async fn run_guide(guide: &str, shell: &mut Shell) -> Result<()> {
     // The guides use the default ports, so each shell gets its own loopback addresses.
     let text = fs::read_to_string(programs::repository().join("docs").join(guide))?
         .replace("127.0.7.", &shell.loopback_prefix);
+
+    // After splitting at the fences, every second piece is a code block.
     for block in text.split("```").skip(1).step_by(2) {
         if let Some(file) = block.strip_prefix("yaml\n# ").or_else(|| block.strip_prefix("python\n# ")) {
             let (name, content) = file.split_once('\n').context("an empty file")?;
@@ -178,6 +181,7 @@ async fn run_guide(guide: &str, shell: &mut Shell) -> Result<()> {
     Ok(())
 }
 
+/// Runs the command on the first line of `step`, and checks its output against the other lines.
 pub(super) async fn run_step(step: &str, shell: &mut Shell) -> Result<()> {
     let (line, expected) = step.split_once('\n').unwrap_or((step, ""));
     let expected_code = line.split_once("exit code ").map_or(Ok(0), |(_, code)| code.parse())?;

@@ -1,4 +1,8 @@
 //! Inspecting tasks: `berth exec`, file access and resource usage.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `specs::shell(name, count, cpu, script)` is a job of `count` tasks that each request `cpu` and run
+//! the script.
 
 use std::fs;
 use std::io::Write as _;
@@ -58,6 +62,9 @@ fn exec_runs_with_the_privileges_of_the_task() {
             )?;
             let report = text(&report);
             let lines: Vec<&str> = report.lines().collect();
+
+            // The command has the run's own high user ID, no capabilities and a seccomp filter (mode 2). The
+            // last line counts the processes that it can see, which are only those of the sandbox.
             ensure!(lines[0].parse::<u32>()? > 100_000, "{report}");
             ensure!(
                 report.contains("NoNewPrivs:\t1") && report.contains("CapEff:\t0000000000000000"),
@@ -98,6 +105,9 @@ fn exec_runs_with_the_privileges_of_the_task() {
 fn exec_command_stops_with_its_client_or_its_task() {
     with_cluster(1, async |cluster| {
         let run = start_running_task(cluster, "true").await?;
+
+        // The command below appends a byte to this file every 50 ms, so 300 ms without growth means that it
+        // has stopped.
         let beats = || {
             let files = cluster.berth(&["run", "files", "cat", &run, "work/beats"])?;
             anyhow::Ok(files.stdout.len())
@@ -145,6 +155,8 @@ fn exec_command_stops_with_its_client_or_its_task() {
         })
         .await?;
         ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
+
+        // This client was not killed. Cancelling the task must end its command, with a failure.
         let end = tokio::task::spawn_blocking(move || exec_client.wait_with_output());
         ensure!(!tokio::time::timeout(TIMEOUT, end).await???.status.success());
         Ok(())
@@ -161,6 +173,7 @@ fn files_are_accessible_after_task_finishes() {
         ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
         ensure!(cluster.berth(&["run", "wait", &run])?.status.code() == Some(exit::RUN_FAILED));
 
+        // A link out of the task's directory is listed, but never followed.
         let list = text(&files(&["ls", &run, "work", "-R"])?);
         for path in ["work/out/", "work/out/deep/a.csv", "work/leak -> /etc/passwd", "work/pipe"] {
             ensure!(list.contains(path), "{path}: {list}");
@@ -192,6 +205,7 @@ fn reports_usage_of_running_task() {
         let task = &top["tasks"][0];
         ensure!(task["run"] == *run && task["task"] == "work", "{top:#}");
         if require_root() {
+            // The bounds are loose: more than one page of memory, and 5% of a core for the busy loop.
             ensure!(task["usage"]["memory_bytes"].as_u64().is_some_and(|bytes| bytes > 4096), "{top:#}");
             ensure!(task["cpu_now_milli"].as_u64().is_some_and(|cpu| cpu > 50), "{top:#}");
             let shown = text(&cluster.berth(&["run", "show", &run])?);
@@ -222,6 +236,9 @@ fn progress_survives_agent_restart() {
             })
             .await
         };
+
+        // The task counts five steps a second. The count must keep rising after the restart, and outlive the
+        // task.
         let before = wait_for_progress(cluster, 0).await?;
         cluster.kill_agent(0)?;
         cluster.start_agent(0)?;

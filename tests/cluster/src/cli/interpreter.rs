@@ -1,4 +1,7 @@
 //! Tests that the CLI evaluates a Python job file with the project's dependencies.
+//!
+//! The job file imports `greeting`, which exists only as a local wheel of version 1.0. Validation therefore
+//! succeeds only if the CLI has found a declaration of that dependency and installed it.
 
 use std::process::Command;
 use std::{env, fs};
@@ -41,6 +44,9 @@ fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()
         check_output(&output, exit, &[expected])
     };
     let script = format!("# /// script\n# dependencies = ['greeting', 'berth']\n# ///\n{FLOWS}");
+
+    // The rows are cumulative: each writes one file, and keeps the others. A `pyproject.toml` without a
+    // `[project]` table leaves `requirements.txt` in effect.
     for (file, text, exit, expected) in [
         ("flows.py", script.as_str(), exit::OK, "valid"),
         ("flows.py", FLOWS, exit::INVALID_SPEC, "No module named 'greeting'"),
@@ -60,6 +66,8 @@ fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()
     }
     check_output(&run(Command::new("uv").arg("lock"))?, exit::OK, &[])?;
     validate(exit::OK, "valid")?;
+
+    // An existing virtualenv is used as it is, and this one is empty.
     check_output(&run(Command::new("uv").arg("venv"))?, exit::OK, &[])?;
     validate(exit::INVALID_SPEC, ".venv/bin/python failed")
 }

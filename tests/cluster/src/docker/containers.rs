@@ -1,4 +1,7 @@
 //! Container tasks, end to end against a real Docker engine.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `check_output(output, code, texts)` requires that exit code, and each text in stdout or stderr.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -56,6 +59,8 @@ fn container_runs_uploaded_script_and_waits_for_missing_engine() {
         let home = tempfile::tempdir()?;
         let jobs = tempfile::tempdir()?;
         let engine = host.trim_start_matches("unix://");
+
+        // The agent reaches the engine through a symlink, so that the test can take the engine away.
         let socket = home.path().join("docker.sock");
         symlink(engine, &socket)?;
         let at = cluster.add_agent("a", "4")?;
@@ -80,6 +85,7 @@ fn container_runs_uploaded_script_and_waits_for_missing_engine() {
         check_output(&cluster.berth(&["job", "run", &file, "--upload", "--wait"])?, exit::OK, &[])?;
         check_output(&cluster.berth(&["logs", "script", "--task", "say"])?, exit::OK, &["I am root"])?;
 
+        // Without the engine, the node stays healthy, and the run waits until the engine is back.
         fs::remove_file(&socket)?;
         check_output(&cluster.berth(&["job", "run", "script"])?, exit::OK, &[])?;
         wait_for_engine(cluster, false).await?;

@@ -1,4 +1,7 @@
 //! Runs the container examples on the images built for them.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -54,6 +57,8 @@ fn container_examples_run_on_their_images() {
         start_agent(cluster, &host).await?;
         let text = run_example(cluster, "python")?;
         ensure!(text.contains("the best customer is acme"), "{text}");
+
+        // The database persists between runs, so the second one also counts the first.
         for run in 1..=2 {
             let text = run_example(cluster, "postgres")?;
             ensure!(text.contains(&format!("runs so far: {run}")), "{text}");
@@ -101,6 +106,8 @@ fn spark_example_runs_on_its_image() {
     with_cluster(1, async |cluster| {
         start_agent(cluster, &host).await?;
         let text = run_example(cluster, "spark")?;
+
+        // The example counts words, and prints each count before its word.
         ensure!(text.contains("5 a") && text.contains("3 rose"), "{text}");
         Ok(())
     });

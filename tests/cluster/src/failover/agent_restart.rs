@@ -1,4 +1,9 @@
 //! Kills an agent while its tasks are running.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `specs::shell(name, count, cpu, script)` is a job of `count` tasks that each request `cpu` and run
+//! the script. `attempts::running` reads the running tasks and their PIDs from the agent's data directory, so
+//! it works while the agent is down.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -24,6 +29,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[test]
 fn tasks_survive_agent_kill_with_correct_exit_codes() {
     with_cluster(1, async |cluster| {
+        // Five cores hold all 50 tasks of 100 millicores at once.
         let agent = cluster.add_agent("a", "5")?;
         let data = cluster.agents[agent].data_dir.clone();
         let dir = cluster.directory("gates")?;
@@ -45,6 +51,8 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
         .await?;
 
         cluster.kill_agent(agent)?;
+
+        // Ten tasks exit while there is no agent. The next agent must report them.
         open_gate(&dir.join("first"))?;
         until("tasks to exit while the agent is down", MINUTE, async || {
             let ended = before.keys().filter(|name| attempts::has_exited(&data, name)).count();
@@ -58,6 +66,8 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
             Ok((run.tasks_succeeded + run.tasks_failed == u64::from(EXIT_WHILE_DOWN)).then_some(()))
         })
         .await?;
+
+        // The other 40 must be adopted with the same processes.
         let after = attempts::running(&data)?;
         ensure!(
             after.len() == total - usize::try_from(EXIT_WHILE_DOWN)?,
@@ -71,6 +81,8 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
         ensure!(after.values().all(|record| attempts::is_alive(record.task)), "a task has exited");
         open_gate(&dir.join("second"))?;
 
+        // The run fails, because only index 0 exits with 0. Each task must have one attempt, with its own
+        // code.
         let result = client.wait(&run).await?;
         let reason = specs::end_reason(&result)?;
         ensure!(reason.to_string().contains("failed"), "{reason}");
@@ -116,6 +128,8 @@ fn array_of_short_tasks_runs_each_index_once_despite_agent_kills() {
         let client = cluster.client()?;
         let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
         let ran = || fs::read_to_string(dir.join("ran")).unwrap_or_default();
+
+        // Kill the agent three times, when this many of the tasks have run.
         for progress in [50, 200, 350] {
             until(
                 "more tasks to run",

@@ -1,4 +1,9 @@
 //! Uploads while servers and agents are killed, and while copies are lost or corrupted.
+//!
+//! Each server stores an uploaded file as a blob named by its SHA-256 hash, so equal files share a blob. An
+//! incomplete copy has the extension `.partial`. `with_cluster(n, ..)` starts `n` server processes, and
+//! `add_agent(name, cpu)` starts a node with that much CPU. `check_output(output, code, texts)` requires that
+//! exit code, and each text in stdout or stderr.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -40,6 +45,8 @@ fn create_project(cluster: &Cluster, small_files: usize, large_mib: usize) -> Re
          for n in $(seq {small_files}); do echo $n > a/b/$n; done; cp a/b/1 a/b/same; sha256sum large a/b/* > sums"
     );
     ensure!(Command::new("sh").args(["-ec", &script]).current_dir(&dir).status()?.success());
+
+    // The file starts with the 64 hex digits of the hash of `large`.
     Ok(fs::read_to_string(dir.join("sums"))?[..64].to_owned())
 }
 
@@ -88,6 +95,9 @@ fn upload_survives_killed_leader_and_agent() {
         cluster.wait_for_node("a").await?;
         let large = create_project(cluster, small_files, large_mib)?;
         let leader = cluster.leader().await?;
+
+        // Kill the leader during the upload, and then the agent during the download. The run must still
+        // succeed.
         let client = cluster.command().args(RUN).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         until("the large file to be partly written", TIMEOUT, async || {
             Ok(blob_dir(cluster, leader)?.join(format!("{large}.partial")).exists().then_some(()))
@@ -116,6 +126,8 @@ fn upload_survives_killed_leader_and_agent() {
         cluster.client()?.upload("default", &changed).await?;
         fs::rename(cluster.path().join("large"), project.join("large"))?;
         check_output(&cluster.berth(&RUN)?, exit::OK, &[])?;
+
+        // The two uploads share the file through a hard link.
         ensure!(fs::metadata(downloaded)?.nlink() == 2, "the node downloaded the large file again");
         Ok(())
     });
@@ -128,10 +140,15 @@ fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
     }
     with_cluster(3, async |cluster| {
         let agent = cluster.add_agent("a", "1")?;
+
+        // There are six blobs: one small file, the 3 MiB file, the empty file, the checksums, the spec and
+        // the manifest.
         let large = create_project(cluster, 1, 3)?;
         let leader = cluster.leader().await?;
         check_output(&cluster.berth(&["job", "apply", "project/job.yaml", "--upload"])?, exit::OK, &[])?;
         wait_for_copies(cluster, 6).await?;
+
+        // Corrupt the leader's copy without changing its size. The run succeeds, and the copy is repaired.
         fs::write(blob_dir(cluster, leader)?.join(&large), vec![0; 3 << 20])?;
         check_output(&cluster.berth(&["job", "run", "check", "--wait"])?, exit::OK, &[])?;
         wait_for_copies(cluster, 6).await?;
@@ -145,12 +162,16 @@ fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
             fs::remove_file(&file)?;
             obstacles.push(file.with_extension("partial"));
         }
+
+        // The only remaining copy is readable, and its server cannot be removed.
         let client = cluster.client()?;
         ensure!(client.read_blob("default", &large).await?.len() == 3 << 20);
         let refusal =
             client.remove_member(cluster.servers[holder].id).await.err().context("it was removed")?;
         ensure!(refusal.to_string().contains("still copying"), "{refusal}");
 
+        // Lose that copy and the node's cache too. Runs fail, and a backup has five of the six blobs, until
+        // the project is uploaded again.
         fs::remove_file(blob_dir(cluster, holder)?.join(&large))?;
         obstacles.iter().try_for_each(fs::remove_dir)?;
         fs::remove_dir_all(cluster.agents[agent].data_dir.join("uploads"))?;

@@ -1,4 +1,8 @@
 //! Thousands of short tasks on one agent, including restarts while it is launching them.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `specs::shell(name, count, cpu, script)` is a job of `count` tasks that each request `cpu` and run
+//! the script. `size(default, long)` picks the second value if `BERTH_TEST_SIZE=long`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -68,6 +72,7 @@ fn node_stays_ready_during_burst_of_short_tasks() {
         let spec = specs::shell("burst", u32::try_from(tasks)?, "1m", ":")?;
         let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
         until("the burst to finish", 30 * MINUTE, async || {
+            // `until` retries errors, so the check below must panic to fail the test.
             let node = client.node("a").await?;
             assert_eq!((node.state(), node.unhealthy), (NodeState::Ready, None), "the node must stay ready");
             Ok(client.run(&run).await?.reason)

@@ -1,4 +1,8 @@
 //! Tasks on a disconnected node.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `specs::shell(name, count, cpu, script)` is a job of `count` tasks that each request `cpu` and run
+//! the script.
 
 use std::time::Duration;
 
@@ -29,6 +33,8 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
         cluster.add_agent("other", "200m")?;
         cluster.wait_for_node("other").await?;
 
+        // The task outlives its agent. Although the node is lost and another is free, no second copy may
+        // start yet.
         cluster.kill_agent(disconnected)?;
         until("a lost node", MINUTE, async || {
             Ok((client.node("silent").await?.state() == NodeState::Lost).then_some(()))
@@ -43,6 +49,7 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
         );
         ensure!(list_attempts(&client, &run).await?.len() == 1, "rescheduled while it may still be running");
 
+        // Once an operator declares the host dead, the task moves without further waiting.
         attempts::kill_all(&cluster.agents[disconnected].data_dir);
         run_ok(cluster, &["node", "remove", "--dead", "silent"])?;
         let second = until("a second attempt", MINUTE, async || {
@@ -50,6 +57,7 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
         });
         ensure!(second.await?.node == "other");
 
+        // A removed node can return only after an operator has admitted it.
         cluster.start_agent(disconnected)?;
         let log = cluster.agents[disconnected].data_dir.with_extension("log");
         until("the agent to be rejected", MINUTE, async || {
@@ -89,6 +97,8 @@ fn task_is_frozen_during_an_outage_of_the_servers_and_then_finishes() {
         })
         .await?;
 
+        // After 5 s without a server, the node freezes the task. The task must survive a restart of the agent
+        // in that state, and finish in the same attempt once the server is back.
         cluster.kill_server(0)?;
         until("the freeze", MINUTE, async || Ok(task.cgroups.is_frozen().then_some(()))).await?;
         std::fs::write(&finish, "")?;

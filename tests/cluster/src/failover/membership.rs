@@ -1,4 +1,8 @@
 //! Members that lose their data and rejoin the cluster.
+//!
+//! Raft relies on members remembering their votes and the entries that they have acknowledged. A server that
+//! has forgotten any must therefore refuse to run under its old ID. `with_cluster(3, ..)` starts three
+//! servers.
 
 use std::fs;
 use std::path::Path;
@@ -22,11 +26,13 @@ fn member_with_lost_or_corrupt_store_must_rejoin_with_new_id() {
         let leader = cluster.leader().await?;
         let [lost, damaged] = [(leader + 1) % 3, (leader + 2) % 3];
 
+        // One follower loses its whole data directory.
         cluster.kill_server(lost)?;
         fs::remove_dir_all(&cluster.servers[lost].data_dir)?;
         check_startup_fails(cluster, lost, "a different data directory").await?;
         rejoin_with_new_id(cluster, lost).await?;
 
+        // The other follower's log is damaged in four ways: flipped bytes, garbage, emptied, and cut in half.
         register_jobs(cluster, "between").await?;
         cluster.kill_server(damaged)?;
         let log = cluster.servers[damaged].data_dir.join("raft-log.redb");
@@ -63,6 +69,8 @@ fn member_restored_from_old_copy_must_rejoin_with_new_id() {
         register_jobs(cluster, "forgotten").await?;
 
         cluster.kill_server(follower)?;
+
+        // Put back the copy, which lacks the latest entries. The server must refuse a second start as well.
         fs::remove_dir_all(&directory)?;
         copy_files(&copy, &directory)?;
         check_startup_fails(cluster, follower, "older copy").await?;
@@ -86,6 +94,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Adds some entries to the Raft log, which also proves that the cluster accepts writes.
 async fn register_jobs(cluster: &Cluster, name: &str) -> Result<()> {
     let client = cluster.client()?;
     for number in 0..20 {
@@ -103,6 +112,7 @@ fn corrupt_pages(log: &Path, intact: &[u8]) -> Result<()> {
 
 /// Starts a server with its old member ID. Checks that it exits with an error that explains how to rejoin.
 async fn check_startup_fails(cluster: &mut Cluster, at: usize, expected: &str) -> Result<()> {
+    // The log file is appended to, so ignore what earlier starts have written.
     let offset = fs::read_to_string(cluster.path().join(format!("server-{at}.log")))?.len();
     cluster.start_server(at)?;
     let mut daemon = cluster.servers[at].daemon.take().context("the server was not started")?;

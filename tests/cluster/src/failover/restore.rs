@@ -1,5 +1,14 @@
 //! Disaster recovery while agents keep working: restoring from a backup, and recovering from a single
 //! surviving server.
+//!
+//! A restored cluster waits until an operator resumes it. Meanwhile, agents report the work that they have
+//! done since the backup, so that it is not repeated. Former servers are fenced: they exit once they learn of
+//! the restore.
+//!
+//! Host N is a network namespace with the address 10.99.0.N and the data directory `sN`.
+//! `hosts.server(host, join_token)` starts a server there, and dropping the result kills it.
+//! `wait_for_voters(host, ids)` waits until that host lists these member IDs as voters.
+//! `fixture.spec(job, count, line, change)` writes a job of `count` tasks.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -88,6 +97,7 @@ impl Fixture {
         until(job, READY_TIMEOUT, async || Ok((self.count_starts(job)? >= count).then_some(()))).await
     }
 
+    /// Waits until both nodes have reported to the restored cluster, and returns what a resume would do.
     async fn resume_plan(&self) -> Result<Value> {
         until("both nodes to report", READY_TIMEOUT, async || {
             Ok(Some(self.json("operator resume --dry-run")?)
@@ -139,6 +149,9 @@ async fn check_fenced(mut server: Daemon) -> Result<()> {
 fn restore_repeats_no_work_and_fences_former_servers() {
     with_fixture(async |fixture| {
         let dir = fixture.hosts.dir.clone();
+
+        // `early` starts before the backup. `late` starts after it, and two of its six tasks keep running.
+        // `stray` is unknown to the backup. `keeps` needs a volume, and `brings` an upload and a secret.
         let volume =
             VolumeMount { name: "orders".into(), path: "/data".into(), read_only: false, shared: false };
         fixture.spec("early", 2, WAIT_FOR_RELEASE, |_| ())?;
@@ -172,8 +185,12 @@ fn restore_repeats_no_work_and_fences_former_servers() {
             fixture.run_ok(line, &[])?;
         }
         fixture.wait_for_starts("early", 2).await?;
+
+        // The five jobs are `tick` and all of the above but `stray`. The blobs are two uploaded files and
+        // their manifest.
         fixture.run_ok("operator snapshot save backup", &["jobs 5", "uploads 1", "blobs 3"])?;
 
+        // While the cluster runs, only a trial restore is allowed, which creates a separate cluster.
         let restore = "operator snapshot restore backup --address 10.99.0.1";
         check_output(
             &fixture.berth(&format!("{restore} --data-dir new --keys s1/keys --yes"))?,
@@ -196,11 +213,15 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         for (job, count) in [("late", 6), ("stray", 1), ("tick", fixture.count_starts("tick")? + 2)] {
             fixture.wait_for_starts(job, count).await?;
         }
+
+        // The disaster: all servers and agent `b` die, and the backup lacks the work above. Server 1's data
+        // moves to host 4 for the last phase.
         drop(trial);
         fixture.servers.clear();
         fixture.agents.pop();
         fs::rename(dir.join("s1"), dir.join("s4"))?;
 
+        // A restore needs the keys of the same cluster, and a directory without a server.
         check_output(&fixture.berth(&format!("{restore} --data-dir s1 --yes"))?, exit::ERROR, &["--keys"])?;
         check_output(
             &fixture.berth(&format!("{restore} --data-dir s1 --keys s5/keys --yes"))?,
@@ -216,6 +237,8 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         fixture.servers.push(fixture.hosts.server(1, None)?);
         fixture.hosts.wait_for_voters(1, &[1]).await?;
         fixture.run_ok("operator debug -", &["awaiting_resume", "berth_scheduler_pending_resumes 1"])?;
+
+        // Resuming is refused until agent `b` has reported too. The plan then is to stop the task of `stray`.
         check_output(&fixture.berth("operator resume --yes")?, exit::CONFLICT, &["--force"])?;
         fixture.agents.push(fixture.hosts.agent("b", None)?);
         let resume_plan = fixture.resume_plan().await?;
@@ -231,6 +254,8 @@ fn restore_repeats_no_work_and_fences_former_servers() {
             check_fenced(former).await?;
         }
         ensure!(fixture.count_starts("stopped")? == 0, "a task was stopped before the resume");
+
+        // An unknown run may yet be recovered, so it is reported as not found only after the resume.
         let unknown = "0".repeat(26);
         for command in ["run show", "run cancel", "logs", "why"] {
             check_output(
@@ -249,6 +274,9 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         fixture.run_ok("job run keeps.yaml --wait", &[])?;
         fixture.run_ok("job run brings --wait", &[])?;
         fixture.check_schedule_has_no_gaps().await?;
+
+        // Each task of `early` and `late` has started once. `kept` has a line from each run of `keeps`, so
+        // the volume has survived.
         ensure!(
             [fixture.count_starts("early")?, fixture.count_starts("late")?, fixture.count_starts("kept")?]
                 == [2, 6, 2]
@@ -284,6 +312,8 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
         fixture.host = 3;
         fixture.spec("late", 4, WAIT_FOR_RELEASE, |_| ())?;
         fixture.run_ok("job apply late.yaml", &[])?;
+
+        // Recovery is refused while this server runs, and then while the other two do.
         check_output(&fixture.berth("operator recover --data-dir s3 --yes")?, exit::ERROR, &["in use"])?;
         fixture.servers[2].stop().await?;
         check_output(
@@ -291,10 +321,13 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
             exit::CONFLICT,
             &["still running"],
         )?;
+
+        // Start a run that the stopped server 3 never sees, and then kill the other two.
         check_output(&fixture.hosts.run_local(1, &["job", "run", "late"])?, exit::OK, &[])?;
         fixture.wait_for_starts("late", 4).await?;
         fixture.servers.clear();
 
+        // After a confirmation, server 3 becomes the only member, and learns of that run from the agents.
         check_output(&fixture.berth("operator recover --data-dir s3")?, exit::USAGE, &["shut down?"])?;
         fixture.run_ok("operator recover --data-dir s3 --yes", &["server 3 as its only server"])?;
         fixture.servers.push(fixture.hosts.server(3, None)?);
@@ -308,6 +341,8 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
             &["would stop the restored cluster"],
         )?;
 
+        // Hosts 1 and 2 rejoin with empty directories, as members 4 and 5, and can then do without the
+        // survivor.
         for host in [1, 2] {
             fs::remove_dir_all(fixture.hosts.dir.join(format!("s{host}")))?;
             fixture.servers.push(fixture.hosts.server(host, Some(&fixture.hosts.join_token(3, "server")?))?);

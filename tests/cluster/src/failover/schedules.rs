@@ -1,4 +1,10 @@
 //! Kills leaders while schedules fire. Each scheduled time must get exactly one run.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `specs::shell(name, count, cpu, script)` is a job of `count` tasks that each request `cpu` and run
+//! the script. `size(default, long)` picks the second value if `BERTH_TEST_SIZE=long`.
+//! `job_with_history(tenant, job, runs, outcomes)` returns what became of the latest `outcomes` scheduled
+//! times, newest first.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -97,6 +103,7 @@ fn name(job: u64) -> String {
     format!("tick-{job}")
 }
 
+/// Gives each job its own interval, from 1 s to 3.5 s.
 fn interval(job: u64) -> Millis {
     Millis(1000 + 500 * job)
 }

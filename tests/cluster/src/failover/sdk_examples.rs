@@ -31,6 +31,8 @@ fn sdk_examples_survive_leader_kill() {
         let mut seen = String::new();
         watched.read_line(&mut seen)?;
 
+        // Both examples have printed a line, so they are connected. The node, with one core, arrives only
+        // after the kill, so they must see the whole run through the remaining servers.
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;
         cluster.add_agent("a", "1")?;

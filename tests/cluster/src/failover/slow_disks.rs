@@ -19,6 +19,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(90);
 fn servers_with_slow_disks_elect_a_leader_and_accept_writes() {
     with_cluster(3, async |cluster| {
         let library = compile_library(cluster.path())?;
+
+        // The library delays fsyncs only while this file exists.
         let switch = cluster.path().join("slow-fsync");
         for at in 0..3 {
             cluster.kill_server(at)?;
@@ -29,6 +31,7 @@ fn servers_with_slow_disks_elect_a_leader_and_accept_writes() {
         create_tenant(cluster, "before").await?;
         cluster.wait_for_convergence().await?;
 
+        // With slow disks, both a write and an election must succeed.
         fs::write(&switch, "")?;
         create_tenant(cluster, "slow").await?;
         let leader = cluster.leader().await?;
@@ -36,6 +39,7 @@ fn servers_with_slow_disks_elect_a_leader_and_accept_writes() {
         cluster.kill_server(leader)?;
         create_tenant(cluster, "after-failover").await?;
 
+        // With fast disks again, the former leader catches up.
         fs::remove_file(&switch)?;
         cluster.start_server(leader)?;
         create_tenant(cluster, "recovered").await?;
@@ -64,5 +68,7 @@ fn has_slow_fsyncs(cluster: &Cluster, at: usize) -> Result<bool> {
         let name = format!("berth_raft_fsync_seconds_bucket{{le=\"{bound}\"}} ");
         metrics.lines().find_map(|line| line.strip_prefix(&name)).with_context(|| format!("no {name}"))
     };
+
+    // Buckets are cumulative, so these two differ by the number of slower samples.
     Ok(bucket("1.0")? != bucket("+Inf")?)
 }

@@ -1,4 +1,8 @@
 //! Kills the leader while jobs are being submitted.
+//!
+//! `with_cluster(n, ..)` starts `n` server processes, and `add_agent(name, cpu)` starts a node with that much
+//! CPU. `specs::shell(name, count, cpu, script)` is a job of `count` tasks that each request `cpu` and run
+//! the script.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,6 +90,8 @@ async fn submit_all(cluster: &mut Cluster, written: &Path) -> Result<(Vec<Accept
         if accepted.len() == KILL_AFTER {
             cluster.kill_server(leader)?;
             killed = Some(Instant::now());
+
+            // One extra job is certain to be sent after the kill, so that the outage can be measured.
             accepted.push(submit(&client, JOBS, written).await?);
         }
     }
@@ -109,6 +115,9 @@ async fn check_all_ran_once(client: &Client, accepted: &[Accepted], written: &Pa
         let result = client.wait(run).await.with_context(|| format!("cannot wait for accepted job {job}"))?;
         ensure!(result.succeeded(), "job {job}: {:?}", result.reason);
         let lines = fs::read_to_string(written.join(job.to_string()))?;
+
+        // Each start appends its run ID and attempt number, so a single line for attempt 1 means exactly one
+        // start.
         ensure!(lines == format!("{run} 1\n"), "job {job} wrote {lines:?}");
         let tasks = client.tasks(run, TaskFilter::default()).collect().await?;
         ensure!(tasks.len() == 1 && tasks[0].attempts.len() == 1, "job {job}: {tasks:?}");

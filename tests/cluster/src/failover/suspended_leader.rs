@@ -1,4 +1,8 @@
 //! A leader whose process is suspended for longer than a lease (`docs/adr/0056`).
+//!
+//! A lease is how long a node counts as alive after a heartbeat. A leader that wakes up may have been
+//! replaced, so it must not renew a lease without a quorum. `with_cluster(n, ..)` starts `n` servers: of
+//! three, the resumed leader is a minority, while a single server is its own quorum.
 
 use std::time::Duration;
 
@@ -51,10 +55,11 @@ impl Session {
         let leader = cluster.leader().await?;
         let hello = agent::Hello {
             node: "a".to_owned(),
+            // Two arbitrary 128-bit IDs.
             journal: vec![7; 16].into(),
             incarnation: vec![8; 16].into(),
             facts: Some(facts::to_proto(&test_node("a").facts)),
-            protocol: 1,
+            protocol: berth_proto::AGENT_PROTOCOL_VERSION,
             ..agent::Hello::default()
         };
         let (outbound, queue) = mpsc::channel(1);

@@ -34,6 +34,8 @@ fn word_count_survives_leader_and_agent_kill() {
         let log = cluster.path().join("wait.log");
         let mut wait = Daemon::start("berth job run --wait", &mut wait, &log)?;
         let client = cluster.client()?;
+
+        // More than four successes are `split` and at least four `count` tasks.
         let run = until("some count tasks to finish", MINUTE, async || {
             let runs = client.runs(Default::default()).collect().await?;
             let counted = runs.first().filter(|run| run.tasks_succeeded > 4);
@@ -41,6 +43,8 @@ fn word_count_survives_leader_and_agent_kill() {
         })
         .await?;
 
+        // Kill the leader, and then an agent with at least three tasks, which stays down until they have
+        // exited.
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;
         let data = agents.map(|at| cluster.agents[at].data_dir.clone());
@@ -74,6 +78,8 @@ fn word_count_survives_leader_and_agent_kill() {
             let starts = task.attempts.iter().filter(|attempt| attempt.started_at.is_some()).count();
             ensure!(starts == 1, "{}[{}] started {starts} times: {:?}", task.name, task.index, task.attempts);
         }
+
+        // Confirm that from the nodes' own records, independently of the servers.
         let mut started = BTreeSet::new();
         for name in
             data.iter().map(|data| attempts::finished(data)).collect::<Result<Vec<_>>>()?.iter().flatten()

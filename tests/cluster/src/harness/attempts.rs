@@ -1,4 +1,7 @@
 //! Inspects a node's attempts through its data directory and `/proc`.
+//!
+//! An attempt is one execution of a task. Its supervising process, the shim, writes a run record and an exit
+//! record to `attempts/NAME/`, so these functions also work while the agent is down.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -50,7 +53,11 @@ pub(crate) fn has_exited(data_dir: &Path, name: &str) -> bool {
 /// Returns true if the process is still running. Zombies do not count.
 pub(crate) fn is_alive(process: Process) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid)).unwrap_or_default();
+
+    // The state follows the command name, which is in parentheses and may itself contain some (proc(5)).
     let state = stat.rfind(')').and_then(|end| stat[end + 1..].trim_start().chars().next());
+
+    // Comparing the whole `Process` guards against a reused PID.
     Process::from_pid(process.pid).is_ok_and(|now| now == process) && state != Some('Z')
 }
 

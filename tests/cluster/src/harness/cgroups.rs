@@ -54,6 +54,8 @@ fn roots(prefix: &str) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Kills the processes in a cgroup and removes it, children first. Returns false if the caller must try
+/// again.
 fn remove_tree(group: &Path) -> bool {
     for pid in fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default().lines() {
         let _ = pid.parse().map(|pid| signal(pid, Signal::SIGKILL));

@@ -1,4 +1,7 @@
 //! A test cluster: server and agent processes in one temporary directory.
+//!
+//! A parameter named `at` is an index into `servers` or `agents`. The server at index 0 starts with member ID
+//! 1.
 
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
@@ -292,7 +295,7 @@ impl Cluster {
         .await
     }
 
-    /// Starts a new agent. Returns its index in `agents`.
+    /// Starts a new agent with this CPU capacity, such as `4` or `500m`. Returns its index in `agents`.
     pub(crate) fn add_agent(&mut self, name: &str, cpu: &str) -> Result<usize> {
         let cgroup = cgroups::root_name(self.path(), name);
         let data_dir = self.path().join(format!("agent-{name}-{}", self.agents.len()));

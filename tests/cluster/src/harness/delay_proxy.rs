@@ -58,6 +58,8 @@ async fn forward(mut client: TcpStream, target: SocketAddr, delay: Duration) -> 
     tokio::try_join!(copy(from_client, to_server, delay), copy(from_server, to_client, delay)).map(drop)
 }
 
+/// Forwards one direction. Each chunk is queued with its due time while reading continues, so the delays of
+/// successive chunks overlap instead of adding up.
 async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: Duration) -> io::Result<()> {
     let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
     let read = async move {

@@ -1,4 +1,7 @@
 //! Servers and agents that use TLS, on simulated hosts with separate network namespaces.
+//!
+//! Hosts are numbered from 1. The server on host N has the address 10.99.0.N and the data directory `sN`.
+//! `join` is a join token, which neither the first server nor a restarted daemon needs.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -112,6 +115,7 @@ impl Hosts {
         Ok(output["join"].as_str().context("no join token in the output")?.to_owned())
     }
 
+    /// Waits until the server on `host` lists exactly these member IDs as voters, including the leader.
     pub(crate) async fn wait_for_voters(&self, host: u32, ids: &[u64]) -> Result<()> {
         eventually("the members", || {
             let output: Value = serde_json::from_slice(
@@ -126,6 +130,7 @@ impl Hosts {
         .await
     }
 
+    /// Waits until the server on `host` lists exactly these nodes as ready.
     pub(crate) async fn wait_for_nodes(&self, host: u32, names: &[&str]) -> Result<()> {
         eventually("the nodes", || {
             let output: Value =

@@ -16,7 +16,9 @@ use crate::harness::{attempts, cgroups, exit, ports, programs};
 /// A server that requires authentication.
 pub(crate) struct SecureServer {
     pub(crate) dir: PathBuf,
+    /// The Unix socket as `unix:PATH`. On it, the server's own user is an operator without a token.
     pub(crate) socket: String,
+    /// The TCP address for clients, as `HOST:PORT`.
     pub(crate) port: String,
     /// The address of the web UI and the REST API.
     pub(crate) ui: String,
@@ -52,6 +54,7 @@ impl SecureServer {
         Ok(secure)
     }
 
+    /// Returns a `berth` command that connects to `server`, usually `self.socket` or `self.port`.
     pub(crate) fn command(&self, server: &str) -> Command {
         let mut command = programs::command("berth");
         command.env("BERTH_SERVER", server).env("HOME", &self.dir).current_dir(&self.dir);
@@ -69,6 +72,7 @@ impl SecureServer {
         Ok(self.command(&self.port).env("BERTH_TOKEN", token).args(arguments).output()?)
     }
 
+    /// Runs `berth token create` with these arguments, and returns the new token.
     pub(crate) fn token(&self, arguments: &[&str]) -> Result<String> {
         let output = self.local(&[&["token", "create"], arguments].concat())?;
         check_output(&output, exit::OK, &[])?;

@@ -43,6 +43,9 @@ impl Shell {
 
     /// Runs a command line. Returns its exit code and combined output.
     pub(crate) async fn run(&mut self, line: &str) -> Result<(i32, String)> {
+        // Braces run the line in the shell itself, so its variables persist. `/dev/null` keeps it from
+        // reading the shell's own input. `.code` is written last, which signals that the command has
+        // finished.
         let input = self.bash.stdin.as_mut().context("the shell's stdin is closed")?;
         writeln!(input, "{{ {line}\n}} < /dev/null > .printed 2>&1; echo $? > .code")?;
         let code_file = self.dir.join(".code");

@@ -2,6 +2,9 @@
 //!
 //! Connections to a server of the other site are redirected through a delaying proxy. A server's member ID is the
 //! number of its host. Clients reach both sites directly, even during a partition.
+//!
+//! Each host is a network namespace. The servers in the east start as Raft voters, and those in the west as
+//! *standbys*, which replicate the log without voting.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -47,6 +50,8 @@ impl Site {
     fn routes(self) -> impl Iterator<Item = Route> {
         self.servers.into_iter().flat_map(|host| {
             let ip = address(host).parse().expect("a host has an IP address");
+
+            // Each server gets two proxy ports. For host 4, 20008 leads to 7070, and 20009 to 7071.
             let first = FIRST_PROXY_PORT + 2 * u16::try_from(host).expect("there are few hosts");
             (first..).zip(PORTS).map(move |(listen, port)| Route {
                 listen: (CLIENT, listen).into(),
@@ -79,7 +84,9 @@ pub(crate) fn with_sites(test: impl AsyncFnOnce(&mut Sites) -> Result<()>) {
 }
 
 impl Sites {
+    /// Starts the proxy, and adds the NAT rules that send each site's connections to the other through it.
     fn connect(hosts: Hosts) -> Result<Sites> {
+        // Entering a network namespace affects the calling thread, so a temporary thread does it.
         let start = || -> Result<DelayProxy> {
             hosts.network.enter()?;
             Ok(DelayProxy::start(EAST.routes().chain(WEST.routes()), LATENCY)?)
@@ -153,6 +160,8 @@ impl Sites {
         self.change_filter("-D")
     }
 
+    /// Inserts (`-I`) or deletes (`-D`) the rules that drop traffic between the sites, both direct and
+    /// through the proxy, which listens on the address `CLIENT`.
     fn change_filter(&self, operation: &str) -> Result<()> {
         let ports = format!("{FIRST_PROXY_PORT}:{}", FIRST_PROXY_PORT + 99);
         for (site, other) in [(EAST, WEST), (WEST, EAST)] {

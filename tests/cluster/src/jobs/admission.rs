@@ -1,4 +1,10 @@
 //! Admission control: specs that can never fit, and specs that must wait for quota.
+//!
+//! E801 is the warning "over quota, queued". The errors are E802, "can never fit", and E722, "resource amount
+//! out of range".
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,9 +26,12 @@ fn rejects_unschedulable_jobs_and_queues_jobs_over_quota() {
         cluster.add_agent("a", NODE_CPU)?;
         cluster.wait_for_node("a").await?;
         let client = cluster.client()?;
+
+        // The limit is in millicores, so this is one CPU.
         let limit = BTreeMap::from([("cpu".to_owned(), 1000)]);
         client.apply_tenant(TenantSpec { name: "small".into(), limit, ..TenantSpec::default() }).await?;
 
+        // The first request fits the node but not the tenant's limit. The second exceeds the node.
         check_never_fits(cluster, "small", "1500m", &["tenant small is limited to 1", "1500m cpu"])?;
         check_never_fits(cluster, "default", "64", &["the largest node has 2", "64 cpu"])?;
         let error = client.submit(specs::submit(specs::shell("sdk", 1, "64", "true")?)).await;
@@ -49,6 +58,8 @@ fn check_never_fits(cluster: &Cluster, tenant: &str, cpu: &str, parts: &[&str]) 
     check_output(&cluster.berth(&["job", "show", &job])?, exit::NOT_FOUND, &[])
 }
 
+/// Checks that an absurd amount (line 9) and a misspelled kind (line 2) are reported together, with the size
+/// of the largest node as a hint.
 fn check_out_of_range(cluster: &Cluster) -> Result<()> {
     let path = write(cluster, "vast", "default", "99999999999", "true")?;
     fs::write(&path, fs::read_to_string(&path)?.replace("kind: Job", "kind: Jop"))?;
@@ -65,6 +76,7 @@ fn check_out_of_range(cluster: &Cluster) -> Result<()> {
 }
 
 async fn check_queued_over_quota(cluster: &Cluster) -> Result<()> {
+    // The first job holds 900m of the tenant's 1000m until the file `gate` exists.
     let gate = cluster.path().join("gate");
     let wait = format!("until [ -e {} ]; do sleep 0.1; done", gate.display());
     write(cluster, "first", "small", "900m", &wait)?;
@@ -75,6 +87,7 @@ async fn check_queued_over_quota(cluster: &Cluster) -> Result<()> {
     })
     .await?;
 
+    // Another 500m would exceed the limit, so the second job is accepted with a warning, and waits.
     write(cluster, "second", "small", "500m", "true")?;
     let quota = ["tenant small uses 900m of its 1 cpu", "requested 500m"];
     let all: Vec<&str> = ["E801", "warning", "accepted and queued first:", "second.yaml:9"]
@@ -89,6 +102,8 @@ async fn check_queued_over_quota(cluster: &Cluster) -> Result<()> {
     check_output(&cluster.berth(&["run", "show", run.trim()])?, exit::OK, &quota)?;
     let behind = ["E801", "behind 1 other task of this tenant"];
     check_output(&cluster.berth(&["job", "validate", "second.yaml"])?, exit::OK, &behind)?;
+
+    // Once the first job exits, the second one runs.
     fs::write(gate, "")?;
     check_output(&cluster.berth(&["run", "wait", run.trim()])?, exit::OK, &["succeeded"])
 }

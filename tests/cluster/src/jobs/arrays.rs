@@ -1,4 +1,9 @@
 //! End-to-end tests of arrays: their outputs, trigger rules and concurrency limit, and of data in scripts.
+//!
+//! An array is a task with `count` or `for_each`, which runs once per index. A task publishes outputs by
+//! writing `KEY=VALUE` lines to `$BERTH_OUTPUT`.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::path::PathBuf;
@@ -63,6 +68,8 @@ async fn prepare(cluster: &mut Cluster, tasks: &str) -> Result<PathBuf> {
 fn each_task_receives_its_own_values() {
     with_cluster(1, async |cluster| {
         let dir = prepare(cluster, OUTPUTS).await?;
+
+        // E729 warns that an output is substituted directly into a shell script, as in `sum`.
         let warning = ["E729", "OUTPUT_ROW"];
         check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, exit::OK, &warning)?;
         check_output(&cluster.berth(&["job", "apply", "job.yaml"])?, exit::OK, &warning)?;
@@ -70,6 +77,12 @@ fn each_task_receives_its_own_values() {
         let log = fs::read_to_string(dir.join("log"))?;
         let mut lines: Vec<&str> = log.lines().collect();
         lines.sort_unstable();
+
+        // - `bill`: `fr` has no price and is not billed, and `it` still gets the price of its own index.
+        // - `load`: one task per file. The empty value from `b` adds none.
+        // - `publish` runs and `wipe` does not, because only one of the three shards fails.
+        // - `sum`: an output that no index has set is empty.
+        // - `use` never runs, because the output of `forge` contains NUL bytes.
         let expected = "bill de of-de,bill it of-it,load a1,load a2,load c1,load c2,publish,sum []";
         ensure!(lines.join(",") == expected, "{lines:?}");
         Ok(())
@@ -92,6 +105,8 @@ fn max_parallel_limits_running_tasks() {
             running += if line == "begin" { 1 } else { -1 };
             ensure!(running <= 2, "{log}");
         }
+
+        // Each of the five tasks writes `begin` and `end`.
         ensure!(log.lines().count() == 10, "{log}");
         Ok(())
     });

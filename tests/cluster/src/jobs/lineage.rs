@@ -1,5 +1,16 @@
 //! Runs `examples/lake` and repairs one day of bad data long after it was processed, while leaders and agents
 //! are being killed.
+//!
+//! The example is a chain of five jobs. Each run builds ("materializes") one *window*, an hour or a day of
+//! its job's data. A *repair* rebuilds some windows and all that depend on them.
+//!
+//! - `ingest` and `clean` have a window per UTC hour.
+//! - `daily` sums the hours of one day in Berlin.
+//! - `trend` sums a day and the two days before it.
+//! - `forecast` reads one day of `trend`.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `size(a, b)` is `a`, or
+//! `b` with `BERTH_TEST_SIZE=long`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,8 +38,12 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
         8 => ("2025-03-27", 8, "2025-03-27..2025-04-03"),
         _ => ("2025-01-01", 365, "2025-01..2025-12"),
     };
+
+    // `ingest` and `clean` have 24 windows a day. The range has `days - 1` complete Berlin days for `daily`.
+    // `trend` and `forecast` each have two fewer, because the first two days lack predecessors.
     let windows = 2 * 24 * days + (days - 1) + 2 * (days - 3);
     with_cluster(3, async |cluster| {
+        // Build everything once. March 30 has only 23 hours in Berlin.
         let lake = prepare(cluster, first, days).await?;
         materialize(cluster, &lake, all, windows).await?;
         run_ok(
@@ -36,12 +51,16 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
             "lineage sales/daily --window 2025-03-30",
             &["2025-03-29T23..2025-03-30T21", "(23 windows)"],
         )?;
+
+        // Let the details of those runs expire. The repair must work without them.
         run_ok(cluster, "operator retention --succeeded 1m --failed 1m", &[])?;
         until("run details to expire", TIMEOUT, async || {
             Ok((!cluster.berth(&["logs", "ops/ingest"])?.status.success()).then_some(()))
         })
         .await?;
 
+        // Change one hour of the source, and repair its whole UTC day. That takes 58 windows: 24 each of
+        // `ingest` and `clean`, 2 of `daily`, and 4 each of `trend` and `forecast`.
         let before = results(&lake)?;
         let bad = lake.join("source/2025/03/30/05.csv");
         fs::write(&bad, "bergen,1000000\n")?;
@@ -69,10 +88,14 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
         run_ok(cluster, "why ops/ingest", &["the job is paused"])?;
         run_ok(cluster, "job resume ops/ingest", &[])?;
 
+        // Only the files that depend on the changed hour differ: that hour in `ingest` and `clean` (2), its
+        // day in `daily` (1), and three days each in `trend` and `forecast` (3 + 3).
         let repaired = results(&lake)?;
         ensure!(
             repaired.iter().filter(|(path, bytes)| before.get(*path) != Some(bytes)).count() == 2 + 1 + 3 + 3
         );
+
+        // Building everything from scratch must give the same files as the repair.
         repaired.keys().try_for_each(fs::remove_file)?;
         materialize(cluster, &lake, all, windows).await?;
         ensure!(results(&lake)? == repaired, "a full rebuild produced different files");
@@ -85,6 +108,8 @@ fn run_ok(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
         .with_context(|| line.to_owned())
 }
 
+/// Generates `days` of source data from the date `first`, starts two nodes and applies the jobs. Returns the
+/// directory of the data.
 async fn prepare(cluster: &mut Cluster, first: &str, days: usize) -> Result<PathBuf> {
     let lake = cluster.directory("lake")?;
     let specs = cluster.directory("specs")?;
@@ -135,6 +160,7 @@ async fn materialize(cluster: &Cluster, lake: &Path, hours: &str, windows: usize
     Ok(())
 }
 
+/// Repairs March 30, and crashes the leader and the agents after 3 and again after 20 of the 58 windows.
 async fn repair_with_crashes(cluster: &mut Cluster, lake: &Path) -> Result<()> {
     let client = cluster.client()?;
     let tenant = "ops".to_owned();
@@ -171,12 +197,14 @@ fn built(lake: &Path) -> Result<Vec<String>> {
     Ok(lines)
 }
 
+/// Like `built`, but also empties the logs.
 fn take_built(lake: &Path) -> Result<Vec<String>> {
     let lines = built(lake)?;
     TENANTS.iter().try_for_each(|tenant| fs::write(lake.join(tenant).join("built.log"), ""))?;
     Ok(lines)
 }
 
+/// Returns the contents of all files that the jobs have produced.
 fn results(lake: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let found = Command::new("find")
         .args(TENANTS.map(|tenant| lake.join(tenant)))

@@ -1,4 +1,10 @@
 //! Notifications about failed and late runs, and their delivery status.
+//!
+//! `Receiver::start(status)` starts a webhook endpoint that records each request and answers with that HTTP
+//! status.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -40,6 +46,8 @@ fn failure_notification_survives_receiver_errors_and_leader_kill() {
         })
         .await?;
 
+        // The first delivery got a 500. The next leader must retry it under the same ID, by which receivers
+        // recognize duplicates.
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;
         let before = receiver.received().len();
@@ -62,6 +70,8 @@ fn failure_notification_survives_receiver_errors_and_leader_kill() {
 fn tests_channel_and_resends_before_next_retry() {
     with_cluster(1, async |cluster| {
         let receiver = Receiver::start(204).await?;
+
+        // A missing channels file raises an alarm, which clears once the file exists.
         check_output(
             &cluster.berth(&["operator", "status"])?,
             exit::OK,
@@ -74,6 +84,8 @@ fn tests_channel_and_resends_before_next_retry() {
             !String::from_utf8_lossy(&status.stdout).contains("channels.toml"),
             "the alarm was not cleared"
         );
+
+        // A test message reaches a channel that exists, and fails for one that does not.
         check_output(&cluster.berth(&["notify", "test", "ops"])?, exit::OK, &["delivered"])?;
         let test: Value = serde_json::from_slice(&receiver.received()[0].body)?;
         ensure!(test["type"] == "berth.test" && test["subject"] == "ops", "{test}");
@@ -83,6 +95,7 @@ fn tests_channel_and_resends_before_next_retry() {
             &["not delivered: ", "no channel `nobody`"],
         )?;
 
+        // Now the receiver rejects the notification about a failed run.
         receiver.set_status(500);
         cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
@@ -96,6 +109,9 @@ fn tests_channel_and_resends_before_next_retry() {
             Ok((deliveries["deliveries"][0]["attempts"] == 3).then_some(()))
         })
         .await?;
+
+        // A manual retry delivers within 10 s, well before the automatic one. The second notification that it
+        // resends is the failed test message to `nobody`.
         receiver.set_status(204);
         let before = receiver.received().len();
         check_output(
@@ -185,6 +201,8 @@ fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
         fs::write(secure.dir.join("pager.toml"), channel)?;
         check_output(&secure.local(&["channel", "set", "pager", "--file", "pager.toml"])?, exit::OK, &[])?;
         check_output(&secure.local(&["channel", "list"])?, exit::OK, &["pager"])?;
+
+        // A failed run triggers an alert, and the next success resolves it under the same `dedup_key`.
         for (command, code) in [("false", exit::RUN_FAILED), ("true", exit::OK)] {
             let task =
                 format!("{{ name: a, exec: {{ command: ['{command}'] }}, resources: {{ memory: 16Mi }} }}");
@@ -203,6 +221,7 @@ fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
             "{resolve}"
         );
 
+        // The channel cannot be deleted while in use, and only its own tenant can send to it.
         ensure!(!secure.local(&["channel", "delete", "pager"])?.status.success(), "a job uses the channel");
         check_output(&secure.local(&["tenant", "apply", "other"])?, exit::OK, &[])?;
         check_output(

@@ -1,4 +1,11 @@
 //! End-to-end tests of file outputs and large lists, between tasks on different nodes.
+//!
+//! In `$BERTH_OUTPUT`, `KEY=VALUE` adds a text value and `KEY<PATH` adds a file. Repeating a key makes a
+//! list, and large lists are stored in pages. As text, a file reads `blob:SHA256`. The task `forge` outputs
+//! such a text, which must not grant access to the file.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `size(a, b)` is `a`, or
+//! `b` with `BERTH_TEST_SIZE=long`.
 
 use std::fs;
 use std::time::Duration;
@@ -60,6 +67,7 @@ const FAN_OUT: &str = r#"
     exec: { command: [sh, -ex, run.sh] }
 "#;
 
+/// Every task except `up` must fail. The test lists the expected reasons in the order of the tasks.
 const INVALID_OUTPUTS: &str = r#"
   - { name: link, exec: { command: [sh, -c, 'ln -s /etc/passwd link; echo "k<link" > $BERTH_OUTPUT'] } }
   - { name: parent, exec: { command: [sh, -c, 'echo "k<../output" > $BERTH_OUTPUT'] } }
@@ -75,6 +83,7 @@ const INVALID_OUTPUTS: &str = r#"
   - { name: json, after: [up], for_each: "${tasks.up.outputs.json}", exec: { command: ["true"] } }
 "#;
 
+/// A task that logs its start, waits for the file `go`, and then outputs a file.
 const GATED: &str = r#"
   - name: up
     exec: { command: [sh, -c, 'echo ran >> DIR/log; until [ -e DIR/go ]; do sleep 0.05; done; echo kept > f; echo "k<f" > $BERTH_OUTPUT'] }
@@ -150,12 +159,16 @@ fn outputs_are_stored_after_the_agent_and_the_server_crash() {
         prepare(cluster, &["a"], &GATED.replace("DIR", &dir.display().to_string())).await?;
         check_output(&cluster.berth(&["job", "run", "job.yaml"])?, exit::OK, &[])?;
         until("the task to start", TIMEOUT, async || Ok(dir.join("log").exists().then_some(()))).await?;
+
+        // The task exits while the server is down, so its file cannot be uploaded yet.
         cluster.kill_server(0)?;
         fs::write(dir.join("go"), "")?;
         until("the task to exit", TIMEOUT, async || {
             Ok(attempts::finished(&cluster.agents[0].data_dir)?.pop())
         })
         .await?;
+
+        // A restarted agent must upload the file without running the task again.
         cluster.kill_agent(0)?;
         cluster.start_agent(0)?;
         cluster.start_server(0)?;

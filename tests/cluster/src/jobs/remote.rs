@@ -1,5 +1,10 @@
 //! Remote jobs, from the spec to the service. The service is a fake Livy server that injects a fault; the
 //! tests of `berth-transfer` use the real one.
+//!
+//! A `remote` task submits a job to an outside service and polls it. The task's variable `SERVICE` only
+//! serves to find the polling process in `/proc`.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -120,6 +125,8 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
                 .spawn()
         };
 
+        // The submission gets a 504, and later the polling process is killed. Both times, the task must find
+        // its job by name instead of submitting another.
         let first = run()?;
         until("the first job to be looked up", TIMEOUT, async || {
             Ok((service.livy().polled > 0).then_some(()))
@@ -137,13 +144,15 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         ensure!(service.livy().jobs.len() == 1, "{:?}", service.livy().jobs);
         check_output(&secure.local(&["logs", "livy"])?, exit::OK, &["job 0 finished: success"])?;
 
+        // Cancelling the run also kills the remote job.
         let second = run()?;
         until("the second job", TIMEOUT, async || Ok((service.livy().jobs.len() == 2).then_some(()))).await?;
         check_output(&secure.local(&["run", "cancel", "livy"])?, exit::OK, &[])?;
         ensure!(!second.wait_with_output()?.status.success(), "the run was not cancelled");
         ensure!(service.livy().jobs[1].1 == "killed", "{:?}", service.livy().jobs);
 
-        // Livy forgets the job between two attempts. The third request shows that the first one has seen it.
+        // Livy forgets the job between two attempts. The next attempt must fail instead of submitting it
+        // again. Waiting for three polls ensures that the first attempt has seen the job before it is killed.
         let third = run()?;
         let polled = service.livy().polled;
         until("the third job to be polled", TIMEOUT, async || {

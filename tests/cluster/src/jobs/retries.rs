@@ -1,4 +1,6 @@
 //! Retrying finished runs.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 
@@ -39,6 +41,8 @@ fn retry_reruns_only_failed_tasks() {
         cluster.wait_for_node("a").await?;
         let dir = cluster.directory("data")?.display().to_string();
         fs::write(cluster.path().join("nightly.yaml"), SPEC.replace("DIR", &dir))?;
+
+        // `load` fails, and `run show` suggests a retry with the run's abbreviated ID.
         let output = cluster.berth(&["job", "run", "nightly.yaml", "--wait", "-o", "json"])?;
         check_output(&output, exit::RUN_FAILED, &[])?;
         let last = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().last();
@@ -60,6 +64,7 @@ fn retry_reruns_only_failed_tasks() {
         )?;
         ensure!(done(cluster)? == ["split", "load one", "load one", "report"], "{:?}", done(cluster)?);
 
+        // The run has now succeeded, so another retry must name an existing task to start from.
         check_output(
             &cluster.berth(&["run", "retry", &run])?,
             exit::CONFLICT,
@@ -74,6 +79,8 @@ fn retry_reruns_only_failed_tasks() {
         client.retry(&*run, Retry { from: vec!["load".to_owned()], ..Retry::default() }).await?;
         ensure!(client.wait(&*run).await?.succeeded());
         ensure!(done(cluster)?[4..] == ["load one", "report"], "{:?}", done(cluster)?);
+
+        // `split` ran only at first, `load` at first and in both retries, and `report` in both retries.
         let tasks = client.tasks(&*run, TaskFilter::default()).collect().await?;
         let attempts: Vec<usize> = tasks.iter().map(|task| task.attempts.len()).collect();
         ensure!(attempts == [1, 3, 2], "earlier attempts were lost: {attempts:?}");
@@ -88,6 +95,7 @@ fn done(cluster: &Cluster) -> Result<Vec<String>> {
     Ok(lines.lines().map(str::to_owned).collect())
 }
 
+/// A job whose `load` task always fails, with a failure handler and a cleanup task.
 const HANDLED: &str = r#"
 apiVersion: berth/v1
 kind: Job
@@ -119,7 +127,11 @@ fn failure_handlers_run_and_marking_resumes_downstream_tasks() {
             anyhow::Ok(steps.iter().map(|step| step.state()).collect::<Vec<_>>())
         };
         use StepState::{Failed, Succeeded};
+
+        // The order is `load`, `report`, `rollback`, `clean`. `report` fails because it depends on `load`.
         ensure!(states().await? == [Failed, Failed, Succeeded, Succeeded]);
+
+        // Marking `load` as succeeded lets `report` run.
         check_output(
             &cluster.berth(&["run", "mark", &run, "load", "succeeded", "--note", "by hand"])?,
             exit::OK,

@@ -1,6 +1,11 @@
 //! Admission of runs from the CLI to the node: downstream jobs, window dependencies, limits and backfills.
 //!
 //! Results are checked in a log file that the tasks write.
+//!
+//! A backfill runs a job for past scheduled times. The CLI calls it a *batch*, and numbers batches from 1.
+//! The schedules end in the past (`not_after`), so they start no runs by themselves.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -53,6 +58,8 @@ async fn wait_for_log(cluster: &Cluster, job: &str, expected: &[&str]) -> Result
     Ok(())
 }
 
+/// Waits until `berth why JOB` prints all of `parts`. After a timeout, one more call reports the actual
+/// output.
 async fn wait_for_reason(cluster: &Cluster, job: &str, parts: &[&str]) -> Result<()> {
     let why = format!("why {job}");
     let explained =
@@ -77,15 +84,21 @@ fn release_example_waits_for_approval_child_runs_and_permits() {
         for file in ["release.yaml", "deploy.yaml"] {
             fs::copy(programs::repository().join("examples/release").join(file), cluster.path().join(file))?;
         }
+
+        // The semaphore has one permit, which the first run of `prune` holds until `go` exists.
         berth(cluster, "semaphore set registry 1", exit::OK, &[])?;
         let script = "echo start >> LOG; until [ -e DIR/go ]; do sleep 0.1; done; echo end >> LOG";
         apply(cluster, "prune", "semaphores: [registry]", script)?;
         for line in ["job run prune", "job run prune", "job apply deploy.yaml", "job run release.yaml"] {
             berth(cluster, line, exit::OK, &[])?;
         }
+
+        // The release waits for its approval, and then its `deploy` runs wait for the permit.
         wait_for_reason(cluster, "release", &["berth run approve"]).await?;
         berth(cluster, "run approve release --comment checked", exit::OK, &[])?;
         wait_for_reason(cluster, "deploy", &["`registry` is held by prune run"]).await?;
+
+        // Now everything finishes. The two runs of `prune` must not have overlapped.
         release(cluster, "go")?;
         berth(cluster, "run wait release", exit::OK, &[])?;
         wait_for_log(cluster, "prune", &["start", "end", "start", "end"]).await?;
@@ -108,6 +121,7 @@ fn release_example_waits_for_approval_child_runs_and_permits() {
 #[test]
 fn control_tasks_are_named_by_value_and_need_no_node() {
     with_cluster(1, async |cluster| {
+        // The servers carry out approvals, delays and `job` tasks, so the parent finishes without a node.
         apply(cluster, "child", "params: { tag: { default: '' } }", "echo tag=$BERTH_PARAM_TAG. >> LOG")?;
         let spec = "{ apiVersion: berth/v1, kind: Job, name: parent, tasks: [\
                     { name: ok, for_each: [fr, de], approval: {} }, \
@@ -123,6 +137,8 @@ fn control_tasks_are_named_by_value_and_need_no_node() {
         for line in ["logs parent", "logs parent --task go", "logs parent --follow"] {
             berth(cluster, line, exit::NOT_FOUND, &["task `go` runs job `child`", "berth logs "])?;
         }
+
+        // Only the child needs one.
         add_node(cluster).await?;
         wait_for_log(cluster, "child", &["tag=."]).await
     });
@@ -132,6 +148,8 @@ fn control_tasks_are_named_by_value_and_need_no_node() {
 fn downstream_jobs_process_the_dates_of_a_backfill() {
     with_cluster(1, async |cluster| {
         add_node(cluster).await?;
+
+        // Three jobs follow `load`. Each must run for the dates of the backfill, in Berlin's time zone.
         let say = "echo ${run.date} >> LOG";
         let schedule =
             r#"schedule: { cron: "30 0 * * *", timezone: Europe/Berlin, not_after: "2026-04-01T00:00:00Z" }"#;
@@ -152,10 +170,13 @@ fn downstream_jobs_process_the_dates_of_a_backfill() {
         berth(cluster, &format!("job backfill load {range}"), exit::OK, &[])?;
         wait_for_log(cluster, "load", &days).await?;
         wait_for_log(cluster, "latest", &days).await?;
+
+        // `serial` is blocked in its first run. The other dates wait, and then run one at a time.
         wait_for_reason(cluster, "serial", &["concurrency: 1"]).await?;
         release(cluster, "go")?;
         wait_for_log(cluster, "serial", &days.map(|day| [day, "end"]).concat()).await?;
 
+        // The job that was paused catches up through a backfill, with one run per date.
         berth(cluster, "job resume paused", exit::OK, &[])?;
         berth(cluster, &format!("job backfill paused {range}"), exit::OK, &[])?;
         wait_for_log(cluster, "paused", &days).await
@@ -174,6 +195,9 @@ fn backfill_of_a_report_waits_until_its_upstream_runs_succeed() {
             &format!("after: [part]\n{}", schedule("0 0 * * *")),
             "cat DIR/part >> LOG",
         )?;
+
+        // The daily report depends on four runs of `part`. They all fail (batch 1), so the report (batch 2)
+        // waits.
         let day = "--from 2026-03-01T00:00:01Z --until 2026-03-02T00:00:00Z";
         berth(cluster, &format!("job backfill part {day} --wait"), exit::RUN_FAILED, &[])?;
         berth(cluster, &format!("job backfill report {day}"), exit::OK, &[])?;
@@ -186,6 +210,7 @@ fn backfill_of_a_report_waits_until_its_upstream_runs_succeed() {
         wait_for_reason(cluster, "report", &failed).await?;
         berth(cluster, "batch show 2", exit::OK, &["upstream job part has not succeeded"])?;
 
+        // Under a new leader, the four runs are repeated and succeed. The report then sees all four lines.
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;
         release(cluster, "fixed")?;
@@ -206,10 +231,15 @@ fn manual_runs_respect_limits_and_count_for_backfills() {
             schedule,
             "echo ${run.date} >> LOG; until test -e DIR/go; do sleep 0.1; done",
         )?;
+
+        // All runs block until `go` exists, so the backfill stays at March 1. A manual run can start beside
+        // it.
         berth(cluster, "job backfill daily --from 2026-03-01 --until 2026-03-03", exit::OK, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01"]).await?;
         berth(cluster, "job run daily --as-of 2026-03-02", exit::OK, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02"]).await?;
+
+        // A second manual run waits for the first, unless it has `--force`.
         berth(
             cluster,
             "job run daily --as-of 2026-02-01T03:00:00Z",
@@ -219,10 +249,13 @@ fn manual_runs_respect_limits_and_count_for_backfills() {
         berth(cluster, "job run daily --as-of 2026-02-02T03:00:00Z --force", exit::OK, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02", "2026-02-02"]).await?;
 
+        // While the job is paused, neither the waiting run nor the rest of the backfill starts.
         berth(cluster, "job pause daily", exit::OK, &[])?;
         release(cluster, "go")?;
         wait_for_reason(cluster, "daily", &["berth job resume daily"]).await?;
         ensure!(log(cluster, "daily")?.len() == 3, "a paused job started a run");
+
+        // In the end, each day has run once: the backfill does not repeat the manual run of March 2.
         berth(cluster, "job resume daily", exit::OK, &[])?;
         berth(cluster, "batch wait 1", exit::OK, &[])?;
         let mut days = until("all runs", TIMEOUT, async || {
@@ -243,8 +276,13 @@ fn sdk_reads_the_grid_and_usage_history() {
         berth(cluster, "job run once --wait", exit::OK, &[])?;
         let client = cluster.client()?;
         let grid = client.grid("default", "once").collect().await?.pop().context("no grid")?;
+
+        // The grid has a column per run, with a letter per task. `s` means succeeded.
         ensure!(grid.tasks == ["t"] && grid.columns[0].states == "s", "{grid:?}");
         let run = grid.columns[0].run.as_ref().context("no run")?;
+
+        // In millicores, the task requested 10 and the node has 2,000. The tenant has nothing running
+        // anymore.
         let cpu =
             |history: UsageHistory| history.current.and_then(|sample| sample.cpu).context("no CPU sample");
         ensure!(cpu(client.task_usage_history(&AttemptRef::new(&run.id, "t")).await?)?.requested == 10);

@@ -1,4 +1,6 @@
 //! End-to-end tests of a task's files, placement and security settings.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::time::Duration;
@@ -20,6 +22,8 @@ fn distinct_array_tasks_run_on_separate_nodes_with_their_files() {
             cluster.wait_for_node(name).await?;
         }
         let results = cluster.directory("results")?;
+
+        // Each of the two tasks writes its node's name, taken from a templated file, to `results/INDEX`.
         let spec = format!(
             "apiVersion: berth/v1\nkind: Job\nname: spread\ntasks:\n  - name: work\n    count: 2\n    distinct: node\n    \
              files:\n      conf/me.txt: |\n        ${{node.name}}\n      bin/show: {{ text: \"cat conf/me.txt\", executable: true }}\n    \
@@ -35,6 +39,7 @@ fn distinct_array_tasks_run_on_separate_nodes_with_their_files() {
         nodes.sort();
         ensure!(nodes == ["a\n", "b\n"], "{nodes:?}");
 
+        // No node's policy grants this capability. The rejection shows the setting that would.
         let privileged = spec.replace("distinct: node", "security: { capabilities: [NET_RAW] }");
         fs::write(&path, privileged)?;
         let rejected = cluster.berth(&["job", "run", &path.display().to_string()])?;

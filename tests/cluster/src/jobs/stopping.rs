@@ -1,4 +1,6 @@
 //! Stopping tasks and runs: the stop signal, `finally` and the run's timeout.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::time::Duration;
@@ -62,8 +64,12 @@ fn stopped_runs_save_their_work_and_clean_up() {
             .await?;
             check_output(&cluster.berth(&[&["run", "cancel", job], options].concat())?, exit::OK, &[])?;
         }
+
+        // The stop signal reaches the worker, which gets time to save. Then `finally` runs, unless skipped.
         check_end(cluster, "cancelled", "cancelled", "ready\nsaved\nclean cancelled\n")?;
         check_end(cluster, "skipped", "cancelled", "ready\nsaved\n")?;
+
+        // `timeout` ends `b` despite its trigger rule, and `cleanup_timeout` ends `clean`.
         check_end(cluster, "hanging", "timed_out", "clean timed_out\n")
     });
 }
@@ -96,6 +102,8 @@ fn force_kills_a_task_that_ignores_its_stop_signal() {
                 Ok(logs.join(job).exists().then_some(()))
             })
             .await?;
+
+            // A plain cancellation would wait for an hour. Either `--force` command cuts that short.
             check_output(&cluster.berth(&["run", "cancel", job])?, exit::OK, &[])?;
             check_output(&cluster.berth(&kill)?, exit::OK, &[])?;
             check_end(cluster, job, "cancelled", "ready\n")?;

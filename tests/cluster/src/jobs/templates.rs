@@ -1,4 +1,9 @@
 //! A job template with an upload, as its tenant and as a child see it.
+//!
+//! A template is a job with `for_each_tenant`. Each child tenant gets an instance of it, with the child's own
+//! parameters and secrets. The script prints only the secret's length, because logs mask its value.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs;
 
@@ -40,6 +45,8 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
         let berth = |token: &str, line: &str| secure.with_token(token, &Vec::from_iter(line.split(' ')));
         check_output(&secure.local(&["tenant", "apply", "customers"])?, exit::OK, &[])?;
         let parent = secure.token(&["customers/ci", "--role", "submitter"])?;
+
+        // The parent applies the template before it has any children.
         let jobs = secure.dir.join("jobs");
         fs::create_dir(&jobs)?;
         fs::write(jobs.join("report.yaml"), SPEC)?;
@@ -51,6 +58,7 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
         )?;
         fs::remove_dir_all(jobs)?;
 
+        // `other` is the sibling's region, which the child must not see. `bytes` is the length of its secret.
         for (tenant, region, other, bytes) in
             [("acme", "europe", "asia", 11), ("globex", "asia", "europe", 12)]
         {
@@ -60,6 +68,8 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
                 &[],
             )?;
             let child = secure.token(&[&format!("{tenant}/ann"), "--role", "admin"])?;
+
+            // The new child's instance is blocked until the child has the secret.
             let blocked = format!("tenant `{tenant}` has no secret `key`");
             check_output(&berth(&parent, "job show customers/report")?, exit::OK, &[&blocked])?;
             fs::write(secure.dir.join("key"), "x".repeat(bytes))?;
@@ -91,12 +101,15 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
                 check_output(&berth(&child, line)?, exit::AUTH, &["`customers`"])?;
             }
         }
+
+        // The parent sees the runs of both children.
         check_output(
             &berth(&parent, "run list --job customers/report")?,
             exit::OK,
             &["acme/report", "globex/report"],
         )?;
 
+        // Stopping and deleting the template does the same to its instances.
         check_output(&berth(&parent, "job stop customers/report")?, exit::OK, &[])?;
         until("the runs to end", READY_TIMEOUT, async || {
             Ok(berth(&parent, "job delete customers/report")?.status.success().then_some(()))

@@ -1,4 +1,6 @@
 //! Directories uploaded with a spec, so that a job's scripts need not be on the nodes.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -36,6 +38,9 @@ fn uploaded_scripts_reach_every_node() {
         let home = tempfile::tempdir()?;
         let jobs = home.path().join("jobs");
         fs::create_dir_all(jobs.join("bin"))?;
+
+        // The script prints `words.txt` and then overwrites it. All 20 tasks must still print the original,
+        // because each has a private copy of the upload.
         fs::write(
             jobs.join("bin/say.sh"),
             "#!/bin/sh\ncat \"$WORDS\" && echo private > words.txt && grep -q private \"$WORDS\"\n",
@@ -45,6 +50,8 @@ fn uploaded_scripts_reach_every_node() {
         fs::write(jobs.join("large"), vec![7; 3 << 20])?;
         fs::write(jobs.join("scripts.yaml"), SPEC)?;
         let file = jobs.join("scripts.yaml").display().to_string();
+
+        // The second round shows that a changed file replaces the one from the first upload.
         for words in ["first", "second"] {
             fs::write(jobs.join("words.txt"), words)?;
             let output = cluster.berth(&["job", "run", &file, "--upload", "--wait", "-o", "json"])?;

@@ -1,4 +1,7 @@
 //! Volumes, which persist data between a tenant's runs.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::fs;
 use std::time::Duration;
@@ -25,6 +28,8 @@ fn volume_persists_on_its_node_until_deleted() {
         }
         let client = cluster.client()?;
         let results = cluster.directory("results")?;
+
+        // Four jobs append to one volume. Although there are two nodes, all must run on the one that has it.
         for run in 1..=4 {
             let script = format!("echo {run} >> /data/runs && cp /data/runs {}/{run}", results.display());
             let mut spec = specs::shell(&format!("j{run}"), 1, "10m", &script)?;
@@ -37,6 +42,7 @@ fn volume_persists_on_its_node_until_deleted() {
         }
         ensure!(fs::read_to_string(results.join("4"))? == "1\n2\n3\n4\n");
 
+        // Exactly one node has a directory for the volume, until the volume is deleted.
         let listed = cluster.berth(&["volume", "list"])?;
         ensure!(String::from_utf8_lossy(&listed.stdout).contains("default/orders"), "{listed:?}");
         let files = || {

@@ -1,5 +1,14 @@
 //! Tests that when one tenant fills the small disk of a node with default settings, another tenant is
 //! unaffected.
+//!
+//! A tenant's quota is 64 MiB here, and is enforced only when the disk runs low. The agent then kills the
+//! tenant's tasks and deletes their leftover files, but never a volume. It also deletes its *reserve* of
+//! preallocated space (`reserve`) or inodes (`reserve-inodes`), so that other tenants can keep working.
+//!
+//! `with_volume(spec, read_only)` mounts the tenant's volume at `/data`.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,6 +44,7 @@ impl Drop for Disk {
 #[test]
 fn full_volume_is_kept_and_blocks_node_only_for_its_tenant() {
     with_small_node(async |cluster, disk| {
+        // The tenant fills the disk through its volume. Its next writer must wait, while others can work.
         let writes = start(cluster, with_volume(job(GREEDY, "echo precious > /data/word")?, false)).await?;
         check_result(cluster, &writes, EndReason::Succeeded).await?;
         let fills = fill(cluster, disk, "/data").await?;
@@ -45,6 +55,7 @@ fn full_volume_is_kept_and_blocks_node_only_for_its_tenant() {
         wait_for_output(cluster, &waits, "over its disk quota of 64Mi; `berth volume delete greedy/data`")
             .await?;
 
+        // After a restart of the agent, the data is intact and can still be mounted read-only.
         cluster.kill_agent(0)?;
         cluster.start_agent(0)?;
         check_other_tenant_works(cluster).await?;
@@ -53,6 +64,7 @@ fn full_volume_is_kept_and_blocks_node_only_for_its_tenant() {
         let node = format!("{:?}", cluster.client()?.node("a").await?);
         ensure!(!node.contains(GREEDY), "the node view leaks the tenant's name: {node}");
 
+        // Deleting the volume lets the waiting run start with an empty one, and the reserve returns.
         ensure!(cluster.berth(&["volume", "delete", "greedy/data"])?.status.success());
         check_result(cluster, &waits, EndReason::Succeeded).await?;
         until("the reserve", TIMEOUT, async || Ok(disk.join("reserve").exists().then_some(()))).await
@@ -64,6 +76,8 @@ fn volume_that_takes_all_inodes_blocks_node_only_for_its_tenant() {
     with_small_node(async |cluster, disk| {
         let reserve = disk.join("reserve-inodes");
         until("the reserve", TIMEOUT, async || Ok(reserve.exists().then_some(()))).await?;
+
+        // The disk has only 4,096 inodes.
         let script = "cd /data; seq 5000 | xargs touch 2> /dev/null; sleep 600";
         let fills = start(cluster, with_volume(job(GREEDY, script)?, false)).await?;
         check_result(cluster, &fills, EndReason::DiskExceeded).await?;
@@ -74,6 +88,8 @@ fn volume_that_takes_all_inodes_blocks_node_only_for_its_tenant() {
 #[test]
 fn non_volume_files_are_reclaimed_automatically() {
     with_small_node(async |cluster, disk| {
+        // The tenant fills the disk through its run directory and then its working directory, and finally
+        // takes 3,700 of the 4,096 inodes. Each time, only its own files are deleted.
         let innocent = check_other_tenant_works(cluster).await?;
         let large = fill(cluster, disk, "${run.dir}").await?;
         check_tenant_recovers(cluster, disk, &large).await?;
@@ -107,6 +123,8 @@ fn quota_applies_only_when_disk_is_low_and_hint_names_right_directory() {
         // After a large change such as this 80 MiB write, the agent rescans the disk within a second.
         check_result(cluster, &start(cluster, writes("sleep 4")?).await?, EndReason::Succeeded).await?;
 
+        // The 80 MiB were over the quota, but tolerated. Another 26 MiB make the disk run low. The hint must
+        // name the orphan, which is most of the usage, and not the volume with the real data.
         let fills = start(cluster, writes("head -c 26M /dev/zero > /data/more; sleep 600")?).await?;
         check_result(cluster, &fills, EndReason::DiskExceeded).await?;
         let log = cluster.agents[0].daemon.as_ref().context("the agent is not running")?.log()?;
@@ -119,11 +137,13 @@ fn quota_applies_only_when_disk_is_low_and_hint_names_right_directory() {
     });
 }
 
+/// Runs a test with one node, whose data directory is a disk of 128 MiB and 4,096 inodes.
 fn with_small_node(test: impl AsyncFnOnce(&mut Cluster, &Path) -> Result<()>) {
     if !require_root() {
         return;
     }
     with_cluster(1, async |cluster| {
+        // This is the path that the harness will choose for the first agent's data.
         let disk = Disk(cluster.path().join("agent-a-0"));
         fs::create_dir(&disk.0)?;
         mount(
@@ -189,6 +209,7 @@ fn find_entry(dir: &Path, part: &str) -> Result<Option<String>> {
     Ok(names.find(|name| name.contains(part)))
 }
 
+/// Checks that the tenant `default` can write to its volume and run directory. Returns the run's ID.
 async fn check_other_tenant_works(cluster: &Cluster) -> Result<String> {
     let script = "head -c 500000 /dev/zero | tee /data/file > ${run.dir}/file";
     let run = start(cluster, with_volume(job("default", script)?, false)).await?;

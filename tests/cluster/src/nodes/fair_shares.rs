@@ -1,4 +1,10 @@
 //! Guarantees, borrowing and preemption on real nodes, as shown by the CLI.
+//!
+//! `lab` and `shop` are each guaranteed one of the node's two CPUs, which is two tasks of 500m. A tenant may
+//! borrow idle capacity beyond that, but those tasks are preempted when the owner needs it.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::fs;
 use std::time::Duration;
@@ -37,6 +43,9 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
         cluster.add_agent("n1", "2")?;
         cluster.wait_for_node("n1").await?;
         apply_tenants(cluster, TENANTS, exit::OK, &["shop: added"])?;
+
+        // A task adds a line to its tenant's file when it starts, and runs until `end` exists. On SIGTERM, it
+        // adds a line to `signaled`, and stays in its grace period of 120 s until `saved` exists.
         let job = |tenant: &str, count| {
             let wait = "wait_for() { until [ -e $1 ]; do sleep 0.1; done; }";
             let work = format!(
@@ -48,9 +57,12 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
             anyhow::Ok(spec)
         };
         let lines = |file| fs::read_to_string(dir.join(file)).unwrap_or_default().lines().count();
+
+        // `lab` takes the whole node.
         let lab = client.submit(specs::submit(job("lab", 4)?).start()).await?.run.context("no run")?;
         until("lab to borrow resources", MINUTE, async || Ok((lines("lab") == 4).then_some(()))).await?;
 
+        // A plan for `shop` predicts the preemption without causing it.
         let file = dir.join("shop.yaml");
         fs::write(&file, berth_spec::to_yaml(&job("shop", 3)?))?;
         check_command(
@@ -60,11 +72,15 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
             &["WOULD START", "work[3]", "reclaim", "would wait"],
         )?;
         ensure!(client.why(&lab, None).await?.preempted == 0);
+
+        // `shop` asks for three tasks, but only its two guaranteed ones preempt. The leader dies meanwhile.
         let shop = client.submit(specs::submit(job("shop", 3)?).start()).await?.run.context("no run")?;
         until("two signals", MINUTE, async || Ok((lines("signaled") == 2).then_some(()))).await?;
         cluster.kill_server(cluster.leader().await?)?;
         check_command(cluster, "why shop/job/work", exit::OK, &["preemption in progress", "lab: cpu 2"])?;
         ensure!(lines("shop") == 0);
+
+        // The victims exit, and the new leader gives their capacity to `shop`.
         fs::write(dir.join("saved"), "")?;
         until("shop to get its guarantee", MINUTE, async || Ok((lines("shop") == 2).then_some(()))).await?;
         check_command(
@@ -80,6 +96,7 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
         check_command(cluster, "queue", exit::OK, &["lab/job", "shop/job"])?;
         check_command(cluster, "tenant list", exit::OK, &["\n  shop", "0.5", "cpu 1"])?;
 
+        // Everything finishes. `lab` has had 4 starts and 2 restarts, `shop` 3 starts, and 2 tasks a signal.
         fs::write(dir.join("end"), "")?;
         ensure!(client.wait(&lab).await?.succeeded() && client.wait(&shop).await?.succeeded());
         ensure!(["lab", "shop", "signaled"].map(lines) == [6, 3, 2]);
@@ -94,6 +111,7 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
 #[test]
 fn c15_invalid_amount_is_rejected_with_location_and_changes_nothing() {
     with_cluster(1, async |cluster| {
+        // Each case is an invalid second tenant, and the place that the error must name.
         for (second, location) in [
             ("b, limit: { cpu: 1000000000001 }", "tenants[1].limit.cpu"),
             ("b, limit: { cpu: -1 }", "tenants.yaml:3:"),
@@ -109,6 +127,8 @@ fn c15_invalid_amount_is_rejected_with_location_and_changes_nothing() {
                 &[location],
             )?;
         }
+
+        // Only `default` exists: the valid first tenant, `a`, was never created.
         ensure!(cluster.client()?.tenants().collect().await?.len() == 1);
         Ok(())
     });

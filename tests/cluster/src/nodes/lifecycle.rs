@@ -1,4 +1,7 @@
 //! Nodes joining and leaving the cluster.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::time::Duration;
 
@@ -19,6 +22,8 @@ fn new_node_takes_backlog_and_removed_name_can_be_reused() {
             cluster.wait_for_node(name).await?;
         }
         let client = cluster.client()?;
+
+        // Each node fits two tasks, so 500 tasks of a second each keep all nodes busy throughout the test.
         let backlog = specs::shell("backlog", 500, "100m", "sleep 1")?;
         let run = client.submit(specs::submit(backlog).start()).await?.run.context("no run was started")?;
         until("two busy nodes", MINUTE, async || {
@@ -29,6 +34,7 @@ fn new_node_takes_backlog_and_removed_name_can_be_reused() {
         let c = cluster.add_agent("c", "200m")?;
         until("work for node c", MINUTE, async || is_busy(&client, "c").await.map(some)).await?;
 
+        // With a deadline of zero, the drain stops the tasks at once. Only the drained node can be removed.
         client.drain("c", Some(Duration::ZERO)).await?;
         ensure!(
             cluster.berth(&["node", "remove", "a"])?.status.code() == Some(exit::CONFLICT),

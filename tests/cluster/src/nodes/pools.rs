@@ -1,4 +1,10 @@
 //! Pool autoscaling, with the provider that runs agents as local processes.
+//!
+//! A pool is a group of nodes. The leader calls a *provider* program to add and remove its machines, the
+//! *instances*. Here, each instance has a directory in `machines`.
+//!
+//! `with_cluster(n, ..)` starts `n` servers. `specs::shell` builds a job from its name, number of tasks, CPU
+//! per task and script.
 
 use std::fs;
 use std::io::Write as _;
@@ -28,6 +34,8 @@ fn pool_scales_with_queue_despite_leader_and_instance_failures() {
         )?;
         write_providers(cluster, &dir)?;
         let lines = |file| anyhow::Ok(fs::read_to_string(dir.join(file))?.lines().count());
+
+        // Four tasks of 500m need two instances of one CPU. Each task adds a line to `starts`.
         let work =
             format!("cd {}; umask 0; echo >> starts; until [ -e end ]; do sleep 0.1; done", dir.display());
         let spec = specs::shell("work", 4, "500m", &work)?;
@@ -56,6 +64,7 @@ fn pool_scales_with_queue_despite_leader_and_instance_failures() {
         fs::write(dir.join("end"), "")?;
         ensure!(client.wait(&run).await?.succeeded());
 
+        // The idle pool shrinks to zero. It has had two original instances and one replacement.
         until("all three instances to be off", MINUTE, async || {
             let states: Vec<_> =
                 client.pool("burst").await?.instances.iter().map(|instance| instance.state()).collect();

@@ -1,4 +1,6 @@
 //! Nodes that shut down, drain or leave while they have work.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs;
 
@@ -43,6 +45,8 @@ fn shutdown_hands_tasks_back_and_rebooted_node_finishes_their_run() {
         let mut node = server.node("n1").await?;
         start_pipeline(&server).await?;
 
+        // SIGUSR1 tells the agent that its host is shutting down. It must report `a` as preempted despite the
+        // exit code 0. Otherwise `a` would not run again, and `b` would not find `done`.
         signal(node.daemon.pid(), Signal::SIGUSR1)?;
         ensure!(node.daemon.wait_for_exit(TIMEOUT).await?.success());
         check_output(
@@ -64,9 +68,11 @@ fn drain_waits_for_runs_with_files_on_the_node_until_its_deadline() {
         let _node = server.node("n1").await?;
         start_pipeline(&server).await?;
 
+        // The deadline stops `a`, but the run cannot move, because its directory is on this node.
         let drained = server.local(&["node", "drain", "n1", "--deadline", "0s", "--wait"])?;
         check_output(&drained, exit::OK, &["drained, no tasks, files of 1 run", "until it is undrained"])?;
 
+        // Without a deadline, a draining node accepts the tasks of such a run, and waits for it to finish.
         check_output(&server.local(&["node", "drain", "n1", "--wait"])?, exit::OK, &["drained, no tasks\n"])?;
         check_output(&server.local(&["node", "remove", "n1"])?, exit::OK, &[])?;
         check_output(&server.local(&["run", "wait", "pipeline"])?, exit::OK, &[])
@@ -81,6 +87,8 @@ fn node_leaves_with_its_certificate_and_reimaged_host_takes_its_name() {
         let data_dir = node.data_dir.clone();
         start_pipeline(&server).await?;
 
+        // The node removes itself, with only the certificate in its data directory. The run loses its files
+        // and fails. Leaving again is harmless.
         let mut leave = server.command(&server.port);
         leave
             .env_remove("BERTH_SERVER")
@@ -91,6 +99,8 @@ fn node_leaves_with_its_certificate_and_reimaged_host_takes_its_name() {
         check_output(&server.local(&["run", "wait", "pipeline"])?, exit::RUN_FAILED, &[])?;
         check_output(&leave.output()?, exit::OK, &["vm: already removed"])?;
 
+        // A host with a new data directory joins under the same name, and inherits neither attribute nor
+        // drain.
         drop(node);
         fs::rename(&data_dir, data_dir.with_extension("old"))?;
         let _node = server.joined_node("vm", &[]).await?;

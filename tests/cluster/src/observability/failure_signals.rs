@@ -1,4 +1,7 @@
 //! Failures as they appear in a server's log and metrics.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,6 +32,7 @@ fn failed_run_and_lost_node_are_logged_and_counted_once() {
         ];
         wait_for_values(metrics, &counted).await?;
 
+        // A restarted server replays its Raft log, but must neither count nor log the old failures again.
         cluster.stop_server(0).await?;
         cluster.start_server(0)?;
         cluster.start_agent(0)?;
@@ -68,6 +72,8 @@ fn parse(page: &str) -> Result<BTreeMap<&str, f64>> {
     ensure!(histograms.clone().count() >= 2, "{page}");
     for name in histograms {
         let start = format!("{name}_bucket{{le=\"");
+
+        // The upper bound and the count of the previous bucket.
         let mut last = (0.0, 0.0);
         for (bound, count) in page.lines().filter_map(|line| line.strip_prefix(&start)?.split_once("\"} ")) {
             let bucket: (f64, f64) = (bound.parse()?, count.parse()?);

@@ -1,4 +1,6 @@
 //! Alerts, the dashboard, `operator doctor` and debug bundles.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::collections::BTreeSet;
 use std::{env, fs};
@@ -69,6 +71,8 @@ fn alerts_dashboard_and_runbooks_use_only_exported_metrics() {
                 }
             }
         }
+
+        // Guards against a scan that passes because it finds nothing.
         ensure!(checked > 50, "only {checked} names were found");
         Ok(())
     });
@@ -98,6 +102,7 @@ fn metrics_reference_is_up_to_date() {
     });
 }
 
+/// Returns a Markdown row per metric. `# HELP` and `# TYPE` lines omit the suffix that the samples have.
 fn metric_rows(shown: &str) -> BTreeSet<String> {
     let described = |prefix| shown.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '));
     let rows = described("# HELP ").zip(described("# TYPE ")).map(|((name, help), (_, kind))| {
@@ -117,6 +122,8 @@ fn doctor_reports_each_stage_of_cluster_failure() {
         let leader = cluster.leader().await?;
         wait_for_findings(cluster, leader, &["no schedulable nodes", "servers 1, 2, 3: anyone", "3 of 3"])
             .await?;
+
+        // Lose a follower, then the quorum, then the last server. A server's ID is its index plus one.
         let first = (leader + 1) % 3;
         cluster.kill_server(first)?;
         wait_for_findings(cluster, leader, &[&format!("`berth operator remove {}`", first + 1), "2 of 3"])
@@ -155,6 +162,8 @@ fn debug_bundle_contains_no_user_supplied_values() {
             &["note: the cluster has only one server", "no problems"],
         )?;
 
+        // Put the canary into a secret, a spec, a parameter, a task's output and a note. The notification
+        // fails, because the channel `ops` does not exist.
         fs::write(secure.dir.join("secret"), "hunter2-secret")?;
         fs::write(secure.dir.join("leaky.yaml"), LEAKY)?;
         check_output(&berth("secret set db --file secret")?, exit::OK, &[])?;
@@ -170,11 +179,14 @@ fn debug_bundle_contains_no_user_supplied_values() {
         })
         .await?;
 
+        // The second call refuses to overwrite the file.
         check_output(&berth("operator debug bundle.json")?, exit::OK, &[])?;
         check_output(&berth("operator debug bundle.json")?, exit::ERROR, &["does not exist yet"])?;
         let text = fs::read_to_string(secure.dir.join("bundle.json"))?;
         ensure!(!text.contains(CANARY) && !text.contains(&token[..20]), "{text}");
         ensure!(text.contains("berth_scheduler_failed_notifications 1"), "{text}");
+
+        // The bundle must still describe the objects whose values it omits.
         let bundle: Value = serde_json::from_str(&text)?;
         for path in [
             "/runs/0/reason/kind",
@@ -185,6 +197,7 @@ fn debug_bundle_contains_no_user_supplied_values() {
             ensure!(bundle.pointer(path).is_some(), "no {path} in {text}");
         }
 
+        // A tenant's admin cannot create a bundle.
         let tenant = secure.token(&["default/eve", "--role", "admin"])?;
         check_output(&secure.with_token(&tenant, &["operator", "debug", "-"])?, exit::AUTH, &[])
     });

@@ -1,4 +1,7 @@
 //! Log shipping and search, including after nodes and servers fail.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::fs;
 use std::path::Path;
@@ -32,11 +35,13 @@ async fn wait_for_hits(lines: usize, search: impl Fn() -> Result<Output>) -> Res
     .await
 }
 
+/// Searches through only the server with the index `at`.
 fn search_at(cluster: &Cluster, at: usize, query: &str) -> Result<Output> {
     let server = cluster.servers[at].clients.to_string();
     cluster.berth(&["search", query, "--limit", "5000", "--server", &server, "-o", "json"])
 }
 
+/// Starts a job with `count` tasks that run the shell command `line`, without waiting for it.
 fn start(cluster: &Cluster, job: &str, count: u32, line: &str) -> Result<()> {
     let file = cluster.path().join(format!("{job}.yaml"));
     fs::write(&file, berth_spec::to_yaml(&specs::shell(job, count, "100m", line)?))?;
@@ -53,10 +58,13 @@ fn logs_outlive_their_node_and_replicate_despite_kills() {
         let agent = cluster.add_agent("a", "2")?;
         cluster.wait_for_node("a").await?;
         start(cluster, "done", 1, "echo early; printf 'no end of line' >&2")?;
+
+        // `busy` prints 120 batches of 10 rows over about 12 s, and one last line: 1,201 lines in all.
         let count =
             "for n in $(seq 0 119); do seq -f 'row %g' $((n * 10 + 1)) $((n * 10 + 10)); sleep 0.1; done";
         start(cluster, "busy", 1, &format!("{count}; echo 'FATAL last words'; sleep 600"))?;
 
+        // While it prints, kill the leader and restart the agent. Then lose the node for good.
         let first = cluster.leader().await?;
         wait_for_hits(1, || search_at(cluster, first, "\"row 10\"")).await?;
         cluster.kill_server(first)?;
@@ -68,12 +76,15 @@ fn logs_outlive_their_node_and_replicate_despite_kills() {
         cluster.kill_agent(agent)?;
         attempts::kill_all(&cluster.agents[agent].data_dir);
 
+        // Every server, including the one that was down, must have each line exactly once.
         cluster.start_server(first)?;
         for at in 0..3 {
             wait_for_hits(1201, || search_at(cluster, at, "job:busy kind:log")).await?;
             wait_for_hits(2, || search_at(cluster, at, "job:done kind:log")).await?;
             wait_for_hits(2, || search_at(cluster, at, "job:done kind:event")).await?;
         }
+
+        // `berth logs` falls back to the servers' copy. It warns only about the task that never finished.
         cluster.kill_server(second)?;
         let read = cluster.berth(&["logs", "busy"])?;
         check_output(&read, exit::OK, &["output may be missing"])?;
@@ -96,6 +107,9 @@ fn short_tasks_share_chunks_and_errors_are_grouped() {
     with_cluster(1, async |cluster| {
         cluster.add_agent("a", "4")?;
         cluster.wait_for_node("a").await?;
+
+        // Two jobs of 150 tasks print one error each. The 300 lines differ only in a number, and form one
+        // group.
         for job in ["etl-a", "etl-b"] {
             start(cluster, job, 150, "seq 200; echo \"ERROR connection reset in part $BERTH_TASK_INDEX\"")?;
         }
@@ -116,10 +130,13 @@ fn short_tasks_share_chunks_and_errors_are_grouped() {
             exit::OK,
             &["reset in part 149"],
         )?;
+
+        // Logs are stored in chunks. Short tasks must share them instead of taking one each.
         let catalog = catalog(&cluster.servers[0].data_dir)?;
         let chunks: usize = catalog.segments().map(|segment| catalog.chunks_of(segment, 0).len()).sum();
         ensure!(chunks < 100, "300 tasks produced {chunks} chunks");
 
+        // The index's metadata gets a `payload` with its first commit. Indexing must not change the results.
         let meta = catalog.dir().join(berth_logstore::index::DIR).join("meta.json");
         until("the index", Duration::from_secs(90), async || {
             Ok(fs::read_to_string(&meta)?.contains("payload").then_some(()))
@@ -133,6 +150,9 @@ fn short_tasks_share_chunks_and_errors_are_grouped() {
         let run = json(&cluster.berth(&["run", "show", "long", "-o", "json"])?)?;
         let name = format!("attempts/{}.work.0.1/log", &run["id"].as_str().context("an id")?[..10]);
         let log = cluster.agents[0].data_dir.join(name);
+
+        // The `.idx` file holds an offset and a time. Offset 6 is just after "first\n", which must then come
+        // from the server. The capitals show that the rest comes from the node.
         fs::write(log.join("stdout.0"), "SECOND\n")?;
         fs::write(log.join("stdout.0.idx"), [6u64, 0].map(u64::to_le_bytes).as_flattened())?;
         check_output(&cluster.berth(&["logs", "long"])?, exit::OK, &["first\nSECOND\n"])?;
@@ -202,6 +222,9 @@ fn search_hides_secrets_and_other_tenants_and_limits_audit_to_admins() {
         )?;
 
         wait_for_hits(1, || operator("\"add job\" job:login")).await?;
+
+        // The numbers are how many log lines and audit events the token may find. The task's two lines count
+        // as three, because the second was shipped in two parts. No `OR` may widen a token's view.
         for (tenant, role, output, audit_events) in
             [("acme", "viewer", 3, 0), ("acme", "admin", 3, 1), ("other", "admin", 0, 0)]
         {
@@ -216,6 +239,7 @@ fn search_hides_secrets_and_other_tenants_and_limits_audit_to_admins() {
             }
         }
 
+        // A restore includes the task logs only with `--logs`, and then byte for byte.
         run_ok("operator snapshot save backup --logs saved")?;
         let restore = "operator snapshot restore backup --trial --keys server/keys --data-dir";
         run_ok(&format!("{restore} without"))?;

@@ -146,6 +146,8 @@ fn run_id_selects_each_decision_from_text_logs() {
         until("all events of the run", READY_TIMEOUT, async || {
             let [server, agent] = logs(cluster)?;
             ensure_in_order(&server, &run, SERVER_DECISIONS)?;
+            ensure_in_order(&server, &run, &["logical_date=", r#"result="failed" exit_code=1"#])?;
+            ensure_in_order(&server, &run, &[&format!("run={run} reason=\"failed\"")])?;
             ensure_in_order(&agent, &run, &both_attempts)?;
             Ok(Some(()))
         })

@@ -1,4 +1,10 @@
 //! Access control for local users, token holders and agents.
+//!
+//! `secure.local` runs the CLI as an operator over the Unix socket, and `secure.with_token` runs it over TCP.
+//! A token named `acme/eve` is restricted to the tenant `acme`.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
+//! `specs::shell` builds a job from its name, number of tasks, CPU per task and script.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -37,6 +43,8 @@ fn rejects_unauthenticated_requests() {
                 exit::AUTH,
                 &["E804", "invalid token"],
             )?;
+
+            // The socket does not admit other local users either.
             if require_root() {
                 let program = secure.dir.join("berth");
                 if !program.exists() {
@@ -67,6 +75,7 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
         let spec = JobSpec { tenant: "acme".into(), ..specs::shell("hello", 1, "100m", "true")? };
         fs::write(secure.dir.join("job.yaml"), berth_spec::to_yaml(&spec))?;
 
+        // A viewer can read, and a submitter can also apply jobs.
         check_output(&secure.with_token(&viewer, &["run", "list"])?, exit::OK, &[])?;
         check_output(
             &secure.with_token(&viewer, &["job", "apply", "job.yaml"])?,
@@ -80,6 +89,8 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
             exit::AUTH,
             &["restricted to one tenant"],
         )?;
+
+        // An admin can create a child tenant, `acme--lab`, but cannot change the limits of its own.
         for (token, tenant, exit, expected) in [
             (&submitter, "acme--lab", exit::AUTH, "admin"),
             (&admin, "acme", exit::AUTH, "its own tenant"),
@@ -95,6 +106,7 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
         )?;
         check_output(&secure.with_token(&submitter, &["token", "list"])?, exit::AUTH, &["admin"])?;
 
+        // An admin can create tokens, but not for the whole cluster, another tenant or a higher role.
         let delegated = secure.with_token(&admin, &["token", "create", "acme/bob", "--role", "viewer"])?;
         check_output(&delegated, exit::OK, &[])?;
         for (name, role) in [("bob", "viewer"), ("default/bob", "viewer"), ("acme/bob2", "operator")] {
@@ -113,6 +125,8 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
                 "the server stores a token in plaintext"
             );
         }
+
+        // A revocation is effective at once. Only admins read the audit log, and only their tenant's.
         check_output(&secure.with_token(&admin, &["token", "revoke", "acme/eve"])?, exit::OK, &[])?;
         let audit = secure.with_token(&admin, &["audit"])?;
         check_output(
@@ -128,6 +142,7 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
         check_output(&secure.with_token(&submitter, &["audit"])?, exit::AUTH, &["admin"])?;
         check_output(&secure.with_token(&viewer, &["run", "list"])?, exit::AUTH, &["invalid token"])?;
 
+        // `berth login` saves the address and the token. The token is never sent to a different address.
         let mut login = secure.command(&secure.port);
         let mut login = login.arg("login").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         std::io::Write::write_all(
@@ -167,6 +182,7 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         let user = if uid.is_root() { "root".to_owned() } else { format!("user {uid}") };
         check_output(&secure.local(&["secret", "list"])?, exit::OK, &["db/password", &user])?;
 
+        // The task gets the secret in a variable and in a file, and `berth logs` masks it.
         let mut node = secure.node("a").await?;
         let run = secure.local(&["job", "run", "login.yaml"])?;
         let run = String::from_utf8(run.stdout)?.trim().to_owned();
@@ -216,6 +232,9 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         until("the log stream to end", READY_TIMEOUT, async || Ok(follower.try_wait()?)).await?;
         check_output(&secure.local(&["run", "cancel", &latest_run(&secure, "stays")?])?, exit::OK, &[])?;
         check_output(&secure.local(&["run", "wait", "stays"])?, exit::RUN_FAILED, &["cancelled"])?;
+
+        // The tasks have printed the secret, so their raw logs are deleted first. No other file may contain
+        // it.
         node.stop().await?;
         let written = node.data_dir.join("attempts");
         for entry in fs::read_dir(&written)? {
@@ -265,7 +284,9 @@ tasks:
         check_output(&shown, exit::OK, &["postcondition_failed"])?;
         ensure!(!String::from_utf8_lossy(&shown.stdout).contains(VALUE), "a viewer can read the secret");
         ensure!(!contains_text(&secure.dir.join("server"), VALUE)?, "the secret is on the server's disk");
-        // In the file, the secret spans a multiple of any likely buffer size.
+
+        // Large lists and file outputs are checked too. In the file, the secret starts 3 bytes before 1 MiB,
+        // so it spans a multiple of any likely buffer size.
         for large in ["(seq -f k=%g 50000; echo k=$P)", r#"truncate -s 1048573 f; echo $P >> f; echo "k<f""#]
         {
             fs::write(secure.dir.join("leak.yaml"), spec.replace("echo tok=$P", large))?;

@@ -1,4 +1,7 @@
 //! Revocation and key rotation with a real agent.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
+//! `specs::shell` builds a job from its name, number of tasks, CPU per task and script.
 
 use std::fs;
 
@@ -24,10 +27,14 @@ fn agent_follows_a_ca_rotation_without_a_restart() {
         let _node = secure.joined_node("a", &["--pool", "default", "--attributes", "zone=dmz"]).await?;
         check_output(&secure.local(&["node", "show", "a"])?, exit::OK, &["zone=dmz"])?;
         check_output(&secure.local(&["operator", "keys", "rotate-ca"])?, exit::OK, &[])?;
+
+        // The old CA cannot be retired until the node has a certificate from the new one.
         until("the node's new certificate", READY_TIMEOUT, async || {
             Ok(secure.local(&["operator", "keys", "retire-ca"])?.status.success().then_some(()))
         })
         .await?;
+
+        // After both rotations, the node still runs jobs and the old token still works.
         check_output(&secure.local(&["operator", "keys", "rotate-secrets-key"])?, exit::OK, &[])?;
         run_job(&secure)?;
         check_output(&secure.with_token(&token, &["run", "list"])?, exit::OK, &["hello"])

@@ -2,6 +2,8 @@
 //!
 //! Everything that a tenant stores contains `secret-of-TENANT-KIND`. The names of objects do not, because they remain
 //! in the audit log.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::path::Path;
@@ -17,6 +19,7 @@ use crate::harness::waiting::{TIMEOUT, eventually, until};
 use crate::harness::{attempts, exit, markers};
 
 const NODES: [&str; 2] = ["a", "b"];
+/// The kinds of marker in the replicated state. The next two lists are those in servers' and nodes' files.
 const IN_STATE: [&str; 6] = ["spec", "param", "output", "event", "semaphore", "service"];
 const ON_SERVERS: [&str; 3] = ["log", "upload", "blob"];
 const ON_NODES: [&str; 6] = ["spec", "log", "upload", "volume", "run", "work"];
@@ -68,6 +71,7 @@ fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
         start_nodes(cluster).await?;
         let report = populate(cluster, "acme")?;
 
+        // A plain deletion and an unconfirmed erasure are both refused, and remove nothing.
         check_output(&cluster.berth(&["tenant", "delete", "acme"])?, exit::CONFLICT, &[])?;
         check_output(
             &cluster.berth(&["tenant", "erase", "acme"])?,
@@ -77,6 +81,7 @@ fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
         check_present(cluster, "acme").await?;
         check_output(&cluster.berth(&["logs", &report])?, exit::OK, &[&marker("acme")])?;
 
+        // Record the running processes now, while they all belong to `acme`.
         let mut tasks = Vec::new();
         for agent in &cluster.agents {
             tasks.extend(attempts::running(&agent.data_dir)?.into_values().map(|record| record.task));
@@ -96,6 +101,8 @@ fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
         check_present(cluster, "globex").await?;
         berth(cluster, "job run globex/report --wait")?;
 
+        // The name stays reserved until it is released. A new tenant of that name then sees none of the old
+        // data.
         check_output(&cluster.berth(&["tenant", "apply", "acme"])?, exit::CONFLICT, &["reserved"])?;
         check_output(&cluster.berth(&["tenant", "release", "acme"])?, exit::USAGE, &["Not confirmed"])?;
         check_output(

@@ -1,4 +1,10 @@
 //! Joining a multi-host cluster, enabling TLS, and replacing servers.
+//!
+//! `hosts.server(n, token)` starts server `n` on simulated host `n`, at `10.99.0.n`. In the other calls of
+//! `hosts`, the leading number is the server to ask.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use anyhow::{Context as _, ensure};
 use berth_client::{Client, Config};
@@ -16,6 +22,9 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
         let client = cluster.client()?;
+
+        // The task appends a line whenever it starts, so one line at the end proves that it was never
+        // restarted.
         let starts = cluster.directory("work")?.join("starts");
         let spec = specs::shell("long", 1, "100m", &format!("echo x >> {}; sleep 3600", starts.display()))?;
         let run = client.submit(specs::submit(spec).start()).await?.run.context("a run")?;
@@ -31,6 +40,8 @@ fn enables_tls_on_running_cluster_without_losing_work() {
                 .then_some(()))
         })
         .await?;
+
+        // Authentication cannot be required until the agent has rejoined with a certificate.
         check_output(
             &cluster.berth(&["operator", "require-auth"])?,
             exit::CONFLICT,
@@ -47,6 +58,8 @@ fn enables_tls_on_running_cluster_without_losing_work() {
             Ok((cluster.berth(&["run", "list"])?.status.code() == Some(exit::AUTH)).then_some(()))
         })
         .await?;
+
+        // TCP now needs a token, so the remaining checks use a server's Unix socket.
         let socket = format!("unix:{}", cluster.servers[2].data_dir.with_extension("sock").display());
         let local = Client::connect(Config::new([&socket]))?;
         until("a leader", READY_TIMEOUT, async || Ok(Some(local.members().await?))).await?;
@@ -91,6 +104,9 @@ fn servers_and_agents_join_over_tls_and_a_lost_server_is_replaced() {
             let run = runs["runs"][0]["id"].as_str().context("a run")?.to_owned();
             check_output(&hosts.run_local(host, &["logs", &run])?, exit::OK, &["hello"])?;
         }
+
+        // A token is `SECRET.FINGERPRINT`. A remote client needs the right fingerprint to trust the cluster's
+        // CA.
         let token = hosts.run_local(2, &["token", "create", "ann", "--role", "viewer"])?;
         let token = String::from_utf8(token.stdout)?.trim().to_owned();
         check_output(&hosts.run_remote("10.99.0.3:7070", &token, &["run", "list"])?, exit::OK, &["hello"])?;
@@ -106,6 +122,7 @@ fn servers_and_agents_join_over_tls_and_a_lost_server_is_replaced() {
         check_output(&rejected, exit::UNAVAILABLE, &["not issued by the token's cluster CA"])?;
         check_output(&hosts.run_remote("10.99.0.3:7070", "", &["run", "list"])?, exit::AUTH, &["no token"])?;
 
+        // Lose the founding server together with its disk, and replace it with a fourth.
         first.kill()?;
         std::fs::remove_dir_all(cluster.path().join("s1"))?;
         until("the removal", READY_TIMEOUT, async || {

@@ -1,4 +1,10 @@
 //! One tenant attacks the cluster in every way that it can, while an unrelated tenant and a sibling work.
+//!
+//! The test asserts that their requests and runs all succeed, and that the server and the agent survive with
+//! less than 1 GiB of memory each. Latencies are only printed.
+//!
+//! `with_only_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
+//! `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
 
 mod attacks;
 mod siblings;
@@ -47,9 +53,12 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
         let monitor = Client::connect(
             Config::new([&secure.port]).token(secure.token(&["monitor", "--role", "viewer"])?),
         )?;
+
+        // Measure the latency without attacks, for comparison.
         let idle = Box::pin(work(&good, "good", &monitor, Duration::from_secs(2))).await;
         let idle = idle.context("before the attacks")?;
 
+        // Try each attack once, and then repeat all of them while the other tenants work.
         attacker_runtime.spawn(attacker.clone().check_attacks()).await??;
         let mut attacks = JoinSet::new();
         for attack in Attack::ALL {

@@ -1,4 +1,7 @@
 //! Reads the events of the test application, `app.c`.
+//!
+//! Each instance of the application appends lines of the form `KIND INDEX VERSION NODE RUN` to a shared file,
+//! with kinds such as `start` and `stop`. Tests thus learn what really ran without asking Berth.
 
 use std::fs;
 use std::path::Path;

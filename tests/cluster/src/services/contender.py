@@ -9,6 +9,7 @@ import time
 
 DIR = os.environ["DIR"]
 TTL_S = 2
+# As in Consul, a session lasts for twice its TTL after a renewal.
 LIFETIME_NS = 2 * TTL_S * 10**9
 # All contenders act at multiples of this interval, so that their calls overlap.
 INTERVAL_S = 0.1
@@ -60,6 +61,7 @@ def write(action, session):
     return applied
 
 
+# Watches the lock with blocking reads, without renewing, until the session has lost it.
 def let_expire(session):
     entry = read()
     while entry.get("Session") == session:
@@ -68,9 +70,12 @@ def let_expire(session):
         open(DIR + "/expired", "w").close()
 
 
+# Makes random calls until the test stops or a write's outcome is unknown, and then destroys the session.
+# `renewed` is when the request that created or last renewed the session was sent.
 def use_session(session, renewed):
     holds = False
     while not os.path.exists(DIR + "/stop"):
+        # Any call is possible, but reads and the call that would move the lock are more likely.
         action = random.choice(["read", "renew", "acquire", "release"] + 3 * ["read", "release" if holds else "acquire"])
         if action == "read":
             read()
@@ -87,6 +92,7 @@ def use_session(session, renewed):
             let_expire(session)
         else:
             holds = applied and action == "acquire"
+    # The earliest time at which the session can end: by the request below, or by expiring before it.
     may_end = min(time.monotonic_ns(), renewed + LIFETIME_NS)
     while call("PUT", "session/destroy/" + session)[0] != 200:
         next_turn()
@@ -102,6 +108,7 @@ def main():
             use_session(json.loads(body)["ID"], called)
     with open(DIR + "/stopped", "a") as stopped:
         stopped.write("\n")
+    # A service instance that exited would be restarted.
     time.sleep(3600)
 
 

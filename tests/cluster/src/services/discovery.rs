@@ -1,4 +1,11 @@
 //! Who can reach a service, and what the network between nodes can see.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`. `events()` returns the starts and stops that the
+//! processes have logged. `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
+//!
+//! Tasks reach a service by name, through a virtual IP address and their node's proxy. The application serves
+//! HTTP on ports 8080 and 9000, and each response names the instance that sent it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -44,6 +51,7 @@ async fn check_isolation(tenant: &Tenant) -> Result<()> {
     let nodes = NODES.iter().map(|node| hosts.host_of(node).map(address)).collect::<Result<Vec<_>>>()?;
     let both_ports = |host: &str| [format!("{host}:8080"), format!("{host}:9000")];
 
+    // The tenant itself reaches every name, and the traffic between the nodes contains no plaintext.
     let capture = tenant.dir.join("capture");
     let mut tcpdump = Command::new("tcpdump");
     tcpdump.args(["-i", BRIDGE, "--immediate-mode", "-U", "-w", "-"]).stdout(File::create(&capture)?);
@@ -51,6 +59,8 @@ async fn check_isolation(tenant: &Tenant) -> Result<()> {
     let mut tcpdump = Daemon::start("tcpdump", &mut tcpdump, &capture.with_extension("log"))?;
     eventually("the capture", || Ok(tcpdump.log()?.contains("listening on"))).await?;
     let mut targets: BTreeSet<String> = NAMES.into_iter().flat_map(both_ports).collect();
+
+    // One round of requests, each with a timeout of 60 s.
     let responses = probe(tenant, &targets, 1, 60)?;
     ensure!(responses.len() == targets.len(), "{responses:?}");
     ensure!(
@@ -64,6 +74,8 @@ async fn check_isolation(tenant: &Tenant) -> Result<()> {
         ensure!(!packets.contains(plaintext), "the capture contains `{plaintext}`");
     }
 
+    // Collect everything that an intruder could try: the virtual and real addresses of the instances, and
+    // every port of the nodes that is not published on purpose.
     let known = tenant.run_script("grep web /etc/hosts; cut -d/ -f1 $DIR/addresses")?;
     let is_address = |word: &&str| word.parse::<Ipv4Addr>().is_ok_and(|address| !address.is_loopback());
     let addresses: BTreeSet<&str> = known.split_whitespace().filter(is_address).collect();
@@ -121,6 +133,8 @@ fn concurrent_runs_reach_only_their_own_services_and_release_them() {
             );
             ensure!((responses[0].index, responses[1].index) == (0, 1), "{lines:?}");
         }
+
+        // Both runs have stopped their two instances.
         ensure!(tenant.events()?.of("stop").len() == 4 && tenant.processes()?.is_empty());
         Ok(())
     });
@@ -130,6 +144,8 @@ fn concurrent_runs_reach_only_their_own_services_and_release_them() {
 fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
     with_containers(Lease::disposable, async |tenant| {
         let site = Arc::clone(&tenant.site);
+
+        // Two clients, a container and a process, start polling `web-0` before that name exists.
         let client = "umask 0; cd $DIR; echo >> started
             while sleep 0.2; do busybox timeout 5 busybox wget -qO- http://web-0/name >> $FILE; done";
         let container = tenant.task("container", &client.replace("$FILE", "container"));
@@ -144,6 +160,8 @@ fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
         let server = tenant.task("web", "hostname > name; exec busybox httpd -f -p $(hostname -i):80");
         let changes = json!({ "replicas": 1, "ports": { "http": 80 }, "health": { "http": "/name" } });
         tenant.deploy("v1", &merge(server, &changes))?;
+
+        // Waits for two more responses per client, because the first may already have been in flight.
         let more_responses = async || {
             for file in ["container", "process"] {
                 let before = lines(file).len();
@@ -193,6 +211,8 @@ fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
         let mut dev =
             Daemon::start("dev", &mut berth("dev --listen 127.0.0.1:0 --socket socket"), &dir.join("log"))?;
         eventually("the server", || stdout_of(&mut berth("node show dev")).map(|_| true)).await?;
+
+        // Each instance serves the number of its own port, which tells the two apart.
         let script = "echo $BERTH_PORT_HTTP > port; exec busybox httpd -f -p $BERTH_PORT_HTTP";
         let spec = json!({
             "apiVersion": "berth/v1", "kind": "Service", "name": "web", "replicas": 2,

@@ -1,4 +1,6 @@
 //! Runs the examples in `examples/services` as their READMEs describe.
+//!
+//! `Load` sends requests in the background, and its `finish` fails if any of them did.
 
 use std::fs;
 use std::process::Command;
@@ -77,6 +79,8 @@ fn nginx_terminates_tls_routes_by_host_and_sees_the_client() {
         for node in NODES {
             tenant.wait_for_port(node).await?;
             for name in ["shop", "blog"] {
+                // curl appends its own address to the page. The backend must have seen that one, not the
+                // forged header.
                 let mut curl = Command::new("curl");
                 curl.args(["-fsS", "--noproxy", "*", "--cacert", "cert", "-w", "%{local_ip}"]);
                 curl.args([
@@ -132,6 +136,9 @@ fn opensearch_keeps_its_data_through_a_rolling_restart() {
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/opensearch")))?;
         fs::create_dir_all(tenant.site.path("tools/opensearch/plugins"))?;
         copy_example(tenant, "opensearch")?;
+
+        // The preloaded library reports the limit on open files that OpenSearch demands, which the host may
+        // lack.
         let library = tenant.site.path("tools/open_files.so");
         let spec = tenant.dir.join("opensearch/search.yaml");
         programs::compile_c(include_str!("open_files.c"), &["-shared", "-fPIC"], &library)?;
@@ -169,6 +176,8 @@ fn concurrent_spark_runs_shuffle_across_nodes_and_leave_no_process() {
         for (run, limit) in runs {
             tenant.berth(&format!("run wait {run}"))?;
             let log = tenant.berth(&format!("logs {run} --task driver --stream stdout"))?;
+
+            // The job sums the numbers below `limit`, grouped by their last digit.
             let sums: Vec<u64> = (0..10).map(|digit| (digit..limit).step_by(10).sum()).collect();
             ensure!(log.contains(&format!("sums: {sums:?}")), "{log}");
             ensure!(log.contains("computed by worker-0, worker-1 on 2 nodes"), "{log}");

@@ -1,4 +1,10 @@
 //! Drains, outages, partitions and a full cluster.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`. `submit` does so without waiting. `settle(n)` waits
+//! for exactly `n` ready instances. `events()` returns the starts and stops that the processes have logged.
+//! `Load` sends requests through a node, and its `finish` fails if any of them did. `size(a, b)` is `a`, or
+//! `b` with `BERTH_TEST_SIZE=long`.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -43,6 +49,8 @@ fn canary_waits_for_promotion_across_a_failover() {
         let leader =
             members["members"].as_array().into_iter().flatten().find(|member| member["role"] == "leader");
         let leader = leader.and_then(|leader| leader["id"].as_u64()).context("no leader")?;
+
+        // The leader dies as the update begins. Its successor must stop after one instance, the canary.
         tenant.submit("v2", &changes)?;
         tenant.site.kill_server(leader.try_into()?);
         eventually("the canary", || {
@@ -54,6 +62,8 @@ fn canary_waits_for_promotion_across_a_failover() {
             Ok(())
         })
         .await?;
+
+        // Eight starts are four of each version, so no instance was replaced twice.
         tenant.berth("service promote web")?;
         let events = tenant.events()?;
         ensure!(events.versions() == ["v2"; 4] && events.of("start").len() == 8);
@@ -73,11 +83,14 @@ fn instance_keeps_its_capacity_ahead_of_a_queue() {
         let other = Tenant::create(&tenant.site)?;
         let mut task =
             merge(other.task("sleep", "umask 0; echo >> $DIR/starts; exec sleep 3600"), &whole_node);
+
+        // Two tasks fill the other two nodes, and 1,000 wait.
         task["count"] = json!(1002);
         other.start_job("queue", &json!({ "tasks": [task] }))?;
         let started = || app::lines(&other.dir.join("starts")).len();
         eventually("a full cluster", || Ok(started() == 2)).await?;
 
+        // Neither a crash nor an update that stops the instance first may give its node to the queue.
         tenant.wait_for_port("a").await?;
         tenant.curl("a", "/crash")?.args(["-X", "POST"]).output()?;
         eventually("a restart", || Ok(tenant.events()?.of("start").len() == 2)).await?;
@@ -95,6 +108,8 @@ fn instance_keeps_its_capacity_ahead_of_a_queue() {
 fn outage_of_servers_and_agents_loses_no_request() {
     with_tenant(Lease::exclusive, async |tenant| {
         let site = &tenant.site;
+
+        // Ordinary tasks may now run for only 5 s without a server. The instances must outlast that.
         tenant.berth("operator stop-after 5s")?;
         tenant.deploy("v1", &json!({}))?;
         let load = Load::start(tenant, "a").await?;
@@ -105,6 +120,7 @@ fn outage_of_servers_and_agents_loses_no_request() {
             Ok(())
         };
 
+        // Kill all servers, and then restart each agent while they are down.
         SERVERS.into_iter().for_each(|host| site.kill_server(host));
         observe(size(7, 60), unchanged).await?;
         for node in NODES {
@@ -145,6 +161,7 @@ fn partitioned_node_gets_no_traffic_and_keeps_its_instance_for_a_while() {
         ensure!(tenant.events()?.of("start").len() == 3, "a short silence has started a replacement");
         ensure!(tenant.status()?["instances"].to_string().contains("berth node drain c"));
 
+        // Draining the lost node replaces its instance without further waiting.
         tenant.berth("node drain c")?;
         eventually("a replacement", || {
             let elsewhere = tenant.events()?.live().iter().filter(|start| start.node != "c").count();

@@ -1,4 +1,8 @@
 //! Consul's API at `berth:8500`, and the fencing of leaders. The tests call it from the instances' network namespaces.
+//!
+//! An instance leads while one of its sessions holds the key `leader`. If it stops renewing the session, its
+//! node must kill ("fence") it before another instance can get the lock. Both the node's proxy and a watchdog
+//! process, the proxy's child, can do so.
 
 use std::fs;
 use std::process::Command;
@@ -53,6 +57,7 @@ impl Instance {
         Ok((status.parse()?, body.to_owned()))
     }
 
+    /// Sends a request, and checks that the response has this status and contains `part`.
     fn check(&self, request: &str, body: &str, status: u16, part: &str) -> Result<()> {
         let response = self.call(request, body)?;
         ensure!(response.0 == status && response.1.contains(part), "{request} {body}: {response:?}");
@@ -108,6 +113,7 @@ fn find_process(parts: &[&str]) -> Result<u32> {
     found.with_context(|| format!("no process has the arguments {parts:?}"))
 }
 
+/// Deploys `N` instances with a leader lock, and finds their processes.
 fn deploy<const N: usize>(tenant: &Tenant, changes: &Value) -> Result<[Instance; N]> {
     tenant.deploy("v1", &merge(json!({ "replicas": N, "leader": { "lock": "leader" } }), changes))?;
     let instances = tenant.events()?.live().into_iter().map(|start| {
@@ -121,8 +127,12 @@ fn deploy<const N: usize>(tenant: &Tenant, changes: &Value) -> Result<[Instance;
 fn api_serves_one_service_and_rejects_what_it_cannot_honor() {
     with_tenant(Lease::shared, async |tenant| {
         let [a, b] = deploy(tenant, &json!({}))?;
+
+        // One byte more than the largest value. curl reads a body of `@PATH` from that file.
         fs::write(tenant.dir.join("large"), vec![b'x'; (256 << 10) + 1])?;
         let large = format!("@{}/large", tenant.dir.display());
+
+        // The cases build on each other. `cas=0` writes only a new key, and `b25l` is "one" in Base64.
         for (request, body, status, part) in [
             ("GET kv/dir/a%20b", "", 404, ""),
             ("PUT kv/dir/a%20b?cas=0&flags=7", "one", 200, "true"),
@@ -158,6 +168,8 @@ fn api_serves_one_service_and_rejects_what_it_cannot_honor() {
         b.check("DELETE kv/?recurse", "", 409, "")?;
         let entry = b.json("GET kv/leader", "")?[0].take();
         ensure!(entry["Session"] == session, "{entry}");
+
+        // A blocking read returns when the session's end deletes the key. Meanwhile, a job's task is refused.
         std::thread::scope(|scope| {
             let watch = scope
                 .spawn(|| b.check(&format!("GET kv/leader?index={}", entry["ModifyIndex"]), "", 404, ""));
@@ -167,6 +179,7 @@ fn api_serves_one_service_and_rejects_what_it_cannot_honor() {
             watch.join().expect("the watch panicked")
         })?;
 
+        // Another tenant's service sees none of the keys.
         let other = Tenant::create(&tenant.site)?;
         let [stranger] = deploy(&other, &json!({}))?;
         stranger.check("GET kv/?recurse", "", 404, "")
@@ -176,6 +189,8 @@ fn api_serves_one_service_and_rejects_what_it_cannot_honor() {
 #[test]
 fn only_the_current_holder_of_the_leader_lock_is_fenced() {
     with_tenant(Lease::shared, async |tenant| {
+        // Three instances lead in turn, and each gives up the lock in the way that its name says. They
+        // survive.
         let [releases, deletes, destroys, holds] = deploy(tenant, &json!({}))?;
         let session = releases.lead()?;
         ensure!(releases.acquire("member", &session)?);
@@ -183,6 +198,8 @@ fn only_the_current_holder_of_the_leader_lock_is_fenced() {
         deletes.lead()?;
         deletes.check("DELETE kv/leader", "", 200, "true")?;
         destroys.check(&format!("PUT session/destroy/{}", destroys.lead()?), "", 200, "true")?;
+
+        // The fourth lets its session expire. Using another session must not postpone or cancel its fencing.
         holds.lead()?;
         let unrelated = holds.session(LONG_TTL)?;
         holds.json(&format!("PUT session/renew/{unrelated}"), "")?;
@@ -200,11 +217,14 @@ fn process_leads_without_agent_or_one_server_and_is_fenced_without_proxy() {
         let is_leader = |host: &u32| members["members"][*host as usize - 1]["role"] == "leader";
         let server = SERVERS.into_iter().find(is_leader).context("no leader")?;
         without_agent(tenant, async |leader| {
+            // Renewals keep working while the Raft leader is cut off.
             let session = leader.lead()?;
             tenant.site.hosts.network.partition(server)?;
             let renew = || leader.check(&format!("PUT session/renew/{session}"), "", 200, &session);
             observe(PAST_DEADLINE_SECONDS, renew).await?;
             tenant.site.hosts.network.heal(server)?;
+
+            // Kill the proxy, which leaves only the watchdog to fence the instance.
             signal(parent(leader.watchdog()?)?, Signal::SIGKILL)
         })
         .await
@@ -235,6 +255,7 @@ async fn without_agent(tenant: &Tenant, lead: impl AsyncFnOnce(&Instance) -> Res
     eventually("the end reason", || Ok(tenant.berth("service show web")?.contains("fenced"))).await
 }
 
+/// Waits until `successor` gets the lock, and checks that `leader` is dead by then.
 async fn take_over(leader: &Instance, successor: &Instance) -> Result<()> {
     let session = successor.session(LONG_TTL)?;
     eventually("the lock", || successor.acquire("leader", &session)).await?;

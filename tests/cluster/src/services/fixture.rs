@@ -1,4 +1,7 @@
 //! A tenant for each test, with commands and specs for its service `web`.
+//!
+//! `web` runs the test application `app.c`, an HTTP server that appends its starts and stops to the tenant's
+//! file `events`. The cluster, or *site*, has three servers and the nodes `a`, `b` and `c`.
 
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
@@ -222,6 +225,8 @@ impl Tenant {
     pub(super) fn listeners(&self, node: &str) -> Result<Vec<u16>> {
         let hosts = &self.site.hosts;
         let mut ss = hosts.network.command_on(hosts.host_of(node)?, "ss");
+
+        // The fourth column of the output is the local `ADDRESS:PORT`.
         let sockets = stdout_of(ss.arg("-Hltn").stdout(Stdio::piped()))?;
         Ok(sockets
             .lines()

@@ -1,4 +1,9 @@
 //! Every kind of health check, the watchdog and recycling by memory, in both executors.
+//!
+//! The test program fails every check while the file `sick` exists in its working directory, and leaks 24 MiB
+//! once `leak` does. A service's `history` lists the instances that were replaced.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::path::Path;
@@ -102,6 +107,9 @@ async fn exercise(cluster: &mut Cluster, program: &str) -> Result<()> {
         let spec = write_spec(&dir, name, &format!("{program}\n{fields}"))?;
         check_output(&cluster.berth(&["service", "apply", &spec, "--upload", "--no-wait"])?, exit::OK, &[])
     };
+
+    // A faulty instance of `stuck` or `leaky` is replaced promptly. Those of the other services only become
+    // unready, because their `replace_after` outlasts the test.
     apply("stuck", "replicas: 2\nhealth: { notify: true, watchdog: 2s, replace_after: 1s }")?;
     apply("leaky", "replicas: 2\nrecycle: { memory: 16Mi }")?;
     for (name, check, _) in CHECKS {
@@ -124,6 +132,8 @@ async fn exercise(cluster: &mut Cluster, program: &str) -> Result<()> {
             |service: &Value| service["ready"] == 0 && service["instances"].to_string().contains(reason);
         wait_for(cluster, name, fails).await?;
     }
+
+    // Only the faulty instance, index 1, was replaced, and it had not crashed.
     for (name, _) in faults {
         let service =
             wait_for(cluster, name, |service| service["ready"] == 2 && service["history"][0].is_object())

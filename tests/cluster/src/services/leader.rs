@@ -1,4 +1,11 @@
 //! The addresses that follow a service's lock, and the leader's place in an update.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`. `events()` returns the starts and stops that the
+//! processes have logged.
+//!
+//! The leader is the instance that holds the lock. One published port leads to it, and another to all other
+//! instances, the replicas. `recorded` is the name of a port of the test application.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -61,6 +68,8 @@ fn addresses_follow_the_lock_and_an_update_moves_it_once() {
         let tenant = &*tenant;
         let leader_port = unused_port();
         let replicas_port = unused_port();
+
+        // Sets which instances compete for the lock. The rename keeps them from reading an incomplete file.
         let nominate = |indexes: &str| {
             fs::write(tenant.dir.join("next"), indexes)?;
             fs::rename(tenant.dir.join("next"), tenant.dir.join("candidates"))
@@ -69,6 +78,7 @@ fn addresses_follow_the_lock_and_an_update_moves_it_once() {
         let why = tenant.berth("why web")?;
         ensure!(why.contains("degraded") && why.contains("no instance holds the lock `primary`"), "{why}");
 
+        // Move the lock to instance 2 and then to 0. Both ports must follow it on every node.
         let mut open: Vec<Connection> = Vec::new();
         for (leader, replicas) in [(2, [0, 1]), (0, [1, 2])] {
             nominate(&leader.to_string())?;
@@ -87,10 +97,13 @@ fn addresses_follow_the_lock_and_an_update_moves_it_once() {
                 ensure!(answers == BTreeSet::from(replicas), "{answers:?}");
             }
         }
+
+        // Inside the cluster, the names do the same: only `web-leader` is answered by instance 0.
         let answers = tenant.run_script("curl -sS --noproxy '*' web-leader:8080 web-replicas:8080")?;
         ensure!(answers.starts_with("response 0") && answers.matches("response 0").count() == 1, "{answers}");
         ensure!(tenant.berth("service show web")?.contains("web-0 (lock primary, changed"));
 
+        // An update replaces the leader last, so it adds only one election to the two above.
         nominate("0 1 2")?;
         tenant.deploy("v2", &fields("v2", leader_port, replicas_port))?;
         let stopped = Vec::from_iter(tenant.events()?.of("stop").iter().map(|event| event.index));

@@ -52,6 +52,8 @@ impl Lease {
     }
 }
 
+/// Returns the list of idle clusters. A static is never dropped, so it holds only a weak reference: the
+/// leases own the list, and dropping the last of them stops the clusters.
 fn idle() -> Arc<Idle> {
     static IDLE: Mutex<Weak<Idle>> = Mutex::new(Weak::new());
     let mut current = IDLE.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,9 @@
 //! Records the lock operations of three instances (`contender.py`) while servers fail, and checks their history.
+//!
+//! The history is linearizable if each operation can be given one instant between its call and its return,
+//! such that a single lock would have produced the same results.
+//!
+//! `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
 
 use std::fs;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -27,7 +32,12 @@ fn lock_history_is_linearizable_under_partitions_and_leader_changes() {
             "volumes": ["data-${instance.index}:/data"],
         });
         tenant.deploy("v1", &changes)?;
+
+        // The first holder lets its session expire, so that the history includes an expiry.
         eventually("a blocking read to see an expiry", || Ok(tenant.dir.join("expired").exists())).await?;
+
+        // Each round partitions the Raft leader, and then kills the leader. The lock must keep changing
+        // hands.
         for _ in 0..size(1, 10) {
             let cut_off = leader(tenant)?;
             change_blackholes(tenant, cut_off, "add")?;
@@ -78,6 +88,8 @@ fn history(tenant: &Tenant) -> Result<Vec<Operation>> {
 
 fn parse(record: &Value) -> Result<Operation> {
     let number = |field: &str| record[field].as_u64().unwrap_or(0);
+
+    // The checker identifies sessions by number, so their IDs are hashed.
     let holder = record["session"].as_str().map(|id| BuildHasherDefault::<DefaultHasher>::new().hash_one(id));
     let session = holder.unwrap_or(0);
     let value = number("value");

@@ -1,4 +1,10 @@
 //! Load from `wrk`: POST requests over keep-alive connections, both from a task and through a published port.
+//!
+//! The script `load.lua` appends a line per response to `SOURCE.responses` or `SOURCE.errors`. Once
+//! `SOURCE.stop` exists, each connection finishes its request and adds a line to `SOURCE.idle`. That exposes
+//! requests that are never answered, which `wrk` does not count. `SOURCE.done` marks the exit of `wrk`.
+//!
+//! `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -67,6 +73,7 @@ impl<'a> Load<'a> {
     pub(super) async fn wait_for_responses(&self) -> Result<()> {
         for (source, before) in SOURCES.map(|source| (source, self.lines(source, "responses").len())) {
             eventually(&format!("responses to the {source} load"), || {
+                // Each connection may have had a request in flight, so twice that many include new requests.
                 let count = self.lines(source, "responses").len() - before;
                 ensure!(count >= 2 * CONNECTIONS, "last error: {:?}", self.lines(source, "errors").last());
                 Ok(true)

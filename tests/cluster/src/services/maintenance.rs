@@ -1,4 +1,9 @@
 //! Services during routine maintenance: drains, cordons, missing disks and changes of scale.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`. `submit` does so without waiting. `settle(n)` waits
+//! for exactly `n` ready instances. `events()` returns the starts and stops that the processes have logged.
+//! `Load` sends requests through a node, and its `finish` fails if any of them did.
 
 use std::fs;
 
@@ -15,6 +20,8 @@ use crate::harness::waiting::eventually;
 #[test]
 fn a_service_is_updated_while_a_node_is_drained() {
     with_tenant(Lease::exclusive, async |tenant| {
+        // Each instance needs its own node, so the drained one has nowhere to go. The other two are still
+        // updated.
         let changes = json!({ "distinct": "node" });
         tenant.deploy("v1", &changes)?;
         tenant.berth("node drain a --deadline 1s --wait")?;
@@ -38,11 +45,16 @@ fn with_volumes_a_drain_holds_up_updates_but_not_repairs() {
         tenant.deploy("v1", &changes)?;
         tenant.berth("node drain a --wait")?;
         tenant.berth("node cordon b")?;
+
+        // The instance on `a` now waits for its volume. The file `sick` fails the checks of the other two,
+        // which are replaced even on a cordoned node: 3 + 2 starts.
         fs::write(tenant.dir.join("sick"), "")?;
         eventually("both repairs", || Ok(tenant.events()?.of("start").len() == 5)).await?;
         fs::remove_file(tenant.dir.join("sick"))?;
         tenant.berth("service wait web")?;
 
+        // An update or another drain would take down a second, healthy instance. Both wait, and name an
+        // override.
         tenant.submit("v2", &changes)?;
         eventually("the override", || Ok(tenant.berth("why web")?.contains("update.max_parallel: 2")))
             .await?;
@@ -68,6 +80,9 @@ fn an_instance_does_not_start_without_its_volume() {
             .find(|dir| dir.file_name().to_string_lossy().starts_with(&tenant.name))
             .context("no volume")?
             .path();
+
+        // Simulate an unmounted disk: the volume's directory is missing or empty. The instance starts only
+        // once the data is back.
         let elsewhere = tenant.dir.join("unmounted");
         for leaves_mount_point in [false, true] {
             tenant.berth("service stop web")?;
@@ -97,6 +112,9 @@ fn renaming_a_port_loses_no_request() {
         let ports =
             json!({ "http": null, "api": { "port": 8080, "protocol": "http", "publish": tenant.port } });
         let changes = json!({ "ports": ports, "health": { "port": "api" } });
+
+        // The version `unready` never passes its check, so the old instances must keep serving the renamed
+        // port.
         tenant.submit("unready", &changes)?;
         eventually("the new instance", || Ok(tenant.events()?.live().len() == 4)).await?;
         stdout_of(&mut tenant.curl("a", "/")?)?;
@@ -110,6 +128,9 @@ fn renaming_a_port_loses_no_request() {
 fn editing_the_specs_in_an_upload_restarts_nothing() {
     with_tenant(Lease::shared, async |tenant| {
         fs::create_dir(tenant.dir.join("project"))?;
+
+        // `starts` is the total so far. Scaling up edits only spec files, and starts just the new instance.
+        // Editing another uploaded file replaces both instances.
         for (replicas, settings, starts) in [(1, "a: 1", 1), (2, "a: 1", 2), (2, "a: 2", 4)] {
             let spec = tenant.web("v1", &json!({ "replicas": replicas })).to_string();
             fs::write(tenant.dir.join("project/web.yaml"), &spec)?;

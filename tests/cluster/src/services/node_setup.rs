@@ -1,4 +1,10 @@
 //! Damage to a node's firewall, routes and proxy. The agent must repair it, or say what is wrong.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`.
+//!
+//! Tasks have addresses in 198.18.0.0/16, on interfaces that match `berth+`. Services have virtual addresses
+//! in 198.19.0.0/16. Proxies connect to each other on port 7074. Each node's `zone` is its name.
 
 use std::process::{Command, Stdio};
 
@@ -73,6 +79,8 @@ async fn reload_firewall(tenant: &Tenant) -> Result<()> {
     let bridge = stdout_of(Command::new("sh").args(["-c", script]))?;
     let on_bridge = bridge.lines().flat_map(|line| (2..6).map(move |host| format!("{}.{host}", &line[5..])));
     let addresses = Vec::from_iter(routes.lines().map(str::to_owned).chain(on_bridge)).join(" ");
+
+    // Another tenant's task keeps trying all of these addresses, and writes any response to `stolen`.
     let mut evil = Tenant::create(&tenant.site)?;
     evil.image.clone_from(&tenant.image);
     let script = format!(
@@ -94,10 +102,14 @@ async fn reload_firewall(tenant: &Tenant) -> Result<()> {
     tenant.site.start_agent("a")?;
     wait_for_response(&responses).await?;
 
+    // A running agent repairs each kind of damage.
     for damage in [FLUSH, "ip route del local 198.19.0.0/16 dev lo", "iptables -I INPUT -i berth+ -j DROP"] {
         on_node(tenant, "a", damage)?;
         wait_for_response(&responses).await.context(damage)?;
     }
+
+    // It also restores a deleted routing rule and IP forwarding. Six rules deny traffic at priority 191: two
+    // for the tasks' addresses, and four for the clouds' host endpoints.
     on_node(
         tenant,
         "a",
@@ -161,6 +173,9 @@ fn node_without_an_agent_closes_a_port_whose_instances_were_replaced() {
         tenant.deploy("v1", &pinned_to("a"))?;
         tenant.wait_for_port("b").await?;
         stdout_of(&mut tenant.curl("b", "/")?)?;
+
+        // Without its agent, the proxy on `b` cannot learn of the new instance, and has nowhere to send
+        // requests.
         tenant.site.kill_agent("b");
         tenant.deploy("v2", &pinned_to("a"))?;
         eventually("the port to close", || Ok(!tenant.listeners("b")?.contains(&tenant.port))).await?;

@@ -1,4 +1,6 @@
 //! Discovery and scraping of service instances by a real Prometheus.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs;
 use std::process::Command;
@@ -29,6 +31,8 @@ fn scrapes_only_the_instances_of_its_tenant() {
         let acme = viewer("acme")?;
         let other = viewer("other")?;
         let evil = viewer("evil")?;
+
+        // Prometheus scrapes with the tokens of two tenants. Only `acme` will have a service.
         let discovery = format!("http://{}/v1/metrics/targets", server.ui);
         let jobs = [("acme", &acme), ("other", &other)].map(|(name, token)| {
             let login = json!({ "type": "Bearer", "credentials": token });
@@ -69,17 +73,22 @@ fn scrapes_only_the_instances_of_its_tenant() {
             ))
         };
 
+        // An endpoint that sends an endless body or a redirect is reported as down.
         for (name, cause) in [("endless", "exceeds 2 MiB"), ("redirect", "returned 302")] {
             apply(name, name, "tenant: evil")?;
             let text = get(&target_of(&evil, &format!("{name}-0"))?, &evil)?;
             ensure!(text.contains(cause) && text.contains("berth_instance_endpoint_up 0"), "{text}");
         }
+
+        // A secret in a label is masked, and another tenant can neither scrape nor discover the instance.
         let web = target_of(&acme, "web-0")?;
         let text = get(&web, &acme)?;
         ensure!(text.contains("pages_total{key=\"*") && !text.contains(SECRET), "{text}");
         ensure!(get(&web, &other)?.contains(r#""status":404"#));
         ensure!(get(&discovery, &other)?.trim() == "[]");
 
+        // Each of the three instances reports 5 pages and 7 orders. It labels the pages `tenant="other"`,
+        // which must not override its real tenant.
         for (query, expected) in [
             ("sum(pages_total{job='acme',tenant='acme',service='web'})", "15"),
             ("sum(orders_accepted_by_the_shop_total)", "21"),

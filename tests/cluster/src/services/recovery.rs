@@ -1,4 +1,12 @@
 //! Crashes, failed health checks and recycling.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`. `settle(n)` waits for exactly `n` ready instances.
+//! `events()` returns the starts and stops that the processes have logged. `Load` sends requests through a
+//! node, and its `finish` fails if any of them did. `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
+//!
+//! A request for `/crash` makes an instance exit, `/sicken` makes it fail its health checks, and `/hang`
+//! stops its watchdog messages. All instances fail their checks while the file `sick` exists.
 
 use std::fs;
 use std::time::UNIX_EPOCH;
@@ -47,6 +55,8 @@ fn crash_loop_notifies_once_and_keeps_the_output() {
                 && tenant.status()?["instances"][0]["restarts"].as_u64() >= Some(10))
         })
         .await?;
+
+        // Deliveries may be repeated, but they must all be of one notification.
         let received = receiver.received();
         ensure!(received.iter().all(|message| message.id() == received[0].id()), "{received:?}");
         ensure!(String::from_utf8_lossy(&received[0].body).contains("crash_loop"), "{received:?}");
@@ -67,6 +77,8 @@ fn nodes_restart_and_check_containers_without_servers() {
 async fn survive_without_servers(tenant: &Tenant) -> Result<()> {
     fs::write(tenant.dir.join("word"), "opensesame")?;
     tenant.berth("secret set word --file word")?;
+
+    // The application starts only if it has its secret and a fresh `/tmp`, so each restart proves both.
     let script =
         "[ $WORD = opensesame ] && mkdir /tmp/fresh && echo begins && exec $APP ${instance.index} v1";
     let mut changes = tenant.task("web", script);
@@ -79,6 +91,7 @@ async fn survive_without_servers(tenant: &Tenant) -> Result<()> {
     }
     SERVERS.into_iter().for_each(|host| tenant.site.kill_server(host));
 
+    // Without servers, every node must still stop sending requests to an unhealthy instance.
     let sick = ask("a", "/sicken")?;
     let avoids_sick =
         |node| (0..6).all(|_| ask(node, "/").is_ok_and(|response| response.index != sick.index));
@@ -86,7 +99,8 @@ async fn survive_without_servers(tenant: &Tenant) -> Result<()> {
         eventually("no requests for the sick instance", || Ok(avoids_sick(node))).await?;
     }
 
-    // The second crash happens while the agent is down too.
+    // Crash the healthy instance twice, the second time while its agent is down too. `starts` includes the
+    // two original starts.
     let healthy = ask("a", "/")?;
     for (starts, is_agent_down) in [(3, false), (4, true)] {
         if is_agent_down {
@@ -100,6 +114,7 @@ async fn survive_without_servers(tenant: &Tenant) -> Result<()> {
         eventually("requests for the new process", || Ok(NODES.into_iter().all(avoids_sick))).await?;
     }
 
+    // The servers return, and learn of the instance's two restarts and the output of all three processes.
     SERVERS.into_iter().try_for_each(|host| tenant.site.start_server(host, None))?;
     eventually("the restarts in the status and the log", || {
         let log = tenant.berth(&format!("logs web-{}", healthy.index))?;
@@ -113,6 +128,8 @@ async fn survive_without_servers(tenant: &Tenant) -> Result<()> {
 fn cron_recycles_each_instance_once() {
     with_tenant(Lease::shared, async |tenant| {
         tenant.deploy("v1", &json!({}))?;
+
+        // The first cron field is the second, so the schedule is due in 3 s and then not for a minute.
         let second = (UNIX_EPOCH.elapsed()?.as_secs() + 3) % 60;
         tenant.deploy("v1", &json!({ "recycle": { "cron": format!("{second} * * * * *") } }))?;
         eventually("the scheduled time", || Ok(tenant.events()?.of("stop").len() >= 3)).await?;
@@ -133,6 +150,9 @@ fn no_instance_is_stopped_while_all_fail_their_checks() {
     with_tenant(Lease::shared, async |tenant| {
         tenant.deploy("v1", &json!({ "replicas": 5, "health": { "replace_after": "1s" } }))?;
         tenant.wait_for_port("a").await?;
+
+        // The replacement fails its checks too, so the old instances must keep running and receiving
+        // requests.
         fs::write(tenant.dir.join("sick"), "")?;
         eventually("a replacement", || {
             Ok(tenant.status()?["ready"] == 0 && tenant.events()?.live().len() > 5)
@@ -167,6 +187,8 @@ fn missed_watchdog_deadline_replaces_one_instance() {
 #[test]
 fn leaking_instance_is_recycled_before_it_runs_out_of_memory() {
     with_tenant(Lease::shared, async |tenant| {
+        // This version leaks 128 KiB per request. Each connection of the load pauses for 100 ms between
+        // requests.
         tenant.deploy("leaks", &json!({ "replicas": 1, "recycle": { "memory": "16Mi" } }))?;
         let load = Load::start_with(tenant, "c", "/", 100).await?;
         for recycled in 1..=size(2, 5) {

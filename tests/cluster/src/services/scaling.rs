@@ -1,4 +1,9 @@
 //! Autoscaling, and one instance per node.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`. `settle(n)` waits for exactly `n` ready instances.
+//! `events()` returns the starts and stops that the processes have logged. `Load` sends requests through a
+//! node, and its `finish` fails if any of them did. `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -18,6 +23,8 @@ use crate::size;
 fn per_node_instance_does_not_keep_a_pool_from_shrinking() {
     with_tenant(Lease::exclusive, async |tenant| {
         let site = &tenant.site;
+
+        // The test leaves a pool behind, so no other test may reuse this cluster.
         site.discard();
         let script = programs::repository().join("examples/providers/local.sh");
         let berth = programs::program("berth");
@@ -43,6 +50,7 @@ fn per_node_instance_does_not_keep_a_pool_from_shrinking() {
         let before = tenant.events()?.live();
         ensure!(before.len() == 3);
 
+        // The pool's node gets a fourth instance, but must still count as idle once the minimum is 0.
         let pool = "pool apply edge --provider local --max 1 --shape cpu=1,memory=2Gi --cool-down 1s";
         tenant.berth(&format!("{pool} --min 1"))?;
         tenant.settle(4).await?;
@@ -60,12 +68,17 @@ fn per_node_instance_does_not_keep_a_pool_from_shrinking() {
 fn requests_wake_a_service_that_has_scaled_to_zero() {
     with_tenant(Lease::shared, async |tenant| {
         let replicas = |idle| json!({ "replicas": { "min": 0, "max": 3, "target": { "connections": 100 }, "idle": idle } });
+
+        // Scale to zero quickly. Then raise the idle time, so that the woken instance stays up.
         tenant.deploy("v1", &replicas("1s"))?;
         tenant.settle(0).await?;
         tenant.deploy("v1", &replicas("1h"))?;
         tenant.settle(0).await?;
         tenant.wait_for_port("b").await?;
         let before = tenant.events()?.of("start").len();
+
+        // 50 concurrent requests wait for the start. They are below the target of 100, so one instance serves
+        // all.
         let request = |_| Ok(tenant.curl("b", "/")?.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?);
         for curl in (0..50).map(request).collect::<Result<Vec<_>>>()? {
             check_output(&curl.wait_with_output()?, exit::OK, &["response 0 v1"])?;
@@ -98,6 +111,8 @@ fn rejects_scaling_below_the_schedule_and_warns_about_a_missing_metric() {
 #[test]
 fn steady_load_keeps_the_replica_count_steady() {
     with_tenant(Lease::shared, async |tenant| {
+        // The load has two sources with 4 connections each, which `/slow` and a pause of 0 keep busy. At a
+        // target of 5 per instance, 8 connections need two instances.
         let target = json!({ "connections": CONNECTIONS + 1 });
         tenant.deploy("v1", &json!({ "replicas": { "min": 1, "max": 9, "target": target } }))?;
         let load = Load::start_with(tenant, "a", "/slow", 0).await?;

@@ -1,4 +1,7 @@
 //! The cluster that the tests of services run on.
+//!
+//! It has three servers and three nodes, each on a simulated host with its own network namespace. Dropping a
+//! `Daemon` kills its process, so the `kill_*` methods only remove it from the map.
 
 use std::collections::BTreeMap;
 use std::env;

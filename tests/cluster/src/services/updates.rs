@@ -1,4 +1,14 @@
 //! Rolling updates, and updates that fail.
+//!
+//! `tenant.deploy(version, changes)` rolls out `web`, an HTTP test application with three instances by
+//! default, on a cluster with the nodes `a`, `b` and `c`. `submit` does so without waiting. `settle(n)` waits
+//! for exactly `n` ready instances. `events()` returns the starts and stops that the processes have logged.
+//! `Load` sends requests through a node, and its `finish` fails if any of them did. `size(a, b)` is `a`, or
+//! `b` with `BERTH_TEST_SIZE=long`.
+//!
+//! Two versions of the application are faulty: `exits` exits at once, and `unready` never passes its health
+//! check. `history()` lists the running processes after each event, and `skip(2)` omits the states before the
+//! third instance first started.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -38,6 +48,8 @@ async fn update_under_load(tenant: &Tenant, updates: u64) -> Result<()> {
         ensure!(least_ready == Some(3), "only {least_ready:?} instances were ready");
     }
     load.finish().await?;
+
+    // An update starts one replacement at a time, before it stops the old instance.
     let events = tenant.events()?;
     ensure!(events.history().skip(2).all(|live| matches!(live.len(), 3 | 4)), "the budget was exceeded");
     ensure!(events.of("stop").len() as u64 == 3 * updates);
@@ -64,6 +76,8 @@ fn bad_versions_are_reverted_without_stopping_an_old_instance() {
 #[test]
 fn instances_keep_their_volumes_through_a_bad_update_and_its_fix() {
     with_tenant(Lease::shared, async |tenant| {
+        // Each process appends its index and version to a file in its volume, and copies that file for the
+        // test.
         let spec = |version: &str| {
             let script = format!(
                 "umask 0; echo $0 {version} >> /data/starts; uniq /data/starts > $DIR/volume-$0; exec $APP $0 {version}"
@@ -76,6 +90,7 @@ fn instances_keep_their_volumes_through_a_bad_update_and_its_fix() {
         ensure!(tenant.status()?["update"]["state"] == "paused");
         check_output(&tenant.try_apply(&spec("v2"))?, exit::OK, &[])?;
 
+        // With a volume, the old instance must stop first. At most one of the three may be missing at a time.
         for live in tenant.events()?.history().skip(2) {
             let good = live.iter().filter(|start| start.version != "exits").count();
             ensure!(matches!(good, 2 | 3), "{live:?}");

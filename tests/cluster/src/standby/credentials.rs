@@ -1,4 +1,7 @@
 //! A server that is cut off cannot learn of revocations.
+//!
+//! It must therefore reject all tokens once it has lost contact with the leader. Host 1 is the leader, and
+//! host 2 a standby, which replicates without voting.
 
 use anyhow::{Result, ensure};
 
@@ -31,6 +34,7 @@ fn standby_that_is_cut_off_accepts_no_token_but_serves_its_socket() {
         let standby = format!("{}:7070", address(2));
         eventually("the standby", || Ok(save(&standby, &kept)?.status.success())).await?;
 
+        // Inserts (`-I`) or deletes (`-D`) rules that block Raft's port, 7071. Clients still reach port 7070.
         let change_filter = |operation| {
             ["INPUT", "OUTPUT"].into_iter().try_for_each(|chain| {
                 let rule = [operation, chain, "-p", "tcp", "--dport", "7071", "-j", "DROP"];
@@ -46,6 +50,7 @@ fn standby_that_is_cut_off_accepts_no_token_but_serves_its_socket() {
         .await?;
         check_output(&save(&hosts.socket(2), "")?, exit::OK, &[])?;
 
+        // Once reconnected, the standby rejects only the revoked token.
         change_filter("-D")?;
         eventually("the standby to accept tokens again", || Ok(save(&standby, &kept)?.status.success()))
             .await?;

@@ -1,4 +1,8 @@
 //! The promotion of a standby while the active site is cut off but still running.
+//!
+//! Servers 1 to 3 are active in the east, and 4 to 6 are non-voting standbys in the west. `sites.berth` and
+//! `sites.json` take the server to run a command on. With `fence-after`, the active site stops starting work
+//! when it has not heard from a standby for that long.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +22,11 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
     with_sites(async |sites| {
         eventually("the lease", || Ok(sites.berth(1, "operator standby fence-after 5s")?.status.success()))
             .await?;
+
+        // Start the job `long`, and the job `tick`, which is due every second. Both have two tasks.
         start_work(sites, 2).await?;
+
+        // Only a standby can be promoted, and not while the active site responds.
         check_output(&sites.berth(1, "operator standby promote --yes")?, exit::CONFLICT, &["not a standby"])?;
         check_output(
             &sites.berth(4, "operator standby promote --yes")?,
@@ -26,7 +34,8 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
             &["still responds"],
         )?;
 
-        // Standby 4 would win a tie, so leave it behind.
+        // The standby with the longest log must be chosen. Standby 4 would win a tie, so kill it and let it
+        // miss a write.
         sites.servers.remove(&4);
         sites.json(1, "semaphore set replicated 1")?;
         wait_until_lag_covers(sites, Timestamp::now()).await?;
@@ -48,6 +57,9 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
                 .contains(&redirect))
         })
         .await?;
+
+        // The promoted server has that write, skips the times that the east may have run, and resumes the
+        // schedule.
         let plan = sites.json(promoted, "operator standby promote --yes --force --wait-for-nodes 0s")?;
         let resumed = Timestamp::now();
         ensure!(plan["disconnected_nodes"].to_string().contains(EAST.agent), "{plan}");
@@ -56,6 +68,8 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         check_output(&sites.berth(promoted, "semaphore list")?, exit::OK, &["replicated"])?;
         eventually("a run in the west", || Ok(!ticks_after(sites, resumed)?.is_empty())).await?;
 
+        // After the partition, all other servers learn of the promotion and exit. Both nodes follow the
+        // promoted server, and keep their tasks.
         sites.heal()?;
         for (_, server) in sites.servers.iter_mut().filter(|(host, _)| **host != promoted) {
             server.wait_for_exit(TIMEOUT).await?;

@@ -1,4 +1,10 @@
 //! Replication to the standby site, and planned switchovers.
+//!
+//! Servers 1 to 3 start as voters in the east, and 4 to 6 as non-voting standbys in the west. A switchover
+//! swaps these roles. `sites.berth` and `sites.json` take the server to run a command on. `start_work` starts
+//! two long tasks, and a job that logs a "tick" every second.
+//!
+//! `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
 
 use std::fs;
 use std::process::Command;
@@ -37,6 +43,7 @@ fn standbys_report_their_lag_and_take_over_without_loss() {
     });
 }
 
+/// Uploads a file with the content `blob`, and switches over. All three new voters must then have the file.
 async fn switch_over(sites: &Sites, to: Site, blob: &str) -> Result<()> {
     upload(sites, blob)?;
     let host = to.servers[0];
@@ -47,6 +54,8 @@ async fn switch_over(sites: &Sites, to: Site, blob: &str) -> Result<()> {
         &[&format!("voters: {ids}")],
     )?;
     ensure!(count_copies(sites, to, blob)? == 3, "the switchover did not wait for a blob");
+
+    // Repeating the switchover to the same servers is harmless. Exactly the other servers are standbys.
     sites.json(host, &format!("operator standby switch-over --to {ids}"))?;
     let roles = sites.roles(host)?;
     ensure!((1..).zip(&roles).all(|(id, role)| to.servers.contains(&id) != (role == "standby")), "{roles:?}");
@@ -85,6 +94,8 @@ async fn check_each_time_ran_once(sites: &Sites) -> Result<()> {
 async fn joining_cannot_impersonate_a_standby(sites: &Sites) -> Result<()> {
     let client = Client::connect(Config::new([sites.hosts.socket(1)]))?;
     let key = HostKey::create()?;
+
+    // Ask to join as a standby with a new key: first with the address of server 4, and then also with its ID.
     for (member, expected) in [(None, "already in use"), (Some(4), "already joined")] {
         let joined =
             client.join_server(&format!("{}:7071", address(4)), member, true, key.public_key()).await;
@@ -101,6 +112,8 @@ async fn lag_grows_in_a_partition(sites: &Sites) -> Result<()> {
     };
     let lags = |standby: &Value| ["lag_ms", "blob_lag_ms"].map(|key| standby[key].as_u64().map(u128::from));
     eventually("a known lag", || Ok(standbys(1)?.iter().flat_map(lags).all(|lag| lag.is_some()))).await?;
+
+    // The standbys lack this upload, so their reported lag must be at least its age.
     sites.partition()?;
     upload(sites, "partitioned")?;
     let written = Instant::now();
@@ -119,6 +132,8 @@ async fn lag_grows_in_a_partition(sites: &Sites) -> Result<()> {
     })
     .await?;
     ensure!(count_copies(sites, WEST, "partitioned")? == 0);
+
+    // Conversely, a lag below the upload's age promises that they have it.
     sites.heal()?;
     eventually("the standbys to catch up", || {
         let age = Some(written.elapsed().as_millis());

@@ -1,4 +1,9 @@
 //! Scheduled backups of the cluster's own state.
+//!
+//! Each backup is a *generation*, with one manifest file. `start_all(cluster, location, interval)` configures
+//! the servers to keep two generations.
+//!
+//! `with_cluster(n, ..)` starts `n` servers.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,6 +37,8 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         let run = |server: &SecureServer, line: &str| {
             check_output(&server.local(&Vec::from_iter(line.split(' ')))?, exit::OK, &[])
         };
+
+        // Apply a job that succeeds only with its uploaded script and its secret.
         let mut server = SecureServer::start(cluster).await?;
         let dir = server.dir.clone();
         store.connect(&server, &["--local"])?;
@@ -45,6 +52,7 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         run(&server, "job apply code/check.yaml --upload")?;
         server.daemon.stop().await?;
 
+        // Restart with backups enabled. After the first one, lose everything but the keys.
         let connection = dir.join(".config/berth/connections/lake").display().to_string();
         let mut settings =
             vec![("BERTH_SERVER_BACKUP_TO", LOCATION), ("BERTH_SERVER_BACKUP_CONNECTION_FILE", &*connection)];
@@ -59,6 +67,7 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         fs::remove_dir_all(dir.join("server"))?;
         fs::remove_dir_all(dir.join("code"))?;
 
+        // A restored cluster takes no backups until the operator resumes it.
         run(&server, &format!("cp --restore {LOCATION} fetched/"))?;
         let flags = format!("--keys keys --data-dir server --peer-listen {} --yes", ports::free());
         run(&server, &format!("operator snapshot restore fetched/berth.backup {flags}"))?;
@@ -84,6 +93,8 @@ fn schedule_and_retention_survive_failures() {
         let has_alarm = |cluster: &Cluster, text: &str| -> Result<bool> {
             Ok(String::from_utf8(cluster.berth(&["operator", "status"])?.stdout)?.contains(text))
         };
+
+        // A file in place of the destination's parent makes backups fail, until it is removed.
         fs::write(&disk, "not a directory")?;
         kill_all(cluster).await?;
         start_all(cluster, &to, "1s")?;
@@ -94,6 +105,7 @@ fn schedule_and_retention_survive_failures() {
         eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;
         eventually("the warning about the disk", || has_alarm(cluster, "server's own disk")).await?;
 
+        // A new leader continues to take backups and to expire the old ones.
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;
         wait_until_expired(&to, &manifests(&to)?).await?;
@@ -147,6 +159,8 @@ fn incomplete_backups_expire_nothing() {
         eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;
 
         kill_all(cluster).await?;
+
+        // Without the uploaded files, new backups are incomplete. They must not displace the complete ones.
         let complete = manifests(&to)?;
         fs::remove_dir_all(cluster.servers[0].data_dir.join("blobs"))?;
         start_all(cluster, &to, "1s")?;

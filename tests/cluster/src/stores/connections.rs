@@ -1,4 +1,6 @@
 //! What jobs do with connections besides files: SQL, environment variables, queue triggers and connectors.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -104,11 +106,16 @@ tasks:
           echo "$PGPASSWORD $PGURL"
 "#
         .replace("PROGRAMS", &database.programs.display().to_string());
+
+        // The parameter is an attempt at SQL injection, and must be stored verbatim.
         let run = ["run", "--wait", "--param", "note=it's'); --"];
         let unknown = job(&secure, &run, &fields.replace("crm: PG", "shop: PG"))?;
         check_output(&unknown, exit::NOT_FOUND, &["has no connection `shop`"])?;
         check_output(&job(&secure, &run, &fields)?, exit::OK, &[])?;
         ensure!(database.query("TABLE orders")? == "it's'); --");
+
+        // The script connects both through the `PG*` variables and through the URL. Its log masks the
+        // password.
         let logs = until("the logs", TIMEOUT, async || {
             let logs = stdout_of(secure.command(&secure.socket).args(["logs", "load", "--task", "script"]))?;
             Ok(logs.contains("postgresql://ann:***").then_some(logs))
@@ -127,6 +134,9 @@ fn cp_works_with_a_sas_url_and_a_connection_string() {
     with_cluster(0, async |cluster| {
         let Some(azurite) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
         let endpoint = format!("http://{}/{ACCOUNT}", azurite.address);
+
+        // Azure's string to sign for an account SAS has these lines: account, permissions, service, resource
+        // types, start, expiry, IP range, protocol, version and encryption scope.
         let signed = format!("{ACCOUNT}\nrwlc\nb\nsco\n\n2099-01-01\n\n\n2021-08-06\n\n");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(KEY)?);
         let signature = BASE64.encode(hmac::sign(&key, signed.as_bytes())).replace('+', "%2B");
@@ -135,6 +145,8 @@ fn cp_works_with_a_sas_url_and_a_connection_string() {
         let secret = cluster.path().join("secret");
         fs::write(&secret, format!("AccountName={ACCOUNT};AccountKey={KEY};BlobEndpoint={endpoint};"))?;
         fs::write(cluster.directory("in")?.join("a"), "content")?;
+
+        // Runs a command at the most verbose log level, which must reveal neither credential.
         let berth = |arguments: &[&str]| -> Result<()> {
             let mut command = cluster.command();
             command.args(arguments).env("HOME", cluster.path()).env("BERTH_LOG_FILTER", "trace");
@@ -163,6 +175,8 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
             &format!("acme --kind azqueue --account {ACCOUNT} --endpoint {endpoint}"),
             KEY,
         )?;
+
+        // An account SAS as in the previous test, here for the queue service.
         let signed = format!("{ACCOUNT}\nrwac\nq\nco\n\n2099-01-01\n\n\n2021-08-06\n\n");
         let signature =
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(KEY)?), signed.as_bytes());
@@ -185,6 +199,9 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
         // Dropping an agent would remove the cgroup that its successor uses.
         let mut killed = Vec::new();
         check_output(&job(&secure, &["apply"], &fields)?, exit::OK, &[])?;
+
+        // Send three batches, and kill the agent after each. Two-digit numbers keep their order when sorted
+        // as text.
         let sent: Vec<String> = (10..40).map(|n| format!("order {n}")).collect();
         for messages in sent.chunks(10) {
             for text in messages {
@@ -237,9 +254,14 @@ fn bundled_connector_runs_in_the_sandbox_and_under_a_read_grant() {
         };
         let file = dir.join("orders.parquet").display().to_string();
         copy("pg://crm/orders", &file)?;
+
+        // Make the export private to an arbitrary user, so that only the node's read grant gives access to
+        // it.
         chown(&file, Some(4711), Some(4711))?;
         fs::set_permissions(&file, Permissions::from_mode(0o600))?;
         copy(&file, "pg://crm/restored")?;
+
+        // The sum of 1 to 100.
         ensure!(database.query("SELECT sum(note::int) FROM restored")? == "5050");
         Ok(())
     });

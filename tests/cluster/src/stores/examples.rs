@@ -1,5 +1,7 @@
 //! Runs each `berth job example` spec that moves data against real stores. `index-table` needs a search server, and runs
 //! with the search example.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -50,6 +52,7 @@ fn job_examples_work_against_real_stores() {
         };
         until("the database", READY_TIMEOUT, async || Ok(sql("postgres", "SELECT 1").ok())).await?;
 
+        // Create the connections, tables and secrets that the examples refer to.
         blobs.connect(&secure, &[])?;
         blobs.connect(&secure, &["--local"])?;
         objects.create_bucket("raw")?;
@@ -69,6 +72,7 @@ fn job_examples_work_against_real_stores() {
         check_output(&secure.local(&["secret", "set", "crm-url", "--file", "url"])?, exit::OK, &[])?;
         check_output(&secure.local(&["secret", "set", "mask-key", "--file", "key"])?, exit::OK, &[])?;
 
+        // Create their inputs: 40 files, two CSV files with one invalid row, and an archive on a web server.
         fs::create_dir_all(dir.join("data/orders/deep"))?;
         (0..40).try_for_each(|n| fs::write(dir.join(format!("data/orders/deep/{n}.json")), n.to_string()))?;
         // Make the directory world-writable, because each run has its own user ID.
@@ -87,6 +91,7 @@ fn job_examples_work_against_real_stores() {
         let router = Router::new().route("/texts.zip", get(async move || archive));
         Tasks::new().spawn("web", OnFailure::Log, async move { axum::serve(listener, router).await });
 
+        // The order matters, because some examples read what earlier ones have written.
         for name in [
             "copy-directory",
             "sync-stores",
@@ -114,8 +119,12 @@ fn job_examples_work_against_real_stores() {
         let same =
             Command::new("diff").args(["-r", "data/orders", "data/restored"]).current_dir(&dir).output()?;
         ensure!(same.status.success(), "{same:?}");
+
+        // All 500 addresses are still distinct, and none contains an `@`.
         let summary = "SELECT count(*), count(DISTINCT mail), bool_or(mail LIKE '%@%') FROM customers";
         ensure!(sql("dwh", summary)? == "500|500|f", "the email addresses were not hashed");
+
+        // The valid payments are (1, 2.50) and (3, 7). The invalid one goes to `bad-rows.csv`.
         ensure!(sql("dwh", "SELECT sum(id), sum(amount) FROM payments")? == "4|9.50");
         let bad =
             secure.local(&["run", "files", "cat", "load-table", "work/bad-rows.csv", "--task", "load"])?;
@@ -167,6 +176,7 @@ fn verify_reads_the_dated_paths_of_a_deployed_job() {
             let run = secure.local(&["job", "run", name, "--wait", "--as-of", "2026-01-31"])?;
             check_output(&run, exit::OK, &["succeeded"])?;
 
+            // `verify` checks the run's directory. `plan` is for a new run, whose directory is still empty.
             check_output(&secure.local(&["transfer", "verify", name])?, exit::OK, &["verified: 1 file"])?;
             check_output(&secure.local(&["transfer", "plan", name])?, exit::OK, &["1 of 1 file"])?;
         }

@@ -1,4 +1,9 @@
 //! What a node's policy grants to transfers: cloud identities, and read access to private files.
+//!
+//! With an *identity*, the agent fetches short-lived cloud credentials for the tasks of certain tenants. A
+//! *read grant* lets their transfers read a path regardless of its permissions.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
@@ -123,11 +128,12 @@ fn hanging_token_service_delays_only_its_own_tasks() {
         until("the wait to show", TIMEOUT, async || Ok(shows("waiting for a token").await?.then_some(())))
             .await?;
 
+        // Another tenant's task starts and finishes meanwhile.
         check_output(&submit(&secure, "other", "exec: { command: ['true'] }", &["--wait"])?, exit::OK, &[])?;
         until("a fetch to fail", TIMEOUT, async || Ok((!shows("has not responded").await?).then_some(())))
             .await?;
 
-        // Each task has only one attempt.
+        // Each task has only one attempt, so success shows that the failed fetch did not fail any of them.
         drop(outage);
         check_output(&secure.local(&["run", "wait", "default/copy"])?, exit::OK, &["succeeded"])
     });
@@ -147,6 +153,8 @@ fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
         check_output(&refused, exit::RUN_FAILED, &["no identity `lake` for tenant `other`"])?;
         ensure!(cloud.issued.load(SeqCst) == 0, "a token was fetched for another tenant");
 
+        // The bucket throttles the transfer, which keeps retrying until it uses a key from the restarted
+        // agent.
         check_output(&submit(&secure, "default", COPY_LAKE, &[])?, exit::OK, &[])?;
         until("a signed request", TIMEOUT, async || Ok((cloud.used.load(SeqCst) > 0).then_some(()))).await?;
         node.kill_agent()?;
@@ -172,6 +180,8 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
         let ann = homes.join("ann");
         let backup = secure.dir.join("backup");
         let private = secure.dir.join("private");
+
+        // Both directories are private to an arbitrary user. Only `ann` is within the grant for `default`.
         for dir in [&ann, &private] {
             fs::create_dir_all(dir)?;
             fs::write(dir.join("diary"), "dear diary")?;
@@ -202,13 +212,21 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
         for tenant in ["other", "greedy", "linked", "replaceable"] {
             check_output(&secure.local(&["tenant", "apply", tenant])?, exit::OK, &[])?;
         }
+
+        // `other` has no grant. The rest have unsafe ones: a directory that includes the agent's data, a
+        // symlink, and a path that its owner could replace.
         check_output(&copy("other", "ann/")?, exit::RUN_FAILED, &["Permission denied"])?;
         check_output(&copy("greedy", "ann/")?, exit::RUN_FAILED, &["would expose"])?;
         check_output(&copy("linked", "to-private/")?, exit::RUN_FAILED, &["is a symlink"])?;
         check_output(&copy("replaceable", "ann/diary")?, exit::RUN_FAILED, &["can replace it"])?;
+
+        // Paths that lead out of the grant do not exist for the transfer, whose exit code 66 means "not
+        // found".
         for escape in ["to-private/", "to-shadow", "../private/"] {
             check_output(&copy("default", escape)?, exit::RUN_FAILED, &["exit code 66"])?;
         }
+
+        // The grant applies only to transfers, not to the tenant's own commands.
         let shell = format!("exec: {{ command: [cat, '{homes}/ann/diary'] }}");
         check_output(&submit(&secure, "default", &shell, &["--wait"])?, exit::RUN_FAILED, &[])?;
 
@@ -233,6 +251,8 @@ fn task_cannot_write_to_the_file_system_that_holds_secrets() {
             exit::OK,
             &[],
         )?;
+
+        // `key` is a symlink into that file system, so the task tries to create a file next to its target.
         let task = "files: { key: '${secrets.key}' }, \
                     exec: { command: [sh, -c, 'test -s key && ! touch $(readlink key).more'] }";
         check_output(&submit(&secure, "default", task, &["--wait"])?, exit::OK, &[])

@@ -1,4 +1,6 @@
 //! Runs `examples/cross-source-report.yaml`, with data that each database's own client wrote.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs;
 use std::process::Command;
@@ -83,6 +85,9 @@ fn four_databases_are_aggregated_exactly() {
         )?;
         berth("job run job.yaml --tenant acme --as-of 2026-01-31T03:00:00Z --wait")?;
 
+        // The columns are region, revenue, open tickets and views. The north (customers 1 and 2) has 0.10 +
+        // 0.20 and 2^53 + 1, both of which floating point would get wrong. The south has no revenue, because
+        // its only order is after the run's date.
         let report = psql("SELECT * FROM region_report ORDER BY region")?;
         ensure!(report == "north|0.30|1|9007199254740993\nsouth||2|7\n", "{report}");
         Ok(())

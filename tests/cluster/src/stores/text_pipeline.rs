@@ -1,4 +1,9 @@
 //! Runs `examples/text-pipeline.yaml` for three tenants, and crashes the node halfway.
+//!
+//! The pipeline reads articles from MongoDB, strips their HTML, looks up their authors in PostgreSQL, and
+//! indexes them in Solr and Elasticsearch.
+//!
+//! `with_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
 
 use std::fs;
 use std::io::Write as _;
@@ -165,6 +170,8 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
             berth(&["run", "wait", &format!("{tenant}/text-pipeline"), "--request-timeout", "5m"])?;
             stores.check(tenant, articles)?;
         }
+
+        // A second attempt on node `b` proves that the crash interrupted a task.
         let shown = secure.local(&["run", "show", "acme/text-pipeline", "--tasks", "-o", "json"])?;
         let shown: Value = serde_json::from_slice(&shown.stdout)?;
         let tasks = shown["all_tasks"].as_array().context("no tasks")?;
@@ -183,6 +190,8 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
                 "body=html",
                 "--read-back",
             ])?;
+
+            // `acme` has 40 articles. The second copy has the same IDs, and adds none.
             let found = stores.solr.get("/solr/articles/select?q=tags:port")?["response"].take();
             ensure!(found["numFound"] == 40 && found["docs"][0]["review._id"].is_string(), "{found}");
             let body = found["docs"][0]["body"].as_str().unwrap_or_default();

@@ -1,5 +1,7 @@
 //! Transfers between stores. `BERTH_TEST_AZURITE` is the path of the Azure Blob Storage emulator, and
 //! `BERTH_TEST_SEAWEEDFS` that of the S3 server.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -365,6 +367,7 @@ fn cp_round_trips_directory_through_s3() {
         let Some(service) = StoreServer::seaweedfs(cluster.path()).await? else { return Ok(()) };
         service.create_bucket("raw")?;
 
+        // There are 51 files: 50 whose names need escaping in a URL, and one of 20 MiB.
         let dir = cluster.directory("in")?;
         fs::create_dir(dir.join("deep"))?;
         for n in 0..50 {
@@ -426,6 +429,7 @@ fn task_waits_for_preconditions_and_postconditions() {
         fs::write(cluster.path().join("load.yaml"), spec)?;
         check_output(&cluster.berth(&["job", "run", "load.yaml"])?, exit::OK, &[])?;
 
+        // The task needs two files, so it keeps waiting after the first.
         fs::write(work_dir.join("1"), "a\n")?;
         until("the precondition to be checked", TRANSFER_TIMEOUT, async || {
             let output = cluster.berth(&["run", "show", "load"])?;
@@ -546,12 +550,15 @@ fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
         connect.arg(format!("{}/postgres", database.address)).stdin(fs::File::open(secure.dir.join("key"))?);
         check_output(&connect.output()?, exit::OK, &[])?;
 
+        // Three tasks share six parts of the table. Afterwards, `berth_checkpoints` keeps one row for the
+        // run.
         let text = spec("split", "pg://crm/orders", "pg://crm/copy")
             .replace(" }\n", ", rows: { splits: 6 } }\n    count: 3\n");
         fs::write(secure.dir.join("split.yaml"), text)?;
         check_output(&secure.local(&["job", "run", "split.yaml", "--wait"])?, exit::OK, &["succeeded"])?;
         ensure!(sql("SELECT count(*), (SELECT count(*) FROM berth_checkpoints) FROM copy")? == "20000|1");
 
+        // That row must not make a rerun skip the load.
         sql("DELETE FROM orders WHERE id > 100")?;
         check_output(&secure.local(&["run", "retry", "split", "--from", "copy", "--wait"])?, exit::OK, &[])?;
         ensure!(sql("SELECT count(*) FROM copy")? == "100");
@@ -577,6 +584,8 @@ fn search_example_indexes_directory_archive_and_table() {
                 n % 2
             )
         };
+
+        // There are 250 pages, 20 of them in an archive. Ann wrote the even ones, and Bo the odd ones.
         for (dir, numbers) in [("pages", 0..230), ("zipped", 230..250)] {
             let dir = secure.dir.join(dir);
             fs::create_dir(&dir)?;

@@ -3,6 +3,9 @@
 //!
 //! Each archive has a server with a snapshot and later log entries, and an agent with a volume and an attempt
 //! result that it has not yet reported. `cargo xtask keep-release NAME` creates one.
+//!
+//! `with_cluster(n, ..)` starts `n` servers, and `add_agent(name, cpu)` adds a node. `specs::shell` builds a
+//! job from its name, number of tasks, CPU per task and script.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -62,6 +65,7 @@ fn starts_on_own_archive_and_release_archives() {
     }
 }
 
+/// Replaces the cluster's data with an archive, and checks that its runs, its job and its volume are intact.
 async fn check_archive(cluster: &mut Cluster, archive: &Path) -> Result<()> {
     cluster.kill_server(0)?;
     fs::remove_dir_all(&cluster.servers[0].data_dir)?;
@@ -116,6 +120,8 @@ async fn write_archive(cluster: &mut Cluster, path: &Path) -> Result<()> {
 async fn create_history(cluster: &mut Cluster) -> Result<Vec<String>> {
     cluster.add_agent("a", "1")?;
     let client = cluster.client()?;
+
+    // The runs must not have expired when a later release opens the archive.
     let century = Some(Duration::from_hours(100 * 365 * 24));
     client.set_retention(RetentionUpdate { succeeded: century, failed: century, bytes: None }).await?;
     let yearly = specs::parse("yearly", YEARLY)?;
@@ -124,6 +130,8 @@ async fn create_history(cluster: &mut Cluster) -> Result<Vec<String>> {
         run(&client, yearly).await?,
         run(&client, with_volume("write", "echo kept > /data/word")?).await?,
     ];
+
+    // The first two runs go into a snapshot. The later ones exist only as log entries.
     cluster.stop_server(0).await?;
     take_snapshot(cluster).await?;
     cluster.start_server(0)?;
@@ -139,6 +147,8 @@ async fn create_history(cluster: &mut Cluster) -> Result<Vec<String>> {
     let (name, _) =
         until("the task", READY_TIMEOUT, async || Ok(attempts::running(&agent)?.pop_first())).await?;
     cluster.stop_server(0).await?;
+
+    // The task exits while the server is down, so only the agent's journal has its result.
     fs::write(gate.join("open"), "")?;
     let result = format!(r#""Ended":{{"name":"{name}""#);
     let has_result = || fs::read_to_string(agent.join("attempts.log")).is_ok_and(|log| log.contains(&result));

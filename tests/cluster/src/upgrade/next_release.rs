@@ -3,6 +3,9 @@
 //!
 //! It is built from a patched copy of the source, so the real binary contains none of these. The copy shares
 //! compiled dependencies with the real build.
+//!
+//! A feature level is the set of commands and fields that a cluster may use. The tests of rolling upgrades
+//! need two binaries that differ in it.
 
 mod additions;
 

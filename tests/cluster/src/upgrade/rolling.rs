@@ -1,4 +1,10 @@
 //! Rolling upgrades and rollbacks between this release and the next.
+//!
+//! The next release is a patched build with a new command and a new spec field. Both need a higher *feature
+//! level*, which the cluster adopts only when the operator finalizes the upgrade. Until then, it can roll
+//! back. The helpers take servers and agents by index, so server 2 has the member ID 3.
+//!
+//! `specs::shell` builds a job from its name, number of tasks, CPU per task and script.
 
 mod load;
 
@@ -74,6 +80,8 @@ fn upgrade_rollback_and_upgrade_under_load_lose_nothing() {
         // Upgrade again, except for one agent.
         replace_agents(cluster, &mut load, &[0], &new).await?;
         replace_servers(cluster, &mut load, &[0, 1, 2], &new).await?;
+
+        // Finalizing requires every server to respond, but does not require upgraded agents.
         cluster.stop_server(2).await?;
         check_rejected(cluster, 0, FINALIZE, "server 3 is not responding")?;
         start_server(cluster, 2, &new).await?;
@@ -94,6 +102,8 @@ fn upgrade_rollback_and_upgrade_under_load_lose_nothing() {
         fs::write(cluster.path().join("lasting/end"), "")?;
         check_succeeds(cluster, &long_running).await?;
         cluster.wait_for_convergence().await?;
+
+        // The new command doubles `stop-after`, from its default of 10 minutes to 1,200,000 ms.
         let relaxed = cluster
             .status()
             .await?

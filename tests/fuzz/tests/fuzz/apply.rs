@@ -1,4 +1,8 @@
 //! Sequences of commands with extreme values. The harness checks the state's invariants after each command.
+//!
+//! Each case submits valid specs to an in-memory state machine, and then takes random steps as a user, the
+//! leader or an agent. Commands may be rejected, but must not panic. Whatever state results must survive a
+//! snapshot, and its tenant must be erasable.
 
 use std::sync::Arc;
 
@@ -35,6 +39,8 @@ const TENANT: &str = "acme";
 fn extreme_commands_keep_the_state_consistent() {
     for fuzzer in cases(15) {
         let mut world = World { fuzzer, cluster: Cluster::new() };
+
+        // January 15, 2027, which is also one of the dates that `user_command` names.
         world.cluster.now = Timestamp(1_800_000_000_000);
         NODES.into_iter().for_each(|name| world.register(name));
         world.create_tenant();
@@ -54,6 +60,7 @@ struct World {
 }
 
 impl World {
+    /// Takes one random action. The width of each range is the action's weight.
     fn step(&mut self) {
         match self.fuzzer.below(20) {
             0..=2 => {
@@ -86,6 +93,9 @@ impl World {
 
     fn register(&mut self, name: &str) {
         let mut node = test_node(name);
+
+        // There are three journal IDs, so the agent returns sometimes with its old records and sometimes
+        // without.
         node.journal.0 = self.fuzzer.below(3) as u128;
         for resource in ["cpu", "memory", "gpu"] {
             let amount = if self.fuzzer.one_in(4) { self.fuzzer.number() } else { u64::MAX };
@@ -112,6 +122,8 @@ impl World {
         self.cluster.execute(Command::delete_tenant(TENANT, DeleteScope::Subtree));
         (0..3).for_each(|_| self.step());
 
+        // The name can be released only once the erasure is complete. The bound merely detects a stuck
+        // erasure.
         for _ in 0..1_000 {
             // Losing the nodes ends any number of attempts in a few commands.
             for (node, record) in self.cluster.state.tables().nodes().clone().iter() {
@@ -153,6 +165,8 @@ impl World {
         self.cluster.execute(Command::Submit(submit));
     }
 
+    /// Acts as the leader: starts up to 8 tasks that need no node, places up to 16 others, and plans
+    /// preemptions.
     fn place(&mut self) {
         let starts =
             control::starts(&self.cluster.state, format_date, &mut ScheduleCache::default(), |_| true).starts;
@@ -169,6 +183,7 @@ impl World {
         self.cluster.execute(Command::Reserve(reservations));
     }
 
+    /// Returns an agent's report that an attempt has started or ended.
     fn update(&mut self) -> AttemptUpdate {
         if self.fuzzer.one_in(5) {
             return AttemptUpdate::Started { at: self.time(), ports: Vec::new() };
@@ -195,6 +210,7 @@ impl World {
         self.cluster.report(attempt, update);
     }
 
+    /// Advances the clock by up to 400 days, and fires schedules and timers that are due.
     fn pass_time(&mut self) {
         let Cluster { state, now, .. } = &mut self.cluster;
         *now = *now + Millis(self.fuzzer.number().min(400 * 86_400_000));
@@ -223,6 +239,8 @@ impl World {
         self.cluster.execute(Command::Adopt);
     }
 
+    /// Describes an attempt as its agent would after a restore, in four of six cases with some fields
+    /// falsified.
     fn recovered(&mut self, attempt: AttemptHandle) -> Option<RecoveredAttempt> {
         let Intent::Start(launch) =
             assignment::resolve(&self.cluster.state, attempt, format_date).ok()?.intent

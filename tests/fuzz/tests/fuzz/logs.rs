@@ -15,6 +15,7 @@ use berth_types::encoding::stored::sampled::{Random, Sampled};
 fn damaged_raft_entry_is_rejected_or_round_trips() {
     on_small_stack(|| {
         for mut fuzzer in cases(10_000) {
+            // The highest feature level permits every command and field that the sample may contain.
             let envelope =
                 Envelope { feature_level: u32::MAX, ..Envelope::sample(&mut Random(fuzzer.bits())) };
             let mut bytes = envelope.encode();
@@ -47,6 +48,8 @@ fn task_log_store_survives_extreme_offsets_and_damage() {
             fs::write(path, bytes).unwrap();
             store = Store::open(dir.path(), Limits::default()).unwrap();
         }
+
+        // Reading from any offset must not panic, or return more than the four fragments that were stored.
         let stream = Stream::find(store.catalog(), "acme", &Source::default(), 0);
         for offset in [0, fuzzer.number(), stream.tail_lines(fuzzer.below(9)), stream.since(fuzzer.number())]
         {

@@ -1,5 +1,8 @@
 //! The public parsers that run on tenants' input in a server or an agent. `docs/reference/parsers.md` also lists the
 //! private ones, whose targets are in their own modules.
+//!
+//! `check_parser(valid, parse)` requires `parse` to return true for the valid texts. It then calls it on a
+//! small stack with mutated and deeply nested variants, which only have to cause no panic or overflow.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -33,6 +36,7 @@ use prost_reflect::prost::{Message as _, encode_length_delimiter};
 
 use crate::specs::CORPUS;
 
+/// An arbitrary time, on January 15, 2027.
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
 /// Has every part of a spec that is read recursively.
@@ -64,6 +68,8 @@ fn hostile_specs_are_safe() {
 
 #[test]
 fn aliases_count_toward_the_depth_of_a_spec() {
+    // Each anchor wraps the previous one in 60 lists, which is below the limit of 64. Expanded, the last one
+    // is 175 * 60 = 10,500 levels deep.
     let mut text = "anchors:\n  - &a0 1\n".to_owned();
     for level in 0..175 {
         text += &format!("  - &a{} {}*a{level}{}\n", level + 1, "[".repeat(60), "]".repeat(60));
@@ -74,6 +80,7 @@ fn aliases_count_toward_the_depth_of_a_spec() {
 
 #[test]
 fn aliases_and_tags_cannot_repeat_text_without_bound() {
+    // Both texts are about 100 kB long, and would expand to 10 MB.
     let long = "k".repeat(100_000);
     for text in [
         format!("{{ key: &a {long} }}\n{}", "--- { *a : 1 }\n".repeat(100)),
@@ -276,6 +283,7 @@ fn deeply_nested_options_in_protobuf_are_rejected() {
     on_small_stack(|| {
         // Small messages are limited by prost, and large ones by the codec's scan.
         for (depth, is_valid) in [(4, true), (1_000, false), (5_000, false)] {
+            // Build the message from the inside out. Each level is a key, a length and the previous level.
             let mut bytes: Vec<u8> = Vec::new();
             for key in KEYS.repeat(depth) {
                 let mut outer = vec![key];

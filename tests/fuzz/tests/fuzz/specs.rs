@@ -1,4 +1,8 @@
 //! The spec parser, and its agreement with the server.
+//!
+//! A spec arrives either as YAML through the parser, or as protobuf directly from a client. Both paths must
+//! enforce the same rules, so each test mutates valid specs in one form, and checks the accepted ones in the
+//! other.
 
 use std::sync::LazyLock;
 

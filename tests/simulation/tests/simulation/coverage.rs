@@ -36,6 +36,8 @@ fn every_command_is_reached_or_listed_with_a_reason() {
     for (name, reason) in UNREACHED {
         assert!(missing.remove(name), "`{name}` is reached or no longer exists, but is listed: {reason}");
     }
+
+    // `size` returns its first argument in the default tier, and the others in the full and long runs.
     if size(0, 1, 1) == 0 {
         missing.retain(|name| RARE.iter().all(|(rare, _)| rare != name));
     }

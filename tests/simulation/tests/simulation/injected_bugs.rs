@@ -168,6 +168,8 @@ fn thawing_without_confirmation_runs_a_task_twice_at_once() {
         println!("seed {seed}: {:?}", outcome.as_ref().err().map(|violation| &violation.message));
         outcome.is_err_and(|violation| violation.message.contains("ran concurrently"))
     };
+
+    // By default, 1 of 8 seeds must find the bug. In the full and long runs, 8 of 20 must.
     let seeds = sim::size(8, 20, 20);
     let required = usize::try_from(sim::size(1, 8, 8)).unwrap();
 

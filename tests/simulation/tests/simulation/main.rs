@@ -2,6 +2,11 @@
 //!
 //! By default the tests run a few seeds, for about a CPU-minute in an unoptimized build. `cargo xtask test simulation`
 //! runs all seeds and the injected bugs in an optimized build.
+//!
+//! `size(short, full, long)` picks a number by `BERTH_TEST_SIZE`, and `Seeds::run` takes a scenario, a number
+//! of seeds and the simulated seconds of each. The simulation checks the invariants itself. The minimum
+//! counts here are not exact expectations: they fail a scenario that no longer produces the events it is
+//! meant to test.
 
 #![allow(clippy::print_stdout, reason = "the tests print their coverage counters")]
 
@@ -38,6 +43,7 @@ struct Seeds {
 
 impl Seeds {
     fn run(scenario: Scenario, count: u64, seconds: u64) -> Seeds {
+        // Two threads take seeds from a shared counter.
         let next = AtomicU64::new(1);
         let work = || {
             let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
@@ -70,6 +76,7 @@ impl Seeds {
     }
 }
 
+/// Runs one seed. Every tenth seed of `Scenario::Any` runs twice, and must give the same outcome.
 fn run_seed(options: &Options) -> Result<Report, String> {
     let outcome = sim::run(options);
     if options.scenario == Scenario::Any && options.seed % 10 == 1 && sim::run(options) != outcome {

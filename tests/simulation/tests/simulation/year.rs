@@ -1,5 +1,8 @@
 //! Simulates a year of hourly jobs with the leader's scheduling logic and the real calendar, skipping from
 //! one due time to the next.
+//!
+//! Each scheduled time must be *decided*, that is run or skipped, exactly once. Only `BERTH_TEST_SIZE=long`
+//! covers the whole year, with its changes of daylight saving time. The smaller sizes cover 2 or 30 days.
 
 use std::sync::Arc;
 
@@ -140,13 +143,19 @@ fn decides_each_hour_of_a_year_once_per_job() {
     };
     let reply = cluster.execute(Command::RegisterNode(fixtures::test_node("n1")));
     let Reply::Registered { node, .. } = reply else { panic!("{reply:?}") };
+
+    // Spread the jobs over the minutes 5 to 54.
     (0..JOBS).for_each(|job| cluster.submit(job, 5 + job % 50));
     let end = Timestamp(NEW_YEAR + days * DAY);
-    // Each day one job is changed, and another one is paused for six hours.
+
+    // At each midnight, one of the jobs 0 to 39 moves to another minute, and one of the jobs 40 to 79 is
+    // paused for six hours, which drops six of its times. The other jobs are left alone.
     let mut changes = (1..days).map(|day| (Timestamp(NEW_YEAR + day * DAY), usize::try_from(day).unwrap()));
     let mut next_change = changes.next();
     loop {
         cluster.work(node);
+
+        // Jump to the next daily change or timer, whichever comes first.
         let next = due::next_timer(&cluster.state).unwrap_or(Timestamp::MAX);
         match next_change {
             Some((at, day)) if at <= next => {

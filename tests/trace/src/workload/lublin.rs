@@ -3,6 +3,8 @@
 //!
 //! The model has neither users nor estimates. Tenants are drawn log-uniformly, and a timeout is one to four times the
 //! duration, as in the f-model of Mu'alem and Feitelson (IEEE TPDS 2001).
+//!
+//! The numbers in the distributions are the model's fitted parameters.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -25,6 +27,8 @@ pub(crate) fn generate() -> Workload {
     let mut arrival_s = 0;
     let mut jobs = Vec::new();
     for _ in 0..JOBS {
+        // The logarithm of the gap between arrivals is gamma distributed. A gap is at most e^13 s, or five
+        // days.
         arrival_s += random.gamma(10.23, 0.4871).min(13.0).exp() as u64;
         let tasks = random.size();
         let duration_s = random.duration_s(tasks);
@@ -59,6 +63,8 @@ impl Random {
             return 1;
         }
 
+        // The size is 2^exponent. With 128 nodes, 86% of the exponents are from 0.8 to 4.5, and the rest up
+        // to 7.
         let high = (NODES as f64).log2();
         let medium = high - 2.5;
         let exponent =
@@ -69,6 +75,8 @@ impl Random {
 
     /// Samples a duration whose logarithm is hyper-gamma distributed. Larger jobs tend to run longer.
     fn duration_s(&mut self, tasks: u32) -> f64 {
+        // Short jobs take around e^3.9 s (a minute), and long ones e^9.4 s (three hours). The cap is 45
+        // hours.
         let is_short = self.unit() < 0.78 - 0.0054 * f64::from(tasks);
         let logarithm = if is_short { self.gamma(4.2, 0.94) } else { self.gamma(312.0, 0.03) };
         logarithm.min(12.0).exp()
@@ -76,6 +84,7 @@ impl Random {
 
     /// Uses the Wilson-Hilferty approximation, which is close for the shapes of this model.
     fn gamma(&mut self, shape: f64, scale: f64) -> f64 {
+        // The Box-Muller transform turns two uniform samples into a standard normal one.
         let normal = (-2.0 * self.unit().ln()).sqrt() * (TAU * self.unit()).cos();
         let variance = 1.0 / (9.0 * shape);
         shape * scale * (1.0 - variance + normal * variance.sqrt()).max(0.0).powi(3)

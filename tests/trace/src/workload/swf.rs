@@ -1,5 +1,8 @@
 //! The Standard Workload Format (Chapin et al., "Benchmarks and Standards for the Evaluation of Parallel Job
 //! Schedulers", JSSPP 1999). A user becomes a tenant, a job a gang, and its requested time a timeout.
+//!
+//! Each line is a job with 18 numeric fields, of which only the first 12 are read. Lines that start with `;`
+//! are headers or comments. A gang is a group of tasks that must all start together.
 
 use anyhow::{Context, Result, bail};
 use berth_types::job_spec::GANG_MAX;

@@ -1,3 +1,8 @@
+//! Tests of `berth import`, which converts crontabs and Chronos jobs into job specs.
+//!
+//! A difference that needs a human decision *blocks* a spec: it becomes an item of a `todo` list, which makes
+//! the spec invalid until it is removed. A lesser one becomes a `# Note:`. Jobs get the prefix `old-`.
+
 use clap::Parser as _;
 use serde_json::{Value, json};
 
@@ -40,6 +45,7 @@ fn chronos_file(text: &str) -> String {
     import_file("chronos file", text)
 }
 
+/// Imports one Chronos job, named `a`, whose command defaults to `x`.
 fn chronos(mut job: Value) -> String {
     job["name"] = json!("a");
     job["command"] = job.get("command").cloned().unwrap_or(json!("x"));
@@ -88,6 +94,7 @@ fn unknown_fields_are_reported_and_escaped() {
 
 #[test]
 fn wrongly_typed_values_do_not_panic() {
+    /// Returns the JSON pointers of a value and of everything inside it.
     fn pointers(value: &Value, at: String) -> Vec<String> {
         let fields = value.as_object().into_iter().flatten().map(|(name, inner)| (name.clone(), inner));
         let items = (0..).map(|index: u32| index.to_string()).zip(value.as_array().into_iter().flatten());
@@ -104,6 +111,8 @@ fn wrongly_typed_values_do_not_panic() {
     }
 }
 
+/// `A b` and `a.b` both map to `a-b`, which the first one gets. A child of the second must not end up
+/// depending on the first.
 #[test]
 fn name_collision_never_changes_upstream_job() {
     let job = |name: &str, parents: &[&str]| json!({ "name": name, "command": "x", "parents": parents });
@@ -173,6 +182,8 @@ fn crontab_differences_block_the_spec() {
 fn setting_blocks_every_crontab_entry_that_it_applies_to() {
     let specs =
         import_file("crontab - --timezone UTC --user-column", "@daily app a\nMLS_LEVEL=a\n@daily app b");
+
+    // Both entries run as `app`, but only the second comes after the setting.
     assert_eq!(["user app", "MLS_LEVEL: "].map(|what| specs.matches(what).count()), [2, 1], "{specs}");
 }
 
@@ -213,6 +224,7 @@ fn chronos_settings_are_converted() {
         (json!({ "owner": "a@b.org" }), "# Note: owner: no email"),
         (json!({ "maxCompletionTime": 600 }), "timeout: 10m"),
         (json!({ "execute_now": true }), "# Note: execute_now: Chronos ignores"),
+        // The first attempt plus four retries.
         (json!({ "retries": "4" }), "max_attempts: 5"),
         (json!({ "schedule": "R3//PT1H" }), "count: 3"),
         // `catch_up: latest` is the default, which a spec omits.
@@ -249,6 +261,8 @@ fn chronos_differences_block_the_spec() {
     }
 }
 
+/// Parents that all descend from one scheduled job are matched by that job's run (`same_run`). With several
+/// or unknown origins, the child uses each parent's `latest` run.
 #[test]
 fn join_depends_on_the_ancestors() {
     let import_child = |parents: &[&str]| {

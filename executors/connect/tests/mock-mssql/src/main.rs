@@ -49,6 +49,7 @@ fn to_response(response: Response) -> QueryResponse {
     let rows = match response {
         Response::Rows(rows) => rows,
         Response::Error { number, message } => {
+            // Severity 16 is SQL Server's class for errors that the user can correct.
             return QueryResponse::error_only(TerminalError::new(number, 16, message));
         }
     };
@@ -83,6 +84,7 @@ async fn relay(mut client: TcpStream, mock: SocketAddr) -> io::Result<()> {
         // The first response precedes the handshake, and TLS records follow it.
         let mut packet_type = TABULAR_RESULT;
         while responses.fill_buf().await?.first() == Some(&TABULAR_RESULT) {
+            // A packet begins with its type, its status and its length, which includes these four bytes.
             let [_, status, high, low] = responses.read_u32().await?.to_be_bytes();
             to_client.write_all(&[packet_type, status, high, low]).await?;
             let rest = u16::from_be_bytes([high, low]).saturating_sub(4);

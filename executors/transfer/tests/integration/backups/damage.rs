@@ -1,4 +1,9 @@
 //! Damaged objects, and damaged or hostile manifests.
+//!
+//! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
+//! named by their SHA-256 hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
+//! keeps three generations, and `RESTORE` restores the latest to `out`. `objects` returns the sorted contents
+//! of all objects. `expect(code, text)` checks a transfer's exit code, and that its stderr contains `text`.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -93,6 +98,8 @@ fn damaged_manifest_fails_restore_and_protects_objects() -> Result<()> {
         let newest = workspace.run(BACKUP)?;
         workspace.sh(&format!("{damage} bk/generations/{}.ndjson", newest.output("generation")))?;
         workspace.run(RESTORE)?.expect(exit::REJECTED, "cannot read the manifest")?;
+
+        // Nobody can tell which objects the damaged manifest needs, so the next backup must delete none.
         workspace.sh("echo 3 > s/name-a")?;
         workspace.run(BACKUP)?.expect(exit::OK, "unreferenced objects were not deleted")?;
         ensure!(objects(&workspace)? == "1 2 3");

@@ -1,4 +1,14 @@
 //! Choosing and deleting generations, also next to backups that are running or have been killed.
+//!
+//! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
+//! named by their SHA-256 hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
+//! keeps three generations, and `RESTORE` restores the latest to `out`. `objects` returns the sorted contents
+//! of all objects. It thus shows which generations have survived.
+//!
+//! `run_on(workspace, day, spec)` acts as the scheduled run for 03:00 UTC on that day of January 2026, so
+//! repeating a day is a retry. `Paused` holds backups after they have listed their source, until `finish`.
+//! `expect(code, text)` checks the exit code and that stderr contains `text`, and `expect_output` checks one
+//! of the transfer's named outputs.
 
 use anyhow::{Result, ensure};
 
@@ -21,8 +31,12 @@ fn keeps_newest_generations_and_restores_by_time_or_name() -> Result<()> {
         workspace.write("s/a", content)?;
         run_on(&workspace, day, BACKUP)?.expect(exit::OK, "2 files")?;
     }
+
+    // The two generations of day 5 count as one of the three, so only day 1 has expired.
     ensure!(objects(&workspace)? == "2 3 5 retried shared");
     let listed = generations(&workspace, "bk/")?;
+
+    // The oldest is from 2026-01-02 at 03:00 UTC. Its files have 1 + 7 bytes.
     ensure!(listed.len() == 4 && listed[0]["time_ms"] == 1_767_322_800_000_i64, "{listed:?}");
     ensure!(listed[0]["files"] == 2 && listed[0]["bytes"] == 8, "{listed:?}");
     let restore = |selector: &str| workspace.run(&format!("from bk/\nto out/\nrestore {selector}"));
@@ -57,6 +71,8 @@ fn late_retry_keeps_generation_that_was_read_on_time() -> Result<()> {
     let restore = || workspace.run("from bk/\nto out/\nrestore 2026-01-05");
     let monday = backup()?;
     restore()?.expect(exit::OK, "was read after the requested time")?;
+
+    // Pretend that the backup finished on time, on 2026-01-05 at 03:01 UTC.
     set_times(&workspace, &monday, &[("finished_ms", 1_767_582_060_000)])?;
     restore()?.expect_output("warnings", "")?;
 
@@ -69,6 +85,7 @@ fn late_retry_keeps_generation_that_was_read_on_time() -> Result<()> {
 
 #[test]
 fn generation_from_the_future_is_superseded_and_expires() -> Result<()> {
+    /// A time in the year 2191.
     const FUTURE_MS: i64 = 7_000_000_000_000;
     let workspace = source("echo 1 > a")?;
     let first = Run::of(workspace.command(BACKUP)?.env("BERTH_LOGICAL_DATE", "2191-01-01T00:00:00Z"))?;
@@ -103,6 +120,8 @@ fn same_path_on_another_node_causes_a_warning() -> Result<()> {
     let workspace = source("echo 1 > a")?;
     workspace.write("run/a", "1")?;
 
+    // `is_bound` says whether the source is tied to its node, as an absolute path outside the run's directory
+    // is. Only the first backup after a change of node warns.
     for (from, is_bound) in [("$DIR/s/", true), ("$DIR/run/", false), ("s/", false), ("pipe:cat s/a", false)]
     {
         workspace.sh("rm -rf bk")?;
@@ -146,6 +165,8 @@ fn restore_warns_of_alternating_hosts_but_not_of_a_renamed_one() -> Result<()> {
     Ok(())
 }
 
+/// Two tasks share a restore. They split the files only if the generation is named. `latest` could mean
+/// another one for each task, so the first task then restores everything.
 #[test]
 fn array_restores_one_generation_although_a_backup_finishes_meanwhile() -> Result<()> {
     for is_named in [false, true] {

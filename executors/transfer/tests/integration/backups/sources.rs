@@ -1,4 +1,9 @@
 //! Sources that change, cannot be read, or are empty.
+//!
+//! Each backup writes a snapshot, called a *generation*. `source(script)` fills the directory `s`. `BACKUP`
+//! backs it up to `bk` and keeps three generations, and `RESTORE` restores the latest to `out`. `Paused`
+//! holds backups after they have listed their source, until `finish`. `expect(code, text)` checks the exit
+//! code and that stderr contains `text`, and `expect_output` checks one of the transfer's named outputs.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,6 +23,9 @@ fn changing_source_is_stored_as_of_its_listing() -> Result<()> {
     workspace
         .sh("cd s; echo 2 >> log; echo 2 > edited; echo longer > t; mv t replaced; rm gone; echo 1 > new")?;
     let log = paused.finish(exit::OK)?;
+
+    // `gone` is skipped, and `new` was not listed. `log` is cut to its listed size, whereas `edited` and
+    // `replaced` are stored with their new contents.
     ensure!(log.contains("log: it grew") && log.contains("1 skipped, 3 altered"), "{log}");
     workspace.run(RESTORE)?.expect(exit::OK, "4 files")?;
     ensure!(workspace.sh("cd out; cat log edited replaced same")? == "1\n2\nlonger\n1\n");
@@ -79,6 +87,7 @@ fn unreadable_entries_stop_nothing_else_and_excluded_ones_are_not_read() -> Resu
     workspace.run(RESTORE)?.expect(exit::REJECTED, "locked is not in this incomplete generation")?;
     ensure!(workspace.sh("ls out")? == "a\nz\n");
 
+    // Write a complete generation, and then a newer incomplete one. A restore prefers the complete one.
     backup("exclude lost+found/\nexclude locked\nexact true")?.expect(exit::OK, "2 files")?;
     workspace.write("s/a", "2\n")?;
     backup("")?.expect(exit::REJECTED, "is incomplete")?;

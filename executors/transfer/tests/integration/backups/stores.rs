@@ -1,4 +1,10 @@
 //! What a backup keeps, in each store.
+//!
+//! Each backup writes a *generation*: a manifest that lists the files, whose contents are stored as *objects*
+//! named by their SHA-256 hash. `source(script)` fills the directory `s`. `BACKUP` backs it up to `bk` and
+//! keeps three generations, and `RESTORE` restores the latest to `out`. `Paused` holds backups after they
+//! have listed their source, until `finish`. `expect(code, text)` checks the exit code and that stderr
+//! contains `text`, and `expect_output` checks one of the transfer's named outputs.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -30,8 +36,11 @@ fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> 
     let first = workspace
         .run(&format!("{backup}verify read_back"))?
         .expect(exit::OK, "skipped fifo: it is a FIFO")?;
+
+    // `TREE` has seven regular files and two symlinks, and two more files were added above.
     first.expect_output("skipped", 1)?.expect_output("altered", 0)?.expect_output("files", 11)?;
 
+    // The renamed file needs no new object, so only the changed one is copied.
     workspace.sh("printf later > s/changing; mv s/large s/renamed")?;
     let second = workspace.run(&backup)?.expect_output("copied", 1)?.expect_output("deleted", 1)?;
     let name = second.output("generation");
@@ -46,6 +55,8 @@ fn check_location(workspace: &Workspace, location: &str, download: impl Fn() -> 
     download()?;
     let count = workspace.sh("find copy -type f | wc -l")?;
     ensure!(count.trim() == "10", "expected one manifest and nine objects, but found {count} files");
+
+    // The user guide has a script that restores a backup without Berth. Run exactly that script.
     let script = GUIDE.split("```python\n").nth(1).and_then(|rest| rest.split("```").next());
     workspace.write("restore.py", script.context("the guide has no script")?)?;
     workspace.sh(&format!("python3 restore.py copy/generations/{name}.ndjson by-hand"))?;
@@ -144,6 +155,8 @@ fn unchanged_files_are_not_stored_again() -> Result<()> {
     workspace.run(&format!("{BACKUP}only plan"))?.expect(exit::OK, "0 of 2 files")?;
     workspace.run(BACKUP)?.expect_output("copied", 0)?;
     ensure!(stored()? == before);
+
+    // `a` must be stored again although its size and mtime are the same. A new mode needs no new object.
     workspace.sh("echo 3 > s/a; touch -d @1700000000 s/a; chmod 600 s/b")?;
     workspace.run(BACKUP)?.expect_output("copied", 1)?;
     workspace.run(RESTORE)?.expect(exit::OK, "2 files")?;

@@ -1,4 +1,8 @@
 //! The columns of a load from MongoDB do not depend on what its documents happen to contain now.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer, with one option per line, and `expect(code, text)`
+//! checks its exit code and that stderr contains `text`. `fixture.sql` returns the first value of a query on
+//! `pg://crm`. In `fixture.python`, `db` is `mongodb://docs`.
 
 use anyhow::{Result, ensure};
 
@@ -13,6 +17,8 @@ fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
     let merge = |table: &str, options: &str| {
         fixture.copy("mongodb://docs/users", &format!("pg://crm/{table}"), &format!("rows merge\n{options}"))
     };
+
+    // Columns: the destination table, the column that receives `mail`, and the options.
     let loads = [
         ("plain", "mail", "exact true\nverify read_back"),
         ("incremental", "mail", "newer_by version"),
@@ -20,6 +26,8 @@ fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
         ("renamed", "address", "rename mail=address"),
         ("dropped", "mail", "drop phone"),
     ];
+
+    // Load each table once, and then give it a column that does not come from the source.
     fixture.python("db.users.insert_one({'_id': 1, 'version': 1, 'mail': 'ann@x', 'phone': '1'})")?;
     for (table, column, options) in loads {
         merge(table, options)?.expect(exit::OK, "")?;
@@ -29,6 +37,7 @@ fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
         ))?;
     }
 
+    // Once no document has `mail`, its column must be cleared. `created_at` keeps its value or its default.
     fixture.python(
         "db.users.update_one({'_id': 1}, {'$unset': {'mail': 1, 'phone': 1}, '$set': {'version': 2}})
         db.users.insert_one({'_id': 2, 'version': 2})",
@@ -42,6 +51,7 @@ fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
     merge("plain", "only verify")?.expect(exit::REJECTED, "").map(drop)
 }
 
+/// A merge leaves alone a column that another source has filled, unless `types` names that column.
 #[test]
 fn collections_that_differ_in_digits_are_different_sources() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
@@ -99,6 +109,9 @@ fn erased_fields_and_strings_survive_a_parquet_file() -> Result<()> {
     fixture.python(
         "db.users.insert_many([{'_id': 1, 'mail': 'ann@x', 'zip': '10115'}, {'_id': 2, 'zip': 7}])",
     )?;
+
+    // `zip` has mixed types, so it becomes a JSON column, in which strings are quoted. They must not turn
+    // into numbers or null later, when the field holds only strings.
     assert_eq!(merge()?, r#"ann@x"10115" 7"#);
     fixture.python("db.users.update_many({}, {'$unset': {'mail': 1}})")?;
     for (zip, stored) in [("7", r#""7""#), ("SW1A", r#""SW1A""#), ("null", r#""null""#), ("[1]", "[1]")] {

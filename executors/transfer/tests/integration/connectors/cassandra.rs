@@ -1,4 +1,9 @@
 //! Cassandra as a source and a destination, checked with its Python driver and `cqlsh`.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer, with one option per line, and `expect(code, text)`
+//! checks its exit code and that stderr contains `text`. `fixture.sql` returns the first value of a query on
+//! `pg://crm`. `cassandra.cql` queries `cassandra://wide`, and returns a line per row. With `exact true`, a
+//! transfer fails if it would lose anything.
 
 pub(crate) mod server;
 
@@ -23,6 +28,7 @@ const ALL_VALUES: &str = r#"INSERT INTO typed (id, seq, shared, a, b, flag, day,
     '1969-12-31 23:59:59.999+0000', uuid(), {'it''s', 'x, y'}, [{2, 10}], {1: 1000}, (null, 0xff), {street: 'x'},
     [0.1, -2])"#;
 
+/// The scenarios share one server. Their order matters, because some read the tables of earlier ones.
 #[test]
 fn tables_are_read_and_merged() -> Result<()> {
     let Some(fixture) = changes::replica_set()? else { return Ok(()) };
@@ -54,6 +60,8 @@ fn ensure_equal(cassandra: &Cassandra, one: &str, other: &str) -> Result<()> {
 fn token_ranges_cover_each_row_once(fixture: &Fixture) -> Result<()> {
     let copy = |options: &str| fixture.copy("cassandra://wide/conformance", "pg://crm/returned", options);
     fixture.sql("TRUNCATE returned")?;
+
+    // That table has 5,000 generated rows and three with extreme values.
     copy("splits 7\nexact true")?.expect(exit::OK, "5003 rows written")?;
     fixture.ensure_equal("expected", "returned")
 }
@@ -90,12 +98,17 @@ fn expiry_and_layout_are_reported(fixture: &Fixture, cassandra: &Cassandra) -> R
     }
     cassandra.cql("CREATE INDEX ON sessions (n)")?;
     cassandra.cql("INSERT INTO sessions (a, b, c, n, tags) VALUES (1, 1, 1, 1, {1}) USING TTL 0")?;
+
+    // A table that the transfer creates would lack these properties. One that was prepared has them.
     let subjects = ["partition key", "descending", "STATIC", "default TTL", "the index"];
     subjects
         .iter()
         .try_fold(copy("cassandra://wide/unprepared")?, |run, subject| run.expect(exit::REJECTED, subject))?;
     copy("cassandra://wide/prepared")?.expect(exit::OK, "")?;
     ensure_equal(cassandra, "sessions", "prepared")?;
+
+    // TTLs are not copied, so each row with an expiring value is reported, even if that is only a set
+    // element.
     cassandra.cql("INSERT INTO sessions (a, b, c, n) VALUES (2, 2, 2, 2) USING TTL 3600")?;
     copy("cassandra://wide/prepared")?.expect(exit::REJECTED, "the TTLs of 1 rows")?;
     cassandra.cql("UPDATE sessions USING TTL 3600 SET tags = tags + {2} WHERE a = 1 AND b = 1 AND c = 1")?;
@@ -168,6 +181,10 @@ fn rows_and_schema_are_checked_before_any_change(fixture: &Fixture, cassandra: &
     };
     cassandra.cql("CREATE TABLE strict (k text, c decimal, s int STATIC, n tinyint, PRIMARY KEY (k, c))")?;
     cassandra.cql("CREATE TABLE hits (k text PRIMARY KEY, n counter)")?;
+
+    // Only the first row is good. The other five have a duplicate key (1.00 = 1.0), a conflicting static
+    // value, a `tinyint` overflow, an empty partition key, and a NULL clustering key. So a tolerance of
+    // `bad_rows 4` fails at the last one, and `bad_rows 5` succeeds.
     let rows =
         ["k,c,s,n,tags", "a,1.0,1,1,[1]", "a,1.00,1,2,", "a,2,2,3,", "b,1,1,128,", "\"\",1,1,1,", "b,,1,1,"];
     fixture.workspace.write("rows.csv", rows.join("\n"))?;
@@ -216,9 +233,13 @@ fn loads_are_incremental_in_both_directions(fixture: &Fixture, cassandra: &Cassa
     load(20)?;
     read(20)?;
     fixture.sql("INSERT INTO events VALUES (21, '2020-03-01Z')")?;
+
+    // Two rows: the new one, and the previously newest, because the lower bound is inclusive.
     load(2)?;
     read(2)?;
     fixture.ensure_equal("events", "copied")?;
+
+    // An emptied destination is loaded in full again.
     cassandra.cql("TRUNCATE events")?;
     load(21).map(drop)
 }
@@ -239,6 +260,8 @@ fn stream_deletes_rows_and_advances_only_when_verified(
     copy()?.expect(exit::OK, "1 deleted")?;
     copy()?.expect(exit::REJECTED, "is empty, but")?;
 
+    // A value with a timestamp in the far future wins over the transfer's write, so verification fails. It
+    // must fail again, which proves that the stream's position has not advanced.
     cassandra.cql("UPDATE followed USING TIMESTAMP 9000000000000000 SET n = 0 WHERE id = 3")?;
     fixture.python("db.a.insert_one({'_id': 3, 'n': 3})")?;
     copy()?.expect(exit::REJECTED, "1 rows are missing")?;
@@ -252,6 +275,9 @@ fn killed_loads_leave_nothing_missing_or_duplicated(fixture: &Fixture, cassandra
         "CREATE TABLE killed AS SELECT n AS id, 0 AS version FROM generate_series(1, {ROWS}) n"
     ))?;
     let spec = "from pg://crm/killed\nto cassandra://wide/killed\nrows merge\nnewer_by version\n";
+
+    // Each round changes all rows, and kills the load and its connectors once the first row has arrived. The
+    // final load must still bring every row to the last version, 20.
     for version in 1..=20 {
         fixture.sql(&format!("UPDATE killed SET version = {version}"))?;
         let mut child = fixture.workspace.command(spec)?.stderr(Stdio::null()).spawn()?;

@@ -1,4 +1,9 @@
 //! MongoDB's change streams, on a replica set.
+//!
+//! With `CHANGES`, the first transfer copies the collection, and each later one applies what has changed
+//! since. `fixture.copy(from, to, options)` runs a transfer, with one option per line, and
+//! `expect(code, text)` checks its exit code and that stderr contains `text`. `fixture.sql` returns the first
+//! value of a query on `pg://crm`. In `fixture.python`, `db` is `mongodb://docs`.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -10,6 +15,7 @@ use crate::support::{Run, exit, wait_for};
 
 const CHANGES: &str = "rows merge\nchanges true";
 
+/// Starts a replica set of one member. Its oplog has only 1 MB, so that a test can make it roll over.
 pub(crate) fn replica_set() -> Result<Option<Fixture>> {
     let arguments = ["--replSet=rs", "--oplogSize=1", "--syncdelay=1"].map(String::from);
     let Some(fixture) = Fixture::start()?.map_or(Ok(None), |fixture| fixture.start_mongodb(&arguments))?
@@ -61,9 +67,12 @@ fn every_kind_of_change_reaches_every_kind_of_destination() -> Result<()> {
         db.a.insert_many([{'_id': 5, 'n': 50}, {'_id': 7, 'n': 7}])
         db.other.insert_one({})",
     )?;
+
+    // Written: 1, 3, 5 and 7. Deleted: 2, and 4, which no longer matches the query.
     copy_all(4, 2)?;
     copy_all(0, 0)?;
 
+    // Each row is `_id:n:note`, and the large number is 1 + 2^40.
     let expected = "1:1099511627777 3:30 5:50 6:6:x 7:7";
     ensure!(
         fixture.sql("SELECT string_agg(concat_ws(':', _id, n, note), ' ' ORDER BY _id) FROM a")? == expected
@@ -90,6 +99,8 @@ fn transformations_do_not_depend_on_the_rest_of_a_batch() -> Result<()> {
         format!("db.a.insert_one({{'_id': {id}, 'mail': 'a@b', 'code': 1, 'note': '', 'n': Int64(1)}})")
     };
     let delete = |id: u32| format!("db.a.delete_one({{'_id': {id}}})");
+
+    // The batches have only inserts, a mix, only a deletion, and nothing. Documents 1 and 4 remain.
     for change in [
         [insert(1), insert(2), insert(3)].join("; "),
         [insert(4), delete(2)].join("; "),
@@ -113,6 +124,7 @@ fn transformations_do_not_depend_on_the_rest_of_a_batch() -> Result<()> {
     by_value.expect(exit::INVALID, "its primary key is not the key of the source").map(drop)
 }
 
+/// With the same run ID, an append is a retry. It writes nothing, but must still verify the rows.
 #[test]
 fn repeated_append_is_compared_again() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
@@ -136,6 +148,8 @@ fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
         || fixture.sql("DROP TABLE a").and_then(|_| copy()?.expect(exit::OK, "")?.expect_output("rows", 1));
     fixture.python("db.a.insert_one({'n': 1})")?;
     copy()?.expect(exit::OK, "")?;
+
+    // A key of another type stops the stream, unless it is tolerated as a bad row.
     fixture.python("db.a.delete_one({}); db.a.insert_one({'_id': 'other', 'n': 1})")?;
     copy()?.expect(exit::REJECTED, "its `_id` has another type")?;
     fixture
@@ -143,6 +157,8 @@ fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
         .expect(exit::OK, "")?;
     fixture.python("assert str(db.a.find_one()['_id']) in open('bad-rows.csv').read()")?;
     start_over()?;
+
+    // Renaming or dropping the collection ends the stream, even if its name comes back.
     fixture.python("db.a.rename('b'); db.b.rename('a')")?;
     copy()?.expect(exit::REJECTED, "the event `rename` has ended")?;
     start_over()?;
@@ -152,6 +168,7 @@ fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
     copy()?.expect(exit::REJECTED, "was dropped or replaced")?;
     start_over()?;
 
+    // Write until the oldest entry of the oplog is newer than the stream's position.
     let now = fixture.python("print(repr(db.command('ping')['operationTime']), end='')")?;
     let fill = format!(
         "db.filler.insert_one({{'x': 'x' * 2**20}}); assert db.client.local.oplog.rs.find_one()['ts'] > {now}"
@@ -171,6 +188,9 @@ fn killed_loads_leave_nothing_missing_or_stale() -> Result<()> {
             "db.a.delete_one({{'_id': {round}}}); db.a.insert_one({{'_id': 500 + {round}}})
         db.a.update_many({{'_id': {{'$gte': {round} * 20}}}}, {{'$set': {{'round': {round}}}}})"
         ))?;
+
+        // Every third load is killed once its rows are visible. The others are slowed down, and killed during
+        // their `COPY`.
         let (slow, moment) = match round % 3 {
             2 => ("", format!("SELECT count(*) FROM a WHERE round = {round}")),
             _ => {

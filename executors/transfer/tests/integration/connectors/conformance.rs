@@ -1,5 +1,9 @@
 //! What every connector must do. To test your own, put it on `PATH` and set `BERTH_TEST_CONNECTION` to its
 //! connection file. The test overwrites the table `conformance`.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer, with one option per line, and `expect(code, text)`
+//! checks its exit code and that stderr contains `text`. `fixture.sql` returns the first value of a query on
+//! `pg://crm`.
 
 use std::{env, fs};
 
@@ -21,6 +25,8 @@ const SOURCE: &str = r#"
     CREATE TABLE expected AS TABLE source;
     CREATE TABLE returned (LIKE source)"#;
 
+/// Loads the table `source` into the store in several ways. After each phase, the store's rows are copied
+/// back to `returned`, which must equal `expected`.
 pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result<()> {
     let table = &format!("{scheme}://{connection}/conformance");
     let ensure_expected = || {
@@ -44,6 +50,8 @@ pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result
     let can_replace = !fixture.copy("pg://crm/source", table, "")?.stderr.contains("use `rows.mode: merge`");
     let mode = if can_replace { "" } else { "rows merge\n" };
     let load = |options: &str| fixture.copy("pg://crm/source", table, &format!("{mode}{options}"));
+
+    // Three rows with extreme values, and 5,000 generated ones.
     load("verify read_back")?.expect(exit::OK, "")?.expect_output("rows", 5003)?;
     ensure_expected()?;
 
@@ -64,6 +72,8 @@ pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result
     // A load that is abandoned changes nothing: first after several frames, and then without any rows.
     fixture.sql("UPDATE source SET note = 'lost'")?;
     fixture.workspace.write("notes.csv", "id,extra\n1,x\n")?;
+
+    // The lookup matches only one row, which `exact` turns into a failure of the whole load.
     let unmatched = "lookup $DIR/notes.csv\nby id\ntake extra\ndrop extra\nexact true";
     load(unmatched)?.expect(exit::REJECTED, "exact")?;
     fixture.sql("TRUNCATE source")?;

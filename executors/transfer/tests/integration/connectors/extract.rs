@@ -1,4 +1,8 @@
 //! `extract` replaces the HTML in a column by its text, between any source and destination.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer, with one option per line, and `expect(code, text)`
+//! checks its exit code and that stderr contains `text`. `fixture.sql` returns the first value of a query on
+//! `pg://crm`. In `fixture.python`, `db` is `mongodb://docs`.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
@@ -75,6 +79,7 @@ fn check_all_sources(
     destination: &str,
     read: impl Fn(&str) -> Result<Value>,
 ) -> Result<()> {
+    // A file has no primary key, so the option `id` names the column `id` as its key.
     for (table, source, key) in [
         ("from_table", "pg://crm/articles", ""),
         ("from_file", "$DIR/articles.ndjson", "id id"),

@@ -2,6 +2,16 @@
 //!
 //! `BERTH_TEST_KAFKA` is the directory of the JAR files. One test runs all cases against one broker, or those whose
 //! name contains `BERTH_TEST_CASE`.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer with one `NAME VALUE` option per line.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`. `fixture.sql` queries
+//! PostgreSQL (`pg://crm`) and returns the first value. The destination stores a *position*, the next offset
+//! of each partition, at which the next transfer continues.
+//!
+//! `broker.send` commits `[partition, key, value]` records in one transaction, whose commit marker takes an
+//! offset too. A null value is a tombstone. In `broker.call`, the number after `create` or `grow` is the
+//! topic's partition count, `truncate` deletes the records before an offset, `begin` sends records without
+//! committing them, and `size` adds up the end offsets.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -74,6 +84,8 @@ fn only_committed_records_are_appended_once(fixture: &Fixture, broker: &Broker) 
     copy()?.expect(exit::NOT_FOUND, "the topic does not exist")?;
     broker.call(&json!(["create", "events", 2]))?;
     copy()?.expect(exit::OK, "")?.expect_output("rows", 0)?;
+
+    // Of a committed, an aborted and an open transaction, only the first one's record is copied.
     let value =
         r#"{"n": 0, "price": 0.5, "big": 12345678901234567890.5, "ok": true, "tags": ["a"], "_key": "x"}"#;
     broker.send("events", &json!([[0, "a\0", value]]))?;
@@ -86,6 +98,7 @@ fn only_committed_records_are_appended_once(fixture: &Fixture, broker: &Broker) 
     let expected = r#"{"n": 0, "ok": true, "big": 12345678901234567890.5, "_key": "\\x6100", "tags": ["a"], "price": 0.5, "_offset": 0, "_headers": [["origin", "test"]], "_partition": 0, "value._key": "x"}"#;
     ensure!(row == expected, "{row}");
 
+    // Now records 1 to 4 are committed, and 5 to 10 follow, some in a new partition: 10 rows.
     broker.call(&json!(["commit", "events"]))?;
     broker.call(&json!(["grow", "events", 3]))?;
     broker.send("events", &numbered(5..11, 3))?;
@@ -112,7 +125,8 @@ fn merge_keeps_the_latest_record_and_applies_tombstones(fixture: &Fixture, broke
     copy()?.expect(exit::OK, "1 deleted")?.expect_output("rows", 2)?;
     ensure!(users()? == "a2 d1x");
 
-    // This fails before the first tombstone.
+    // A tombstone has only a key, so it could not delete from a table that is keyed by a value. Such a merge
+    // is refused even before the topic has a tombstone.
     broker.call(&json!(["create", "alive", 1]))?;
     broker.send("alive", &numbered(0..1, 1))?;
     fixture.sql("CREATE TABLE by_n (n bigint PRIMARY KEY)")?;
@@ -127,6 +141,9 @@ fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &
     broker.call(&json!(["create", "mixed", 1]))?;
     broker.send("mixed", &numbered(0..1, 1))?;
     copy(0)?.expect(exit::OK, "")?;
+
+    // These take offsets 2 to 7. The first five are bad rows: invalid JSON, no object, a tombstone in an
+    // append, and two values that do not fit the integer column `n`.
     let values = [
         json!("{"),
         json!("[1]"),
@@ -162,6 +179,7 @@ fn member_that_changes_its_type_becomes_json(fixture: &Fixture, broker: &Broker)
 }
 
 fn merge_warns_if_tombstones_may_have_expired(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    // Only compaction removes tombstones, after `millis`. `exact` turns the warning into a failure.
     for (topic, policy, millis, code, message) in [
         ("overdue", "compact", 1, exit::REJECTED, "delete.retention.ms"),
         ("timely", "compact", 3_600_000, exit::OK, ""),
@@ -197,12 +215,16 @@ fn lost_position_is_an_error_until_the_table_is_dropped(fixture: &Fixture, broke
     broker.call(&json!(["truncate", "short", 3]))?;
     broker.send("short", &numbered(2..4, 1))?;
     copy()?.expect(exit::OK, "")?.expect_output("rows", 2)?;
+
+    // The position is 6, after twice two records and a marker. Of the next records, at offsets 6 to 9, two
+    // are deleted unread. A new table starts over with the other two.
     broker.send("short", &numbered(4..8, 1))?;
     broker.call(&json!(["truncate", "short", 8]))?;
     copy()?.expect(exit::REJECTED, "offsets 6 to 7 of partition 0 were deleted before they were read")?;
     fixture.sql("DROP TABLE short")?;
     copy()?.expect(exit::OK, "")?.expect_output("rows", 2)?;
 
+    // A new topic with the old name is detected, although it is long enough to contain the old position.
     broker.call(&json!(["drop", "short"]))?;
     broker.call(&json!(["create", "short", 1]))?;
     broker.send("short", &numbered(0..20, 1))?;
@@ -223,6 +245,7 @@ fn renamed_connection_continues_at_the_position(fixture: &Fixture, broker: &Brok
     ensure_numbers(fixture, "moved", 3)
 }
 
+/// One table is fed by a topic, which has a position, and by an incremental merge, which has a watermark.
 fn position_ends_only_with_the_rows(fixture: &Fixture, broker: &Broker) -> Result<()> {
     let copy = || fixture.copy("kafka://bus/shared", "pg://crm/shared", "rows append\nnew_columns ignore");
     let merge =
@@ -232,15 +255,19 @@ fn position_ends_only_with_the_rows(fixture: &Fixture, broker: &Broker) -> Resul
     fixture.sql("CREATE TABLE seed (n bigint PRIMARY KEY); INSERT INTO seed VALUES (0)")?;
     merge()?;
     copy()?.expect(exit::OK, "")?;
-    // This ends the watermark, but not the position.
+
+    // Rewriting the table invalidates the watermark. The position must survive, or rows would be repeated.
     fixture.sql("VACUUM FULL shared")?;
     merge()?;
     copy()?.expect(exit::OK, "was rewritten or created again")?.expect_output("rows", 0)?;
 
+    // Dropping the table discards the position, even if another transfer creates the table again.
     fixture.sql("DROP TABLE shared")?;
     fixture.copy("pg://crm/seed", "pg://crm/shared", "rows append")?.expect(exit::OK, "")?;
     copy()?.expect(exit::OK, "")?;
     ensure_numbers(fixture, "shared", 3)?;
+
+    // An emptied table keeps its position, and continuing from there requires `allow_empty`.
     fixture.sql("DELETE FROM shared")?;
     broker.send("shared", &numbered(3..4, 1))?;
     copy()?.expect(exit::REJECTED, "is empty, but")?;
@@ -307,7 +334,8 @@ fn files_continue_after_the_newest_position(fixture: &Fixture, broker: &Broker) 
 }
 
 fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Result<()> {
-    // Long keys fill a batch quickly. Each of them is deleted, so that only the last records become rows.
+    // A batch holds 16 MiB of keys, so 400 keys of 50 kB force a second one. They are all tombstones, and add
+    // no rows.
     let tombstones = (0..400).map(|n| json!([0, format!("{n}{}", "k".repeat(50_000)), null]));
     broker.call(&json!(["create", "large", 1]))?;
     // Even when compressed, this is larger than a fetch.
@@ -319,7 +347,8 @@ fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Re
     broker.send("large", &numbered(0..5, 1))?;
     broker.send("large", &tombstones.collect())?;
     broker.send("large", &numbered(3..8, 1))?;
-    // Two keys are in both batches.
+
+    // The first batch writes keys 0 to 4 and the second 3 to 7, which makes 10 writes to 8 rows.
     let copy = fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?;
     copy.expect(exit::OK, "400 deleted")?.expect_output("rows", 10)?;
     ensure_numbers(fixture, "large", 8)
@@ -330,11 +359,15 @@ fn keys_that_have_moved_keep_their_newest_record(fixture: &Fixture, broker: &Bro
         fixture.copy("kafka://bus/grown", &format!("pg://crm/{table}"), "rows merge\nnew_columns ignore")
     };
     let now = jiff::Timestamp::now().as_millisecond();
+
+    // `n` is both the value and the timestamp's offset. The records with -1 are the oldest, and must lose.
     let record =
         |partition: u32, key: &str, n: i64| json!([partition, key, json!({ "n": n }).to_string(), now + n]);
     // Whichever partition is read first, a newer record is followed by an older one in a later batch.
     broker.call(&json!(["create", "grown", 2]))?;
     broker.send("grown", &json!([record(0, "a", 0), record(1, "b", 1)]))?;
+
+    // Filler: 350 keys of 50 kB in each partition exceed the 16 MiB of keys that a batch holds.
     broker.send(
         "grown",
         &(0..700).map(|n| json!([n % 2, format!("{n}{}", "k".repeat(50_000)), null])).collect(),
@@ -346,6 +379,7 @@ fn keys_that_have_moved_keep_their_newest_record(fixture: &Fixture, broker: &Bro
     copy("grown")?.expect(exit::OK, "ordered by timestamp")?;
     ensure_numbers(fixture, "grown", 4)?;
 
+    // The constraint fails the load after its first batch. The retry must skip the older records too.
     fixture.sql("CREATE TABLE resumed (_key text PRIMARY KEY, n bigint CONSTRAINT early CHECK (n < 2))")?;
     copy("resumed")?.expect(exit::REJECTED, "early")?;
     ensure!(fixture.sql("SELECT count(*) FROM resumed")? != "0");
@@ -353,6 +387,7 @@ fn keys_that_have_moved_keep_their_newest_record(fixture: &Fixture, broker: &Bro
     copy("resumed")?.expect(exit::OK, "")?;
     ensure_numbers(fixture, "resumed", 4)?;
 
+    // With equal timestamps in two partitions, neither record is known to be the newer one.
     broker.send("grown", &json!([record(0, "e", 4), record(1, "e", 4)]))?;
     copy("grown")?.expect(exit::REJECTED, "do not show the order").map(drop)
 }
@@ -367,6 +402,8 @@ fn killed_reads_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &
     broker.call(&json!(["create", "killed", 3]))?;
     for round in 0..20 {
         broker.send("killed", &numbered(round * STEP..(round + 1) * STEP, 3))?;
+
+        // Even rounds kill the load while it writes to the table, and odd ones as soon as it has committed.
         let moment = match round % 2 {
             0 => "SELECT count(*) FROM pg_locks WHERE relation = 'killed'::regclass AND mode = 'RowExclusiveLock'".to_owned(),
             _ => format!("SELECT count(*) FROM killed WHERE n = {}", round * STEP),
@@ -375,6 +412,8 @@ fn killed_reads_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &
         kill_when(&mut command(&format!("{to_table}{slow}"))?, || {
             fixture.sql(&moment).is_ok_and(|count| count != "0")
         })?;
+
+        // A transfer to files writes the position file before the data. Kill it when that file appears.
         let claim = fixture.workspace.path(format!("killed/_positions/killed.ndjson/{:010}.json", round + 1));
         kill_when(&mut command(to_files)?, || claim.exists())?;
     }
@@ -397,6 +436,8 @@ fn rows_become_keyed_records_once_per_run(fixture: &Fixture, broker: &Broker) ->
         let spec = format!("from pg://crm/orders\nto kafka://bus/orders\nrows append\n{options}");
         Run::of(fixture.workspace.command(&spec)?.env("BERTH_RUN_ID", id))
     };
+
+    // The first argument is the run's ID. A retry of run 1 appends nothing, but run 2 appends again.
     run("1", "")?.expect(exit::REJECTED, "`NaN` in column `ratio` does not fit JSON")?;
     run("1", "bad_rows 1")?.expect(exit::OK, "")?.expect_output("rows", 1)?;
     run("1", "bad_rows 1")?.expect(exit::OK, "")?.expect_output("rows", 0)?;
@@ -407,6 +448,7 @@ fn rows_become_keyed_records_once_per_run(fixture: &Fixture, broker: &Broker) ->
     run("2", "bad_rows 1")?.expect(exit::OK, "")?;
     ensure!(broker.read("orders")?.len() == 2);
 
+    // The second incremental load reads only the row with the highest `id` again.
     let incremental = "rows merge\nnewer_by id\nlookback 0\ndrop ratio";
     for rows in [2, 1] {
         fixture
@@ -419,7 +461,7 @@ fn rows_become_keyed_records_once_per_run(fixture: &Fixture, broker: &Broker) ->
     let keyless = fixture.copy("pg://crm", "kafka://bus/latest", "rows append\nquery SELECT 1 AS n")?;
     keyless.expect(exit::REJECTED, "whether it requires keys")?;
 
-    // The receipts end with the topic.
+    // The record that run 1 has appended does not apply to a new topic with the same name.
     broker.call(&json!(["drop", "orders"]))?;
     broker.call(&json!(["create", "orders", 1]))?;
     run("1", "bad_rows 1")?.expect(exit::OK, "")?.expect_output("rows", 1).map(drop)
@@ -447,6 +489,8 @@ fn killed_writes_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: 
     }
     Run::of(&mut command()?)?.expect(exit::OK, "")?;
     let records = broker.read("sink")?;
+
+    // Aborted records keep their offsets, so the surplus shows that killed attempts had written some.
     ensure!(size() > 2 * ROWS as u64, "no attempt was killed in its transaction");
     ensure!(
         records.len() == ROWS && BTreeSet::from_iter(&records).len() == ROWS,

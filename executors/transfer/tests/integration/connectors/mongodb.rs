@@ -1,4 +1,12 @@
 //! MongoDB as a source and a destination.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer with one `NAME VALUE` option per line.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`. `fixture.sql` queries
+//! PostgreSQL (`pg://crm`) and returns the first value. `fixture.python` runs a script in which `db` is the
+//! database behind `mongodb://docs`. `exact true` fails a transfer that would skip or alter anything.
+//!
+//! With `newer_by COLUMN`, a load stores the highest value that it has read, the watermark. The next load
+//! starts at the watermark minus the `lookback`, inclusive, so it reads the newest row again.
 
 use std::process::Stdio;
 
@@ -42,6 +50,7 @@ fn fields_become_typed_columns_and_can_be_filtered_and_loaded_incrementally() ->
     ensure!(fixture.sql(&format!("{types} WHERE table_name = 'a'"))? == "int4 timestamptz float8 int8 jsonb");
     ensure!(fixture.sql("SELECT rare FROM a WHERE _id = 21")? == r#"{"a": [1]}"#);
 
+    // The next load reads the updated document, and document 21 at the watermark.
     fixture.python("db.a.update_one({'_id': 1}, {'$set': {'at': datetime(2020, 3, 1), 'price': 9}})")?;
     fixture
         .copy("mongodb://docs/a", "pg://crm/a", incremental)?
@@ -85,6 +94,9 @@ fn import_of_extended_json_keeps_the_indexes_and_reports_bad_documents() -> Resu
         "db.create_collection('a', validator={'n': {'$gte': 0}}).create_index('n', unique=True)
         db.a.insert_one({'_id': 'old', 'n': 1})",
     )?;
+
+    // The last four are bad rows: a repeated `_id`, a repeated `n`, an `n` that the validator refuses, and a
+    // missing `_id`. So `bad_rows 3` allows one too few.
     let lines = [
         r#"{"_id": {"$oid": "0123456789abcdef01234567"}, "n": {"$numberLong": "1"}, "s": "5", "x": null}"#,
         r#"{"_id": 2, "n": 2, "at": {"$date": "2026-01-31T00:00:00Z"}}"#,
@@ -132,6 +144,8 @@ fn killed_or_overtaken_load_publishes_nothing_and_the_next_one_cleans_up() -> Re
         "CREATE TABLE t AS SELECT n AS _id, repeat('x', 100) AS note FROM generate_series(1, 30000) n",
     )?;
     fixture.python("db.t.insert_one({'_id': 'old'})")?;
+
+    // A load fills a staging collection first. This script prints the names of those that have documents.
     let staged = "print(*(n for n in db.list_collection_names() if n != 't' and db[n].find_one()), end='')";
     let start_slow_load = |previous: &str| {
         let mut command =
@@ -140,11 +154,14 @@ fn killed_or_overtaken_load_publishes_nothing_and_the_next_one_cleans_up() -> Re
         let is_new = |name: &String| !name.is_empty() && name != previous;
         anyhow::Ok((child, wait_for("staged rows", || fixture.python(staged).ok().filter(is_new))?))
     };
+
+    // One load is killed and a second one is left running. Neither has changed the collection.
     let (mut killed, name) = start_slow_load("")?;
     killed.kill().and_then(|()| killed.wait())?;
     let (mut overtaken, _) = start_slow_load(&name)?;
     fixture.python("assert db.t.distinct('_id') == ['old']")?;
 
+    // A third load finishes first. The second must then fail, and no staging collection may remain.
     fixture.copy("pg://crm", "mongodb://docs/t", "query SELECT 'new' AS _id")?.expect(exit::OK, "")?;
     ensure!(overtaken.wait()?.code() == Some(exit::CONFLICT));
     fixture.python("assert db.t.distinct('_id') == ['new'] and db.list_collection_names() == ['t']").map(drop)
@@ -160,11 +177,17 @@ fn incremental_load_keeps_its_watermark_only_as_long_as_the_documents() -> Resul
         run.expect(exit::OK, "")?.expect_output("rows", rows).map(drop)
     };
     load(100)?;
+
+    // The updated row is read, and the one at the watermark of 100.
     fixture.sql("UPDATE t SET version = 101 WHERE _id = 1")?;
     load(2)?;
+
+    // A deletion at the destination forces one full load.
     fixture.python("assert db.t.find_one(1)['version'] == 101; db.t.delete_one({'_id': 2})")?;
     load(100)?;
     load(1)?;
+
+    // So does a new collection with the same name, even though it has more documents.
     fixture.python("db.t.drop(); db.t.insert_many([{} for _ in range(200)])")?;
     load(100)
 }
@@ -195,6 +218,9 @@ fn twenty_killed_appends_add_each_run_once() -> Result<()> {
             command.env("BERTH_RUN_ID", run.to_string());
             anyhow::Ok(command)
         };
+
+        // A fail point blocks the command. Its counter is cumulative, so wait for one more hit than it has
+        // now. Then kill the attempt, and retry with the same run ID.
         let entered = fixture.python(&format!(
             "fault = {{'failCommands': ['{name}'], 'appName': 'berth', 'blockConnection': True, 'blockTimeMS': 1000}}
         print(db.client.admin.command('configureFailPoint', 'failCommand', mode={{'skip': {skip}}}, data=fault)['count'])"
@@ -355,6 +381,9 @@ fn id_that_has_lost_its_type_does_not_duplicate_a_document() -> Result<()> {
 #[test]
 fn incremental_read_examines_only_the_new_documents() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+
+    // There is one document per day from 1970. MongoDB's profiler (level 2 is on, 0 is off) shows that the
+    // second load examines only a few of the 2,000.
     fixture.python(
         "db.a.insert_many([{'at': DatetimeMS(n * 86400000), 'n': n if n < 9 else None} for n in range(2000)])
         db.a.update_one({'n': 0}, {'$set': {'rare': 1}})
@@ -417,6 +446,8 @@ fn rows_of_an_interrupted_load_do_not_hide_that_another_source_has_lost_some() -
         |from: &str| fixture.copy(from, "mongodb://docs/t", "rows merge\nnewer_by version\nlookback 0");
     load("pg://crm/a")?.expect(exit::OK, "")?;
     load("pg://crm/b")?.expect(exit::OK, "")?;
+
+    // The collection loses a row of `b`. It then gains one of `a`, so that its size no longer shows the loss.
     fixture.python("db.t.delete_one({'_id': 11})")?;
     // A bad row stops the load before its checkpoint, and the new document stands for what it has merged by then.
     fixture.sql("INSERT INTO a VALUES (6, 6, repeat('1', 40)::numeric)")?;

@@ -1,4 +1,8 @@
 //! The SQL Server connector against Microsoft's mock server, which accepts any password and has canned responses.
+//!
+//! The mock's `responses` map a part of a statement to the rows or the error to return. `workspace.run(spec)`
+//! runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks the exit code and that
+//! stderr contains `text`.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,6 +16,9 @@ use serde_json::{Value, json};
 use crate::support::{PrivateCa, Server, Workspace, documents, exit};
 
 /// Parts of the statements that look up a table, list its columns, describe a query, and count and read rows.
+///
+/// A row for `TABLE` has the name, an ID, and 1 for a table or 0 for a view. A row for `DESCRIBE` has a
+/// column's name, type, collation and NOT NULL flag, and then an error's number and message.
 const TABLE: &str = "IN ('U', 'V')";
 const COLUMNS: &str = "CONCAT('(', ";
 const DESCRIBE: &str = "(@P1, NULL, 0)";
@@ -40,7 +47,8 @@ fn verifies_the_server_and_never_falls_back_to_plaintext() -> Result<()> {
     let files = ca.write_server_files(workspace.dir())?;
     let secure = start_mock(&program, &workspace, json!({"tls": [files.certificate, files.key]}))?;
     let plain = start_mock(&program, &workspace, json!({}))?;
-    // After a login, the mock has no tables.
+
+    // The mock has no tables, so `NOT_FOUND` shows that the login has succeeded.
     for (port, settings, code, text) in [
         (secure.port, ca.setting().as_str(), exit::NOT_FOUND, "does not exist"),
         (secure.port, &PrivateCa::new()?.setting(), exit::UNAVAILABLE, "certificate"),
@@ -95,6 +103,8 @@ fn statement_returns_outputs() -> Result<()> {
     let responses = json!({"WHERE A = @P1": [[1], [2]], "SELECT ROWCOUNT_BIG()": [[7]]});
     let server = start_mock(&program, &workspace, json!({"responses": responses}))?;
     connect(&workspace, server.port, "")?;
+
+    // Runs a statement outside a transaction. `«1»` is a bound variable with the value 1.
     let run =
         |statement: &str| workspace.run_document(&Document::Sql(documents::sql("erp", false, &[statement])));
     run("SELECT A FROM T WHERE A = «1»")?.expect(exit::OK, "")?.expect_output("rows", 2)?;
@@ -108,6 +118,8 @@ fn errors_are_classified_and_nothing_is_exported() -> Result<()> {
     let workspace = Workspace::new()?;
     let table = |native: &str, rows: Value| json!({TABLE: [["t", "7", 1]], COLUMNS: [["a", native]], COUNT: [[1]], READ: rows});
     let failing = |number: u32| table("int", json!({"number": number, "message": "No."}));
+
+    // SQL Server's error 229 is a denied permission, 1205 a deadlock, and 207 an unknown column.
     for (responses, options, code, text) in [
         (json!({}), "", exit::NOT_FOUND, "does not exist"),
         (failing(229), "", exit::ACCESS_DENIED, "No (error 229); check the connection's user"),

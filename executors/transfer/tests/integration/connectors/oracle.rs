@@ -27,6 +27,9 @@ fn answer_once(answer: Vec<u8>) -> Result<u16> {
 fn refusal(code: u32) -> Result<Vec<u8>> {
     let text = format!("(DESCRIPTION=(ERR={code}))");
     let length = u8::try_from(text.len())?;
+
+    // The 8-byte TNS header has the packet's length and the type 4, "refuse". Two reason bytes and the
+    // two-byte length of the text follow, which makes 12 bytes before the text.
     Ok([&[0, length + 12, 0, 0, 4, 0, 0, 0, 0, 0, 0, length], text.as_bytes()].concat())
 }
 
@@ -36,6 +39,9 @@ fn failures_to_connect_name_a_remedy() -> Result<()> {
     let ca = PrivateCa::new()?.setting();
     let local = |port: u16| format!("127.0.0.1:{port}/sales");
     let web_server = || answer_once(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
+
+    // `code` and `text` are the expected exit code and a part of stderr. ORA-12514 means that the service is
+    // unknown, which is the user's mistake. ORA-12516 means that no handler is free, which may pass.
     for (endpoint, settings, code, text) in [
         (local(free_port()), "", exit::UNAVAILABLE, "refused"),
         (local(answer_once(refusal(12514)?)?), "", exit::INVALID, "sales"),

@@ -1,4 +1,10 @@
 //! Parquet files as a source and a destination of rows.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer with one `NAME VALUE` option per line.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`. `fixture.sql` queries
+//! PostgreSQL (`pg://crm`) and returns the first value. `fixture.python` runs a script in `$DIR`, with
+//! pyarrow as `pa` and its Parquet module as `pq`. `exact true` fails a transfer that would skip or alter
+//! anything. `bad_rows N` lets a load skip up to N invalid rows.
 
 use anyhow::{Result, ensure};
 
@@ -34,6 +40,7 @@ fn export_has_exact_types_and_can_create_the_table_again() -> Result<()> {
     fixture.copy("$DIR/t.parquet", "pg://crm/back", "verify read_back")?.expect(exit::OK, "")?;
     fixture.ensure_equal("t", "back")?;
 
+    // An infinite timestamp cannot be exported, so one of the 5,001 rows becomes a bad row.
     fixture.sql("UPDATE t SET at = 'infinity' WHERE id = 2")?;
     fixture.copy("pg://crm/t", "$DIR/u.parquet", "")?.expect(exit::REJECTED, "`infinity` in column `at`")?;
     ensure!(!fixture.workspace.path("u.parquet").exists());
@@ -55,6 +62,8 @@ fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
     )?;
     let copy =
         |options: &str| fixture.copy("$DIR/in/", "pg://crm/t", &format!("include *.parquet\n{options}"));
+
+    // `at` is 1,001 ns, but PostgreSQL stores microseconds. Each of the four files has one row.
     copy("")?.expect(exit::REJECTED, "cast: {at: round}")?;
     copy("cast at=round")?.expect(exit::OK, "")?.expect_output("rows", 4)?;
     let row =
@@ -63,6 +72,7 @@ fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
     ensure!(row == format!("18446744073709551615|0.000001|{}|a|{nested}", "9".repeat(50)), "{row}");
     fixture.copy("$DIR/in/", "pg://crm/t", "")?.expect(exit::INVALID, "it is Parquet")?;
 
+    // A fifth file may add a column, but may neither have an incompatible type nor be truncated.
     fixture.python("pq.write_table(pa.table({'id': ['x']}), 'in/other.parquet')")?;
     copy("cast at=round")?.expect(exit::REJECTED, "other.parquet: its column `id` is text, but int64")?;
     fixture.python("pq.write_table(pa.table({'late': ['x'], 'id': [9]}), 'in/other.parquet')")?;
@@ -154,6 +164,9 @@ fn pages_are_joined_into_a_file() -> Result<()> {
 #[test]
 fn wrong_checksum_or_row_count_is_an_error() -> Result<()> {
     let Some(fixture) = Fixture::start()? else { return Ok(()) };
+
+    // `page` has the value 2000 (0x07d0) changed to 2001. `footer` has its row count changed from 3, which
+    // Thrift's zigzag encoding writes as 6, to 0.
     fixture.python(
         r"pq.write_table(pa.table({'n': [1000, 2000, 3000]}), 'good.parquet', compression='none', write_page_checksum=True)
         pq.write_table(pa.table({'n': [1]}), 'codec.parquet', compression='brotli')
@@ -178,6 +191,9 @@ fn wrong_checksum_or_row_count_is_an_error() -> Result<()> {
 #[test]
 fn metadata_becomes_a_column_or_is_reported() -> Result<()> {
     let Some(fixture) = Fixture::start()? else { return Ok(()) };
+
+    // pandas stores a range index only as metadata. From 4000 down to 2000 in steps of 2, it fits the 1,000
+    // rows. The range of `stale` has 2,000 values, and does not.
     fixture.python(
         "import json
         for file, name, stop in ('named', 'id', 2000), ('unnamed', None, 2000), ('stale', 'id', 0):
@@ -218,6 +234,8 @@ fn columns_widen_across_files() -> Result<()> {
     fixture
         .copy("$DIR/in.parquet/", "pg://crm/t", "include *.parquet\nexact true\nverify read_back")?
         .expect(exit::OK, "")?;
+
+    // The long numbers are the 32-bit 0.1 widened to 64 bits, 2^60 and 2^40.
     let rows = fixture.sql("SELECT string_agg(t::text, ' ' ORDER BY a + b DESC) FROM t")?;
     ensure!(
         rows == "(1,,,0.10000000149011612,1152921504606846976,t,) (1099511627776,2,x,0.1,1,,3)",
@@ -244,6 +262,9 @@ fn partitions_become_columns() -> Result<()> {
 #[test]
 fn distant_dates_are_stored_or_are_bad_rows() -> Result<()> {
     let Some(fixture) = Fixture::start()? else { return Ok(()) };
+
+    // In days since 1970, these are the epoch, the last day of 1 BC, a day in the 8th century BC, and one
+    // after the year 9999. The extreme integers of the fifth row stand for infinity.
     fixture.python(
         "days = [0, -719163, -1000000, 3000000]
         pq.write_table(pa.table({'n': days + [None], 'day': pa.array(days + [2**31 - 1], pa.date32()),

@@ -1,4 +1,8 @@
 //! A connector that misbehaves fails the transfer.
+//!
+//! A connector is a child process that exchanges frames with the transfer: a tag (`C` for control, `R` for
+//! rows, `E` for an error), a four-byte length, and JSON. A read must end with the count of the rows sent.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -43,6 +47,7 @@ fn incomplete_or_malformed_stream_is_never_published() -> Result<()> {
     };
     for (fault, code, message) in [
         ("sys.exit(0)", exit::UNAVAILABLE, "ended without a reply"),
+        // The connector dies after two of the nine bytes that it has announced.
         (r"os.write(1, b'R\0\0\0\x09[['); os.kill(os.getpid(), 9)", exit::UNAVAILABLE, "SIGKILL"),
         ("send(b'C', {'reply': 'count', 'rows': 2})", exit::INVALID, "it sent 1 of 2 rows"),
         ("send(b'R', [['1', '2']])", exit::INVALID, "wrong number of values"),

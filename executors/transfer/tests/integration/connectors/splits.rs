@@ -1,4 +1,11 @@
 //! Split loads from a connector.
+//!
+//! `splits N` divides the source into about N ranges. The load records that plan in `berth_checkpoints`, and
+//! adds a `load/split/` row for each range that it has staged, which a retry does not read again. `max_rate`,
+//! in bytes per second, slows a load so that the test can kill it midway.
+//!
+//! `fixture.copy(from, to, options)` runs a transfer with one `NAME VALUE` option per line.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`.
 
 use std::process::Stdio;
 
@@ -19,6 +26,8 @@ fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
     )?;
     let spec = "from mongodb://docs/a\nto pg://crm/a\nsplits 64\n";
     let staged = "SELECT count(*) FROM berth_checkpoints WHERE name LIKE 'load/split/%'";
+
+    // Attempt number `kill` dies once that many splits are staged in total.
     for kill in 1..=20 {
         let mut command = fixture.workspace.command(&format!("{spec}max_rate 40000\n"))?;
         let mut load = command.env("BERTH_RUN_ID", "run").stderr(Stdio::null()).spawn()?;
@@ -34,6 +43,8 @@ fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
     ensure!(
         fixture.sql("SELECT concat_ws(' ', count(*), count(DISTINCT n), min(n)) FROM a")? == "6400 6400 0"
     );
+
+    // The ranges must also cover keys whose collation ignores case, and so differs from byte order.
     for name in ["words", "view"] {
         fixture.sql(&format!("CREATE TABLE {name} (_id text PRIMARY KEY, n int)"))?;
         let from = format!("mongodb://docs/{name}");
@@ -57,6 +68,8 @@ fn split_load_starts_over_if_a_field_was_added() -> Result<()> {
     load.kill().and_then(|()| load.wait())?;
     planned?;
     fixture.python("db.a.insert_one({'_id': 4000, 'late': 1})")?;
+
+    // The attempt that notices the change fails, and the next one starts with a new plan.
     fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(exit::UNAVAILABLE, "`late` was added")?;
     fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(exit::OK, "4001 rows written").map(drop)
 }

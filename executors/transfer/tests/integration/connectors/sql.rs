@@ -1,4 +1,11 @@
 //! The code that the SQL Server and Oracle connectors share, run against PostgreSQL (ADR 95).
+//!
+//! `connector://sql` reaches the database through that code, and `pg://crm` reaches it directly.
+//! `fixture.copy(from, to, options)` runs a transfer with one `NAME VALUE` option per line.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`.
+//!
+//! With `newer_by COLUMN`, a load stores the highest value that it has read, the watermark. The next load
+//! starts at the watermark minus the `lookback`, inclusive, so it reads the newest row again.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -28,6 +35,8 @@ fn connect(fixture: Fixture) -> Result<Fixture> {
 #[test]
 fn refused_and_altered_rows_are_bad_rows() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
+
+    // Six of the 5,001 rows do not fit `t`: the five updated ones, and the second row with the ID 2.
     fixture.sql(
         "CREATE TABLE source AS SELECT n AS id, 'abc' AS code, 1.5 AS price, date '2026-01-31' AS day FROM generate_series(1, 5000) n;
         CREATE TABLE expected AS SELECT * FROM source WHERE id NOT IN (1, 100, 2001, 4000, 5000);
@@ -96,6 +105,8 @@ fn reads_the_newer_rows_of_a_query() -> Result<()> {
         .copy("connector://sql", "pg://crm/t", options)?
         .expect(exit::OK, "")?
         .expect_output("rows", 20)?;
+
+    // Three rows are read: row 20 at the watermark, the newer row, and the one without a time.
     fixture.sql("INSERT INTO source VALUES (21, '2026-06-01'), (22, NULL)")?;
     fixture.copy("connector://sql", "pg://crm/t", options)?.expect(exit::OK, "")?.expect_output("rows", 3)?;
     fixture.ensure_equal("source", "t")
@@ -147,12 +158,15 @@ fn checkpoints_last_as_long_as_their_rows() -> Result<()> {
     let incremental = "rows merge\nnewer_by id\nlookback 0";
     copy(incremental)?.expect_output("rows", 10)?;
     copy(incremental)?.expect_output("rows", 1)?;
+
+    // Replacing the rows discards the watermark, and so does creating the table again.
     copy("")?;
     copy(incremental)?.expect_output("rows", 10)?;
     fixture.sql("DROP TABLE t; CREATE TABLE t (id bigint PRIMARY KEY)")?;
     copy(incremental)?.expect_output("rows", 10)?;
 
-    // A receipt is stored with its rows, or not at all.
+    // A receipt records that a run has appended its rows, and is committed with them. So the failed attempt
+    // leaves none, the second appends, and the third does nothing.
     fixture.sql("CREATE TABLE log (id int CONSTRAINT small CHECK (id < 10))")?;
     let append = || {
         let mut command = fixture.command("pg://crm/source", "connector://sql/log", "rows append")?;
@@ -186,6 +200,8 @@ fn merge_applies_the_deletions_of_a_stream() -> Result<()> {
 fn statements_are_applied_once_or_not_at_all() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
     fixture.sql("CREATE TABLE t (a text)")?;
+
+    // Runs an insert and then `last` in one transaction, as the run `id`. `«…»` marks a bound value.
     let run = |id: &str, last: &[&str]| {
         let mut statements = vec!["INSERT INTO t VALUES («it's»)"];
         statements.extend_from_slice(last);
@@ -196,6 +212,8 @@ fn statements_are_applied_once_or_not_at_all() -> Result<()> {
     run("1", &["SELECT 1 / 0"])?.expect(exit::REJECTED, "statement 2")?;
     run("1", &["ROLLBACK"])?.expect(exit::INVALID, "has ended the task's transaction")?;
     run("1", &["VALUES (1), (2)"])?.expect(exit::OK, "")?.expect_output("rows", 2)?;
+
+    // Run 1 has committed, so a retry executes nothing and repeats the stored outputs.
     run("1", &[])?.expect(exit::OK, "")?.expect_output("rows", 2)?;
     ensure!(fixture.sql("SELECT string_agg(a, ' ') FROM t")? == "it's");
 
@@ -207,6 +225,8 @@ fn statements_are_applied_once_or_not_at_all() -> Result<()> {
 #[test]
 fn killed_loads_leave_nothing_missing_or_duplicated() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
+
+    // The rows exceed one frame of 2,000. The trigger holds any insert into `t` while `gate` has a row.
     fixture.sql(
         "CREATE TABLE source AS SELECT n AS id, 0 AS version FROM generate_series(1, 2100) n;
         CREATE TABLE t AS TABLE source; CREATE TABLE expected AS TABLE source; CREATE TABLE gate (); INSERT INTO gate DEFAULT VALUES;
@@ -235,6 +255,8 @@ fn killed_loads_leave_nothing_missing_or_duplicated() -> Result<()> {
             fixture.workspace.sh(&format!("kill -KILL $(cat /proc/{0}/task/*/children) {0}", child.id()));
         child.wait()?;
         reached.and(killed)?;
+
+        // Let the orphaned session end, close the gate again, and check that nothing was committed.
         fixture.sql("DELETE FROM gate")?;
         wait_until("query LIKE '%BERTH_STAGING%'", "")?;
         fixture.sql("INSERT INTO gate DEFAULT VALUES")?;

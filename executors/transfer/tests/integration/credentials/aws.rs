@@ -1,5 +1,9 @@
 //! SeaweedFS, whose own token service issues the temporary credentials that the local endpoints hand out. It
 //! checks signatures and session tokens.
+//!
+//! `cloud.connect(settings, secret)` redefines the connection. `cloud.upload(file, variables)` uploads
+//! through it with these environment variables, and `ensure_upload` also checks that the file arrives.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`.
 
 use std::process::Command;
 
@@ -111,6 +115,7 @@ fn s3_works_with_every_kind_of_credential() -> Result<()> {
     providers_issue_credentials(&cloud, &serve(None, move |request| session.respond(request))?)?;
     both_sides_are_verified(&cloud, &ca, https_port)?;
 
+    // Anonymous users may read the files that were uploaded above, but may not write.
     cloud.connect("auth=anonymous", "")?;
     cloud.workspace.run("from s3://cloud/raw/\nto $DIR/public/\n")?.expect(exit::OK, "complete")?;
     ensure!(cloud.workspace.read("public/session")? == b"session");
@@ -121,6 +126,8 @@ fn stored_keys_give_sessions(cloud: &Cloud<'_>, s3: &SeaweedFs, session: &Sessio
     let Session { key_id, secret_key, token, .. } = session;
     cloud.connect(&format!("auth=session account={key_id}"), &format!("{secret_key} {token}"))?;
     cloud.ensure_upload("session", &[])?;
+
+    // Temporary keys are invalid without their session token.
     cloud.connect(&format!("account={key_id}"), secret_key)?;
     cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "403")?;
 
@@ -175,6 +182,8 @@ fn both_sides_are_verified(cloud: &Cloud<'_>, ca: &PrivateCa, port: u16) -> Resu
     let client = ca.issue("loader")?;
     let https = format!("account={} endpoint=https://127.0.0.1:{port}", SeaweedFs::ACCESS_KEY);
     let with_key = |key: &str| format!("{}\n{key}", SeaweedFs::SECRET_KEY);
+
+    // Mutual TLS fails without the CA, without a client certificate, and with the wrong private key.
     cloud.connect(&format!("{https} {}", client.setting()), &with_key(&client.key))?;
     cloud.upload("denied", &[])?.expect(exit::ACCESS_DENIED, "--ca")?;
     cloud.connect(&format!("{https} {}", ca.setting()), SeaweedFs::SECRET_KEY)?;

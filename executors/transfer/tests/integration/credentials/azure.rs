@@ -1,4 +1,8 @@
 //! Azurite over HTTPS. It checks a token's issuer, audience and lifetime, but not its signature.
+//!
+//! `cloud.connect(settings, secret)` redefines the connection. `cloud.upload(file, variables)` uploads
+//! through it with these environment variables, and `ensure_upload` also checks that the file arrives.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -116,6 +120,9 @@ fn providers_issue_tokens(cloud: &Cloud<'_>, authority: &str) -> Result<()> {
 fn tokens_are_renewed_during_a_transfer(cloud: &Cloud<'_>) -> Result<()> {
     let requests = Arc::new(AtomicU32::new(0));
     let counter = requests.clone();
+
+    // After one outage, the service issues tokens that last 2 s. The transfer of 4,000 bytes at 1,000 per
+    // second outlasts the first of them.
     let authority = serve(None, move |_| match counter.fetch_add(1, Relaxed) {
         0 => Response { status: 503, body: String::new() },
         _ => Response::ok(json!({ "access_token": access_token(), "expires_in": 2 })),
@@ -131,6 +138,7 @@ fn tokens_are_renewed_during_a_transfer(cloud: &Cloud<'_>) -> Result<()> {
     Ok(())
 }
 
+/// The permissions of a shared access signature are `r`ead, `c`reate, `w`rite, `d`elete and `l`ist.
 fn sas_needs_only_the_documented_permissions(cloud: &Cloud<'_>, account: &AzureAccount) -> Result<()> {
     let workspace = &cloud.workspace;
     cloud.connect("", &account.container_sas("raw", "rl"))?;
@@ -183,6 +191,8 @@ fn tables_work_with_a_token_and_with_a_table_sas() -> Result<()> {
     workspace.test_connection("cloud")?.expect(exit::OK, "")?;
     workspace.run("from aztable://cloud/orders\nto $DIR/out.csv\n")?.expect(exit::OK, "complete")?;
     ensure!(String::from_utf8(workspace.read("out.csv")?)?.contains("tea"));
+
+    // Changing the expiry invalidates the signature.
     cloud.connect("", &sas.replace("se=2099", "se=2098"))?;
     workspace.test_connection("cloud")?.expect(exit::ACCESS_DENIED, "403").map(drop)
 }

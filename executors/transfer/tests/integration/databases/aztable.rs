@@ -1,4 +1,7 @@
 //! Transfers to and from Azure Table Storage.
+//!
+//! `databases.copy(spec, code, text)` runs a transfer, and checks its exit code and that stderr contains
+//! `text`.
 
 use std::fs;
 
@@ -43,7 +46,8 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
         "create the table first: ",
     )?;
 
-    // Rows that are not in the source are deleted by `replace` and preserved by `merge`.
+    // `replace`, the default, deletes the entities that the source lacks. IDs 1 to 100 and the two special
+    // rows remain.
     databases.pg("DELETE FROM wide WHERE id > 100")?;
     databases.copy(
         "from pg://crm/wide\nto aztable://lake/wide\nverify read_back\n",
@@ -51,6 +55,8 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
         "complete: 102 rows",
     )?;
     databases.copy("from aztable://lake/wide\nto aztable://lake/again\n", exit::OK, "complete: 102 rows")?;
+
+    // `merge` keeps other entities. Two rows are bad: `x` is no number, and a row key cannot contain `/`.
     let file = databases.home.path().join("rows.csv");
     fs::write(&file, "name,id\na,7\nb,x\n1/2,8\nc,9\n")?;
     let load = format!(
@@ -67,6 +73,9 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
     let some =
         "from aztable://lake/again\nto pg://crm/few\ndrop Timestamp\nquery PartitionKey eq 'p' and id gt 7\n";
     databases.copy(some, exit::OK, "complete: 1 rows")?;
+
+    // All entities were written within the default lookback of ten minutes, so both loads read them all. The
+    // expected text is only the start of that count, which is just over 100.
     let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\ncast Timestamp=round\n";
     databases.copy(newer, exit::OK, "complete: 10")?;
     databases.copy(newer, exit::OK, "complete: 10")?;

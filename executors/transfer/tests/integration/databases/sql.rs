@@ -1,4 +1,9 @@
 //! The `sql` task, with the same checks on PostgreSQL and MariaDB.
+//!
+//! A task commits a *receipt* with its statements. Another attempt with the same run ID finds the receipt,
+//! and repeats its outputs instead of the statements. The first argument of `run` and `task` is that ID, and
+//! the boolean of `task` and `documents::sql` says whether to use a transaction. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -112,6 +117,8 @@ fn rolls_back_on_error(database: &Database<'_>) -> Result<()> {
         .run("failed", &[insert, "SELECT 'a\nb=c' AS note"])?
         .expect(exit::REJECTED, "not a single line")?;
     ensure!(database.count("failed")? == "0");
+
+    // Without a transaction, the maintenance statement works, and the insert outlives the failure.
     Run::of(&mut database.task("failed", false, &[insert, maintenance, duplicate])?)?
         .expect(exit::REJECTED, "statement 3")?;
     ensure!(database.count("failed")? == "1");
@@ -119,6 +126,7 @@ fn rolls_back_on_error(database: &Database<'_>) -> Result<()> {
 }
 
 fn reports_changes_that_outlive_the_rollback(database: &Database<'_>) -> Result<()> {
+    // SQLSTATE 40001 is a transient failure. But MyISAM cannot roll back, so there a retry would be unsafe.
     let statements = ["INSERT INTO visits VALUES (1)", "SIGNAL SQLSTATE '40001' SET MESSAGE_TEXT = 'busy'"];
     for (engine, code, text, rows) in
         [("InnoDB", exit::UNAVAILABLE, "busy", "0"), ("MyISAM", exit::REJECTED, "were not rolled back", "1")]
@@ -173,6 +181,8 @@ fn applies_once_despite_kills(database: &Database<'_>) -> Result<()> {
         child.wait()?;
         database.run(&name, &statements)?.expect(exit::OK, "")?;
     }
+
+    // Each of the 20 runs has inserted its two rows exactly once.
     ensure!(database.count("killed")? == "40");
     Ok(())
 }
@@ -182,6 +192,9 @@ fn applies_again_when_rerun(database: &Database<'_>) -> Result<()> {
         "INSERT INTO orders (note) VALUES ('rerun')",
         "SELECT count(*) AS n FROM orders WHERE note = 'rerun'",
     ];
+
+    // A new `rerun` number is a deliberate repetition, and adds a row. The same number is a retry, and does
+    // not.
     for (rerun, count) in [(0, 1), (0, 1), (1, 2), (1, 2), (2, 3)] {
         let mut sql = documents::sql(database.connection, true, &statements);
         sql.attempt.rerun = rerun;
@@ -227,6 +240,7 @@ fn commits_no_output_that_the_servers_would_reject(database: &Database<'_>) -> R
         .map(drop)
 }
 
+/// A user who cannot store a receipt gets a read-only transaction, even if the user may write to `orders`.
 fn reads_without_permission_to_write(database: &Database<'_>) -> Result<()> {
     database.query("CREATE USER analyst; GRANT SELECT, INSERT ON orders TO analyst")?;
     let run = |statement: &str| {

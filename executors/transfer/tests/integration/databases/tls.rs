@@ -92,10 +92,14 @@ fn servers_and_clients_are_verified_against_a_private_ca() -> Result<()> {
             ensure!(database.is_encrypted("127.0.0.1", settings)?, "{settings}");
         }
         ensure!(!database.is_encrypted("127.0.0.1", "tls=disable\n")?);
+
+        // Verification fails with the system's roots, with another CA, and for a host that the certificate
+        // does not name.
         database.run("127.0.0.1", "tls=verify\n")?.expect(exit::ACCESS_DENIED, "--ca")?;
         database.run("127.0.0.1", &PrivateCa::new()?.setting())?.expect(exit::ACCESS_DENIED, "--ca")?;
         database.run(REMOTE_HOST, &trusted)?.expect(exit::ACCESS_DENIED, "host name")?;
 
+        // The user `holder` can log in only with a client certificate.
         let holder = format!("{trusted}account=holder\n");
         database.run("127.0.0.1", &holder)?.expect(exit::ACCESS_DENIED, "")?;
         ensure!(

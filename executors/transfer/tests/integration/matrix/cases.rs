@@ -1,4 +1,8 @@
 //! What is checked in the cells of the matrix.
+//!
+//! A *route* is a source, a destination and a mode, and a *cell* is the transfer for one route.
+//! `cell.attempt(run_id, options, code)` runs it and checks the exit code. An attempt with the same run ID as
+//! an earlier one is a retry, and must not add its rows again.
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -110,6 +114,7 @@ impl Group<'_> {
             change.upserts.push(Row { big: Some(-BEYOND_DOUBLE), ..Row::new("full", LATER_VERSION) });
             change.deleted_ids.push("deleted".to_owned());
         } else if !route.is_stream() {
+            // An append reads the whole source, so remove the rows that it has already loaded.
             change.deleted_ids = rows::awkward().into_iter().map(|row| row.id).collect();
         }
         self.change_source(&change)?;
@@ -147,9 +152,13 @@ fn killed_loads_neither_lose_nor_duplicate_rows(group: &mut Group<'_>, route: Ro
 
 fn row_below_the_watermark_is_found(group: &mut Group<'_>) -> Result<()> {
     group.load_awkward_rows()?;
+
+    // The watermark is the highest `version` loaded so far. Only the row that has it is read again.
     group.step("load from the watermark", |cell| {
         cell.attempt(SECOND_RUN, "", exit::OK)?.expect_output("rows", 1).map(drop)
     });
+
+    // Version 1 is below the watermark, so only the comparison of row counts can reveal that row.
     let change = Change::upsert(vec![Row::new("late", 1), Row::new("punctual", LATER_VERSION)]);
     group.change_source(&change)?;
     group.step("load with a late row", |cell| {
@@ -197,6 +206,8 @@ fn plan_writes_nothing_and_verification_detects_tampering(group: &mut Group<'_>)
         cell.attempt(FIRST_RUN, "verify read_back\n", exit::OK)?;
         cell.expect_rows(rows::awkward())
     });
+
+    // Tamper with the destination step by step. `code` is the result of verifying it after each change.
     let overwrite = |row: Row| Change::upsert(vec![row]);
     for (name, change, code) in [
         ("intact rows", Change::default(), exit::OK),

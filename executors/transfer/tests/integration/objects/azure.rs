@@ -1,4 +1,9 @@
 //! Azure Blob Storage.
+//!
+//! `fixture.run(from, to, options)` runs a transfer, in which `$RAW` is the container or bucket `raw`.
+//! `fixture.copy` also requires it to succeed with nothing skipped or altered. `fixture.store` reaches the
+//! store without Berth, as in `put(path, headers, body)`. `.expect(code, text)` checks the exit code and that
+//! stderr contains `text`. `LARGE` bytes take two blocks.
 
 use std::path::Path;
 use std::process::Command;
@@ -149,6 +154,8 @@ fn gives_large_blob_an_md5(fixture: &Fixture<'_>) -> Result<()> {
 }
 
 fn skips_only_empty_directory_markers(fixture: &Fixture<'_>) -> Result<()> {
+    // A blob marks a directory with `hdi_isfolder: true` or a trailing slash, but only if it is empty. So the
+    // first three are files.
     fixture.store.put("raw/marked/file", &["x-ms-meta-hdi_isfolder: false"], b"nine byte")?;
     fixture.store.put("raw/marked/full", &["x-ms-meta-hdi_isfolder: true"], b"content")?;
     fixture.store.put("raw/marked/dir/", &[], b"four")?;
@@ -164,6 +171,8 @@ fn skips_only_empty_directory_markers(fixture: &Fixture<'_>) -> Result<()> {
             ensure!(fixture.store.get(&format!("raw/marked-{mode}/{name}"))?.text() == content);
         }
     }
+
+    // A local file cannot be named `dir/`. The others are copied nevertheless.
     fixture.run("$RAW/marked/", "marked/", "")?.expect(exit::REJECTED, "dir/")?;
     ensure!(fixture.workspace.read("marked/file")? == b"nine byte");
     Ok(())
@@ -174,6 +183,8 @@ fn takes_over_unfinished_upload_only_on_request(fixture: &Fixture<'_>) -> Result
         let path = format!("raw/taken-{size}");
         let to = format!("$RAW/taken-{size}");
         fixture.workspace.write("taken", random_bytes(size))?;
+
+        // An uncommitted block stands for another program's unfinished upload.
         fixture
             .store
             .request("PUT", &format!("{path}?comp=block&blockid=QUFB"), &[], b"x")?
@@ -186,6 +197,7 @@ fn takes_over_unfinished_upload_only_on_request(fixture: &Fixture<'_>) -> Result
 }
 
 fn signs_metadata_in_the_order_of_the_service(fixture: &Fixture<'_>) -> Result<()> {
+    // In a signature, Azure sorts `_` before digits, unlike ASCII.
     let metadata =
         ["x-ms-meta-file: 1", "x-ms-meta-file1: 2", "x-ms-meta-file_name: 3", "x-ms-meta-files: 4"];
     fixture.store.put("raw/sorted", &metadata, b"1")?;
@@ -197,6 +209,8 @@ fn mirror_continues_after_a_protected_blob(fixture: &Fixture<'_>) -> Result<()> 
     fixture.workspace.write("protected/a", "1")?;
     fixture.store.put("raw/protected/x", &[], b"2")?;
     fixture.store.put("raw/protected/y", &[], b"3")?;
+
+    // The snapshot prevents the deletion of `x`. `y` must be deleted nevertheless.
     fixture.store.request("PUT", "raw/protected/x?comp=snapshot", &[], &[])?.ensure_success()?;
 
     let run = fixture.run("protected/", "$RAW/protected/", "mirror 100")?;
@@ -221,6 +235,8 @@ fn works_across_accounts_and_with_minimal_permissions() -> Result<()> {
     account.create("raw")?;
     let fixture = Fixture::new("az", account, &azurite.server)?;
     fixture.connect("other", &other.connection())?;
+
+    // Each connection is named after the permissions of its SAS: read, add, create, write, delete and list.
     for permissions in ["r", "rl", "cw", "cwl", "racwdl"] {
         fixture.connect(permissions, &account.connection_with(&account.container_sas("raw", permissions)))?;
     }
@@ -266,6 +282,7 @@ fn uploads_without_read_permission(fixture: &Fixture<'_>) -> Result<()> {
 }
 
 fn tests_connection_with_container_sas(fixture: &Fixture<'_>) -> Result<()> {
+    // The key follows the empty line. With this prefix, it is wrong but remains valid Base64.
     fixture.connect("wrong", &fixture.store.connection().replace("\n\n", "\n\nQUFB"))?;
     for (name, code) in
         [("lake", exit::OK), ("racwdl", exit::OK), ("r", exit::OK), ("wrong", exit::ACCESS_DENIED)]

@@ -1,4 +1,8 @@
 //! Google Cloud Storage, against fake-gcs-server. Results are checked with `curl`.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `$DIR` is the test's directory.
+//! `.expect(code, text)` checks the exit code and that stderr contains `text`. `exact true` fails a transfer
+//! that would skip or alter anything.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -169,6 +173,8 @@ fn missing_objects_and_impossible_names_fail() -> Result<()> {
 #[test]
 fn listing_continues_after_first_page() -> Result<()> {
     let Some((gcs, workspace)) = start()? else { return Ok(()) };
+
+    // curl expands the range into 1,001 uploads, one more than a page of 1,000 objects.
     let url = format!("{}/upload/storage/v1/b/raw/o?uploadType=media&name=d/[1-1001]", gcs.endpoint);
     stdout_of(Command::new("curl").args(["-sSf", "-H", "Content-Type: text/plain", "-d", "x", &url]))?;
     let listing = workspace.run(&format!("{DOWNLOAD}only list\n"))?;
@@ -181,6 +187,8 @@ fn killed_upload_resumes_and_stays_invisible_until_complete() -> Result<()> {
     let Some((gcs, workspace)) = start()? else { return Ok(()) };
     let bytes = random_bytes(2 * PART_SIZE);
     workspace.write("in/large", &bytes)?;
+
+    // Let only one of the two parts through, and kill the upload.
     let proxy = Proxy::start(gcs.server.port)?;
     proxy.drop_large_requests_after(1);
     workspace.connect("g", &proxy.redirect(&gcs.connection()))?;
@@ -189,6 +197,8 @@ fn killed_upload_resumes_and_stays_invisible_until_complete() -> Result<()> {
     attempt.kill()?;
     attempt.wait()?;
     ensure!(first_part?.ends_with(".berth-part"));
+
+    // A download does not see the stored part, and the retry uploads only the other one.
     proxy.reset();
     workspace.run(&format!("{DOWNLOAD}allow_empty true\n"))?.expect(exit::OK, "complete: 0 files")?;
     workspace.run(UPLOAD)?.expect(exit::OK, "complete: 1 file")?;

@@ -1,4 +1,8 @@
 //! S3.
+//!
+//! `fixture.run(from, to, options)` runs a transfer, in which `$RAW` is the container or bucket `raw`.
+//! `fixture.copy` also requires it to succeed with nothing skipped or altered. `fixture.store` reaches the
+//! store without Berth, as in `put(path, headers, body)`. `LARGE` bytes take two parts.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -26,6 +30,7 @@ pub(super) const PORTABLE: &[(&str, Case)] = cases![
 
 #[test]
 fn copies_objects_whole() -> Result<()> {
+    // The users `Read` and `Write` have only the permission that they are named after.
     let identity = |name: &str| json!({ "name": name, "credentials": [{ "accessKey": name, "secretKey": SeaweedFs::SECRET_KEY }], "actions": [name] });
     let Some(s3) = SeaweedFs::start_with(&["Read", "Write"].map(identity), &[])? else { return Ok(()) };
     let fixture = Fixture::new("s3", &s3, &s3.server)?;
@@ -92,7 +97,9 @@ fn copies_large_object_in_parts_on_the_server(fixture: &Fixture<'_>) -> Result<(
     let content = random_bytes(33 << 20);
     put_with_properties(fixture, "raw/huge", &content)?;
     fixture.copy("$RAW/huge", "$RAW/huge-2", "")?;
-    // A node would have uploaded parts of 8 MiB.
+
+    // The recorded part size is the 32 MiB of a server-side copy. Had the data passed through the transfer's
+    // node, it would be 8 MiB.
     ensure_headers(
         &fixture.store.request("HEAD", "raw/huge-2", &[], &[])?,
         &["x-amz-meta-berth-part: 33554432"],

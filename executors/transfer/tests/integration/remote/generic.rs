@@ -1,4 +1,9 @@
 //! `kind: http`, against scripted services with the behaviors of real APIs.
+//!
+//! All attempts of a task share a key, by which they find a job that was already submitted. `task.run()` runs
+//! one attempt to its end. `task.start(text)` returns a running attempt once its progress contains `text`,
+//! and dropping that attempt kills it. `.expect(code, text)` checks the exit code and that stderr contains
+//! `text`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -25,6 +30,8 @@ struct Jobs(Arc<Mutex<Vec<Job>>>);
 impl Jobs {
     /// Starts the service, and returns it with its URL.
     fn start() -> Result<(Jobs, String)> {
+        // These take the IDs 0 to 4, so the task's job is always job 5. Their names start with the key, but
+        // must not be taken for it.
         let others = (0..5).map(|index| Job { name: format!("{KEY}{index}"), state: "done" });
         let jobs = Jobs(Arc::new(Mutex::new(others.collect())));
         let served = jobs.clone();
@@ -97,6 +104,7 @@ fn task(url: &str, settings: &[(&str, &str)]) -> Result<Task> {
 
 #[test]
 fn job_is_found_on_any_page_after_lost_or_empty_response() -> Result<()> {
+    // A lookup by name, and lists that are paged by a `Link` header, an offset, a token and a URL.
     let lookups: [&[(&str, &str)]; 5] = [
         &[("find", "/named/{key}")],
         &[("find", "/linked?from=0")],
@@ -139,11 +147,14 @@ fn job_addressed_by_key_needs_no_id() -> Result<()> {
 
 #[test]
 fn reused_id_is_neither_reported_nor_cancelled() -> Result<()> {
+    // Either setting lets the task check that an ID belongs to its key.
     for identity in [("status", "/job/{id}"), ("find", "/named/{key}")] {
         for state in ["done", "running"] {
             let (jobs, url) = Jobs::start()?;
             let task = task(&url, &[("submit", "/submit/slow"), identity])?;
             let attempt = task.start("job 5: running")?;
+
+            // The service gives the ID to someone else's job, as it might after a restart.
             jobs.lock()[5] = Job { name: "other".to_owned(), state };
             if state == "running" {
                 attempt.signal(Signal::SIGTERM)?;

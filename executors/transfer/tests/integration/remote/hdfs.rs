@@ -1,4 +1,7 @@
 //! HDFS as a file store, checked with Hadoop's `FsShell`. The JAR files in `BERTH_TEST_YARN` include HDFS.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`.
 
 use std::io::{self, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -86,6 +89,8 @@ impl Cluster {
         stream.write_all(arguments.join("\0").as_bytes())?;
         stream.shutdown(Shutdown::Write)?;
         let reply = io::read_to_string(stream)?;
+
+        // The reply is the command's output, followed by its exit code.
         Ok(reply.strip_suffix('0').with_context(|| format!("{arguments:?} failed: {reply}"))?.to_owned())
     }
 
@@ -148,6 +153,7 @@ fn only_changes_are_copied(cluster: &Cluster) -> Result<()> {
     copy("mirror 100")?.expect(exit::OK, "")?;
     cluster.ensure_equal("/sync", &workspace, "in")?;
 
+    // The four files are `a`, `b`, `c/f` and `d`.
     let download = || workspace.run("from hdfs://lake/sync/\nto out/\n")?.expect(exit::OK, "");
     download()?.expect_output("copied", 4)?;
     cluster.shell(&["-appendToFile", &workspace.path("other").to_string_lossy(), "/sync/d"])?;
@@ -259,6 +265,8 @@ fn killed_uploads_leave_nothing_missing(cluster: &Cluster) -> Result<()> {
         child.wait()?;
         changed?;
     }
+
+    // The large file, and three from each of the 20 rounds.
     workspace.run(spec)?.expect(exit::OK, "61 files")?;
     cluster.ensure_equal("/killed", &workspace, "in")
 }
@@ -292,11 +300,15 @@ fn token_goes_only_to_the_name_node_and_never_leaves_tls() -> Result<()> {
         workspace.connect("lake", &format!("kind=hdfs\nauth=delegation-token\n{settings}\n\n{token}"))?;
         workspace.run("from hdfs://lake/f\nto f\n")
     };
+
+    // A NameNode with TLS redirects to a DataNode without it, which must receive no request.
     let (secure, ca) = serve_tls(name_node.clone())?;
     let secure = format!("endpoint={secure}\nca={}", BASE64.encode(ca));
     download(&secure, "s3cret")?.expect(exit::ACCESS_DENIED, "without TLS")?;
     download(&secure, "expired")?.expect(exit::ACCESS_DENIED, "Kerberos is not supported")?;
     ensure!(targets.try_recv().is_err());
+
+    // If neither has TLS, the redirect is followed, but without the token.
     download(&format!("endpoint={}", serve(name_node)?), "s3cret")?.expect(exit::OK, "")?;
     ensure!(workspace.read("f")? == b"data" && !targets.try_recv()?.contains("s3cret"));
     Ok(())

@@ -1,4 +1,9 @@
 //! `kind: livy`. `BERTH_TEST_LIVY` is a directory with Livy's JAR files, and `BERTH_TEST_SPARK` is Spark's home.
+//!
+//! All attempts of a task share a key, by which they find a job that was already submitted. `task.run()` runs
+//! one attempt to its end. `task.start(text)` returns a running attempt once its progress contains `text`,
+//! and dropping that attempt kills it. `.expect(code, text)` checks the exit code and that stderr contains
+//! `text`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -132,6 +137,8 @@ fn forgotten_batch_is_not_confused_with_its_successor(livy: &mut Livy) -> Result
     wait_for("the other batch", || get_json(&url).ok().filter(|batch| batch["state"] == "success"))?;
     attempt.signal(Signal::SIGCONT)?;
     attempt.expect(exit::CONFLICT, "job 0 is unknown to the service")?;
+
+    // A retry that is told of the earlier submission must fail too, instead of submitting again.
     task.set("submitted", "true")?;
     task.run()?.expect(exit::CONFLICT, "is unknown to the service")?;
     livy.ensure_started_once("berth-forgotten")
@@ -196,6 +203,8 @@ fn spark_computes_result(livy: &Livy) -> Result<()> {
     let task = livy.task("berth-spark", "")?;
     task.set("body", &json!({ "file": file, "args": ["sum"], "conf": conf }).to_string())?;
     task.run()?.expect(exit::OK, "finished: success")?;
+
+    // The job adds up the numbers from 0 to 100.
     ensure!(livy.home.read("sum")? == b"5050\n");
     Ok(())
 }

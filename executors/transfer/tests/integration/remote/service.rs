@@ -29,7 +29,7 @@ pub(crate) struct Response {
     pub(crate) body: String,
 }
 
-/// A handler's result. `None` closes the connection without a response.
+/// Builds a handler's result. The status 0 gives `None`, which closes the connection without a response.
 pub(crate) fn respond(status: u16, body: impl ToString) -> Option<Response> {
     if status == 0 {
         return None;
@@ -133,6 +133,7 @@ impl Fault {
                 (Fault::RequestLost, 1) => None,
                 (Fault::ResponseLost, 1) => request.forward(&url).and(None),
                 (Fault::Delayed, 1) => respond(504, ""),
+                // The first of these stands for the delayed original. The client gets the second response.
                 (Fault::Delayed, 2) => request.forward(&url).and(request.forward(&url)),
                 _ => request.forward(&url),
             }

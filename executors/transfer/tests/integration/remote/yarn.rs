@@ -1,4 +1,9 @@
 //! `kind: yarn`. `BERTH_TEST_YARN` is a directory with YARN's JAR files.
+//!
+//! All attempts of a task share a key, by which they find a job that was already submitted. `task.run()` runs
+//! one attempt to its end. `task.start(text)` returns a running attempt once its progress contains `text`,
+//! and dropping that attempt kills it. `.expect(code, text)` checks the exit code and that stderr contains
+//! `text`.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -154,6 +159,8 @@ fn lost_messages_do_not_start_second_application(yarn: &Yarn) -> Result<()> {
     Ok(())
 }
 
+/// An application that reports its own failure has the state `FINISHED`, so the final status must decide.
+/// This case also goes through a standby server, which redirects every request.
 fn finished_is_not_success(yarn: &Yarn) -> Result<()> {
     let task = yarn.task("berth-failed", &yarn.master("FAILED"))?;
     let active = yarn.url.clone();
@@ -177,6 +184,8 @@ fn stop_kills_application(yarn: &Yarn) -> Result<()> {
     Ok(())
 }
 
+/// Reuses the key of the first case, whose application YARN has forgotten by now. `submitted` tells the
+/// attempt that an earlier one has started it.
 fn forgotten_application_is_not_resubmitted(yarn: &Yarn) -> Result<()> {
     let task = yarn.task("berth-killed", "true")?;
     task.set("submitted", "true")?;

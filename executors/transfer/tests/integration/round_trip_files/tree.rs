@@ -131,12 +131,14 @@ pub(super) fn generate(seed: u64) -> Tree {
                 name = with(&format!("-{tag}"));
                 dirs.push(with("/"));
             }
+            // A second file whose name differs only in case.
             2 => {
                 let mut twin = name.clone();
                 let start = parent.bytes.len();
                 twin.bytes[start..].make_ascii_uppercase();
                 add(&twin, &tag.to_uppercase(), random.file(&SMALL_SIZES));
             }
+            // A name of the maximum length.
             3 => name.bytes.resize(parent.bytes.len() + MAX_NAME, b'n'),
             _ => {}
         }

@@ -42,6 +42,7 @@ impl Rng {
         (i64::from_le_bytes(self.bytes()) >> (64 - bits)).to_string()
     }
 
+    /// Returns a date from 1971 to 2036, which is within the range of MariaDB's `timestamp`.
     fn date(&mut self) -> String {
         format!("{}-{:02}-{:02}", 1971 + self.below(66), 1 + self.below(12), 1 + self.below(28))
     }
@@ -125,6 +126,8 @@ struct Column {
 impl Column {
     fn random(rng: &mut Rng, index: usize) -> Column {
         let Type { sql, random, edges, .. } = TYPES[index];
+
+        // A sixth of the values are NULL, and a third are boundary values if the type has any.
         let value = |_| match rng.below(6) {
             0 => None,
             1 | 2 if !edges.is_empty() => Some((*rng.pick(edges)).to_owned()),
@@ -139,6 +142,7 @@ impl Column {
         let value = format!("{table}.\"{}\"", self.name);
         match self.sql_type {
             "numeric" => format!("trim_scale({value})::text"),
+            // Adding zero turns -0 into 0.
             "real" | "double precision" => format!("({value} + 0::real)::text"),
             "json" => format!("{value}::jsonb::text"),
             _ => format!("{value}::text"),

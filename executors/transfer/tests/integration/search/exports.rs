@@ -1,4 +1,8 @@
 //! Elasticsearch and OpenSearch as sources.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`. `es://search` is the server. Within `with_proxy`,
+//! `es://proxy` reaches it through `decide`, which can fail each request.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +30,9 @@ pub(super) fn all_shards_are_read_from_one_snapshot(server: &SearchServer) -> Re
         server.put(&format!("/{index}"), &definition)?;
         fill(server, index, count)?;
     }
+
+    // At the second page, delete a document and lose the response. The export must retry that page, and must
+    // include the document, which its snapshot has.
     let mut pages = 0;
     let decide = |path: &str| {
         pages += u32::from(path == "/_search");
@@ -37,6 +44,8 @@ pub(super) fn all_shards_are_read_from_one_snapshot(server: &SearchServer) -> Re
     };
     let export = || workspace.run("from es://proxy/parts\nto out.ndjson.gz\nverify read_back\n");
     with_proxy(server, &workspace, decide, export)?.expect(exit::OK, "")?.expect_output("rows", 6600)?;
+
+    // There are 4,500 + 2,100 lines. Those of `part-b` repeat the first 2,100 of `part-a`.
     let text = workspace.sh("gunzip < out.ndjson.gz")?;
     ensure!(text.lines().count() == 6600 && text.lines().collect::<BTreeSet<_>>().len() == 4500);
     Ok(())
@@ -46,6 +55,8 @@ pub(super) fn documents_keep_their_ids_and_digits(server: &SearchServer) -> Resu
     let Source { workspace, database } =
         Source::start(server.workspace()?, "CREATE TABLE t (id text PRIMARY KEY, n numeric)")?;
     fill(server, "origin", 3)?;
+
+    // This number is 2^53 + 1, which a double would round.
     server.request("PUT", "/origin/_doc/x?refresh", b"{\n\"n\": 9007199254740993\n}")?;
     workspace.run("from es://search/origin\nto es://search/origin-copy\n")?.expect(exit::OK, "4 rows")?;
     ensure!(server.source("origin-copy", "x")? == r#"{"n":9007199254740993}"#);

@@ -1,4 +1,11 @@
 //! Loads that meet faults, which a proxy in front of the real server injects.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`.
+//!
+//! `server.count(index, query)` counts documents, `server.sum(index, field)` adds up a field, and
+//! `server.indexes(prefix)` counts indexes. The default mode, `replace`, fills a new index and then moves an
+//! alias to it, so a count of one index shows that nothing was left behind.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -90,6 +97,8 @@ pub(super) fn throttling_and_lost_responses_are_retried(server: &SearchServer) -
     let workspace = server.workspace()?;
     workspace.write("a.csv", "id\n1\n2\n")?;
     for (rows, operation) in [("append", "create"), ("replace", "index")] {
+        // The faults are taken from the end: the whole request is throttled, then each of the two documents,
+        // and then a response is lost.
         let mut bulk =
             vec![Action::LoseResponse, reply_to_each(operation, 2, 429), Action::Reply(429, String::new())];
         let mut swap = vec![Action::LoseResponse];
@@ -122,6 +131,8 @@ pub(super) fn killed_replace_leaves_the_index_unchanged(server: &SearchServer) -
     workspace.write("old.csv", "n\n1\n")?;
     workspace.write("new.csv", "n\n2\n3\n")?;
     workspace.run("from old.csv\nto es://search/killed\n")?.expect(exit::OK, "complete")?;
+
+    // Refuse the alias swap, so that the load can be killed with its new index filled but unpublished.
     let (reached, wait) = std::sync::mpsc::sync_channel(1);
     let decide = |path: &str| {
         if path != "/_aliases" {
@@ -137,6 +148,8 @@ pub(super) fn killed_replace_leaves_the_index_unchanged(server: &SearchServer) -
         child.kill().and_then(|()| child.wait())?;
         waited
     })?;
+
+    // Readers see the old row. The next load publishes 2 + 3, and removes the abandoned index.
     ensure!(server.sum("killed", "n")? == 1.0 && server.indexes("killed")? == 2);
     workspace.run("from new.csv\nto es://search/killed\n")?.expect(exit::OK, "complete")?;
     ensure!(server.sum("killed", "n")? == 5.0 && server.indexes("killed")? == 1);
@@ -148,6 +161,8 @@ pub(super) fn overtaken_replace_is_not_published(server: &SearchServer) -> Resul
     let fast = server.workspace()?;
     slow.write("a.csv", "n\n1\n")?;
     fast.write("a.csv", "n\n2\n")?;
+
+    // While the proxy holds this request of the slow load, the fast load runs from start to end.
     for moment in ["/_bulk", "/_aliases"] {
         let mut overtaking: Option<Run> = None;
         let decide = |path: &str| {
@@ -169,6 +184,8 @@ pub(super) fn read_back_detects_a_lost_write(server: &SearchServer) -> Result<()
     workspace.write("a.csv", "id,n\n1,1\n")?;
     workspace.run("from a.csv\nto es://search/lost\nid id\n")?.expect(exit::OK, "complete")?;
     workspace.write("a.csv", "id,n\n1,2\n")?;
+
+    // The proxy acknowledges the write without forwarding it.
     for (options, expected) in
         [("rows merge\nverify read_back\n", "`1` differs"), ("", "the new index has 0")]
     {

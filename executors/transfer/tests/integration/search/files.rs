@@ -1,4 +1,12 @@
 //! Loads from files.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `id COLUMN` chooses the
+//! document ID, and `bad_rows N` lets a load skip up to N invalid rows. `.expect(code, text)` checks the exit
+//! code and that stderr contains `text`.
+//!
+//! `server.count(index, query)` counts documents, `server.sum(index, field)` adds up a field, and
+//! `server.indexes(prefix)` counts indexes. The default mode, `replace`, fills a new index and then moves an
+//! alias to it, so a count of one index shows that nothing was left behind.
 
 use std::process::Command;
 
@@ -30,6 +38,8 @@ pub(super) fn identical_rows_stay_apart(server: &SearchServer) -> Result<()> {
 
 pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
+
+    // Only the last row, beyond the first batch of 2,000, shows that `price` and `zip` are not integers.
     let rows: String = (1..=2500).map(|id| format!("{id},10,1,2026-01-31 02:00:00+00\n")).collect();
     workspace.write("in/a.csv", format!("id,price,zip,at\n{rows}2501,0.5,00123,\"\"\n"))?;
     stdout_of(Command::new("gzip").arg(workspace.path("in/a.csv")))?;
@@ -47,6 +57,8 @@ pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
         .run(&format!("from b.ndjson\n{spec}rows merge\n"))?
         .expect(exit::OK, "`odd`: stored, but not searchable")?;
     server.expect_types("prices", &[("id", "long"), ("price", "double"), ("zip", "text"), ("at", "date")])?;
+
+    // The prices are 2,500 * 10 + 0.5 + 0.25, and the widths 1 + 1.5.
     ensure!(server.sum("prices", "price")? == 25_000.75 && server.sum("prices", "size.w")? == 2.5);
     ensure!(
         server.count("prices", "zip.keyword:00123")? == 1 && server.count("prices", "at:2026-01-31")? == 2500
@@ -66,6 +78,8 @@ pub(super) fn other_delimiter_is_detected(server: &SearchServer) -> Result<()> {
 
 pub(super) fn duplicate_ids_are_rejected(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
+
+    // The last three rows are bad: a repeated ID, no ID, and a missing field.
     workspace.write("a.csv", "id,name\n1,first\n2,other\n1,second\n,nameless\n3\n")?;
     let spec = "from a.csv\nto es://search/twins\nid id\nrows merge\n";
     workspace
@@ -94,6 +108,9 @@ pub(super) fn existing_mapping_never_changes_values_silently(server: &SearchServ
     });
     server.put("/lossy", &json!({ "mappings": { "dynamic": false, "properties": properties } }))?;
     let workspace = server.workspace()?;
+
+    // The first three rows are bad. The fourth is stored with four alterations: `rate` is rounded, and
+    // `code`, `host` and `extra` are not indexed.
     let lines = [
         r#"{"id":1,"n":10.5}"#,
         r#"{"id":2,"n":"many"}"#,
@@ -112,6 +129,8 @@ pub(super) fn existing_mapping_never_changes_values_silently(server: &SearchServ
         ensure!(run.stderr.contains(&format!("`{field}`")), "{field}: {run:?}");
     }
     ensure!(server.count("lossy", "*")? == 1 && server.sum("lossy", "n")? == 7.0);
+
+    // A replacement can change the type, so that the first row fits too: 10.5 + 7.
     workspace
         .run("from a.ndjson\nto es://search/lossy\nid id\ntypes n=double\nbad_rows 2\n")?
         .expect(exit::OK, "")?;
@@ -215,6 +234,8 @@ pub(super) fn append_adds_rows_once_per_run(server: &SearchServer) -> Result<()>
     let workspace = server.workspace()?;
     let spec = "from a.csv\nto es://search/visits\nrows append\n";
     workspace.write("a.csv", "page\nhome\nhome\n")?;
+
+    // Runs 1 and 2 and a transfer without a run ID add two rows each. The retry of run 1 adds none.
     run_as(&workspace, "1", spec)?.expect(exit::OK, "2 rows")?;
     run_as(&workspace, "2", spec)?.expect(exit::OK, "2 rows")?;
     run_as(&workspace, "1", spec)?.expect(exit::OK, "already appended")?;
@@ -237,6 +258,9 @@ pub(super) fn data_stream_has_no_duplicates_after_a_rollover(server: &SearchServ
     // The first attempt fails after the valid rows, because only the server can tell that one has no time.
     workspace.write("a.csv", format!("{rows},0.5\n"))?;
     run_as(&workspace, "1", spec)?.expect(exit::REJECTED, "timestamp")?;
+
+    // IDs are unique only within one backing index, and the retry writes to a new one. It must nevertheless
+    // add only the third row.
     server.call("POST", "/events/_rollover", &Value::Null)?;
     workspace.write("a.csv", format!("{rows}2026-02-01T00:00:00Z,0.5\n"))?;
     run_as(&workspace, "1", &format!("{spec}verify read_back\nexact true\n"))?.expect(exit::OK, "3 rows")?;

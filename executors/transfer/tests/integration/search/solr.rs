@@ -1,4 +1,9 @@
 //! Transfers with Solr, checked with `curl`. `BERTH_TEST_SOLR` is a directory with Solr's JAR files.
+//!
+//! `server.workspace(cores)` creates these cores, and `server.count(core, query)` counts committed documents.
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`. In the schema, a field that ends in `_i` is an integer, and
+//! one that ends in `_s` a string.
 
 use std::process::Stdio;
 
@@ -87,8 +92,12 @@ fn replace_deletes_and_merge_keeps_other_documents(server: &SolrServer) -> Resul
         workspace.run(&format!("from a.csv\nto solr://solr/modes\n{options}"))
     };
     load(&numbered(0..4500, 1), "")?.expect(exit::OK, "")?;
+
+    // The merge overwrites the last ten documents, and adds ten.
     load(&numbered(4490..4510, 2), "rows merge\n")?.expect(exit::OK, "20 rows")?;
     ensure!(server.count("modes", "version:1")? == 4490 && server.count("modes", "version:2")? == 20);
+
+    // `replace`, the default, deletes all other documents, even one that is not yet committed.
     server.post("/modes/update", &json!([{ "id": "uncommitted" }]))?;
     load(&numbered(0..3, 3), "")?.expect(exit::OK, "3 rows")?;
     ensure!(server.count("modes", "*:*")? == 3 && server.count("modes", "version:3")? == 3);
@@ -115,6 +124,9 @@ fn values_never_change_silently(server: &SolrServer) -> Result<()> {
     ] {
         load(document, "")?.expect(exit::REJECTED, message)?;
     }
+
+    // Solr cannot keep these as they are: an empty string, an ignored field, a fraction of a millisecond, and
+    // an array of objects.
     let lossy =
         [r#""a_s":"""#, r#""ignored_a":1"#, r#""at":"2026-01-31T00:00:00.0001Z""#, r#""a":[{"b":1}]"#];
     for document in lossy {
@@ -125,13 +137,17 @@ fn values_never_change_silently(server: &SolrServer) -> Result<()> {
     load(&lossy.join(","), "verify read_back\n")?
         .expect(exit::OK, "")?
         .expect_output("altered", lossy.len())?;
+
+    // The server alters this field on its own, which only reading back reveals.
     load(r#""trimmed":" a ""#, "verify read_back\n")?.expect(exit::REJECTED, "the document `1` differs")?;
     Ok(())
 }
 
 fn rejected_batches_are_bisected(server: &SolrServer) -> Result<()> {
     let workspace = server.workspace(&["bisected"])?;
-    // Only the server knows that a term cannot be this long.
+
+    // Only the server knows that a term cannot be this long. It fails the whole batch, so the load must
+    // search for the bad IDs 7 and 27, which are on lines 9 and 29.
     let value = |id: u32| if id % 20 == 7 { "x".repeat(40_000) } else { "fine".to_owned() };
     workspace.write(
         "a.csv",
@@ -158,6 +174,7 @@ fn unique_key_is_never_overwritten(server: &SolrServer) -> Result<()> {
 }
 
 fn killed_loads_leave_nothing_missing_or_duplicated(server: &SolrServer) -> Result<()> {
+    /// More than one batch of 2,000 documents.
     const ROWS: u32 = 2_100;
     let workspace = server.workspace(&["killed"])?;
     let spec = "from a.csv\nto solr://solr/killed\nat_once 1\n";
@@ -245,7 +262,7 @@ fn collections_are_read_completely(server: &SolrServer) -> Result<()> {
         .run(&format!("{spec}exact true\n"))?
         .expect(exit::REJECTED, "`body` of solr://solr/origin is not stored")?;
 
-    // Together, these documents exceed the size of a page.
+    // Together, these 34 documents of 1 MiB exceed the 32 MiB of a page.
     let large = format!("{}\n", json!({ "blob": "-".repeat(1 << 20) }));
     workspace.write("large.ndjson", large.repeat(34))?;
     workspace.run("from large.ndjson\nto solr://solr/copy\n")?.expect(exit::OK, "34 rows")?;

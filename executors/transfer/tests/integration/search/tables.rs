@@ -1,4 +1,12 @@
 //! Loads from PostgreSQL.
+//!
+//! `workspace.run(spec)` runs a transfer that is given as `NAME VALUE` lines. `.expect(code, text)` checks
+//! the exit code and that stderr contains `text`. `server.count(index, query)` counts documents, and
+//! `server.sum(index, field)` adds up a field.
+//!
+//! With `newer_by COLUMN`, a load stores the highest value that it has read, the watermark. The next load
+//! starts at the watermark minus the `lookback`, inclusive, so it reads the newest row again. A time in the
+//! future never becomes the watermark.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -61,6 +69,8 @@ pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> 
         "goods",
         &[("at", "date_nanos"), ("born", "date"), ("tags", "long"), ("token", "keyword")],
     )?;
+
+    // The ID is 2^53 + 1, which a double would round. `AP8=` is the bytes 00 ff in Base64.
     ensure!(server.get("/goods/_source/9007199254740993")?["data"] == "AP8=");
     ensure!(
         server.count("goods", "tags:2 AND extra.a:1.5 AND at:{\"2026-01-31T23:59:59.999000Z\" TO *}")? == 1
@@ -75,6 +85,8 @@ pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> 
     workspace.run(&format!("{spec}rows merge\n"))?.expect(exit::OK, "2 rows")?;
     ensure!(server.count("goods", "*")? == 2 && server.sum("goods", "price")? == 10.5);
 
+    // NaN is a bad row, which leaves the old index in place unless it may be skipped. The long fraction
+    // counts as altered, because it is indexed as a double.
     database.sql("DELETE FROM goods WHERE id = 2; INSERT INTO goods (id, price) VALUES (3, 'NaN'), (4, 0.12345678901234567890123)")?;
     workspace.run(spec)?.expect(exit::REJECTED, "`price` cannot hold \"NaN\"")?;
     ensure!(server.count("goods", "id:2")? == 1 && server.indexes("goods")? == 1);
@@ -98,6 +110,8 @@ pub(super) fn composite_keys_stay_distinct(server: &SearchServer) -> Result<()> 
             .expect(exit::OK, "6 rows")?;
         ensure!(server.count("pairs", "*")? == 6);
     }
+
+    // The document ID is the key as a JSON array, here `["x","y,z"]`.
     ensure!(server.get("/pairs/_source/%5B%22x%22%2C%22y%2Cz%22%5D")? == json!({ "a": "x", "b": "y,z" }));
     workspace
         .run("from pg://crm/pairs\nto es://search/pairs\nid a\n")?
@@ -120,6 +134,8 @@ pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer)
     database.sql("INSERT INTO east VALUES (3, now())")?;
     load("east")?.expect_output("rows", 3)?;
     load("east")?.expect_output("rows", 2)?;
+
+    // This row is below the watermark. The row counts reveal it, and all four rows are read again.
     database.sql("INSERT INTO east VALUES (4, '2002-01-01')")?;
     load("east")?.expect_output("rows", 4)?;
     ensure!(server.count("changes", "*")? == 5);

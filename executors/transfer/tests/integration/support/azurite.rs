@@ -136,6 +136,8 @@ impl AzureAccount {
         format!("tn={table}&sp={permissions}&{}", self.sign(&fields))
     }
 
+    /// Returns the version, expiry and signature parameters of a shared access signature (SAS). `fields` is
+    /// Azure's "string to sign": one field per line in a fixed order, with unused ones empty.
     fn sign(&self, fields: &str) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.key);
         let signature = BASE64.encode(hmac::sign(&key, fields.as_bytes()));

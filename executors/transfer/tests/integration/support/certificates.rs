@@ -65,6 +65,7 @@ impl Issued {
 }
 
 fn pem(label: &str, der: &[u8]) -> String {
+    // 48 bytes give the 64 Base64 characters of a PEM line.
     let lines: Vec<String> = der.chunks(48).map(|line| BASE64.encode(line)).collect();
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }

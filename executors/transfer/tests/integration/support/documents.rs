@@ -22,6 +22,8 @@ pub(crate) fn transfer(lines: &str) -> Result<Document> {
     let mut lookups: Vec<Tree> = Vec::new();
     for line in lines.lines().filter(|line| !line.is_empty()) {
         let (name, escaped) = line.split_once(' ').unwrap_or((line, ""));
+
+        // Split at escaped backslashes first, so that `\\n` does not become a line break.
         let parts: Vec<String> = escaped.split(r"\\").map(|part| part.replace(r"\n", "\n")).collect();
         let text = parts.join("\\");
 
@@ -61,6 +63,7 @@ fn option(name: &str) -> Result<&'static Definition> {
 /// Builds an `sql` task. In a statement, `«a»` is a variable with the value `a`.
 pub(crate) fn sql(connection: &str, transaction: bool, statements: &[&str]) -> Sql {
     let pieces = |statement: &&str| -> Vec<Piece> {
+        // Splitting at the marks yields SQL text and values in turn, starting with text.
         let kinds: [fn(String) -> Piece; 2] = [Piece::Text, Piece::Value];
         let parts = statement.split(['«', '»']).zip(kinds.into_iter().cycle());
         parts.map(|(part, kind)| kind(part.to_owned())).collect()

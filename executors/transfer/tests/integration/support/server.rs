@@ -41,6 +41,8 @@ impl Server {
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| format!("cannot start {command:?}"))?;
         let mut server = Server { port, child, stop };
+
+        // The outer `Some` ends the wait. It holds the exit status, or `None` if the server is listening.
         let exit_status = wait_for("the server", || match server.child.try_wait() {
             Ok(Some(status)) => Some(Some(status)),
             _ => TcpStream::connect(("127.0.0.1", port)).ok().map(|_| None),

@@ -1,4 +1,12 @@
 //! A field that no record has becomes NULL in a column that the transfer declares or has written, and in no other.
+//!
+//! The destination remembers which fields each source has had. That tells a removed field from a column that
+//! something else fills. `users.merge(file, records, options)` writes the file and merges it into the table.
+//! `users.expect(columns, rows)` checks the table, with `;` between rows and `|` between values.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL.
 
 use anyhow::{Result, ensure};
 
@@ -150,6 +158,8 @@ fn transformations_accept_an_absent_field(servers: &Servers) -> Result<()> {
 }
 
 fn strings_stay_strings_in_a_json_column(servers: &Servers) -> Result<()> {
+    // The first load mixes a string and a number, and so creates a JSON column. The later ones have only
+    // strings, which must not be parsed as JSON.
     for zip in ["10117", r#""10117""#, r#""SW1A""#, r#""true""#] {
         servers
             .write("zips.ndjson", &format!("{{\"id\":1,\"zip\":\"10115\"}}\n{{\"id\":2,\"zip\":{zip}}}\n"))?;
@@ -159,6 +169,8 @@ fn strings_stay_strings_in_a_json_column(servers: &Servers) -> Result<()> {
     Ok(())
 }
 
+/// The two files differ only in a digit, like those of a daily series, but neither may erase the other's
+/// column.
 fn numbered_feeds_keep_their_own_columns(servers: &Servers) -> Result<()> {
     servers.sql("b", "CREATE TABLE feeds (id int PRIMARY KEY, mail text, phone text)")?;
     let users = Users { servers, scheme: "pg", connection: "b", table: "feeds" };

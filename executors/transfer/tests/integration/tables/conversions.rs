@@ -1,4 +1,9 @@
 //! A value arrives as it is, or the spec has a cast for it.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values. `exact true` fails a transfer that would skip or alter anything.
 
 use std::process::Command;
 
@@ -31,12 +36,16 @@ fn widened_source_column_needs_a_cast(servers: &Servers) -> Result<()> {
     servers
         .sql("a", "CREATE TABLE p (id int PRIMARY KEY, rate numeric(8,2)); INSERT INTO p VALUES (1, 1.5)")?;
     servers.copy(route, "", exit::OK, "1 rows")?;
+
+    // The new value does not fit the copy's two decimal places. None of these loads may change the table.
     servers.sql("a", "ALTER TABLE p ALTER rate TYPE numeric(12,6); INSERT INTO p VALUES (2, 0.004321)")?;
     servers.copy(route, "verify read_back", exit::REJECTED, "`rate` from numeric(12,6) to numeric(8,2)")?;
     servers.copy(route, "cast rate=round; exact true", exit::REJECTED, "cannot make an exact copy")?;
     servers.copy(route, "cast rat=round", exit::INVALID, "cannot cast column `rat`")?;
     servers.copy(route, "cast rate=strip_nul", exit::INVALID, "does not apply")?;
     servers.expect("b", "TABLE p", "1|1.50")?;
+
+    // The two remedies are to skip the row and to round it.
     servers.copy(route, "bad_rows 1; verify read_back", exit::OK, "1 skipped")?;
     ensure!(servers.read("bad-rows.csv")?.contains("2,0.004321,"));
     servers
@@ -46,6 +55,8 @@ fn widened_source_column_needs_a_cast(servers: &Servers) -> Result<()> {
 }
 
 fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
+    // Columns: the source value, the narrower type in each database, the cast that permits the loss, and the
+    // value that is then stored.
     for (value, postgres, mariadb, cast, stored) in [
         (
             "timestamp '2026-01-31 23:59:59.999999'",
@@ -145,6 +156,9 @@ fn postgres_does_not_guess_or_round_its_own_types(servers: &Servers) -> Result<(
             &format!("CREATE TYPE amount AS (n {sql_type}); CREATE TYPE nest AS (a amount[]); {same}"),
         )?;
     }
+
+    // `Ok` has the stored value, and `Err` a part of the error. `amount`, and with it `nest`, is defined
+    // differently in the two databases.
     for (value, sql_type, outcome) in [
         ("ROW(1.25)::amount", "amount", Err("another definition")),
         ("ARRAY[ROW(ARRAY[ROW(1.25)::amount])::nest]", "nest[]", Err("another definition")),
@@ -174,6 +188,8 @@ fn mariadb_values_have_rules(servers: &Servers) -> Result<()> {
     )?;
     let route = "mysql://shop/odd -> pg://b/odd";
     let mut options = "verify read_back".to_owned();
+
+    // Each remedy uncovers the next error. The three casts alter a value each, but the wider type does not.
     for (error, remedy) in [
         ("zero date", "cast day=zero_date_to_null"),
         ("`flag`", "cast flag=nonzero_is_true"),
@@ -204,7 +220,9 @@ fn postgres_types_have_default_mappings(servers: &Servers) -> Result<()> {
         r#"k|DE|1|ok|3.50|[1,null]|10.0.0.0/8|1 day|["ok"]"#,
     )?;
     servers.sql("a", "ALTER TABLE kinds DROP m")?;
-    // Equal types take the binary format, on which the speed depends.
+
+    // Equal types must use the faster binary `COPY`. The column's default records the statement that loads
+    // it.
     servers.sql(
         "b",
         "CREATE TABLE unparsed AS SELECT k, c, n, e, d, l, i, v FROM kinds WITH NO DATA; \
@@ -260,6 +278,9 @@ fn verification_compares_values_between_databases(servers: &Servers) -> Result<(
         servers.copy(route, "verify read_back", exit::OK, "and read back")?.output("data_version").to_owned();
     let unchanged = format!("only verify; data_version {version}");
     servers.copy(route, &unchanged, exit::OK, "verified: 1 rows")?;
+
+    // An extra row at the destination is a difference for `replace`, but not for `merge`. A changed value is
+    // one even for `merge`.
     servers.sql("shop", "INSERT INTO v (id) VALUES (2)")?;
     servers.copy(route, "only verify", exit::REJECTED, "1 are only in the destination")?;
     servers.copy(route, "only verify; rows merge", exit::OK, "verified: 1 rows")?;

@@ -1,4 +1,9 @@
 //! The files that common programs write load without options, and JSON columns keep their values.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values. `exact true` fails a transfer that would skip or alter anything.
 
 use anyhow::Result;
 
@@ -22,6 +27,8 @@ fn everyday_files_need_no_options() -> Result<()> {
 }
 
 fn unusable_names_are_replaced_alike_in_every_run(servers: &Servers) -> Result<()> {
+    // The names are empty, repeated, too long and alike up to the last letter, reserved by PostgreSQL, or
+    // different only in case. The second file swaps two pairs, whose values must reach the same columns.
     let long = "q".repeat(69);
     servers.write("first.csv", &format!(",score,score,{long}a,{long}b,xmin,N,n\n1,2,3,4,5,6,7,8\n"))?;
     servers.write("second.csv", &format!(",score,score,{long}b,{long}a,xmin,n,N\n2,2,3,5,\"\",6,8,7\n"))?;
@@ -52,6 +59,8 @@ fn numbers_in_any_notation_are_numbers(servers: &Servers) -> Result<()> {
             .copy(&route, "verify read_back", exit::OK, "column `f` becomes text")?
             .expect_output("altered", 1)?;
 
+        // As numbers, `a` to `e` each have the maximum 10; as text, 9 would sort last. The empty `c` is NULL,
+        // and `NA` makes `f` text.
         let query = "SELECT round(max(a) + max(b) + max(c) + max(d) + max(e)), count(c), max(f) FROM numbers";
         servers.expect(connection, query, "50|2|NA")?;
     }
@@ -66,6 +75,8 @@ fn column_in_another_case_keeps_its_type(servers: &Servers) -> Result<()> {
     servers.expect("shop", "SELECT * FROM spelled", r#""123"|"true"|NL"#)
 }
 
+/// Rows 1 and 2 have SQL's NULL, and row 3 has JSON's `null`. An export and a load must keep them apart, and
+/// give neither the column's default.
 fn unused_json_column_does_not_get_its_default(servers: &Servers) -> Result<()> {
     servers.sql(
         "a",
@@ -102,6 +113,8 @@ fn changes_to_documents_are_reported(servers: &Servers) -> Result<()> {
     let repeated = r#"{"a": 1, "a": 2}"#;
 
     copy("[19.90, 1e3, 18446744073709551615]", "exact true; verify read_back", exit::OK, "")?;
+
+    // MariaDB stores JSON as text. MySQL parses it, which drops repeated members and rounds long numbers.
     if !servers.is_mysql() {
         copy(repeated, "exact true", exit::OK, "")?;
         copy(long, "exact true", exit::OK, "")?;

@@ -1,4 +1,8 @@
 //! An export counts its rows, and `read_back` compares the values in the file with the source.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL.
 
 use anyhow::{Result, ensure};
 
@@ -56,6 +60,7 @@ fn unusual_tables_match(servers: &Servers) -> Result<()> {
 
 fn other_values_are_not_published(servers: &Servers) -> Result<()> {
     for file in ["varying.csv", "varying.json"] {
+        // Reading back runs the query again, and so gets a value other than the exported one.
         let options = format!("{READ_BACK}; query SELECT random() AS x");
         servers.copy(
             &format!("pg://a -> {file}"),

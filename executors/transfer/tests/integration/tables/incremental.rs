@@ -1,4 +1,14 @@
 //! `newer_by` never loses a row for good.
+//!
+//! With `newer_by COLUMN`, a load stores the highest value that it has read, the watermark. The next load
+//! starts at the watermark minus the `lookback`, inclusive, so it reads the newest row again. Rows with NULL
+//! or a future time are read every time. If the row counts of the two sides show that a row was missed, the
+//! load reads all rows. The expected numbers of rows tell these cases apart.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values.
 
 use anyhow::Result;
 
@@ -40,6 +50,8 @@ fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {
         // Without the counts, only the watermark can find the new row.
         let options = format!("{INCREMENTAL}; verify none");
         servers.copy(route, &options, exit::OK, "complete: 4 rows")?;
+
+        // The watermark is 2021, so rows 2 to 5 are read. It then moves to row 5, which leaves rows 3 to 5.
         servers.sql(source, "INSERT INTO f VALUES (5, now())")?;
         servers.copy(route, &options, exit::OK, "complete: 4 rows")?;
         servers.copy(route, &options, exit::OK, "complete: 3 rows")?;
@@ -48,6 +60,7 @@ fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {
     Ok(())
 }
 
+/// If 1e15 became the watermark, the second load would miss the update of row 1 from 6 to 7.
 fn outlier_does_not_stop_the_load(servers: &Servers) -> Result<()> {
     servers
         .sql("a", "CREATE TABLE o (id int PRIMARY KEY, at bigint); INSERT INTO o VALUES (1, 5), (2, 1e15)")?;
@@ -60,6 +73,9 @@ fn outlier_does_not_stop_the_load(servers: &Servers) -> Result<()> {
 
 fn late_rows_are_found(servers: &Servers) -> Result<()> {
     let route = "pg://a/late -> pg://b/late";
+
+    // `late` is 3 days or 11,000 before `newest`. That is within `lookback`, but beyond the defaults of one
+    // day and 10,000.
     for (sql_type, [oldest, late, newest], lookback) in [
         ("date", ["'2020-01-01'", "'2026-01-01'", "'2026-01-04'"], "3d"),
         ("bigint", ["0", "1700000000000", "1700000011000"], "60000"),
@@ -109,8 +125,13 @@ fn changes_on_either_side_cause_a_full_load(servers: &Servers) -> Result<()> {
         let options = format!("{INCREMENTAL}; lookback 0; new_columns add");
         let load = |rows: u32| servers.copy(route, &options, exit::OK, &format!("complete: {rows} rows"));
         servers.sql("a", "DROP TABLE IF EXISTS c; CREATE TABLE c (id int PRIMARY KEY, at int); INSERT INTO c VALUES (1, 10), (2, 20)")?;
+
+        // A full load has two rows, and an incremental one has one.
         load(2)?;
         load(1)?;
+
+        // Each of these forces a full load: a row lost at the destination, a new column, and a source whose
+        // values have all fallen below the watermark.
         servers.sql(connection, "DELETE FROM c WHERE id = 1")?;
         load(2)?;
         servers.sql("a", "ALTER TABLE c ADD note text DEFAULT 'new'")?;
@@ -133,10 +154,15 @@ fn rejected_rows_are_reported_until_they_are_stored(servers: &Servers) -> Result
             "a",
             &format!("DROP TABLE IF EXISTS r; {table}); INSERT INTO r VALUES (1, 10, 9), (2, 20, 0)"),
         )?;
+
+        // The argument is the number of rows stored. A row with `n` = 9 is rejected, which keeps the
+        // watermark from advancing, so the next load tries that row again.
         load(1)?.expect_output("skipped", 1)?;
         load(1)?.expect_output("skipped", 1)?;
         servers.sql("a", "UPDATE r SET n = 0")?;
         load(2)?.expect_output("skipped", 0)?;
+
+        // The watermark stays at 20, so rows 2 and 4 are stored each time, and row 3 is rejected.
         servers.sql("a", "INSERT INTO r VALUES (3, 30, 9), (4, 40, 0)")?;
         load(2)?.expect_output("skipped", 1)?;
         load(2)?.expect_output("skipped", 1)?;

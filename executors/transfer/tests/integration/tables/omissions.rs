@@ -1,4 +1,9 @@
 //! What a source holds besides its plain rows is copied, reported or refused, but never left out silently.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values. `exact true` fails a transfer that would skip or alter anything.
 
 use anyhow::Result;
 
@@ -46,6 +51,8 @@ fn parent_includes_the_rows_of_its_descendants(servers: &Servers) -> Result<()> 
                 exit::OK,
                 "",
             )?;
+
+            // 5050 is the sum of the IDs from 1 to 100.
             servers.expect(connection, &format!("SELECT count(*), sum(id) FROM {table}"), "100|5050")?;
         }
     }
@@ -72,6 +79,7 @@ fn schema_copy_has_each_inherited_row_once(servers: &Servers) -> Result<()> {
     servers.copy(route, "verify read_back", exit::OK, "")?;
     servers.expect("b", own_rows, "1|89|10")?;
 
+    // The same holds if the destination's tables inherit from each other too.
     servers.sql("b", "DROP SCHEMA whole CASCADE")?;
     create_family(servers, "b", "whole")?;
     servers.copy(route, "verify read_back", exit::OK, "")?;
@@ -88,6 +96,8 @@ fn loading_a_parent_keeps_the_rows_of_its_children(servers: &Servers) -> Result<
         "",
     )?;
     servers.expect("b", "SELECT id FROM ONLY loaded.parent", "500")?;
+
+    // The child's 89 rows and the grandchild's 10 remain.
     servers.expect("b", "SELECT count(*) FROM loaded.child", "99")
 }
 
@@ -110,6 +120,8 @@ fn large_objects_are_reported(servers: &Servers) -> Result<()> {
     Ok(())
 }
 
+/// In these formats, a log says which data files are current. Loading all files could bring back deleted
+/// rows.
 fn table_formats_are_refused(servers: &Servers) -> Result<()> {
     for (directory, log, data, format) in [
         ("delta", "_delta_log/00000000000000000000.json", "part-0.parquet", "Delta Lake"),

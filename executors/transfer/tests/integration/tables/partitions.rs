@@ -1,4 +1,9 @@
 //! Hive-style directories, such as `country=DE/`, become columns of CSV and NDJSON files.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values.
 
 use anyhow::Result;
 
@@ -80,6 +85,8 @@ fn column_may_also_be_in_the_file(servers: &Servers) -> Result<()> {
 fn single_partition_fills_its_column(servers: &Servers) -> Result<()> {
     for name in write_partitions(servers, "months", &["month=12", "month=01"])? {
         servers.sql("b", &format!("CREATE TABLE {name} (id int, month int NOT NULL)"))?;
+
+        // Append the whole directory and then one partition, whose row therefore appears twice.
         for source in ["", "month=01/"] {
             servers.copy(
                 &format!("{name}/{source} -> pg://b/{name}"),
@@ -94,6 +101,8 @@ fn single_partition_fills_its_column(servers: &Servers) -> Result<()> {
 }
 
 fn transactional_table_is_refused(servers: &Servers) -> Result<()> {
+    // The base and delta directories of a Hive ACID table cannot simply be concatenated, but each may be
+    // loaded by its own path. The last name only resembles one.
     for (table, dir, code, message) in [
         ("compacted", "base_0000005_v0000123", exit::INVALID, "Hive ACID"),
         ("inserted", "day=1/delta_0000006_0000006_0000", exit::INVALID, "Hive ACID"),

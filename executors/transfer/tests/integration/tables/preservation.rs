@@ -1,4 +1,9 @@
 //! A conversion that does not preserve a value is rejected, and ordinary ones need no `cast`.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values. `exact true` fails a transfer that would skip or alter anything.
 
 use anyhow::{Result, ensure};
 
@@ -33,6 +38,8 @@ fn leading_zeros_need_a_cast(servers: &Servers) -> Result<()> {
     servers.write("string.ndjson", "{\"zip\":\"02134\"}\n")?;
     for (scheme, connection) in DATABASES {
         let route = |file: &str| format!("{file} -> {scheme}://{connection}/zips");
+
+        // This load creates `zip` as an integer column.
         servers.copy(&route("first.csv"), "", exit::OK, "")?;
         for file in ["quoted.csv", "unquoted.csv", "string.ndjson"] {
             servers.copy(&route(file), "rows append", exit::REJECTED, "leading zeros")?;
@@ -49,6 +56,8 @@ fn verification_compares_with_the_source_value(servers: &Servers) -> Result<()> 
     servers.write("damaged.csv", "zip\n02134\n")?;
     servers.sql("b", "CREATE TABLE damaged AS SELECT 2134 AS zip")?;
     servers.copy("damaged.csv -> pg://b/damaged", "only verify", exit::REJECTED, "")?;
+
+    // This is how 2^60 is printed as a double. Its exact value ends in 6976.
     servers.sql("b", "CREATE TABLE rounded AS SELECT 1152921504606847000 AS n")?;
     servers
         .copy("pg://a -> pg://b/rounded", "query SELECT 2::float8 ^ 60 AS n; only verify", exit::REJECTED, "")
@@ -76,6 +85,7 @@ fn ordinary_numbers_need_no_cast(servers: &Servers) -> Result<()> {
 }
 
 fn codes_that_are_equal_as_numbers_stay_text(servers: &Servers) -> Result<()> {
+    // As numbers, 250.1 and 250.10 would become equal, and so would 3 and 3.0. No two prices would.
     servers.write(
         "codes.csv",
         "id,code,edition,price\n1,\"250.1\",\"3\",1.50\n2,\"250.10\",4,2.5\n3,\"3\",\"3.0\",3\n",
@@ -95,6 +105,7 @@ fn codes_that_are_equal_as_numbers_stay_text(servers: &Servers) -> Result<()> {
 }
 
 fn bytes_outside_the_character_set_are_rejected(servers: &Servers) -> Result<()> {
+    // The bytes are `Café` in Latin-1, and E9 is not ASCII.
     servers.sql(
         "shop",
         "CREATE TABLE cafes (name varchar(9) CHARSET ascii); INSERT INTO cafes VALUES (_ascii x'436166E9')",
@@ -137,7 +148,9 @@ fn integer_must_fit_a_float_exactly(servers: &Servers) -> Result<()> {
     for (scheme, connection) in DATABASES {
         servers.sql(connection, "CREATE TABLE floats (n double precision)")?;
         let route = format!("pg://a -> {scheme}://{connection}/floats");
-        // The first is how the last, 2^60, is printed as a double.
+
+        // A double holds only the last of these, which is 2^60. The first is how that double is printed, and
+        // the second is 2^53 + 1.
         for (integer, code) in [
             ("1152921504606847000", exit::REJECTED),
             ("9007199254740993", exit::REJECTED),

@@ -1,4 +1,9 @@
 //! Every row and column that is read is written, rejected or reported.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `reader` is `a` as an unprivileged role. `servers.expect(connection, query, rows)` checks a result,
+//! with `;` between rows and `|` between values.
 
 use anyhow::{Result, ensure};
 
@@ -42,6 +47,7 @@ fn id_is_the_key_of_a_new_table(servers: &Servers) -> Result<()> {
 }
 
 fn long_names_are_not_truncated(servers: &Servers) -> Result<()> {
+    // These 32 characters take 64 bytes, one more than PostgreSQL allows in a name.
     let name = "é".repeat(32);
     servers.write("long.csv", &format!("{name}\n1\n"))?;
     servers.copy(
@@ -102,6 +108,7 @@ fn replace_cannot_reach_other_tables(servers: &Servers) -> Result<()> {
 }
 
 fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> Result<()> {
+    // Only the last row, after a full batch of 5,000, shows the types that `zip`, `price` and `at` need.
     let late = "9,x,0.125,2026-01-31 02:00:00+01,true\n";
     servers.write("typed.csv", &format!("n,zip,price,at,ok\n{}{late}", "1,5,2,,false\n".repeat(5_000)))?;
     servers.write(
@@ -131,6 +138,8 @@ fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> 
 }
 
 fn hidden_files_are_skipped(servers: &Servers) -> Result<()> {
+    // Each file holds its index in this list. A name that starts with `_` or `.` is hidden, unless it is a
+    // partition such as `_day=1`, or the transfer names it explicitly.
     for (id, name) in
         ["part-0.csv", "_day=1/part-0.csv", "_temporary/0/part-0.csv", "_c.csv", ".d.csv"].iter().enumerate()
     {
@@ -216,6 +225,7 @@ fn inherited_rows_stay_in_their_table(servers: &Servers) -> Result<()> {
     )
 }
 
+/// Two keys differ only in case, which the destinations ignore. Neither row may overwrite the other.
 fn keys_that_collide_are_named(servers: &Servers) -> Result<()> {
     servers.sql(
         "a",
@@ -240,6 +250,8 @@ fn keys_that_collide_are_named(servers: &Servers) -> Result<()> {
         servers.copy(&format!("twice.csv -> {to}"), "rows merge; bad_rows 1", exit::OK, "1 skipped")?;
         servers.expect(connection, "SELECT * FROM k ORDER BY code", "aB3x|1;z|1")?;
     }
+
+    // A table that the transfer creates itself tells the two keys apart.
     servers.copy("pg://a/k -> mysql://shop/created", "rows merge", exit::OK, "2 rows")?;
     servers.expect("shop", "SELECT count(*) FROM created", "2")
 }

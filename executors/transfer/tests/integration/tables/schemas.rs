@@ -1,4 +1,9 @@
 //! Copies of whole schemas, with their keys, indexes and foreign keys.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values. The output `files` counts tables, and `skipped` the definitions that were not copied.
 
 use anyhow::{Result, ensure};
 
@@ -18,6 +23,8 @@ fn schema_is_copied_with_its_constraints() -> Result<()> {
 }
 
 /// A cycle of foreign keys, one to the same table, one to a unique text column, and one with two columns.
+///
+/// The four tables have five rows: two customers, and one row each in `orders`, `lines` and `log`.
 const SHOP: &str = "CREATE TABLE customers (id serial PRIMARY KEY, mail text UNIQUE, boss int REFERENCES customers, \
         favorite int, note text, CHECK (id > 0)); \
     CREATE TABLE orders (id int PRIMARY KEY, mail text REFERENCES customers (mail) ON DELETE CASCADE, day date, UNIQUE (day, id)); \
@@ -45,6 +52,9 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
     let copy = |options, code, text| servers.copy("pg://a/own.* -> pg://b/own.*", options, code, text);
     copy("exact true", exit::REJECTED, "cannot make an exact copy")?;
     copy("only plan", exit::OK, "5 rows would be read")?;
+
+    // The first round creates the tables, and the second replaces their rows. Each then adds a row to the
+    // source's `log`, so that only this table differs afterwards.
     for rows in ["5 rows written", "6 rows written"] {
         let run = copy("verify read_back", exit::OK, rows)?.expect_output("files", 4)?;
         for skipped in
@@ -58,6 +68,8 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
     }
     copy("only verify; exclude log", exit::OK, "verified: 4 rows")?;
     copy("only verify", exit::REJECTED, "table `log`")?;
+
+    // This selects `lines` and `orders`.
     let some = "include [col]*; exclude customers; exclude log";
     servers.copy(
         "pg://a/own.* -> pg://a/part.*",
@@ -70,6 +82,8 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
         "SELECT tablename FROM pg_tables WHERE schemaname = 'part' ORDER BY 1",
         "lines;orders",
     )?;
+
+    // `reader` is another connection to `a`. Berth's own bookkeeping tables are never copied.
     servers.copy("pg://a/public.* -> pg://reader/*", "", exit::INVALID, "they are the same")?;
     servers.sql("a", "CREATE SCHEMA \"none\"; CREATE TABLE \"none\".berth_sql_receipts AS SELECT 1 AS n")?;
     servers.copy("pg://a/none.* -> pg://b/none.*", "", exit::NOT_FOUND, "it has no tables")?;
@@ -78,6 +92,9 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
 
 fn schema_goes_to_mariadb_and_back(servers: &Servers) -> Result<()> {
     create_shop(servers, "trip")?;
+
+    // Five definitions are skipped: the view, the check constraint, the default of `customers.id`, the
+    // partitioning, and the expression index.
     for _rerun in 0..2 {
         servers
             .copy(
@@ -112,6 +129,8 @@ fn schema_goes_to_mariadb_and_back(servers: &Servers) -> Result<()> {
     servers.expect("b", indexes, "3")?;
     servers.expect("b", "SELECT id, mail, pg_typeof(at) FROM trip.orders, trip.log", "10|a@x|bigint")?;
 
+    // PostgreSQL gets none of these four: the full-text index, the view, the trigger and the default. The
+    // twin does get the index, without which `MATCH` would fail.
     servers.sql(
         "shop",
         "USE trip; CREATE FULLTEXT INDEX words ON customers (note); CREATE VIEW recent AS SELECT 1; \
@@ -133,6 +152,8 @@ fn violation_changes_no_table(servers: &Servers) -> Result<()> {
         create_shop(servers, &name)?;
         let locations = format!("pg://a/{name}.* -> {scheme}://{connection}/{name}.*");
         servers.copy(&locations, "", exit::OK, "")?;
+
+        // A table outside the copy references order 10. Replacing the orders must not cascade to it.
         servers.sql(
             connection,
             &format!(
@@ -141,6 +162,9 @@ fn violation_changes_no_table(servers: &Servers) -> Result<()> {
             ),
         )?;
         servers.copy(&locations, "", exit::OK, "")?;
+
+        // Without that order, the copy fails as a whole: two customers and one note remain, and no table is
+        // added.
         servers.sql("a", &format!("TRUNCATE {name}.orders CASCADE; CREATE TABLE {name}.added (n int)"))?;
         servers.copy(&locations, "", exit::REJECTED, "foreign key")?;
         servers.expect(connection, &format!("SELECT count(*) FROM {name}.customers, {name}.notes"), "2")?;
@@ -161,6 +185,9 @@ fn all_tables_are_from_one_snapshot(servers: &Servers) -> Result<()> {
                  INSERT INTO {name}.a SELECT seq, repeat('x', 200) FROM {numbers}"
             ),
         )?;
+
+        // At this rate, the 1 MB of table `a` take about four seconds. Rows that are inserted meanwhile must
+        // reach neither copy, not even that of `b`.
         let spec = format!("from {scheme}://{connection}/{name}.*\nto pg://b/{name}.*\nmax_rate 250000\n");
         let mut copy = servers.0.command(&spec)?.spawn()?;
         let changed =

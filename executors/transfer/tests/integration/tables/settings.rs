@@ -1,4 +1,13 @@
 //! Cases for servers with a local time zone and other unusual defaults.
+//!
+//! `servers.copy("FROM -> TO", options, code, text)` runs a transfer, and checks its exit code and that
+//! stderr contains `text`. The connections `a` and `b` are PostgreSQL databases, and `shop` is MariaDB or
+//! MySQL. `servers.expect(connection, query, rows)` checks a result, with `;` between rows and `|` between
+//! values. `servers.sql` always works in UTC.
+//!
+//! With `newer_by COLUMN`, a load stores the highest value that it has read, the watermark. The next load
+//! starts at the watermark minus the `lookback`, inclusive, so it reads the newest row again. The default
+//! lookback is ten minutes.
 
 use anyhow::{Result, ensure};
 
@@ -11,6 +20,8 @@ fn leave_utc(servers: &Servers) -> Result<()> {
         "a",
         "ALTER DATABASE a SET TimeZone = 'America/New_York'; ALTER DATABASE b SET TimeZone = 'Asia/Tokyo'",
     )?;
+
+    // Define the zone by hand: UTC-4 from 2025-03-09 07:00 UTC, and UTC-5 from 2025-11-02 06:00 UTC.
     let zone = "USE mysql; REPLACE INTO time_zone VALUES (9999, 'N'); REPLACE INTO time_zone_name VALUES ('East', 9999); \
                 REPLACE INTO time_zone_transition_type VALUES (9999, 0, -14400, 1, 'EDT'), (9999, 1, -18000, 0, 'EST'); \
                 REPLACE INTO time_zone_transition VALUES (9999, 1741503600, 0), (9999, 1762063200, 1); \
@@ -45,6 +56,8 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
                             2025-11-02 06:30:00+00,2025-11-02\n,\n";
             ensure!(found == expected, "{url}: {found}");
         }
+
+        // A column's default is evaluated in the server's zone, which is four or five hours behind UTC.
         servers.copy(
             &format!("pg://a -> {url}/zd"),
             "query SELECT 1 AS n; exact true",
@@ -54,7 +67,8 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
         servers.expect(connection, "SELECT count(*) FROM zd WHERE loaded < utc - INTERVAL '3' HOUR", "1")?;
     }
 
-    // MySQL rejects only the repeated hour, and both remedies give the stored instant.
+    // MySQL rejects only the repeated hour. Both remedies, selecting Unix time and reading the table itself,
+    // give the stored instant. 1762065000 is 06:30 UTC.
     for (query, expected) in [
         ("query SELECT at FROM z WHERE day(at) = 1", "2025-11-02 02:00:00.000001+00"),
         ("query SELECT unix_timestamp(at) AS at FROM z", "1762065000"),
@@ -93,7 +107,9 @@ pub(super) fn local_clock_bounds_the_watermark(servers: &Servers) -> Result<()> 
         ("shop", "mysql://shop", "datetime", 5),
         ("shop", "mysql://shop", "timestamp", 0),
     ] {
-        // The clients are in UTC.
+        // `now()` is in UTC here, so subtract `behind` hours for a column that holds New York time. Row 2 is
+        // in the future there, though not in UTC. If it became the watermark, the update of row 1 would be
+        // lost.
         let at = |hours: i32| format!("now() + INTERVAL '{}' HOUR", hours - behind);
         servers.sql("b", "DROP TABLE IF EXISTS l")?;
         let create =
@@ -149,9 +165,12 @@ pub(super) fn server_limits_do_not_cut_results(servers: &Servers) -> Result<()> 
         "raise the server's limit",
     )?;
     servers.expect("b", "SELECT count(note) FROM cut", "3")?;
+
+    // A query keeps the server's ANSI mode, in which `"` quotes a name and `||` concatenates.
     servers.copy(route, "query SELECT \"note\" || 'd' AS note FROM cut", exit::OK, "3 rows")?;
     servers.expect("b", "SELECT DISTINCT note FROM cut", "abcd")?;
 
+    // With this setting, PostgreSQL would parse NULL in an array as a string.
     servers.sql("b", "ALTER DATABASE b SET array_nulls = off")?;
     servers.copy(
         "pg://a -> pg://b/nulls",

@@ -1,4 +1,12 @@
 //! Loads in splits: arrays, kills, sources that change meanwhile, and loads that compete for a table.
+//!
+//! A *split* is a range of the source's rows. Each is committed to a staging table with a *marker*, so that a
+//! retry need not read it again. One transaction then publishes all splits and stores a *receipt*, from which
+//! other attempts of the same run learn the result.
+//!
+//! The first argument of `run`, `spawn` and `interrupt` is the run's ID. `share I/N` makes the process task I
+//! of an *array* of N tasks that work on one load. `max_rate`, in bytes per second, slows a task so that the
+//! test can intervene. Dropping a task kills it. Query results have `;` between rows and `|` between values.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -168,6 +176,8 @@ fn tasks_of_an_array_share_the_splits_and_one_snapshot(servers: &Servers) -> Res
         // At this rate, the first task reads little more than a few splits.
         let mut first = load.spawn("run", "share 0/3; max_rate 60000")?;
         load.wait_for_splits(1)?;
+
+        // Tasks that join later use the first one's snapshot, so no negative value may arrive.
         load.source("UPDATE $T SET n = -n")?;
         ensure!(load.destination("SELECT count(*) FROM $T")? == "0");
         let mut others = [load.spawn("run", "share 1/3")?, load.spawn("run", "share 2/3")?];
@@ -184,6 +194,8 @@ fn tasks_that_run_one_after_another_append_once(servers: &Servers) -> Result<()>
     for (from, to) in [(SHOP, B), (A, SHOP)] {
         let load = Load::new(servers, from, to, "serial", 100)?;
         load.destination("CREATE TABLE $T (id int, n int, pad text)")?;
+
+        // The first task to run loads everything, but only task 0 reports the rows, also when it is retried.
         for (index, rows) in [(2, 0), (0, 100), (1, 0), (0, 100)] {
             load.run("run", &format!("rows append; share {index}/3"))?
                 .expect(exit::OK, "")?
@@ -244,6 +256,9 @@ fn merge_reports_the_casts_of_all_splits(servers: &Servers) -> Result<()> {
         load.run("run", &format!("{options}; share 0/2"))?
             .expect(exit::OK, "")?
             .expect_output("altered", 100)?;
+
+        // The source's 100 rows have `n` from 1 to 100. Of the old rows, ID 10 is overwritten and ID 1
+        // remains.
         ensure!(load.destination("SELECT count(*), sum(n) FROM $T")? == "101|5050");
         load.source("UPDATE $T SET n = 1")?;
         load.run("run", &format!("{options}; share 0/2; rerun 1"))?.expect(exit::OK, "")?;
@@ -272,6 +287,9 @@ fn twenty_kills_lose_no_finished_split(servers: &Servers) -> Result<()> {
     for (from, to) in [(A, SHOP), (SHOP, B)] {
         let load = Load::new(servers, from, to, "killed", 6400)?;
         load.destination("CREATE TABLE $T (id int, n int, pad text); INSERT INTO $T VALUES (0, 0, '')")?;
+
+        // Each attempt dies once `kill` splits of 100 rows are staged in total. Only the old row may be
+        // visible.
         for kill in 1..=20 {
             let options = format!("rows append; splits 64; share {}/2; max_rate 80000", kill % 2);
             let task = load.spawn("run", &options)?;
@@ -294,20 +312,25 @@ fn row_whose_key_moves_between_attempts_is_kept(servers: &Servers) -> Result<()>
     for (from, to) in [(A, B), (SHOP, SHOP)] {
         let load = Load::new(servers, from, to, "moved", 4000)?;
         load.interrupt("run", "splits 8")?;
-        // The first split keeps its number of rows.
+
+        // One row moves into the staged first split and another out of it, so a count would not show the
+        // change.
         load.source("UPDATE $T SET id = 15 WHERE id = 40000; UPDATE $T SET id = 99999 WHERE id = 20")?;
         load.run("run", "splits 8")?.expect(exit::OK, "")?.expect_output("warnings", "")?;
         load.ensure_copied()?;
         load.run("run", "splits 8")?.expect(exit::OK, ", 0 splits read")?;
 
+        // With `read_back`, a changed value in a staged split is picked up too.
         load.interrupt("", "splits 8; verify read_back")?;
         load.source("UPDATE $T SET n = -1 WHERE id = 10")?;
         load.run("", "splits 8; verify read_back")?.expect(exit::OK, "and read back")?;
         load.ensure_copied()?;
 
+        // A load without a run ID says that it continues an earlier one.
         load.interrupt("", "splits 8")?;
         load.run("", "splits 8")?.expect(exit::OK, "this continues a load of")?;
 
+        // A column that is added between attempts reaches all 4,000 rows, including those already staged.
         load.interrupt("altered", "splits 8; new_columns add")?;
         load.source("ALTER TABLE $T ADD extra int DEFAULT 1")?;
         load.run("altered", "splits 8; new_columns add")?.expect(exit::OK, "")?;
@@ -338,6 +361,8 @@ fn later_load_waits_for_a_running_one_and_discards_an_abandoned_one(servers: &Se
 fn failed_load_leaves_nothing(servers: &Servers) -> Result<()> {
     for to in [B, SHOP] {
         let load = Load::new(servers, A, to, "failed", 100)?;
+
+        // Loads fail for a value that is out of range, for a duplicate, and for an empty source.
         load.source("UPDATE $T SET n = 99999 WHERE n = 90")?;
         load.run("run", "splits 4; types n=smallint")?.expect(exit::REJECTED, "99999")?;
         load.ensure_clean()?;
@@ -345,6 +370,8 @@ fn failed_load_leaves_nothing(servers: &Servers) -> Result<()> {
             "CREATE TABLE $T (id int, n int UNIQUE, pad text); INSERT INTO $T VALUES (0, 0, '')",
         )?;
         load.source("UPDATE $T SET n = 1 WHERE n = 99999")?;
+
+        // Only one of the databases capitalizes "duplicate".
         load.run("run", "splits 4")?.expect(exit::REJECTED, "uplicate")?;
         load.source("DELETE FROM $T")?;
         load.run("run", "splits 4")?.expect(exit::REJECTED, "allow_empty")?;
@@ -368,6 +395,8 @@ fn later_attempt_replaces_a_frozen_one(servers: &Servers) -> Result<()> {
         kill(pid, Signal::SIGSTOP)?;
         spawn("3", "")?.succeed()?;
         load.ensure_copied()?;
+
+        // When the replaced attempt wakes up, it must not append anything.
         kill(pid, Signal::SIGCONT)?;
         wait_for("the first attempt to exit", || frozen.0.try_wait().ok()?)?;
         load.ensure_copied()?;

@@ -1,3 +1,8 @@
+//! Tests of task groups and control flow in job specs.
+//!
+//! An entry with `tasks` is a group, whose members are named `GROUP.TASK`. A name is looked up in the
+//! enclosing group first and then further out, and never means the task itself.
+
 use berth_types::job_spec::{Count, JobSpec};
 
 /// Parses a list of tasks in which `F` stands for an executor, and checks that printing the job does not change it.
@@ -36,6 +41,8 @@ fn name_means_the_nearest_task() {
     assert_eq!(dependencies_of(&same_name.unwrap(), "g.a"), ["a"]);
     assert_eq!(dependencies_of(&job, "eu.check"), ["eu.list"]);
     assert_eq!(dependencies_of(&job, "us.check"), ["us.load", "eu.check"]);
+
+    // The group's `for_each` refers to the top-level `list`, which has the index 1, and not to `eu.list`.
     assert_eq!(job.task("eu.check").unwrap().1.count, Count::LengthOf { task: 1, key: "k".into() });
 }
 
@@ -69,6 +76,7 @@ fn limited_groups_cannot_wait_for_parts_of_each_other() {
     parse(&(group("g", "a") + &group("h", "g"))).unwrap();
 }
 
+/// An `if` is rejected if it can never be true when the task's `trigger_rule` lets it run. Each of these can.
 #[test]
 fn condition_that_its_rule_allows_is_accepted() {
     for fields in [
@@ -125,6 +133,7 @@ fn rejects_invalid_control_flow() {
         ("timeout: 1m, tasks: [{ name: c, F }]", "a group cannot have `timeout`"),
         ("tasks: [{ name: c, F }, { name: c, F }]", "duplicate task name `b.c`"),
         ("tasks: [{ name: c, after: [b], F }]", "b.c -> b -> b.c"),
+        // The error points to `b`, which follows five lines of header and two tasks in the file `j`.
         ("tasks: [{ name: c, if: params.nope, F }]", "j:8:"),
         (
             "count: 2, max_parallel: 1, tasks: [{ name: c, F }, { name: d, after: [z], F }] }\n- { name: z, after: [b.c], F",

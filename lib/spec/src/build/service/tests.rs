@@ -1,3 +1,5 @@
+//! Tests of the specs of services: `kind: Service`, and the run-scoped `services` of a job.
+
 use berth_types::job_spec::{Autoscaling, HealthCheck, JobSpec, Retry};
 
 use crate::{changes, explain, to_yaml};
@@ -12,6 +14,7 @@ fn parse(kind: &str, fields: &str) -> Result<JobSpec, String> {
     Ok(job)
 }
 
+/// Parses a service in which `fields` start at line 5 of the file `f`.
 fn service(fields: &str) -> Result<JobSpec, String> {
     parse("Service", &format!("exec: {{ command: [x] }}\n{fields}"))
 }
@@ -27,6 +30,9 @@ fn defaults_match_those_of_the_types() {
 
 #[test]
 fn update_defaults_depend_on_what_instances_cannot_share() {
+    // `expected` is the pair (`overlap`, `auto_revert`). An old and a new instance cannot overlap if they
+    // would share a writable volume or the host's ports. A writable volume also turns off `auto_revert` by
+    // default.
     for (fields, expected) in [
         ("volumes: ['d:/d:ro']", (true, true)),
         ("volumes: ['d:/d']", (false, false)),
@@ -78,6 +84,8 @@ fn every_option_is_printed_and_compared() {
     ] {
         let job = service(&format!("{ports}\n{fields}")).unwrap();
         let line = changes(&service(ports).unwrap(), &job)[0].line();
+
+        // After its sign and a space, the line of the diff must name the field.
         assert!(line[2..].starts_with(fields.split(':').next().unwrap()), "{line}");
     }
     assert!(explain("service.update.canary").unwrap().contains("promote"));
@@ -131,12 +139,15 @@ fn run_scoped_services_inherit_the_defaults_that_apply_to_them() {
 tasks: [{ name: fetch, fake: {} }, { name: query, after: [db], fake: {} }]
 services: [{ name: db, after: [fetch], count: 2, ports: { pg: 5432 }, fake: {} }]
 finally: [{ name: clean, fake: {} }]";
+
+    // The service inherits `env`, but not `retry`.
     let db = parse("Job", fields).unwrap().tasks.remove(1);
     assert_eq!((db.service.is_some(), db.env.len(), db.retry), (true, 1, Retry::default()));
 }
 
 #[test]
 fn rejects_misuse_of_run_scoped_services() {
+    // Columns: the fields of the service, those of the task `t`, and a part of the error.
     for (service, task, expected) in [
         ("name: db", "count: 1", "add `after: [db]`"),
         ("name: my_db", "after: [my_db]", "host name"),

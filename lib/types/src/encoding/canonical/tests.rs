@@ -1,3 +1,7 @@
+//! Tests that hashes survive compatible changes to a type, and differ for different values.
+//!
+//! `digest!` gives each field a number, which is hashed instead of its name or position.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
@@ -48,6 +52,7 @@ enum Color {
 
 digest!(enum Color { 0: Plain, 1: Mixed { 1: red, 2: green }, 2: Named(name) });
 
+/// Returns the hash of a sample record of the later release, with `change` applied.
 fn after(change: impl FnOnce(&mut After)) -> u128 {
     let mut after = After { name: "quay".into(), length: 7, ..After::default() };
     change(&mut after);
@@ -113,6 +118,8 @@ fn order_length_and_absence_affect_hash() {
     assert_ne!(of(&(1u128 << 64)), of(&1u128));
 }
 
+/// Flipping one input bit should flip about 64 of the 128 output bits. The tolerance of 32 is more than five
+/// standard deviations of a random function.
 #[test]
 fn mix_has_avalanche_effect() {
     for number in [0, 1, 2, 17] {
@@ -125,6 +132,7 @@ fn mix_has_avalanche_effect() {
     }
 }
 
+/// The arguments are the first number, the numbers in use and the retired numbers.
 #[test]
 fn each_number_is_either_used_or_retired() {
     assert!(is_consecutive(1, &[1, 2, 3], &[]));

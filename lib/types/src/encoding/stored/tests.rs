@@ -1,3 +1,8 @@
+//! Tests of the binary encoding and its compatibility between releases.
+//!
+//! A record is a bitmap of its non-default fields, followed by those fields. Numbers and bitmaps are varints
+//! with 7 bits per byte. `write(value, level)` omits the fields whose `since` is above that feature level.
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -78,8 +83,11 @@ fn after() -> After {
 
 #[test]
 fn encoding_matches_documented_format() {
+    // Fields 1 to 3 are present: a name of 4 bytes, 300 as a varint, and variant 2.
     let bytes = write(&before(), 1);
     assert_eq!(bytes, [0b111, 4, b'q', b'u', b'a', b'y', 0xac, 0x02, 2]);
+
+    // Two items: `Some` (1) of variant 1, and `None` (0).
     assert_eq!(write(&vec![Some(Kind::Round), None], 1), [2, 1, 1, 0]);
     assert_eq!(write(&Inner { id: 0, weight: None }, 1), [0], "a default encodes as zero");
 }
@@ -152,6 +160,7 @@ fn omits_fields_above_feature_level() {
     assert_eq!(read(&write(&colored(), 4)), Ok(colored()));
 }
 
+/// Nine bytes of a varint hold 63 bits, so a tenth byte of 1 completes `u64::MAX`, and 2 overflows.
 #[test]
 fn rejects_oversized_length_without_allocating() {
     let length = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
@@ -164,6 +173,8 @@ fn rejects_oversized_length_without_allocating() {
     );
 }
 
+/// With handles in the millions, a placement takes at most 11 bytes: 1 for the bitmap, 4 for the task, 2 for
+/// the node and 4 for the epoch.
 #[test]
 fn full_placement_pass_fits_in_one_entry() {
     let place = |task: u32| Placement {

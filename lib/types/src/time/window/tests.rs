@@ -1,8 +1,13 @@
+//! Tests of `Grid`, which divides time into consecutively numbered minutes, hours, days or months.
+//!
+//! A time zone is a list of transitions: a UTC time, and the offset in seconds that applies from then on.
+
 use super::*;
 use crate::fixtures::{berlin, timestamp};
 
 #[test]
 fn day_length_follows_dst_transitions() {
+    // Santiago changes between UTC-3 and UTC-4 at midnight, right on the boundary of a window.
     let santiago = vec![
         (Timestamp(0), -10800),
         (timestamp("2026-04-05T03"), -14400),
@@ -47,6 +52,7 @@ fn locates_matching_paths_and_rejects_others() {
     }
 }
 
+/// Samoa moved from UTC-10 to UTC+14, so December 29, 2011 was followed by December 31.
 #[test]
 fn skipped_day_has_no_window() {
     let samoa = [(Timestamp(0), -36_000), (timestamp("2011-12-30T10"), 50_400)];

@@ -1,3 +1,8 @@
+//! Tests of the remedies that `berth why` suggests for a pending task.
+//!
+//! A tenant's guarantee is capacity that it can take back from tenants that borrow, that is, use more than
+//! theirs.
+
 use berth_state::testing::Cluster;
 use berth_types::command::{Command, TenantInTree};
 use berth_types::fixtures::{test_job, test_node, test_task};
@@ -32,12 +37,15 @@ fn cluster(acme: TenantPolicy, other: TenantPolicy, running: TaskSpec) -> Cluste
     cluster
 }
 
+/// Submits a task as `acme`, and returns its one-line wait reason and its full explanation.
 fn explain(mut cluster: Cluster, task: TaskSpec) -> (String, Explanation) {
     let run = cluster.run(JobSpec { tenant: "acme".into(), ..test_job("waits", vec![task]) });
     let step = cluster.step(run, 0);
     (step_wait_reason(&cluster.state, step).unwrap().to_string(), explain_step(&cluster.state, step).unwrap())
 }
 
+/// First, `other` borrows all the memory, which a guarantee would take back. Then it uses all CPUs within its
+/// own guarantee, so nothing can be taken back.
 #[test]
 fn suggests_guarantee_only_for_borrowed_resources() {
     let (_, why) = explain(cluster(guaranteed(2), TenantPolicy::default(), task(1, 4)), task(1, 1));
@@ -79,6 +87,7 @@ fn reports_paused_tenant_and_missing_capacity() {
     assert!(why.advice[0].contains("--max-running none") && why.advice[1].contains("1 more cpu"), "{why:?}");
 }
 
+/// Three CPUs are idle, but all are guaranteed to `other`, which lends only one of them.
 #[test]
 fn names_tenant_with_lending_limit() {
     let policy = TenantPolicy { lending_limit: [("cpu".into(), 1000)].into(), ..guaranteed(4) };
@@ -90,6 +99,8 @@ fn names_tenant_with_lending_limit() {
 #[test]
 fn detects_misspelled_pools_and_attributes() {
     let cluster = cluster(TenantPolicy::default(), TenantPolicy::default(), task(1, 1));
+
+    // Columns: a constraint, the attribute to spread over, and the number of names reported as unknown.
     for (constraint, over, typos) in [
         ("pool == brust", "dcc", 2),
         ("pool == default", "name", 0),

@@ -1,4 +1,15 @@
 //! Follows the suggestions of `berth why`, and checks that the task then starts.
+//!
+//! A large task that does not fit reserves capacity. Later tasks may use it only if they will end in time.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `timeout(seconds, tasks)` gives tasks a known end. The tasks of a `gang` must all start together.
+//! - `pass(max)` runs one placement pass for about `max` tasks at most, and returns the chosen nodes.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
+//! - `set(tenants, force)` replaces the settings of tenants, and returns the rejection, or "" on success.
+//! - `wait_reason(run)` is empty once the run has no pending task.
 
 use super::*;
 
@@ -10,6 +21,8 @@ impl TestLeader {
     }
 }
 
+/// A timeout lets the small task in only if the reservation has a known start, which requires a timeout on
+/// the running task.
 #[test]
 fn a_timeout_is_suggested_only_if_it_helps() {
     for (running, helps) in [(tasks(1, "1"), false), (timeout(60, tasks(1, "1")), true)] {
@@ -27,9 +40,11 @@ fn a_timeout_is_suggested_only_if_it_helps() {
     }
 }
 
+/// A reservation that waits for a task without a timeout stops holding capacity after 600 s.
 #[test]
 fn a_reservation_is_blamed_only_while_it_holds() {
     for (node, tenant) in [("4", "a"), ("9", "a limit=4")] {
+        // Columns: the task in the way, the seconds waited, a later task, and whether that task is held back.
         for (running, waited_s, small, holds) in [
             (tasks(1, "1"), 599, tasks(1, "1"), true),
             (tasks(1, "1"), 600, tasks(1, "1"), false),
@@ -52,6 +67,7 @@ fn a_reservation_is_blamed_only_while_it_holds() {
     }
 }
 
+/// `a` needs 2 of the 4 CPUs. It cannot be guaranteed them if another tenant has 3, or its parent only 1.
 #[test]
 fn a_guarantee_is_suggested_only_if_it_is_accepted_and_helps() {
     for (tenants, helps) in [
@@ -75,6 +91,7 @@ fn a_guarantee_is_suggested_only_if_it_is_accepted_and_helps() {
     }
 }
 
+/// Two tasks of 1030Mi need a limit of 2060Mi, so the rounder 2Gi would not be enough.
 #[test]
 fn suggested_amounts_are_not_rounded_down() {
     let mut leader = TestLeader::with(&["4/9999999"], &["a limit=4/1200000"]);
@@ -84,6 +101,8 @@ fn suggested_amounts_are_not_rounded_down() {
     assert_eq!(leader.suggestion(run, "--limit memory=").unwrap(), "2060Mi");
 }
 
+/// The reservation needs 6 of the 8 CPUs, which leaves 2 to spare. In the last case, a single task without a
+/// known start leaves nothing of its node to others.
 #[test]
 fn capacity_that_a_reservation_does_not_need_counts_as_free() {
     for (running, waiting, spare) in [

@@ -1,4 +1,19 @@
 //! Reservations and backfilling.
+//!
+//! A task that does not fit reserves capacity, so that smaller ones cannot starve it. They may still start
+//! there (backfill) if they will not delay it. A reservation that waits for tasks without a timeout stalls
+//! after ten minutes, or later if recent tasks took longer, and then lets other tasks in.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `timeout(seconds, tasks)` gives tasks a known end. The tasks of a `gang` must all start together.
+//! - `pass(max)` runs one placement pass for about `max` tasks at most, and returns the chosen nodes.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
+//! - `run_for(n, period, [(run, d)])` simulates `n` periods, in which each task of `run` succeeds after `d`
+//!   periods and other tasks never end. It returns the periods of task time that each listed run got.
+//! - `running(tenants)` counts the running tasks of each tenant.
+//! - `wait_reason(run)` is empty once the run has no pending task.
 
 use proptest::prelude::*;
 
@@ -27,6 +42,8 @@ fn a_reservation_moves_to_where_capacity_is_released() {
     }
 }
 
+/// Two CPUs are busy for an hour. A task of 20 hours would delay one that needs all 4 CPUs, but fits beside
+/// one that needs 3. A task of one hour ends just in time.
 #[test]
 fn a_later_task_starts_only_if_it_does_not_delay_the_first() {
     for (large, timeout_s, starts) in [("4", 72_000, false), ("4", 3600, true), ("3", 72_000, true)] {
@@ -38,6 +55,7 @@ fn a_later_task_starts_only_if_it_does_not_delay_the_first() {
     }
 }
 
+/// Gangs of 5 and 8 get their part of the 8 CPUs. A gang of 9 never fits, and must leave them all in use.
 #[test]
 fn a_gang_reserves_if_it_can_ever_fit() {
     for (size, running) in [(5, [3, 5]), (8, [0, 8]), (9, [8, 0])] {
@@ -49,6 +67,8 @@ fn a_gang_reserves_if_it_can_ever_fit() {
     }
 }
 
+/// Each node has 7 CPUs beside its endless task. Only one node may be held for the large tasks, so small ones
+/// keep 2 × 7 CPUs, and get 3 × 7 once all reservations have stalled.
 #[test]
 fn idle_capacity_is_bounded_for_the_whole_cluster() {
     let mut leader = TestLeader::with(&["8"; 3], &["long", "small", "a", "b", "c"]);
@@ -109,6 +129,7 @@ fn a_reservation_holds_for_as_long_as_recent_tasks_have_run() {
     assert_eq!(leader.run_for(4, HOUR, [(short, 1), (unknown, 9)]), [1, 1]);
 }
 
+/// Twenty tenants wait only for their own limit. That is more than the 16 reservations allowed on nodes.
 #[test]
 fn steps_that_need_no_nodes_do_not_use_up_the_reservations() {
     let mut leader = TestLeader::with(&["5"], &["small", "large"]);
@@ -143,6 +164,7 @@ fn a_backlog_on_other_nodes_does_not_deny_a_reservation() {
     }
 }
 
+/// `evil` queues 19 tasks that its own endless tasks block, which is more than the 16 reservations allowed.
 #[test]
 fn one_tenants_stalled_reservations_leave_room_for_others() {
     let mut leader = TestLeader::with(&["4"], &["evil", "small", "large"]);
@@ -158,6 +180,8 @@ fn one_tenants_stalled_reservations_leave_room_for_others() {
     assert_eq!(leader.wait_reason(large), "");
 }
 
+/// The large task needs the whole limit in an hour. A task of a minute may start first, but not one of 20
+/// hours.
 #[test]
 fn reserved_quota_admits_only_tasks_that_finish_in_time() {
     for (timeout_s, running) in [(60, 2), (72_000, 1)] {
@@ -172,6 +196,8 @@ fn reserved_quota_admits_only_tasks_that_finish_in_time() {
     }
 }
 
+/// Without a timeout, a job is assumed to take as long as the longest of its earlier runs (`earlier_s`). The
+/// task in the way is 60 s old and expected to run as long again, which leaves time for 20 s but not 500 s.
 #[test]
 fn a_job_that_was_short_before_is_backfilled_and_never_stopped() {
     for (earlier_s, starts) in [(&[][..], false), (&[10, 20], true), (&[500, 10], false)] {
@@ -204,6 +230,8 @@ fn a_gang_without_a_known_start_leaves_the_extra_nodes_to_others() {
     }
 }
 
+/// A placement pass has a budget of four searches for reservations, and a gang costs one per 256 tasks. After
+/// a gang of 1,000, the 4-CPU task gets no reservation and is overtaken, until the preemption pass makes one.
 #[test]
 fn a_large_gang_leaves_further_searches_to_the_preemption_pass() {
     for (size, request, overtaking) in [(10, "1", 0), (1000, "0.01", 1)] {
@@ -220,6 +248,8 @@ fn a_large_gang_leaves_further_searches_to_the_preemption_pass() {
     }
 }
 
+/// Gangs of 1,000 use up the search budget of a placement pass, which then cannot move the reservation of
+/// `c`. Gangs of 4 do not, so the small task gets `n2` at once.
 #[test]
 fn recorded_gangs_beyond_the_budget_hold_their_nodes_until_the_preemption_pass_moves_them() {
     for (size, request, placed) in [(4, "1", 1), (1000, "0.004", 0)] {

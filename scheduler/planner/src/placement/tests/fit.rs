@@ -1,4 +1,17 @@
 //! Node selection, gangs and reservations.
+//!
+//! A task that does not fit reserves capacity, which later tasks may use only if they will end in time. A
+//! prefix such as `p1_` refers to a worked example in `scheduler/planner/fair-share.md`.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `timeout(seconds, tasks)` gives tasks a known end. The tasks of a `gang` must all start together.
+//! - `pass(max)` runs one placement pass for about `max` tasks at most, and returns the chosen nodes.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
+//! - `finish(run, n)` lets `n` running tasks succeed.
+//! - `running(tenants)` counts the running tasks of each tenant.
+//! - `wait_reason(run)` is empty once the run has no pending task.
 
 use berth_state::forecast::simulate;
 use berth_types::command::UpdateMask;
@@ -46,6 +59,7 @@ fn p2_constraints_compare_versions() {
     assert_eq!(leader.pass(9), ["n1", "n2"]);
 }
 
+/// 500 tasks on 100 racks of 100 nodes make 5 per rack, even if they are placed in two passes.
 #[test]
 fn p3_spreads_evenly_across_racks() {
     let mut leader = TestLeader::with(&[], &["a"]);
@@ -63,6 +77,7 @@ fn p3_spreads_evenly_across_racks() {
     assert_eq!(racks, [5; 100]);
 }
 
+/// The first 10 tasks split 70:30. Of the other 12, ten fill up `dc1` and `dc2`, and two overflow to `dc0`.
 #[test]
 fn p4_spread_follows_weights_as_capacity_allows() {
     let mut leader = TestLeader::with(&[], &["a"]);
@@ -117,6 +132,8 @@ fn p6_explanation_lists_nodes_closest_fit_and_holders() {
     assert_eq!(why.advice[0], "free up 1 more cpu on node n2, or add a node");
 }
 
+/// Small tasks fill all 32 CPUs and end one by one. The freed CPUs must add up to 16 for the large request,
+/// instead of going to further small tasks.
 #[test]
 fn p8_large_task_does_not_starve() {
     for (nodes, tenants, large) in [
@@ -138,6 +155,8 @@ fn p8_large_task_does_not_starve() {
     }
 }
 
+/// `n0` is free in 500 s and `n1` in 100 s, so the large task reserves `n1`. Its two idle CPUs go only to
+/// tasks with a timeout of at most 100 s.
 #[test]
 fn reserves_earliest_node_and_admits_only_short_tasks() {
     let mut leader = TestLeader::with(&["4", "4"], &["a", "b"]);
@@ -161,6 +180,8 @@ fn reserves_earliest_node_and_admits_only_short_tasks() {
     assert_eq!(runs.map(|run| leader.attempts_of(run).len()), [0, 0, 2]);
 }
 
+/// A small task gets past the reservation by a guarantee, by a higher priority in the same tenant, or after
+/// ten minutes without progress. Only the priority takes effect in the first placement pass.
 #[test]
 fn reservation_yields_to_guarantee_priority_and_a_long_wait() {
     for (tenant, priority, wait_s) in [("sure", 50, 0), ("a", 90, 0), ("b", 50, 600)] {
@@ -184,12 +205,16 @@ fn gang_is_atomic_and_times_out() {
     task.placement.gang_timeout = Some(Millis::from_secs(3600));
     let too_large = leader.submit("a", task);
     assert_eq!(leader.wait_reason(too_large), "the gang needs capacity for 5 tasks, but only 4 fit now");
+
+    // The state machine rejects a whole gang if one placement is missing, or if one overfills a node.
     let fits = leader.submit("a", gang(tasks(3, "1")));
     let mut placements = leader.planner.pass(&leader.cluster.state, 2);
     leader.apply(Command::Place(placements[..2].to_vec()));
     placements[2].node = placements[0].node;
     leader.apply(Command::Place(placements));
     assert_eq!(leader.running(["a"]), [0]);
+
+    // The planner's own placements are accepted. The oversized gang reserves nothing, and times out.
     leader.settle();
     assert_eq!((leader.attempts_of(fits).len(), leader.state().reservations().len()), (3, 0));
     leader.cluster.sleep(Millis::from_secs(3600));

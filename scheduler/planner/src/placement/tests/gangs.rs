@@ -1,4 +1,15 @@
 //! A gang stops and restarts as a unit.
+//!
+//! A gang is an array whose tasks (members) must all run at the same time. Tasks have no retries by default,
+//! so a gang that starts again shows that the interruption did not count as a failure.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `pass(max)` runs one placement pass for about `max` tasks at most, and returns the chosen nodes.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
+//! - `finish(run, n)` lets `n` running tasks succeed.
+//! - `running(tenants)` counts the running tasks of each tenant.
 
 use berth_state::testing::Fixture;
 use berth_types::command::{DrainRequest, RetryRun};
@@ -18,6 +29,7 @@ fn preemption_requeues_the_whole_gang_without_a_retry() {
     assert_eq!(leader.cluster.result_of(run), Some(EndReason::Succeeded));
 }
 
+/// Freeing one node costs either the two small tasks, or all three members of the gang.
 #[test]
 fn victim_selection_counts_the_members_on_other_nodes() {
     let mut leader = TestLeader::with(&["2"; 4], &["a", "b guarantee=2"]);
@@ -43,6 +55,7 @@ fn unfinished_members_restart_together_after_any_interruption() {
         }
         leader.cluster.advance_all();
 
+        // All members are told to stop, and none restarts until the last has. The finished fifth is left out.
         for attempt in leader.attempts_of(run) {
             assert!(!leader.cluster.is_stoppable(attempt) && leader.pass(9).is_empty(), "{cause}");
             assert!(attempt == first || leader.wait_reason(run).contains("restarts together"), "{cause}");
@@ -59,6 +72,7 @@ fn members_share_one_retry_limit() {
     task.retry.max_attempts = 2;
     let run = leader.start("a", task);
 
+    // One member's failure stops all three, and they restart after the backoff.
     leader.end(leader.attempts_of(run)[0], EndReason::FailedExit(1));
     leader.settle();
     assert_eq!(leader.running(["a"]), [0]);
@@ -66,6 +80,7 @@ fn members_share_one_retry_limit() {
     leader.apply(Command::Advance);
     assert_eq!(leader.pass(9).len(), 3);
 
+    // Another member fails first this time, but the gang has used both of its attempts.
     for attempt in leader.attempts_of(run).into_iter().rev() {
         leader.end(attempt, EndReason::FailedExit(1));
     }
@@ -177,6 +192,7 @@ fn an_invariant_notices_a_member_that_restarts_alone() {
     let run = leader.start("a", gang(tasks(3, "1")));
     leader.end(leader.attempts_of(run)[0], EndReason::NodeLost);
 
+    // Corrupt the state, so that the planner places the lost member while its peers are still stopping.
     let handle = leader.cluster.step(run, 0);
     let mut tables = leader.state().tables().clone();
     Fixture(&mut tables).steps().update(handle, |step| step.restarting = false);

@@ -1,4 +1,8 @@
 //! Incremental updates of the planner from state events.
+//!
+//! A test node has 4 CPUs and a test task needs 1, so each node runs four tasks. `test_task(name, after)`
+//! depends on the tasks at the positions `after`. `pass(max)` places up to `max` tasks and returns their
+//! nodes, and `end_all()` lets all running tasks succeed.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +23,7 @@ impl Planner {
     }
 }
 
+/// Makes a task use the run's directory, which ties it to the nodes that have that directory.
 fn with_files(task: TaskSpec) -> TaskSpec {
     TaskSpec { env: vec![("DIR".into(), Template::parse("${run.dir}").unwrap())], ..task }
 }
@@ -316,6 +321,8 @@ fn distinct_array_waits_for_unused_node() {
     assert_eq!(leader.pass(100), [free]);
 }
 
+/// Task `c` needs the files that `a` left on `n1`, so the drain waits for it. Task `b` in between needs no
+/// files, and runs on the draining node only if there is no other.
 #[test]
 fn draining_node_finishes_its_runs_and_takes_no_others() {
     for (has_other_node, unpinned_on) in [(false, "n1"), (true, "n2")] {

@@ -1,4 +1,18 @@
 //! Tests for borrowing unused guarantees and reclaiming them by preemption.
+//!
+//! Usage above a tenant's guarantee is borrowed, and only borrowers are preempted. The cause is `Reclaim` if
+//! the waiting tenant stays within its guarantee, and `FairShare` if it would borrow too, but less than the
+//! victim's tenant does. A prefix such as `d4_` refers to a worked example in
+//! `scheduler/planner/fair-share.md`.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
+//! - `finish(run, n)` lets `n` running tasks succeed.
+//! - `running(tenants)` counts the running tasks of each tenant.
+//! - `set(tenants, force)` replaces the settings of tenants, and returns the rejection, or "" on success.
+//! - `is_stoppable(attempt)` turns false once the attempt has been told to stop.
 
 use berth_types::model::PreemptionCause::{FairShare, Reclaim};
 
@@ -32,6 +46,7 @@ impl TestLeader {
     }
 }
 
+/// Checks the victims of one task of `tenant` in both setups. `running` lists (tenant, tasks, CPUs per task).
 #[track_caller]
 fn case(running: &[(&str, u32, &str)], tenant: &str, request: &str, victims: &[(&str, PreemptionCause)]) {
     for mut leader in setups(running) {
@@ -106,6 +121,7 @@ fn d6_no_preemption_within_guarantee() {
     case(&[("a", 3, "1"), ("b", 3, "1"), ("c", 3, "1")], "c", "1", &[]);
 }
 
+/// `a` would borrow 2 CPUs, which is no less than `b` does now.
 #[test]
 fn d7_preemption_does_not_invert_imbalance() {
     case(&[("a", 3, "1"), ("b", 5, "1")], "a", "2", &[]);
@@ -117,6 +133,7 @@ fn d9_large_borrower_yields_only_to_smaller_share() {
     case(&[("a", 2, "1"), ("b", 1, "7")], "a", "5", &[]);
 }
 
+/// `b` and `c` each lose their task of 2 CPUs, which leaves 3.5 + 2.5 + 2.5 = 8.5 CPUs in use.
 #[test]
 fn d10_victims_do_not_preempt_back() {
     for mut leader in setups(&[("b", 1, "2"), ("b", 1, "2.5"), ("c", 1, "2"), ("c", 1, "2.5")]) {
@@ -145,6 +162,7 @@ fn d15_child_keeps_its_guarantee() {
     leader.expect("two", tasks(1, "5"), &[]);
 }
 
+/// `b` borrows only 4 CPUs, so a request for 5 preempts nothing.
 #[test]
 fn d16_no_preemption_if_victims_are_insufficient() {
     let mut leader = TestLeader::with(&["9"], &["a guarantee=5", "b guarantee=5"]);
@@ -163,6 +181,8 @@ fn no_preemption_without_guarantee() {
     assert_eq!(leader.settle().len(), 1, "the victim's memory is freed along with its CPU");
 }
 
+/// The four runs start in the order listed. In `left`, 1 marks a run that is spared and 0 a victim. The low
+/// priority goes first, then the youngest. For 3 CPUs, the large task suffices, so the other two are spared.
 #[test]
 fn victims_are_lowest_priority_youngest_and_minimal() {
     for (requested, left) in [("1", [1, 0, 1, 1]), ("2", [1, 0, 1, 0]), ("3", [1, 1, 0, 1])] {
@@ -236,6 +256,8 @@ fn lending_limit_does_not_preempt_on_draining_node() {
     leader.expect("a", tasks(1, "1"), &[]);
 }
 
+/// Each tenant's task borrows the resource that another is guaranteed, so they could preempt each other
+/// forever.
 #[test]
 fn no_preemption_cycle_among_three_tenants() {
     let mut leader = TestLeader::with(&["1/1/1"], &["a guarantee=1", "b guarantee=0/1", "c guarantee=0/0/1"]);
@@ -245,6 +267,7 @@ fn no_preemption_cycle_among_three_tenants() {
     assert!(leader.settle().len() <= 3);
 }
 
+/// The youngest task frees 1 CPU and the next frees 2, which makes the first victim unnecessary.
 #[test]
 fn redundant_victim_is_spared() {
     let mut leader = TestLeader::with(&["4"], &["a guarantee=2", "b"]);
@@ -286,16 +309,22 @@ fn prefers_victim_that_stops_quickly() {
 fn preempted_task_is_temporarily_protected() {
     let mut leader = TestLeader::with(&["4"], &["a guarantee=0.001", "b", "owner guarantee=4"]);
     leader.start("b", tasks(4, "1"));
+
+    // The tasks of `b` are preempted once, and restart.
     let short = leader.submit("owner", tasks(1, "4"));
     leader.settle();
     leader.finish(short, 1);
     leader.settle();
+
+    // That protects them from fair-share preemption for ten minutes.
     leader.expect("a", tasks(4, "1"), &[]);
     leader.cluster.sleep(Millis::from_secs(600));
     leader.settle();
     assert_eq!(leader.running(["a", "b"]), [2, 2]);
 }
 
+/// Priorities are compared only within a tenant. If `b` owns the urgent task, its four small tasks are
+/// stopped instead. If `c` owns it, the node with fewer victims is chosen.
 #[test]
 fn lower_priorities_go_first_within_a_tenant_even_if_more_are_needed() {
     for (owner, victims) in [("b", 4), ("c", 1)] {

@@ -1,4 +1,16 @@
 //! Tenant limits and changes to the tenant tree.
+//!
+//! A `limit` caps the usage of a tenant and its descendants, and a `guarantee` is capacity that they always
+//! get. `borrows` caps usage above the guarantee, and `lends` caps how much of it others may use. A prefix
+//! such as `c2_` refers to a worked example in `scheduler/planner/fair-share.md`.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
+//! - `finish(run, n)` lets `n` running tasks succeed.
+//! - `running(tenants)` counts the running tasks of each tenant.
+//! - `set(tenants, force)` replaces the settings of tenants, and returns the rejection, or "" on success.
 
 use berth_types::command::DeleteScope;
 
@@ -39,6 +51,8 @@ fn c12_limit_below_usage_needs_force_and_stops_nothing() {
     assert_eq!(leader.set(&["t limit=2"], false), "");
     assert_eq!(leader.set(&["t limit=1"], true), "");
     assert_eq!(leader.set(&["t limit=1 weight=2"], false), "", "the excess does not grow");
+
+    // Both tasks keep running above the limit of 1, and a new one starts only when both have ended.
     let next = leader.submit("t", tasks(1, "1"));
     for running in [2, 1] {
         assert_eq!(
@@ -67,6 +81,7 @@ fn c14_tenant_changes_are_atomic() {
     assert_eq!(leader.set(&["a parent=b", "b parent=a"], true), "tenant `a` would be its own ancestor");
 }
 
+/// Memory is given in thousands of bytes, so the limit of 768 is shown as 750Ki.
 #[test]
 fn c16_child_guarantees_must_fit_parent() {
     let mut leader = TestLeader::with(&["9/9999"], &["p limit=2/768", "a parent=p guarantee=1/512"]);
@@ -101,6 +116,7 @@ fn c19_each_limit_is_fully_used_and_reported() {
     }
 }
 
+/// `a` lends 2 of its 6 CPUs and keeps 4 idle, which leaves `b` 6 of the parent's 10.
 #[test]
 fn unlent_capacity_is_available_without_preemption() {
     let mut leader =
@@ -125,6 +141,8 @@ fn full_queue_rejects_runs_of_whole_subtree() {
 fn only_empty_tenant_is_deleted_and_releases_guarantee() {
     let mut leader = TestLeader::with(&["4"], &["p", "a parent=p guarantee=4", "busy"]);
     leader.submit("busy", tasks(1, "1"));
+
+    // `default` is permanent, `busy` has a job, and `p` has a child. After `a`, `p` can be deleted, once.
     let deleted = ["default", "busy", "p", "a", "p", "p"]
         .map(|name| leader.apply(Command::delete_tenant(name, DeleteScope::IfEmpty)) == Reply::Done);
     assert_eq!(deleted, [false, false, false, true, true, false]);

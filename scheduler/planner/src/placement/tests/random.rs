@@ -1,5 +1,11 @@
 //! Property tests with random tenant trees and workloads. Every command is checked against the invariants for
 //! limits, capacity and guarantees.
+//!
+//! Strings that serve as strategies are regular expressions, from which proptest generates values.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
 
 use berth_types::command::DrainRequest;
 use proptest::collection::vec;
@@ -11,10 +17,23 @@ use super::*;
 #[derive(Debug, Clone)]
 enum Op {
     Tenant(String),
-    Run { tenant: u8, count: u32, request: String, kind: u8 },
+    /// `kind` selects features: 0 and 1 are gangs, 1 and 2 need distinct nodes, and 2 and 3 set
+    /// `max_parallel`.
+    Run {
+        tenant: u8,
+        count: u32,
+        request: String,
+        kind: u8,
+    },
+    /// Lets the live attempt at this position succeed.
     End(usize),
+    /// Starts (true) or cancels (false) the drain of a node.
     Drain(u8, bool),
-    Resize { tenant: u8, permits: u32 },
+    /// Sets the size of the tenant's semaphore.
+    Resize {
+        tenant: u8,
+        permits: u32,
+    },
     Pass,
     Preempt,
     Settle,
@@ -115,6 +134,9 @@ proptest! {
             leader.submit(name, tasks(999, &request));
             leader.settle();
         }
+
+        // The first tenant had the cluster to itself. Replace every task once, oldest first, to undo that
+        // lead.
         for _ in 0..leader.state().index().live() {
             leader.end(leader.state().index().live_attempts().min().unwrap(), EndReason::Succeeded);
             leader.settle();

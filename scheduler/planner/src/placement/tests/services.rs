@@ -1,4 +1,11 @@
 //! Placement of services: kept capacity, spreading, `per_node`, preemption and reservations.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `pass(max)` runs one placement pass for about `max` tasks at most, and returns the chosen nodes.
+//! - `settle()` places and preempts until nothing changes, and returns one entry per preempted task.
+//! - `running(tenants)` counts the running tasks of each tenant.
 
 use super::*;
 use crate::test_services::{health_reports, web};
@@ -6,6 +13,7 @@ use crate::test_services::{health_reports, web};
 const CRASH: EndReason = EndReason::FailedExit(1);
 
 impl TestLeader {
+    /// Applies the service `web` with these YAML fields. Each instance needs 1 CPU.
     fn deploy(&mut self, tenant: &str, fields: &str) {
         let reply = self.apply(web(tenant, fields));
         assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
@@ -49,6 +57,7 @@ fn crash_and_update_without_overlap_keep_node_and_quota() {
         let nodes = leader.instance_nodes();
         let others = leader.attempts_of(queued);
 
+        // A crashed instance keeps its capacity during the backoff, even under a new leader's planner.
         leader.end(leader.instances()[0], CRASH);
         assert_eq!((leader.settle(), leader.instances()), (vec![], vec![]), "{owner}");
         assert!(leader.wait_reason(queued).contains("reserved"), "{owner}: {}", leader.wait_reason(queued));
@@ -57,12 +66,15 @@ fn crash_and_update_without_overlap_keep_node_and_quota() {
         assert_eq!(leader.instance_nodes(), nodes, "{owner}");
 
         leader.proceed();
+
+        // An update stops the old instance first, and no queued task slips into the gap.
         let old = leader.instances();
         leader.deploy("a", "update: { overlap: false }\nenv: { VERSION: two }");
         leader.settle();
         assert_ne!(leader.instances(), old, "{owner}");
         assert_eq!((leader.instance_nodes(), leader.attempts_of(queued)), (nodes, others.clone()), "{owner}");
 
+        // Stopping the service releases the kept CPU, which fits two queued tasks.
         leader.end(leader.instances()[0], CRASH);
         leader.apply(Command::StopJob { tenant: "a".into(), job: "web".into() });
         leader.settle();
@@ -135,6 +147,7 @@ fn per_node_instance_starts_on_new_node_ahead_of_queue() {
     assert!(leader.wait_reason(waiting).contains("only node n0"), "{}", leader.wait_reason(waiting));
 }
 
+/// The first CPU is reclaimed from the two batch tasks. Only the next two come from the instances.
 #[test]
 fn services_are_preempted_last_and_regardless_of_their_budget() {
     let mut leader = TestLeader::with(&["1", "1", "1"], &["a", "b guarantee=3"]);
@@ -147,6 +160,7 @@ fn services_are_preempted_last_and_regardless_of_their_budget() {
     assert_eq!((leader.settle().len(), leader.running(["a", "b"])), (2, [0, 3]));
 }
 
+/// The service holds 1 of the 4 usable CPUs indefinitely, so waiting can free 3 but never 4.
 #[test]
 fn reservations_never_wait_for_a_service() {
     for (node, tenant, large, reserves) in [
@@ -179,6 +193,7 @@ fn an_instance_restarts_on_its_cordoned_node_only_if_it_fits_nowhere_else() {
     }
 }
 
+/// An instance moves after two consecutive crashes on a node.
 #[test]
 fn an_instance_that_keeps_crashing_tries_another_node() {
     let mut leader = TestLeader::with(&["2", "2"], &["a"]);

@@ -1,4 +1,16 @@
 //! Weights hold over time, and count only the usage that others could have had.
+//!
+//! A tenant is charged "recent usage" for capacity that it holds while others wait for it. The charge halves
+//! every six hours, and moves the tenant back in the queue. In the tables, `is_bound` says whether the node
+//! `own` accepts only certain tenants, or whether the others avoid it by a constraint.
+//!
+//! - `TestLeader::with(nodes, tenants)` creates nodes `n0`, `n1` and so on with these capacities. Amounts are
+//!   written `cpu/memory/gpu`, so `tasks(3, "2")` is an array of three tasks with 2 CPUs each.
+//! - `submit(tenant, tasks)` queues a run. `start` also places its tasks.
+//! - `run_for(n, period, [(run, d)])` simulates `n` periods, in which each task of `run` succeeds after `d`
+//!   periods and other tasks never end. It returns the periods of task time that each listed run got.
+//! - `finish(run, n)` lets `n` running tasks succeed.
+//! - `running(tenants)` counts the running tasks of each tenant.
 
 use berth_state::Party;
 
@@ -25,6 +37,9 @@ fn many_short_tasks_in_the_past_do_not_delay_a_tenant() {
 
 #[test]
 fn time_is_divided_by_weight_when_capacity_cannot_be() {
+    // Columns: the nodes, the weight of `a`'s parent against 1 for `b`, the CPUs and the durations of the
+    // tasks of `a` and `b`, and `a`'s expected part of the CPU time. Two tenants that cannot run must not
+    // distort it.
     for (nodes, weight, cpus, durations, percent) in [
         (&["4"][..], 9, [4, 4], [1, 10], 90),
         (&["4"], 1, [4, 4], [1, 10], 50),
@@ -46,6 +61,7 @@ fn time_is_divided_by_weight_when_capacity_cannot_be() {
     }
 }
 
+/// Three tasks of `a` and two of `b` give each two thirds of its dominant resource, in all 60 periods.
 #[test]
 fn the_drf_example_holds_while_tasks_turn_over() {
     let mut leader = TestLeader::with(&["9/18"], &["a", "b"]);
@@ -54,6 +70,7 @@ fn the_drf_example_holds_while_tasks_turn_over() {
     assert_eq!(leader.run_for(60, SECOND, [(a, 3), (b, 7)]), [3 * 60, 2 * 60]);
 }
 
+/// Each tenant must get 40% to 60% of the shared node, although `a` also fills a much larger one.
 #[test]
 fn a_dedicated_node_does_not_count_in_the_shared_pool() {
     for (is_bound, shared_cpus) in [(true, "1"), (true, "4"), (false, "1"), (false, "4")] {
@@ -100,6 +117,8 @@ fn a_private_pool_of_two_tenants_does_not_starve_them_in_the_shared_pool() {
 
 #[test]
 fn the_members_of_a_private_pool_get_their_turns_in_a_shared_slot() {
+    // `b` is outside the pool and has `weight`. It shares one CPU with `a`, and with `c` if `both_wait`, so
+    // it is due 1/3, 1/2 or 3/4 of the 100 periods.
     for (is_bound, weight, both_wait, outsider_percent) in
         [(true, 1, true, 33), (false, 1, false, 50), (true, 3, false, 75)]
     {
@@ -125,6 +144,7 @@ fn the_members_of_a_private_pool_get_their_turns_in_a_shared_slot() {
     }
 }
 
+/// `a` runs for 10 s while `b` waits, so `b` then gets two turns in a row, unless 12 half-lives have passed.
 #[test]
 fn old_usage_is_forgotten() {
     for (hours, running) in [(0, [0, 1]), (72, [1, 0])] {
@@ -141,6 +161,8 @@ fn old_usage_is_forgotten() {
     }
 }
 
+/// `b` uses nothing, so it would normally get the freed CPU. A task of `a` goes first once it has waited 3
+/// hours, unless `a` has more than 16 queued, or already uses the part that its weight allows.
 #[test]
 fn an_overdue_step_goes_first_unless_its_tenant_has_its_part_or_a_backlog() {
     for (hours, queued, rival, goes_first) in
@@ -161,6 +183,7 @@ fn an_overdue_step_goes_first_unless_its_tenant_has_its_part_or_a_backlog() {
     }
 }
 
+/// With weights of 4:1, `a` is due 32 of the 40 hours, although the 16 runs of `b` are older.
 #[test]
 fn weights_hold_among_overdue_steps_in_a_small_pool() {
     let mut leader = TestLeader::with(&["1", "99"], &["a weight=4", "b"]);
@@ -173,6 +196,8 @@ fn weights_hold_among_overdue_steps_in_a_small_pool() {
 
 #[test]
 fn a_tenant_pays_for_holding_much_of_the_cluster_idle_while_others_could_use_it() {
+    // Columns: the CPUs in use, the tasks that wait behind the reservation, and whether `large` is charged.
+    // It is not if only a quarter of the cluster is idle, or if the waiting tasks could not run there anyway.
     for (in_the_way, waiting, is_charged) in [
         ("1", tasks(99, "1"), true),
         ("3", tasks(99, "1"), false),
@@ -194,6 +219,8 @@ fn a_tenant_pays_for_holding_much_of_the_cluster_idle_while_others_could_use_it(
     }
 }
 
+/// The last constraint keeps `b` off the node, so `a` should not be charged. But only 8 KiB of constraints
+/// are compared and the rest count as met, so 20 of 1,000 bytes hide the last one.
 #[test]
 fn metering_examines_a_bounded_amount_of_constraints() {
     for (long_constraints, is_charged) in [(2, false), (20, true)] {

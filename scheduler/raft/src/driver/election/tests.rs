@@ -1,4 +1,12 @@
 //! Elections with slow disks and starved processes. All times are virtual milliseconds.
+//!
+//! Members double their election timeout (back off) when the cluster is too slow for it. Member IDs start at
+//! 1, so `leader % 3 + 1` is a follower. A tick is 50 ms. An fsync of 5 ms is a healthy disk, and one of
+//! 1,500 ms outlasts any election timeout without backoff.
+//!
+//! `cluster.run(ms, faults, load)` advances virtual time, with clients proposing entries if `load` is true.
+//! `crash(member, ms)` cuts the power of a member for that long. `heal_and_check()` ends all faults, and
+//! asserts that the members agree and have every acknowledged write.
 
 use crate::config::{QUORUM_TIMEOUT_MAX, Settings};
 use crate::driver::{Input, Response, Role};
@@ -23,6 +31,7 @@ fn run_until(cluster: &mut Cluster, limit: u64, load: bool, done: impl Fn(&mut C
     cluster.now - start
 }
 
+/// Waits up to `limit` milliseconds for a leader, and returns it with its term.
 #[track_caller]
 fn elect(cluster: &mut Cluster, limit: u64) -> (MemberId, u64) {
     run_until(cluster, limit, false, |cluster| cluster.leader().is_some());
@@ -222,6 +231,8 @@ fn isolated_leader_steps_down_despite_backoff() {
     assert!(took > 2_000, "the quorum timeout should back off too: {took} ms");
 }
 
+/// 80 missed ticks are 4 s, which exceeds the quorum timeout of at most 3 s. The resumed leader gets one
+/// second to reach a quorum, and the test allows one more tick.
 #[test]
 fn suspended_isolated_leader_steps_down_after_resume_grace() {
     let (mut cluster, leader) = isolated_leader();
@@ -230,6 +241,7 @@ fn suspended_isolated_leader_steps_down_after_resume_grace() {
     run_until(&mut cluster, 1_050, false, |cluster| cluster.member(leader).status().role != Role::Leader);
 }
 
+/// Nine rounds of 400 ms exceed the quorum timeout of at most 3 s, although only nine ticks are executed.
 #[test]
 fn starved_isolated_leader_steps_down_by_elapsed_time() {
     let (mut cluster, leader) = isolated_leader();
@@ -256,6 +268,8 @@ fn member_that_sends_but_receives_nothing_is_not_healthy() {
     }
 }
 
+/// A follower is unhealthy once its log has been behind for 15 s without advancing. Here it receives
+/// heartbeats, but no entries.
 #[test]
 fn member_that_responds_is_not_healthy_while_its_log_is_stuck() {
     let mut cluster = slow_cluster(1, 3, 5);

@@ -1,3 +1,11 @@
+//! Tests of a switchover, in which the standbys (non-voting members at a second site) become the voters.
+//!
+//! With sites of three, members 1 to 3 start as voters and 4 to 6 as standbys.
+//!
+//! `cluster.run(ms, faults, load)` advances virtual time, with clients proposing entries if `load` is true.
+//! `crash(member, ms)` cuts the power of a member for that long. `heal_and_check()` ends all faults, and
+//! asserts that the members agree and have every acknowledged write.
+
 use super::{FAULTS, NO_FAULTS, seed_count};
 use crate::driver::{ChangeError, ChangeRequest, Response};
 use crate::membership::MemberId;
@@ -68,6 +76,8 @@ fn completes_after_a_leader_crash_at_any_step() {
         let mut cluster = two_sites(seed, size);
         let to = Vec::from_iter(size + 1..=2 * size);
         assert_eq!(switch_over(&mut cluster, &to), Ok(()));
+
+        // Spread the crashes over 0.8 to 2 s into the switchover, so that the seeds hit different steps.
         cluster.run(800 + seed * 130 % 1_210, &NO_FAULTS, true);
         if let Some((leader, _)) = cluster.leader() {
             cluster.crash(leader, 2_000);
@@ -78,6 +88,7 @@ fn completes_after_a_leader_crash_at_any_step() {
     }
 }
 
+/// Only member 4 survives to be promoted, so the switchover stops before it demotes anyone.
 #[test]
 fn former_voters_stay_if_the_new_site_fails_and_the_switchover_can_be_reversed() {
     let mut cluster = two_sites(2, 3);

@@ -1,3 +1,8 @@
+//! Tests of the Raft log's storage on a simulated disk.
+//!
+//! `SimDisk::new` takes a random seed, and `disk.crash()` is a power loss. Tests crash the disk before they
+//! drop the store, so that the store cannot close cleanly.
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft::eraftpb::{Entry, HardState};
@@ -28,6 +33,7 @@ fn hard_state(term: u64, commit: u64) -> HardState {
     HardState { term, vote: 1, commit, ..HardState::default() }
 }
 
+/// Returns a write of these entries that also marks everything before them as committed.
 fn batch(term: u64, indexes: std::ops::RangeInclusive<u64>) -> WriteBatch {
     let commit = indexes.start() - 1;
     WriteBatch {
@@ -38,6 +44,7 @@ fn batch(term: u64, indexes: std::ops::RangeInclusive<u64>) -> WriteBatch {
     }
 }
 
+/// Returns the empty log of member 1, which awaits handshakes from members 2 and 3.
 fn initialized(disk: &SimDisk) -> LogStore {
     let (store, recovered) = LogStore::open(disk.backend()).unwrap();
     assert_eq!(recovered.identity, None);
@@ -49,6 +56,7 @@ fn reopened(disk: &SimDisk) -> Recovered {
     LogStore::open(disk.backend()).unwrap().1
 }
 
+/// The seed is also the number of disk operations before the power fails, so each round stops one later.
 #[test]
 fn acknowledged_writes_survive_power_loss_at_any_point() {
     for seed in 0..150 {
@@ -100,6 +108,8 @@ fn compacted_log_starts_after_snapshot() {
     assert_eq!(recovered.entries, entries(2, 8..=10));
 }
 
+/// A transaction deletes at most `SURPLUS_MAX` more entries than it appends. Compacting twice that many takes
+/// one further write, and a second must not go past the target.
 #[test]
 fn large_compaction_is_incremental_and_consistent() {
     let upto = EntryId { term: 2, index: 2 * SURPLUS_MAX };
@@ -148,6 +158,9 @@ fn bit_flip_is_detected_or_harmless() {
         let copy = SimDisk::from_bytes(&image);
         reopened(&copy)
     };
+
+    // Flip about 700 evenly spaced bits, one at a time. A flip in unused space is harmless, so the lower
+    // bound on `detected` only shows that the test reaches real data.
     let mut detected = 0;
     let mut silent = Vec::new();
     let used = image.iter().rposition(|byte| *byte != 0).unwrap() * 8;
@@ -219,6 +232,7 @@ fn handshake_record_survives_crash() {
     assert_eq!(reopened(&disk).awaiting_handshake, [2].into());
 }
 
+/// `record_incarnation(peer, incarnation)` returns the first incarnation ever recorded for that peer.
 #[test]
 fn keeps_first_incarnation_of_peer() {
     let disk = SimDisk::new(5);

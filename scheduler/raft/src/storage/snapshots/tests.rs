@@ -1,3 +1,9 @@
+//! Tests of writing, fetching and restoring snapshots on a simulated disk.
+//!
+//! `SimDisk::new` takes a random seed, and `disk.crash()` is a power loss. A snapshot is identified by its
+//! log index: here 5 is an older one and 9 a newer one. `receive` returns the number of the first missing
+//! chunk.
+
 use super::{Error, Header, Manifest, SnapshotStore};
 use crate::entry::EntryId;
 use crate::identity::ClusterId;
@@ -11,6 +17,7 @@ fn test_state(lines: usize) -> TestMachine {
     TestMachine::new(3, (0..lines).map(|line| format!("line {line}").into_bytes()).collect())
 }
 
+/// Returns the job that writes a snapshot of `state` at this log index.
 fn job(state: &TestMachine, index: u64) -> SnapshotJob<TestMachine> {
     let header = Header {
         cluster: ClusterId(1),
@@ -79,6 +86,8 @@ fn interrupted_snapshot_is_discarded() {
     }
 }
 
+/// The state has 100 chunks of 64 lines. A fetch syncs every 16 chunks, so at least 48 of the first 50
+/// survive.
 #[test]
 fn fetch_resumes_after_crash() {
     let source = open(&SimDisk::new(1));

@@ -1,3 +1,7 @@
+//! Tests of filtering and paging the list of runs, newest first.
+//!
+//! The list merges two tables: runs with all their details, and the summaries that remain of compacted runs.
+
 use berth_state::Tables;
 use berth_state::testing::Fixture;
 use berth_state::testing::{Cluster, submit};
@@ -134,6 +138,7 @@ fn order_is_independent_of_page_size() {
     }
 }
 
+/// A run that is adopted from a node after a restore can have a higher handle than a newer run.
 #[test]
 fn adopted_run_is_ordered_by_creation_time() {
     let mut tables = tables_with_jobs();
@@ -171,6 +176,7 @@ fn filters_by_status() {
     assert_eq!(listed(None, &[Waiting], 0, 9), [0u128; 0]);
 }
 
+/// Run 50 is still active, and only runs 20 and 10 ended after time 80.
 #[test]
 fn since_filters_by_finish_time() {
     assert_eq!(listed(None, &[], 80, 9), [50, 20, 10]);
@@ -221,6 +227,7 @@ fn runs_compacted_between_pages_are_listed_once() {
     }
 }
 
+/// A cluster that was restored from a backup may still learn of the run from its nodes.
 #[test]
 fn unknown_run_is_not_final_before_the_resume() {
     let code = |state: State| {

@@ -1,5 +1,10 @@
 //! Tests that a log entry does bounded work on a small stack, however large the cascade that it starts. Work is
 //! measured as table accesses, independently of what `apply` charges to its budget.
+//!
+//! A cascade is the work that follows from one command, such as skipping all jobs downstream of a failure.
+//! What exceeds the entry's budget is queued as work items for later entries, so `settle() > 1` shows that
+//! the work was split. The sizes in the tests are chosen to exceed that budget. The tenant `evil` causes the
+//! load.
 
 mod fairness;
 mod joins;
@@ -297,6 +302,8 @@ fn large_downstream_runs_are_created_even_if_their_upstream_run_is_gone() {
     }
     let run = metered.start(upstream, 1);
     metered.finish(run, &EndReason::Succeeded);
+
+    // After 80 days, the upstream run is past its retention while the cascade is still queued.
     metered.cluster.sleep(Millis::from_secs(80 * 86_400));
     metered.settle();
     assert!(metered.cluster.state.tables.runs().get(run).is_none());
@@ -383,6 +390,7 @@ fn backfill_is_cancelled_and_compacted_in_later_entries() {
     metered.settle();
     assert_eq!((metered.active_runs(), metered.cluster.result_of(unrelated)), (1, None));
 
+    // After 80 days, the cancelled runs are compacted. Only the 100 steps of the unrelated run remain.
     metered.cluster.sleep(Millis::from_secs(80 * 86_400));
     metered.settle();
     assert_eq!(metered.cluster.state.tables.steps().len(), 100);
@@ -451,6 +459,7 @@ fn a_large_gang_is_stopped_over_several_entries() {
     let job = metered.register(spec);
     let run = metered.start(job, 1);
 
+    // A gang must be placed in one entry, so raise the budget for that command.
     let node = metered.node;
     let epoch = metered.cluster.state.node(node).epoch;
     let placements =
@@ -459,6 +468,7 @@ fn a_large_gang_is_stopped_over_several_entries() {
     metered.prepare(Command::Place(placements));
     metered.cluster.state.limits.transitions = TRANSITIONS;
 
+    // Losing one member stops the other 299.
     let first = metered.cluster.state.index.live_attempts().next().unwrap();
     metered.end(&[first], &EndReason::NodeLost);
     assert!(metered.settle() > 0);

@@ -1,4 +1,8 @@
 //! Tests of tenants' identities, reserved names and erasure.
+//!
+//! Deleting a tenant starts its erasure, which removes its records over several log entries. Its name stays
+//! reserved until it is released. `limits.transitions` is the work budget of one entry.
+//! `cluster.task(run, position, index)` is one array index of the task at that position in the job.
 
 use berth_types::blob::{Blob, Digest};
 use berth_types::command::reply::Reply;
@@ -22,8 +26,11 @@ use crate::snapshot;
 use crate::testing::lake::{HOURS, Lake, data_job, with_data};
 use crate::testing::{Cluster, parse_job, submit};
 
+/// Appears in the names and outputs of the tenant to erase, so that a search of a snapshot finds any
+/// leftovers.
 const MARKER: &str = "marker";
 
+/// Creates a tenant, or moves an existing one. An empty `parent` is the top level.
 fn create(name: &str, parent: &str) -> Command {
     Command::replace_tenants(vec![TenantInTree { parent: parent.into(), ..TenantInTree::new(name) }], false)
 }
@@ -155,6 +162,7 @@ fn erasure_removes_everything_under_any_budget_and_spares_other_tenants() {
         assert_eq!((contents.jobs, contents.volumes, contents.tokens, contents.blobs), (2, 1, 1, 3));
         reject(&mut cluster, Command::delete_tenant("acme", DeleteScope::IfEmpty), "still has");
 
+        // The erasure kills the live attempt, and waits for its node to report the end.
         cluster.state.limits.transitions = transitions;
         accept(&mut cluster, erase("acme"));
         cluster.advance_all();
@@ -162,6 +170,7 @@ fn erasure_removes_everything_under_any_budget_and_spares_other_tenants() {
         accept(&mut cluster, erase("acme"));
         reject(&mut cluster, release("acme"), "still being erased");
 
+        // Only the blob and the run of the default tenant remain.
         finish_erasure(&mut cluster, id);
         assert!(!has_marker(&cluster));
         assert_eq!(cluster.state.tenant_contents(id.handle()), TenantContents::default());
@@ -262,6 +271,7 @@ fn lost_node_does_not_delay_the_erasure_and_confirms_it_later() {
     finish_erasure(&mut cluster, id);
     accept(&mut cluster, release("acme"));
 
+    // The node returns. Its late report must not bring the tenant's output back.
     let pending = |cluster: &Cluster| cluster.state.nodes_yet_to_erase(id.handle()).count();
     cluster.node("n");
     let update = cluster.ended(EndReason::Succeeded, "k=marker\n");
@@ -269,12 +279,14 @@ fn lost_node_does_not_delay_the_erasure_and_confirms_it_later() {
     assert!(!has_marker(&cluster));
     assert_eq!(pending(&cluster), 1);
 
+    // Erasures are numbered from 1. A future one cannot be confirmed, and an old confirmation undoes nothing.
     let confirm = |through| Command::ConfirmErasures { host: DataHost::Node(node), through };
     reject(&mut cluster, confirm(2), "does not exist");
     accept(&mut cluster, confirm(1));
     accept(&mut cluster, confirm(0));
     assert_eq!(pending(&cluster), 0);
 
+    // A host with another journal takes the node's name, and has to confirm for itself.
     accept(&mut cluster, Command::RegisterNode(Registration { journal: JournalId(99), ..test_node("n") }));
     assert_eq!(pending(&cluster), 1);
 }
@@ -313,6 +325,8 @@ fn erased_reader_leaves_no_lineage_and_its_grant_blocks_the_release() {
     assert!(!has_marker(&lake.cluster));
     assert!(lake.cluster.state.tables().batches().get(&repair).unwrap().ended.is_some());
 
+    // A new tenant `b` would inherit the grant. The job may keep it, but cannot add it back once it is
+    // removed.
     reject(&mut lake.cluster, release("b"), "`a/raw` has it in `readers`");
     lake.apply(raw.clone(), &[]).unwrap();
     lake.apply(with_data(raw.clone(), |data| data.outputs[0].readers.clear()), &[]).unwrap();
@@ -361,6 +375,8 @@ fn restored_tenant_adopts_nothing_of_its_lost_successor() {
     accept(&mut original.cluster, submit(spec.clone(), None));
     original.save();
 
+    // After the backup, a second `acme` replaces the first and starts a task on node 0. Volume directories
+    // are named `TENANT.VOLUME.TENANT_ID.NUMBER`.
     accept(&mut original.cluster, erase("acme"));
     finish_erasure(&mut original.cluster, first);
     accept(&mut original.cluster, release("acme"));
@@ -370,6 +386,7 @@ fn restored_tenant_adopts_nothing_of_its_lost_successor() {
     let foreign = format!("acme.data.{second}.9");
     original.volumes = vec![format!("acme.data.{first}.3"), format!("acme.data.{first}.7"), foreign.clone()];
 
+    // Both nodes report to the restored cluster. The first `acme` adopts only its own newest volume.
     let mut restored = original.restore(&[0, 1]).resumed();
     assert!(restored.state.tables().runs().is_empty());
     assert_eq!(restored.state.volume(first.handle(), "data").unwrap().number, 7);
@@ -380,6 +397,7 @@ fn restored_tenant_adopts_nothing_of_its_lost_successor() {
     assert_eq!(**restored.state.tables().unknown_volumes().get(&NodeHandle(0)).unwrap(), [foreign]);
 }
 
+/// An erasure waits 300 s for a killed attempt. The checks are at 200 s and 400 s.
 #[test]
 fn attempt_that_never_ends_is_abandoned() {
     let mut cluster = Cluster::new();
@@ -397,6 +415,7 @@ fn attempt_that_never_ends_is_abandoned() {
     finish_erasure(&mut cluster, id);
 }
 
+/// The tree may have 8 levels, so a chain of 8 cannot move below another tenant.
 #[test]
 fn erased_descendants_do_not_block_a_move() {
     let mut cluster = Cluster::new();
@@ -465,6 +484,7 @@ proptest! {
         for (step, tenant, action) in steps {
             random::perform(&mut cluster, &step);
 
+            // Erase a tenant after 1 step in 16, and try to reuse its name after 5 in 16.
             let name = format!("t{tenant}");
             if action == 0 {
                 erased.extend(cluster.state.tenant_id(&name));

@@ -1,5 +1,9 @@
 //! Property tests with random commands: the invariants always hold, and the same commands produce the same
 //! state.
+//!
+//! `Cluster` checks the invariants after every command. Steps are generated without knowing the state, so
+//! their numbers select from a few names or from the records that exist. Many commands are rejected, which is
+//! intended.
 
 mod control;
 
@@ -31,34 +35,108 @@ const TENANT_MASKS: [&[&str]; 5] = [&["*"], &["limit", "notify"], &["limit.cpu"]
 
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
+    /// Lets this many milliseconds pass.
     Pass(u64),
-    Tenant { name: u8, limit: Option<u64>, mask: usize },
-    Submit { tenant: u8, job: u8, shape: u8, start: bool, key: u8 },
-    Stop { tenant: u8, job: u8 },
-    Pause { tenant: u8, job: u8, pause: Option<Option<u64>> },
-    Delete { tenant: u8, job: u8 },
+    Tenant {
+        name: u8,
+        limit: Option<u64>,
+        mask: usize,
+    },
+    Submit {
+        tenant: u8,
+        job: u8,
+        shape: u8,
+        start: bool,
+        key: u8,
+    },
+    Stop {
+        tenant: u8,
+        job: u8,
+    },
+    /// `None` resumes the job, and `Some(None)` pauses it indefinitely.
+    Pause {
+        tenant: u8,
+        job: u8,
+        pause: Option<Option<u64>>,
+    },
+    Delete {
+        tenant: u8,
+        job: u8,
+    },
     Cancel(u8),
-    Retry { run: u8, from: Option<u8>, current: bool },
-    Mark { run: u8, task: u8, succeeded: bool },
-    Register { node: u8, journal: u8 },
-    Lose { node: u8, stale: bool },
-    Drain { node: u8, drain: Option<Option<u64>> },
-    Remove { node: u8, dead: bool },
-    Leave { node: u8, begin: Option<u64> },
+    Retry {
+        run: u8,
+        from: Option<u8>,
+        current: bool,
+    },
+    Mark {
+        run: u8,
+        task: u8,
+        succeeded: bool,
+    },
+    Register {
+        node: u8,
+        journal: u8,
+    },
+    /// With `stale`, the command carries an outdated node epoch.
+    Lose {
+        node: u8,
+        stale: bool,
+    },
+    /// `None` cancels the drain, and `Some(None)` drains without a deadline.
+    Drain {
+        node: u8,
+        drain: Option<Option<u64>>,
+    },
+    Remove {
+        node: u8,
+        dead: bool,
+    },
+    Leave {
+        node: u8,
+        begin: Option<u64>,
+    },
     Admit(u8),
-    Abandon { node: u8, silent_for: u64 },
+    Abandon {
+        node: u8,
+        silent_for: u64,
+    },
     Maintenance(Option<u64>),
     StopAfter(u32),
-    Retention { succeeded: u64, bytes: u64 },
-    Deliver { notification: u8, delivered: bool },
-    RetryNotifications { from: u8 },
+    Retention {
+        succeeded: u64,
+        bytes: u64,
+    },
+    Deliver {
+        notification: u8,
+        delivered: bool,
+    },
+    RetryNotifications {
+        from: u8,
+    },
     TestChannel,
+    /// Each pair selects a task and a node.
     Place(Vec<(u16, u8)>),
-    Report { attempt: u16, what: u8, stale: bool, ahead: u8 },
-    PinImage { attempt: u8, content: u8 },
-    Fire { job: u8, behind: u64, skip: bool },
+    /// `what` selects the content. `ahead` is 0 for a duplicate, 1 for the next report, and more for a gap.
+    Report {
+        attempt: u16,
+        what: u8,
+        stale: bool,
+        ahead: u8,
+    },
+    PinImage {
+        attempt: u8,
+        content: u8,
+    },
+    /// Fires a schedule. If `behind` is 2, the command expects an outdated cursor.
+    Fire {
+        job: u8,
+        behind: u64,
+        skip: bool,
+    },
     Advance,
     ResolveConditions,
+    /// Sets cluster time back by this many milliseconds.
     ResetClock(u64),
     Control(control::Step),
 }
@@ -117,6 +195,8 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         retry,
         ..test_task("a", &[])
     };
+
+    // 68 is 64 + 4. The 4 makes the task an array, and the 64 chooses `max_parallel` instead of a gang.
     first.placement.max_parallel = (shape & 68 == 68).then_some(2);
     // A gang must fit on one node.
     first.placement.gang = shape & 68 == 4 && shape.is_multiple_of(2) && shape % 5 < 3;
@@ -217,6 +297,7 @@ fn choose<T: Copy>(items: &[T], pick: usize) -> Option<T> {
     Some(items[pick % items.len()])
 }
 
+/// Carries out a step. Returns `None` if it applied no command.
 pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
     let node_name = |node: &u8| format!("n{node}");
     let command = match step {

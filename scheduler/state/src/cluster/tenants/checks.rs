@@ -1,7 +1,7 @@
 //! Validation of tenant changes. Each function is named after the rule it enforces.
 //!
 //! Tenants form a tree. Each may have a limit, which caps the usage of its whole subtree, and a guarantee,
-//! which is capacity that it always gets on demand. A name such as `shop--acme` is reserved for a descendant
+//! which is capacity that it has first claim to. A name such as `shop--acme` is reserved for a descendant
 //! of `shop`.
 //!
 //! `apply_tenants` runs the checks of the whole tree after making the change, and rolls it back if one fails.

@@ -1,4 +1,8 @@
 //! What keeps a blob alive, and when it is collected.
+//!
+//! A blob is a file named by its hash. It is first reserved, which protects it for `LEASE`, and then
+//! committed. An upload is a manifest blob that lists file blobs. `store_blobs(files, manifest)` takes their
+//! contents, and does both steps.
 
 use berth_types::blob::{Blob, Digest};
 use berth_types::command::reply::{Rejection, Reply};
@@ -63,6 +67,8 @@ fn upload_lives_as_long_as_a_version_refers_to_it() {
         cluster.store_blobs(&["shared"], Some(version));
         cluster.execute(submit(job(version), None));
     }
+
+    // There are two files and three manifests. Only `shared`, `one` and `two` outlive the lease.
     assert_eq!(blobs_after(&mut cluster, Millis(1)), 5);
     assert_eq!(blobs_after(&mut cluster, LEASE), 3);
     cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "j".into() });
@@ -70,6 +76,8 @@ fn upload_lives_as_long_as_a_version_refers_to_it() {
     assert_eq!(cluster.state.blob_space_used(), 0);
 }
 
+/// A budget of 20 transitions per log entry spreads the release of 100 blobs over several entries. The run is
+/// past its retention after 60 days.
 #[test]
 fn run_holds_its_outputs_until_it_is_compacted() {
     let mut cluster = Cluster::new();
@@ -83,6 +91,7 @@ fn run_holds_its_outputs_until_it_is_compacted() {
     assert_eq!(blobs_after(&mut cluster, Millis::from_secs(60 * 24 * 3600)), 0);
 }
 
+/// A delayed commit vouches for a file that may have been deleted since, even if the blob was reserved again.
 #[test]
 fn confirmation_is_void_once_its_blob_has_been_collected() {
     let mut cluster = Cluster::new();

@@ -1,3 +1,13 @@
+//! Tests of registering, losing, draining and removing nodes, and of their reports.
+//!
+//! `cluster.node(name)` registers a node. Each registration gives it a new epoch, and commands with an older
+//! one are rejected. Reports are numbered from 1 within the agent's journal, its record of attempts on disk.
+//! `is_stoppable(attempt)` turns false once the attempt has been told to stop.
+//!
+//! A test node has 4 CPUs. `test_task(name, after)` needs 1 CPU and depends on the tasks at the positions
+//! `after`. `cluster.task(run, position, index)` is one array index of the task at that position in the job.
+//! `cluster.place(task, node)` returns the new attempt, or `None` if the placement is rejected.
+
 mod disconnect;
 mod failures;
 mod identity;
@@ -243,6 +253,8 @@ fn cancelled_drain_does_not_affect_later_graceful_drain() {
         cluster.run(test_job("j", (0..4).map(|position| test_task(&format!("t{position}"), &[])).collect()));
     let attempts: Vec<_> =
         (0..4).map(|position| cluster.place(cluster.task(run, position, 0), node).unwrap()).collect();
+
+    // With a budget of two transitions per log entry, an immediate drain stops only two attempts at first.
     cluster.state.limits.transitions = 2;
     let drain = |stop_after| Command::DrainNode {
         node: "n1".into(),
@@ -252,6 +264,8 @@ fn cancelled_drain_does_not_affect_later_graceful_drain() {
     let stopped =
         |cluster: &Cluster| attempts.iter().filter(|attempt| !cluster.is_stoppable(**attempt)).count();
     assert_eq!(stopped(&cluster), 2, "a timer stops the rest");
+
+    // The leftover timer must not stop the others under a new drain that has no deadline.
     cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
     cluster.execute(drain(None));
     cluster.advance_all();
@@ -289,6 +303,8 @@ fn pin_task_to(cluster: &mut Cluster, node: NodeHandle) -> TaskHandle {
     cluster.task(run, 1, 0)
 }
 
+/// A cordoned node accepts nothing. A draining node accepts the tasks that need its files, so that their runs
+/// can finish.
 #[test]
 fn draining_node_accepts_tasks_of_its_runs_until_the_deadline() {
     let mut cluster = Cluster::new();

@@ -9,6 +9,7 @@ use berth_types::time::Millis;
 use crate::store::SharedResource;
 use crate::testing::Cluster;
 
+/// Returns a token that never expires. An empty `tenant` makes it cluster-wide. `hash` stands for its secret.
 fn token_spec(tenant: &str, name: &str, role: Role, hash: u128) -> TokenSpec {
     TokenSpec {
         tenant: tenant.into(),
@@ -66,12 +67,15 @@ fn token_names_are_unique_per_tenant_and_revocable() {
 fn validates_role_scope_and_rejects_duplicate_secret() {
     let mut cluster = cluster_with_acme();
     for (spec, allowed) in [
+        // These three roles are cluster-wide, while an admin needs a tenant.
         (token_spec("acme", "a", Role::Operator, 1), false),
         (token_spec("acme", "a", Role::Node, 1), false),
         (token_spec("acme", "a", Role::Server, 1), false),
         (token_spec("", "a", Role::Admin, 1), false),
+        // An unknown tenant, and an invalid name.
         (token_spec("nowhere", "a", Role::Viewer, 1), false),
         (token_spec("", "A", Role::Viewer, 1), false),
+        // The first token takes hash 1, so the second is a duplicate.
         (token_spec("", "a", Role::Operator, 1), true),
         (token_spec("", "b", Role::Viewer, 1), false),
         (token_spec("", "b", Role::Node, 2), true),
@@ -116,6 +120,8 @@ fn token_expires_no_later_than_its_creator() {
     assert!(matches!(cluster.add_token(child_spec(4, 1)), Reply::Rejected(Rejection::Invalid(_))));
 }
 
+/// The chains of creators are 1, 2, 3, 4 and 5, 6. Revoking 2 with `keep_created` spares 3 and 4, but they
+/// remain descendants of 1.
 #[test]
 fn revoking_a_token_revokes_its_descendants() {
     let mut cluster = Cluster::new();
@@ -128,6 +134,7 @@ fn revoking_a_token_revokes_its_descendants() {
     }
 }
 
+/// A user keeps at most 16 tokens. Ann signs in 19 times and loses tokens 2 to 4, while Bob keeps token 1.
 #[test]
 fn repeated_sign_ins_replace_only_the_same_users_tokens() {
     let mut cluster = Cluster::new();
@@ -147,6 +154,8 @@ fn share_of_tokens_follows_creation_expiry_and_revocation() {
     cluster.add_token(TokenSpec { lifetime: Some(Millis(10)), ..token_spec("acme", "a", Role::Viewer, 1) });
     cluster.add_token(token_spec("acme", "b", Role::Viewer, 2));
     assert_eq!(held(&cluster), 2);
+
+    // Creating any token removes the expired ones.
     cluster.sleep(Millis(10));
     cluster.add_token(token_spec("", "c", Role::Viewer, 3));
     assert_eq!(held(&cluster), 1);

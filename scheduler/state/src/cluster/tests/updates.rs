@@ -1,4 +1,7 @@
 //! Partial updates keep what they do not mention, and the rules apply to the merged value.
+//!
+//! An update has a value and a mask of field paths. Fields outside the mask are ignored, and a masked field
+//! that the value lacks is reset. The path `*` selects all fields.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, IdentityChange, TenantInTree, UpdateMask};
@@ -23,6 +26,7 @@ fn reject(cluster: &mut Cluster, command: Command, expected: &str) {
     }
 }
 
+/// Returns an update of `acme` whose value has one limit, and whose mask is `path`.
 fn update_limit(resource: &str, amount: u64, path: &str) -> Command {
     let mut tenant = TenantInTree::new("acme");
     tenant.spec.limit.insert(resource.to_owned(), amount);
@@ -42,6 +46,7 @@ fn limits_compose_and_a_retry_does_not_undo_a_later_update() {
     let limit = cluster.state.tenant_in_tree("acme").spec.limit;
     assert_eq!((limit["cpu"], limit["memory"]), (3, 2));
 
+    // The mask decides: the CPU limit is ignored, and the memory limit is removed.
     accept(&mut cluster, update_limit("cpu", 9, "limit.memory"));
     let limit = cluster.state.tenant_in_tree("acme").spec.limit;
     assert_eq!((limit["cpu"], limit.get("memory")), (3, None));
@@ -112,6 +117,8 @@ fn a_pool_is_checked_after_merging() {
     assert_eq!(cluster.state.pool("p").unwrap().spec, expected);
 }
 
+/// The holidays are valid while Sunday is a business day. Resetting the weekdays would leave seven months
+/// without one.
 #[test]
 fn a_calendar_is_checked_after_merging() {
     let update = |weekdays: &[String], holidays: &[String], path: &str| Command::SetCalendar {
@@ -134,6 +141,7 @@ fn a_calendar_is_checked_after_merging() {
     accept(&mut cluster, update(&[], &[], "*"));
 }
 
+/// Each attribute of 3 kB is valid alone, but the third takes the merged binding over its size limit.
 #[test]
 fn a_binding_keeps_the_pool_and_other_attributes_within_its_size_limit() {
     let set_attribute = |name: &str, bytes: usize| {

@@ -1,5 +1,8 @@
 //! Property test: under any sequence of user actions and run results, fresh windows contain the latest data,
 //! and a final repair makes every window fresh.
+//!
+//! A window is one day of a job's data, and is fresh if no input has changed since it was built. `Lake`
+//! tracks what each window would really contain, independently of the state machine.
 
 use berth_types::command::{BatchAction, Command, RepairRequest, RetryRun};
 use berth_types::job_spec::JobSpec;
@@ -13,15 +16,24 @@ use crate::testing::lake::{DAYS, Lake, data_job, with_data};
 
 const JOBS: [&str; 4] = ["a/raw", "a/left", "a/right", "b/join"];
 
+/// One random action. Jobs are positions in `JOBS`, and days are in March 2026.
 #[derive(Debug, Clone)]
 enum Step {
-    End { run: usize, succeeds: bool },
+    End {
+        run: usize,
+        succeeds: bool,
+    },
+    /// The job and the day.
     Start(usize, u8),
+    /// The job, the day, and whether the repair is confined to the job's tenant.
     Repair(usize, u8, bool),
+    /// The ID of a repair, and a position in `BatchAction::ALL`.
     Control(u64, usize),
+    /// The run, and whether its downstream windows are repaired too.
     Retry(usize, bool),
     Cancel(usize),
     Stop(usize),
+    /// The job, and whether it rebuilds stale windows automatically.
     Apply(usize, bool),
     Snapshot,
 }
@@ -107,6 +119,9 @@ proptest! {
         for step in &steps {
             perform(&mut lake, step);
             lake.cluster.sleep(Millis(7));
+
+            // A small budget per log entry (`room`) defers marking windows as stale, so check only when no
+            // work is queued. Continue that work only sometimes, so that further steps interleave with it.
             if lake.cluster.state.tables.work_items().is_empty() {
                 prop_assert_eq!(wrongly_fresh(&lake), None, "after {:?}", step);
             } else if lake.cluster.index.is_multiple_of(2) {

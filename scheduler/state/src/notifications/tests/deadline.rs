@@ -1,4 +1,8 @@
 //! Tests for deadline notifications.
+//!
+//! A deadline counts from the scheduled time. When it passes, an unfinished run is reported as `Late`, or as
+//! `NeverStarted` if no task was placed. The clock starts at 1,000 s and the first full minute is at 1,020 s,
+//! so a new fixture stands 40 s after `FIRST`. One more minute thus passes a deadline of 90 s.
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{BackfillRequest, Command, Submit};
@@ -122,6 +126,7 @@ fn unplaced_and_queued_runs_report_never_started() {
 
 #[test]
 fn notifies_first_skip_unless_later_run_succeeds() {
+    // The first run hangs, so five scheduled times are skipped. Only the first of them is reported.
     let mut fixture = Fixture::new(Overlap::Skip, after(150));
     let attempt = fixture.begin(0);
     fixture.minutes(5);
@@ -134,6 +139,7 @@ fn notifies_first_skip_unless_later_run_succeeds() {
     assert_eq!((due, skipped), (FIRST + MINUTE + Millis(150_000), Some(SkipReason::Overlap)));
     fixture.cluster.end(attempt, EndReason::Succeeded);
 
+    // A skipped time is not reported if a later run succeeds before its deadline.
     let mut fixture = Fixture::new(Overlap::Skip, after(150));
     let attempt = fixture.begin(0);
     fixture.minutes(1);

@@ -1,4 +1,9 @@
 //! Tests of the ways in which a job can stop running, and of healthy jobs that resemble them.
+//!
+//! A job is stalled after three consecutive misses, which are times when it was due and made no progress.
+//! That sends a `late` notification, and `resolved` when it ends. A job is blocked if nothing triggers it
+//! because of an upstream job. Runs here never end unless a test finishes them, and `scheduled(name, 1, ..)`
+//! creates its first run after one minute.
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Emit, PauseRequest};
@@ -147,6 +152,7 @@ fn run_may_take_twice_as_long_as_the_longest_success() {
         jobs.succeed_for(1, &["a", "b"]);
     }
 
+    // The longest success took 4 minutes. The next run starts in 1 minute, and may take 2 × 4.
     jobs.minutes(1 + 8);
     assert_eq!(jobs.sent(), NOTHING);
 
@@ -207,6 +213,8 @@ fn catching_up_after_an_outage_is_healthy() {
     assert_eq!(jobs.status("a"), "healthy");
 }
 
+/// The run starts at minute 1, so its deadline is at minute 6. The two notifications are for the deadlines of
+/// that run and of the first skipped time.
 #[test]
 fn deadline_extends_the_limit_and_replaces_the_notification() {
     let deadline = Some(Deadline { after: Millis(5 * MINUTE), cancel: false });
@@ -248,6 +256,8 @@ fn cancelled_date_stalls_a_job_that_depends_on_its_past() {
     assert_eq!(jobs.sent(), ["a late"]);
 }
 
+/// Events can come in bursts, so their misses must continue for an hour. The first six span only half an
+/// hour.
 #[test]
 fn events_behind_a_hung_run_stall_a_job_but_a_burst_does_not() {
     let fields = "events: { names: [go] }\nconcurrency: 1\ntasks: [{ name: t, exec: { command: [date] } }]";
@@ -280,6 +290,7 @@ fn join_stalls_only_while_its_upstream_jobs_share_no_dates() {
     jobs.succeed_for(15, &names);
     assert_eq!(jobs.sent(), NOTHING);
 
+    // With an interval of 61 s, the times of `a` no longer coincide with those of `b`.
     jobs.apply(JobSpec { schedule: every(Millis(61_000), Overlap::Skip), ..on_demand("a") });
     jobs.succeed_for(20, &names);
     assert_eq!(jobs.cluster.state.job_stall(jobs.handle("report")), Some(Stall::Unjoined));
@@ -289,6 +300,8 @@ fn join_stalls_only_while_its_upstream_jobs_share_no_dates() {
     assert_eq!(jobs.sent(), ["report late", "report resolved"]);
 }
 
+/// The third failure stalls both downstream jobs. The channel of `b` already knows that `a` failed, so only
+/// that of `c` is told.
 #[test]
 fn failing_upstream_job_is_reported_once_to_each_channel() {
     let notify = Some(vec![Notify::always("team")]);

@@ -1,4 +1,8 @@
 //! A clock that is far ahead for a while, and the reset afterwards.
+//!
+//! Cluster time, the time in the replicated state, goes back only through `ResetClock`. A long
+//! `cluster.sleep` stands for the wrong clock's jump. `fire_all` runs or skips all scheduled times that are
+//! due.
 
 use std::collections::BTreeSet;
 
@@ -54,6 +58,8 @@ fn fire_for(cluster: &mut Cluster, minutes: u64) -> Vec<Timestamp> {
     runs.map(|(_, run)| run.logical_date).collect()
 }
 
+/// The 1 + 29 minutes after the reset include all times that already fired under the wrong clock. There must
+/// be 30 runs in total, with 30 different dates.
 #[test]
 fn every_scheduled_time_fires_once_across_a_reset() {
     for missed in [Missed::Skip, Missed::Latest, Missed::All] {
@@ -101,6 +107,7 @@ fn reset_revives_a_schedule_whose_count_was_used_up_by_skips() {
     assert_eq!(fire_for(&mut cluster, 5).len(), 3);
 }
 
+/// At the reset, one minute has passed of a 2-minute backoff and a 3-minute timeout.
 #[test]
 fn backoff_and_timeout_keep_their_remaining_time() {
     let mut cluster = cluster();
@@ -155,6 +162,8 @@ fn skip_in_flight_during_a_reset_loses_no_scheduled_time() {
     assert_eq!(fire_for(&mut cluster, 3).len(), 3);
 }
 
+/// A gap of more than a day may be a wrong clock, so nothing is deleted for a week. `retained` says whether
+/// the run and the cached reply to its cancellation still exist. A reply is normally kept for a day.
 #[test]
 fn gap_holds_retention_for_a_week() {
     for is_reset in [true, false] {
@@ -174,6 +183,8 @@ fn gap_holds_retention_for_a_week() {
         if is_reset {
             reset(&mut cluster, YEAR);
         }
+
+        // Let just over a week pass, in steps that are too short to count as new gaps.
         for _ in 0..8 {
             cluster.sleep(Millis(23 * HOUR.0));
             cluster.advance();
@@ -201,6 +212,8 @@ fn tokens_last_their_lifetime_whatever_the_clock_showed() {
         };
         assert_eq!(cluster.execute(Command::CreateToken(spec)), Reply::Done);
     };
+
+    // Whether the tokens `before` and `ahead` have expired, if the wall clock is `lead` behind cluster time.
     let expired = |cluster: &Cluster, lead| -> Vec<bool> {
         let tokens = cluster.state.tables().tokens().iter();
         tokens

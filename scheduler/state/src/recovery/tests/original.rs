@@ -1,4 +1,8 @@
 //! Test fixture: the original cluster before a disaster, with a backup and its nodes' journals.
+//!
+//! A test calls `save` to take the backup, and then runs work that the backup lacks. `restore(nodes)` returns
+//! a new cluster from the backup, to which those nodes have reported their journals. `resumed` makes it adopt
+//! the reported attempts. Nodes are given by number: 0 is `n0`.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +21,9 @@ use crate::testing::Cluster;
 
 pub(crate) struct OriginalCluster {
     pub(crate) cluster: Cluster,
+    /// What the agents would have on disk: each attempt, with its node and its last known status.
     pub(crate) journals: BTreeMap<AttemptHandle, (NodeHandle, RecoveredAttempt)>,
+    /// The volumes that every node reports after a restore.
     pub(crate) volumes: Vec<String>,
     backup: State,
 }
@@ -47,12 +53,14 @@ impl OriginalCluster {
         attempt
     }
 
+    /// Runs the task at (spec position, array index) to its end. It outputs two values of `k`.
     pub(crate) fn finish(&mut self, run: RunHandle, task: (u16, u32), node: u32, reason: EndReason) {
         let attempt = self.start(run, task.0, task.1, node);
         self.cluster.end_with_output(attempt, reason, "k=1\nk=2\n");
         self.write_journals();
     }
 
+    /// Records new attempts and new results in `journals`, as the agents would.
     pub(crate) fn write_journals(&mut self) {
         let state = &self.cluster.state;
         for (handle, attempt) in state.tables().attempts().iter() {
@@ -71,6 +79,8 @@ impl OriginalCluster {
                 };
                 self.journals.entry(handle).or_insert((attempt.node, recovered));
             }
+
+            // The original cluster has applied this end, so the agent has it as acknowledged.
             let live = self.journals.get_mut(&handle).filter(|(_, recovered)| recovered.is_live());
             if let (Some((_, recovered)), AttemptState::Ended { reason, at }) = (live, attempt.state.clone())
             {
@@ -91,6 +101,7 @@ impl OriginalCluster {
 
     /// Restores the backup, and has the given nodes report their attempts.
     pub(crate) fn restore(&self, nodes: &[u32]) -> Cluster {
+        // The original cluster has epoch 1, so the restored one gets epoch 2.
         let mut restored = Cluster { state: self.backup.clone().restored(2), ..self.cluster };
         for node in nodes {
             self.report_attempts(&mut restored, *node);

@@ -1,3 +1,10 @@
+//! Tests of assignments: what a node is told to run for an attempt, with all templates rendered.
+//!
+//! - The methods of `Scenario` take a task's position in the job and its array index. `done(0, 1, "k=v")`
+//!   lets index 1 of the first task succeed with that output.
+//! - `exec(name, after, command)` is a task that follows the tasks at the positions in `after`.
+//! - The clock begins 1,000 seconds after the Unix epoch, so runs have the logical date 00:16:40.
+
 use berth_types::assignment::document::{self, Document, Shard, Value};
 use berth_types::assignment::{FileSource, Launch, Limits, Part, Program};
 use berth_types::command::reply::{Rejection, Reply};
@@ -117,18 +124,22 @@ fn describes_a_mapped_task_after_its_records_and_node_are_gone() {
     let attempt = scenario.start(1, 1);
     let Scenario { mut cluster, run } = scenario;
     let step = cluster.step(run, 1);
+
+    // The first value contains a tab, so it cannot serve as a name. Index 2 does not exist.
     let values = [0, 1, 2].map(|index| cluster.state.task_value(cluster.state.step(step), index));
     assert_eq!(values, [None, Some("de".into()), None]);
     let live = describe(&cluster.state, step, 1, attempt, date_in_utc).unwrap();
     assert_eq!(live.command, ["clean", "de", "n1"]);
     assert_eq!(live.env, [("URL".into(), "de:${secrets.db}".into())]);
 
+    // The description stays the same after compaction has deleted the attempt's record.
     cluster.end(attempt, EndReason::Succeeded);
     cluster.sleep(Millis::from_secs(120));
     cluster.advance_all();
     assert!(cluster.state.tables().attempts().get(attempt).is_none());
     assert_eq!(describe(&cluster.state, step, 1, attempt, date_in_utc), Ok(live));
 
+    // Once the node is removed, its name is unknown and the variable stays unexpanded.
     let node = cluster.state.node_named("n1").unwrap();
     cluster.execute(Command::MarkNodeLost { node, epoch: cluster.state.node(node).epoch });
     cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false });
@@ -197,6 +208,8 @@ fn standard_variables_precede_and_override_spec_env() {
     let mut scenario = Scenario::of(vec![task]);
     let id = scenario.cluster.state.run(scenario.run).id.to_string();
     let assignment = scenario.assignment(0, 0).unwrap();
+
+    // The name is the start of the run's ID, the task, the array index and the attempt number.
     assert_eq!(assignment.name, format!("{}.split.0.1", &id[..10]));
     let launch = launch_of(assignment);
     let env: Vec<String> = launch.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -254,6 +267,8 @@ fn after_array(outputs: &[&str], reader: TaskSpec) -> Scenario {
 fn fan_out_gets_every_value_once_despite_gaps() {
     let command = ["${task.value}", "${tasks.up.outputs.size[index]}", "${tasks.up.outputs.file}"];
     let count = Count::LengthOf { task: 0, key: "file".into() };
+
+    // Three files in total. `size=9` comes from a task without files, and must not be paired with `c1`.
     let outputs = ["file=a1\nsize=1\nfile=a2\nsize=2\n", "file=\n", "", "size=9\n", "file=c1\nsize=3\n"];
     let mut scenario = after_array(&outputs, TaskSpec { count, ..exec("load", &[0], &command) });
     assert_eq!(scenario.cluster.state.step(scenario.cluster.step(scenario.run, 1)).size, 3);
@@ -284,6 +299,8 @@ proptest! {
         let load = TaskSpec { count, ..exec("load", &[0], &["${task.value}"]) };
         let mut scenario = after_array(&Vec::from_iter(outputs.iter().map(String::as_str)), load);
         let size = scenario.cluster.state.step(scenario.cluster.step(scenario.run, 1)).size;
+
+        // Bit `i` of `failures` makes index `i` fail before the retry.
         let fails = |index: &u32| failures & (1 << index) != 0;
         let mut processed = Vec::new();
         let mut process = |scenario: &mut Scenario, index| {
@@ -360,6 +377,7 @@ fn empty_array_has_empty_outputs() {
 
 #[test]
 fn rejects_oversized_argument() {
+    // Three such values make an argument of 180,000 bytes, and the limit is 128 KiB.
     let long = format!("part={}\n", "x".repeat(60_000));
     let split = TaskSpec { count: Count::Fixed(3), ..exec("split", &[], &["s"]) };
     let mut scenario = Scenario::of(vec![split, exec("merge", &[0], &["${tasks.split.outputs.part}"])]);
@@ -401,6 +419,9 @@ fn wait_rejects_a_value_that_is_a_duration() {
 fn expansion_stops_at_the_budget() {
     let value = "x".repeat(16_000);
     let uses = |count| "${params.p}".repeat(count);
+
+    // The first two expand one variable beyond its limit of 128 KiB, to 1.1 GB and 19 MB. In the others each
+    // variable fits, but their sum exceeds 1 MiB.
     let cases = [
         (job_with_param(&value, &[uses(70_000)]), "an argument, variable or file exceeds"),
         (job_with_param(&value, &[uses(1_200)]), "an argument, variable or file exceeds"),
@@ -411,10 +432,14 @@ fn expansion_stops_at_the_budget() {
     for (job, expected) in cases {
         let (failure, work) = failure_and_work(job);
         assert!(failure.starts_with("start_failed") && failure.contains(expected), "{failure}");
+
+        // Work is roughly the bytes scanned, so this shows that the large expansions were abandoned early.
         assert!(work < 4 << 20, "{failure}: {work}");
     }
 }
 
+/// A launch spec may take 1/128 of the task's memory, but at least 16 KiB. This one has about 64 kB, and a
+/// request of 16 MiB allows 128 KiB.
 #[test]
 fn launch_spec_is_limited_by_the_memory_request() {
     let with_memory = |bytes: u64| {
@@ -426,6 +451,8 @@ fn launch_spec_is_limited_by_the_memory_request() {
     assert!(failure_and_work(with_memory(1)).0.contains("exceed 16384 bytes"));
 }
 
+/// Each launch spec has 7 * 8 * 16,000 = 896,000 bytes. The tenth exhausts the 8 MiB of work that a tenant
+/// gets per log entry, so the other 990 placements are rejected.
 #[test]
 fn one_entry_builds_a_bounded_amount_of_launch_specs_per_tenant() {
     let mut job = job_with_param(&"x".repeat(16_000), &vec!["${params.p}".repeat(8); 7]);
@@ -441,6 +468,9 @@ fn one_entry_builds_a_bounded_amount_of_launch_specs_per_tenant() {
 }
 
 /// Starts three attempts with a grace period of 10 s, and applies the commands in entries of two transitions each.
+///
+/// One second passes after each command. Returns each attempt's grace period, or `None` if it is not being
+/// stopped.
 fn graces_after(commands: impl Fn(RunId) -> Vec<Command>) -> Vec<Option<Millis>> {
     let mut scenario = Scenario::of(vec![TaskSpec { count: Count::Fixed(3), ..test_task("a", &[]) }]);
     let attempts = [0, 1, 2].map(|index| scenario.start(0, index));
@@ -523,6 +553,8 @@ fn parameter_uses_run_value_or_default() {
     assert!(launch.env.contains(&("BERTH_PARAM_TABLE".into(), "orders".into())));
 }
 
+/// The key identifies a job in the remote system. An attempt reuses its predecessor's key unless that job has
+/// failed (exit code 1) or was cancelled. After a lost node, the job is assumed to be submitted.
 #[test]
 fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
     let remote = |name| {
@@ -553,6 +585,9 @@ fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
     };
     let mut keys = Vec::new();
     let reported = |remote_job| Some(Progress { note: "job 7".into(), remote_job, ..Progress::default() });
+
+    // One row per attempt: (number of its key, whether it is told that the job is already submitted), how it
+    // ends, and what it reports. The end of one row determines the expectation of the next.
     for (expected, reason, progress) in [
         ((0, false), EndReason::FailedExit(69), reported(None)),
         ((0, false), EndReason::FailedSignal(9), reported(Some(RemoteJobState::Submitted))),
@@ -568,6 +603,8 @@ fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
         }
         assert_eq!((keys.len() - 1, is_submitted), expected, "{progress:?}");
     }
+
+    // Another task gets a new key, and so does a manual rerun.
     assert!(!keys.contains(&attempt(&mut scenario, 1, EndReason::Succeeded, None).0));
     let run = scenario.cluster.state.run(scenario.run).id;
     let retry = RetryRun { run, from: vec!["a".into()], current: false, downstream: false, repair: None };
@@ -646,6 +683,8 @@ fn data_cannot_change_structure_of_remote_request() {
         let settings = OptionTree::from_iter([(name, Value::Text(Template::parse(text).unwrap()))]);
         TaskSpec { program: ProgramSpec::Remote(Remote { settings }), ..test_task("a", &[]) }
     };
+
+    // Columns: option, its template, the value of `p`, and the rendered option.
     for (name, text, value, expected) in [
         (
             "submit",

@@ -1,7 +1,7 @@
 //! Invariants for limits and guarantees.
 //!
 //! Tenants form a tree. A limit caps the usage of a tenant's whole subtree (`tree` in its account, as opposed
-//! to `own`). A guarantee is capacity that a tenant always gets on demand. Usage above it is borrowed, and
+//! to `own`). A guarantee is capacity that a tenant has first claim to. Usage above it is borrowed, and
 //! may be preempted. The property tests and the simulation run these checks on the states before and after
 //! each command.
 

@@ -1,4 +1,8 @@
 //! Every task requests one core, so usage is compared in milliseconds.
+//!
+//! An attempt is charged from its placement to its end, by UTC day. Days are numbered from the Unix epoch,
+//! and stored in records of seven days, so `TODAY` and the next day are in different records. `usage` returns
+//! (day, milliseconds).
 
 use berth_types::command::{AttemptUpdate, Command};
 use berth_types::fixtures::{test_job, test_task};
@@ -54,6 +58,8 @@ fn milliseconds_are_split_at_midnight_and_counted_once() {
     assert_eq!(usage(&cluster), [(TODAY, 3)]);
 
     cluster.sleep(Millis(4));
+
+    // The second round repeats the report of the end, which must add nothing.
     for _ in 0..2 {
         cluster.end(attempt, EndReason::Succeeded);
         cluster.sleep(HOUR);
@@ -67,16 +73,20 @@ fn attempt_of_many_months_counts_while_live_and_expires() {
     let mut cluster = cluster();
     let attempt = start(&mut cluster, "j");
     cluster.now = start_of_day(300) + HOUR;
+
+    // 100 days are retained: the whole days 201 to 299, and one hour of day 300.
     let retained: Vec<_> = (201..300).map(|day| (day, DAY.0)).chain([(300, HOUR.0)]).collect();
     assert!(usage(&cluster).ends_with(&retained));
 
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(usage(&cluster), retained);
 
+    // Day 300 is now the oldest of the 100 days.
     cluster.now = start_of_day(399);
     cluster.advance();
     assert_eq!(usage(&cluster).last(), retained.last());
 
+    // More than a week later, the record that contains it has expired.
     cluster.now = start_of_day(407);
     cluster.advance();
     assert!(cluster.state.tables.usage_weeks().is_empty());
@@ -97,6 +107,8 @@ fn cancelled_attempt_counts_until_it_has_stopped() {
 #[test]
 fn late_reports_and_wrong_node_clocks_do_not_change_usage() {
     let placed = cluster().now;
+
+    // The attempt runs for an hour. Its report is a day late, or its node's clock is a day behind or ahead.
     for (node_time, delay) in [(placed, DAY), (placed - DAY, Millis(0)), (placed + DAY, Millis(0))] {
         let mut cluster = cluster();
         let attempt = start(&mut cluster, "j");
@@ -118,6 +130,7 @@ fn clock_reset_removes_the_jump_and_keeps_the_work() {
         cluster.sleep(Millis(1));
         cluster.end(before, EndReason::Succeeded);
 
+        // The clock jumps ahead by mistake.
         cluster.sleep(lead);
         let during = start(&mut cluster, "during");
         cluster.sleep(Millis(10));
@@ -127,6 +140,9 @@ fn clock_reset_removes_the_jump_and_keeps_the_work() {
 
         cluster.execute(Command::ResetClock(cluster.now - lead));
         cluster.now = cluster.now - lead;
+
+        // Without the jump, `before` ran for 1 ms, `across` for 1 + 10, `during` for 10, and `live` for 1 +
+        // 10 + 100.
         assert_eq!(usage(&cluster), [(TODAY, 1 + 11 + 10 + 111)], "{lead}");
     }
 }
@@ -137,6 +153,8 @@ fn attempt_that_no_node_recovers_is_charged_until_the_backup() {
         let mut cluster = cluster();
         let attempt = start(&mut cluster, "j");
         cluster.sleep(HOUR);
+
+        // Only a command moves the state's time forward. Registering a node serves as one.
         cluster.node("before");
         if is_restored {
             cluster.state = cluster.state.restored(2);

@@ -1,3 +1,13 @@
+//! Tests of how long finished runs are kept.
+//!
+//! A run first keeps its details (steps, tasks and attempts). Compaction replaces them with a summary, which
+//! is deleted later.
+//!
+//! - `test_task("b", &[0])` is a task that needs one core and follows the task at position 0 of its job.
+//! - `cluster.task(run, position, index)` finds a task by its position in the job and its array index.
+//! - `sleep` only moves the clock, and `advance_all` then handles the timers that are due.
+//! - `limits.transitions` is the work budget of one log entry. A low value spreads work over several entries.
+
 mod compact;
 
 use berth_types::command::reply::{Rejection, Reply};
@@ -73,6 +83,8 @@ fn cached_reply_expires_after_one_day() {
 #[test]
 fn summary_evicted_during_compaction_is_not_recreated() {
     let mut cluster = Cluster::new();
+
+    // With this budget, deleting a run of 12 tasks takes many entries, so the two compactions overlap.
     cluster.state.limits.transitions = 2;
     cluster.state.limits.summaries_per_job = 1;
     let node = cluster.node("n1");
@@ -94,6 +106,8 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     // Let the tasks be compacted.
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();
+
+    // Advance one entry at a time, until the second run's summary has taken the only place.
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance();
     assert!(cluster.state.tables().summaries().get(&id).is_some());
@@ -102,6 +116,8 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     }
     assert!(cluster.state.tables().summaries().get(&id).is_none(), "the newer summary evicted it");
     assert!(cluster.state.tables().runs().get(first).is_some(), "its records are still being deleted");
+
+    // Finishing the first run's compaction must not bring its summary back.
     cluster.restore();
     cluster.advance_all();
     assert!(cluster.state.tables().runs().is_empty());
@@ -109,6 +125,7 @@ fn summary_evicted_during_compaction_is_not_recreated() {
     assert_eq!(left, [newer]);
 }
 
+/// An outcome records what became of one scheduled time, so each minute adds one.
 #[test]
 fn outcome_limit_evicts_oldest() {
     let mut cluster = Cluster::new();
@@ -160,6 +177,8 @@ fn compacts_successful_runs_before_failed_ones() {
     );
     cluster.advance_all();
     assert_eq!(with_details(&cluster), runs, "clients waiting for a run can still see its result");
+
+    // Two of the four runs must go. The failed run stays although it is the oldest.
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();
     assert_eq!(with_details(&cluster), [runs[0], runs[3]]);
@@ -173,10 +192,14 @@ fn retention_change_applies_to_existing_runs() {
     let succeeded = EndReason::Succeeded;
     let runs = finish_runs(&mut cluster, &[failed.clone(), succeeded.clone(), failed, succeeded]);
     let hours = |hours: u64| Some(Millis::from_secs(hours * 3600));
+
+    // A shorter retention of successes leaves only the two failed runs.
     set_retention(&mut cluster, RetentionUpdate { succeeded: hours(1), ..RetentionUpdate::default() });
     cluster.sleep(Millis::from_secs(3600));
     cluster.advance_all();
     assert_eq!(with_details(&cluster), [runs[0], runs[2]]);
+
+    // A longer retention of failures keeps them beyond the default, and a shorter one removes them at once.
     set_retention(&mut cluster, RetentionUpdate { failed: hours(24 * 365), ..RetentionUpdate::default() });
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance_all();
@@ -189,6 +212,8 @@ fn retention_change_applies_to_existing_runs() {
         Millis::from_secs(3600),
         "unspecified settings are unchanged"
     );
+
+    // One millisecond is below the minimum.
     let rejected = cluster.execute(Command::SetRetention(RetentionUpdate {
         failed: Some(Millis(1)),
         ..RetentionUpdate::default()

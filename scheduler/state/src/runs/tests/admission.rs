@@ -1,4 +1,18 @@
 //! Tests of admission: concurrency limits, pauses and dependencies hold for every cause, at the moment a run starts.
+//!
+//! - A logical date is the time that a run is for, here in minutes since the Unix epoch. The clock of `Jobs`
+//!   begins at `START`, which is minute 600 or 10:00, so small dates lie in the past.
+//! - `scheduled(name, n, overlap)` is a job that runs every `n` minutes. `minutes(n)` lets `n` minutes pass.
+//! - `start(job, date, force)` requests a manual run. A forced run ignores dependencies and concurrency
+//!   limits.
+//! - `backfill(job, dates, max_parallel, rerun)` requests a run per date. `rerun` also repeats successful
+//!   dates.
+//! - `drain(job)` lets the job's runs succeed until none is in progress, and returns their dates. `end_next`
+//!   ends only the one with the oldest date.
+//! - `running(job)` lists the dates in progress, and `why(job)` explains why the newest run waits.
+//! - `limited(spec, n)` allows `n` runs at once. `retry(run, from)` reruns the failed tasks, or from those
+//!   named.
+//! - The interval of a `report` is the four minutes up to its date: the report for 8 needs `part` for 5 to 8.
 
 mod backfills;
 mod days;
@@ -50,6 +64,7 @@ fn with_schedule(mut spec: JobSpec, change: impl FnOnce(&mut Schedule)) -> JobSp
     spec
 }
 
+/// A job that is triggered by `order` events, and takes at most two per run.
 fn on_events(name: &str) -> JobSpec {
     let names = vec!["order".to_owned()];
     let second = Millis(1000);
@@ -227,6 +242,9 @@ fn concurrency_limit_holds_for_every_cause() {
     let mut jobs = Jobs::new([limited(spec, 1)]);
     let failed = jobs.start("a", Some(5), false);
     jobs.end(failed, BAD);
+
+    // Date 1 takes the only place. Behind it queue a scheduled run, a manual run, a retry and an event's run.
+    // The first and the last of these both have the date `START + 1`.
     jobs.backfill("a", 1..=3, 3, false);
     jobs.minutes(1);
     jobs.start("a", Some(9), false);
@@ -301,6 +319,8 @@ fn runs_requested_at_the_same_time_each_trigger_downstream_jobs() {
     jobs.pause("a", true);
     ["1", "2", "3", "4", "5"].into_iter().for_each(|id| jobs.emit(id));
     jobs.pause("a", false);
+
+    // Five events at two per run make three runs.
     assert_eq!((jobs.drain("a").len(), jobs.drain("b").len()), (3, 3));
 }
 
@@ -321,6 +341,9 @@ fn skipped_run_still_triggers_downstream_jobs() {
         ..Submit::default()
     }));
     assert_eq!((jobs.drain("a"), jobs.drain("b")), (vec![START + 1], vec![]));
+
+    // The scheduled run is skipped, because its date has succeeded. `b` still lacks that date, and gets it
+    // now.
     jobs.minutes(1);
     assert_eq!((jobs.drain("a"), jobs.drain("b")), (vec![], vec![START + 1]));
 }
@@ -385,6 +408,8 @@ fn run_with_its_own_parameters_does_not_settle_the_date_or_the_health() {
 #[test]
 fn report_between_two_scheduled_times_checks_the_last_interval() {
     let mut jobs = Jobs::new([scheduled("part", 2, Overlap::AllowAll), report(Overlap::AllowAll)]);
+
+    // The last scheduled report before minute 9 is that of minute 8, which needs the parts 6 and 8.
     jobs.start("report", Some(9), false);
     assert!(jobs.why("report").contains("00:06:00Z (no run), 1970-01-01T00:08:00Z (no run)"));
 }
@@ -435,6 +460,8 @@ fn downstream_runs_inherit_date_zone_and_cause() {
     jobs.drain("a");
     jobs.backfill("utc", [60], 1, false);
     jobs.drain("utc");
+
+    // The deadline of one minute passes, but must neither cancel nor report runs that stem from a backfill.
     jobs.minutes(2);
     for name in ["same", "third", "latest"] {
         let run = jobs.cluster.state.run(jobs.runs(name)[0]);
@@ -467,10 +494,14 @@ fn retry_of_an_old_run_does_not_make_its_downstream_run_late() {
 #[test]
 fn backfill_of_a_downstream_job_waits_for_its_upstream_job() {
     let mut jobs = Jobs::new([job("a"), after(job("b"), &["a"], JoinPolicy::SameRun)]);
+
+    // While `b` is paused, the successes of `a` do not trigger it.
     jobs.pause("b", true);
     jobs.backfill("a", 1..=2, 1, false);
     jobs.drain("a");
     jobs.pause("b", false);
+
+    // `a` lacks date 3, so the backfill waits there and names the remedy.
     let id = jobs.backfill("b", 1..=3, 1, false);
     assert_eq!(jobs.drain("b"), [1, 2]);
     assert!(
@@ -491,6 +522,8 @@ fn editing_or_pausing_the_report_does_not_move_its_interval() {
     let mut jobs = Jobs::new([scheduled("part", 1, Overlap::AllowAll), report(Overlap::Skip)]);
     jobs.minutes(2);
     let failed = jobs.end_next("part", BAD);
+
+    // The part of 10:01 has failed. Whatever happens to the job, the report of 10:04 must wait for that part.
     jobs.apply(with_schedule(report(Overlap::BufferOne), |it| it.count = Some(9)));
     jobs.pause("report", true);
     jobs.pause("report", false);
@@ -508,6 +541,8 @@ fn every_cause_of_the_report_checks_the_interval() {
     let mut jobs = Jobs::new([scheduled("part", 1, Overlap::AllowAll), report(Overlap::AllowAll)]);
     jobs.backfill("part", 1..=4, 4, false);
     let failed = [(); 4].map(|()| jobs.end_next("part", BAD));
+
+    // A backfill and a manual run both wait for their four parts. Only the forced run starts.
     jobs.backfill("report", [4], 1, false);
     assert_eq!(jobs.why("report").matches("(failed)").count(), 4);
     jobs.start("report", Some(8), false);
@@ -534,6 +569,9 @@ fn skipped_and_paused_times_block_the_report_unless_it_allows_gaps() {
         let mut spec = report(Overlap::Skip);
         spec.after.as_mut().unwrap().allow_gaps = allow_gaps;
         let mut jobs = Jobs::new([scheduled("part", 1, Overlap::Skip), spec]);
+
+        // Of the four parts, the second is skipped because the first is still running, and the third falls
+        // into a pause.
         jobs.minutes(2);
         jobs.drain("part");
         jobs.pause("part", true);
@@ -577,6 +615,8 @@ fn backfill_of_dates_before_the_retained_history_still_feeds_the_report() {
     let mut jobs = Jobs::new([scheduled("part", 1, Overlap::AllowAll), report(Overlap::AllowAll)]);
     (jobs.cluster.state.limits.outcomes_per_job, jobs.cluster.state.limits.outcomes_per_upstream_job) =
         (4, 4);
+
+    // Six runs overflow the history of four outcomes, so the dates 1 to 4 are older than all that it retains.
     for _ in 0..6 {
         jobs.minutes(1);
         jobs.drain("part");
@@ -592,6 +632,8 @@ fn backfill_of_dates_before_the_retained_history_still_feeds_the_report() {
 fn date_that_succeeded_in_the_meantime_does_not_run_again() {
     let mut jobs = Jobs::new([scheduled("a", 1, Overlap::AllowAll)]);
     jobs.backfill("a", 1..=4, 1, false);
+
+    // While the backfill is at date 1, manual runs take 2 and 3. It skips 2, and waits for the result of 3.
     let done = jobs.start("a", Some(2), false);
     let pending = jobs.start("a", Some(3), false);
     jobs.end(done, OK);
@@ -613,6 +655,8 @@ fn pause_holds_everything_that_has_not_started() {
     jobs.minutes(3);
     jobs.backfill("a", 1..=2, 1, false);
     jobs.start("a", Some(7), false);
+
+    // The first run of the schedule and the first of the backfill have started, and may finish.
     jobs.pause("a", true);
     assert_eq!(jobs.drain("a"), [1, START + 1]);
     assert!(jobs.why("a").contains("berth job resume a"));
@@ -639,6 +683,8 @@ fn waiting_runs_use_the_newest_version_unless_submitted_with_a_spec() {
     jobs.minutes(2);
     jobs.cluster.run(spec.clone());
     jobs.apply(JobSpec { tasks: vec![test_task("x", &[]), test_task("y", &[0])], ..spec });
+
+    // In order: the run that has started, the waiting scheduled run, and the run that came with a spec.
     let runs = jobs.runs("a").into_iter().map(|run| jobs.cluster.state.run(run));
     assert_eq!(runs.map(|run| (run.version, run.steps)).collect::<Vec<_>>(), [(1, 1), (2, 2), (1, 1)]);
 }
@@ -650,6 +696,9 @@ fn new_version_of_waiting_runs_respects_the_memory_share() {
     jobs.backfill("a", 1..=20, 20, false);
     let names: Vec<String> = (0..20).map(|number| format!("t{number}")).collect();
     let spec = JobSpec { tasks: names.iter().map(|name| test_task(name, &[])).collect(), ..job("a") };
+
+    // A tenant gets half of the state's memory. 64 KiB of room lets only some of the 20 runs grow to 20
+    // tasks.
     let share = jobs.cluster.state.state_memory_used() + (64 << 10);
     jobs.cluster.state.tables.header.state_memory = Some(2 * share);
     jobs.apply(spec);
@@ -658,6 +707,8 @@ fn new_version_of_waiting_runs_respects_the_memory_share() {
     assert!(versions.contains(&1) && versions.contains(&2), "{versions:?}");
 }
 
+/// Each calendar lookup here costs 100,000 evaluations, and one run may use 150,000. The search therefore
+/// stops after two lookups, and the second run is left for a later command.
 #[test]
 fn expensive_schedule_overflows_the_interval_instead_of_stalling_the_leader() {
     struct Expensive(u64);
@@ -694,6 +745,8 @@ fn jitter_longer_than_the_period_skips_nothing() {
     for name in ["a", "b", "c", "d"] {
         let mut jobs = Jobs::new([with_schedule(scheduled(name, 1, Overlap::Skip), jittered)]);
         let mut dates = Vec::new();
+
+        // Fourteen minutes, in quarters, cover the ten scheduled times and up to three minutes of jitter.
         for _ in 0..14 * 4 {
             jobs.cluster.sleep(Millis(MINUTE / 4));
             dates.extend(jobs.drain(name));
@@ -735,13 +788,19 @@ fn health_follows_the_newest_logical_date() {
     jobs.minutes(2);
     let older = jobs.end_next("a", BAD);
     let _ = jobs.end_next("a", BAD);
+
+    // Successes for older dates are no recovery.
     jobs.start("a", Some(5), false);
     jobs.retry(older, &[]);
     jobs.drain("a");
     assert_eq!(jobs.notifications(), ["failed"]);
+
+    // A success for the newest date is.
     jobs.backfill("a", [START + 2], 1, false);
     jobs.drain("a");
     assert_eq!(jobs.notifications(), ["failed", "recovered"]);
+
+    // Likewise, a failure for an older date does not make the job fail again.
     jobs.start("a", Some(5), false);
     jobs.end_next("a", BAD);
     assert_eq!(jobs.notifications(), ["failed", "recovered"]);

@@ -1,4 +1,12 @@
 //! Tests for trigger rules after arrays, and for `max_parallel`.
+//!
+//! A trigger rule decides from the results of a task's upstream tasks whether it runs.
+//!
+//! - `when(rule, name, after)` is a task with such a rule, which follows the tasks at the positions in
+//!   `after`.
+//! - `place(position, index)` starts a task, given by its position in the job and its array index. `end` also
+//!   ends it.
+//! - `states()` has one entry per position. `Open` means that the tasks there may start.
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, MarkTask, RetryRun};
@@ -70,6 +78,8 @@ fn retry_does_not_repeat_values_of_a_fan_out_unless_asked() {
     let run = scenario.cluster.state.run(scenario.run).id;
     let retry =
         |from| Command::RetryRun(RetryRun { run, from, current: false, downstream: false, repair: None });
+
+    // Retrying `array[1]` could change the list, for which `each` has already processed `a`.
     let Reply::Rejected(rejection) = scenario.cluster.execute(retry(Vec::new())) else { panic!() };
     assert!(rejection.to_string().contains("--from each"), "{rejection}");
     assert_eq!(scenario.cluster.execute(retry(vec!["each".into()])), Reply::Done);
@@ -109,6 +119,8 @@ fn marked_array_counts_as_one_task() {
 
 #[test]
 fn skipped_task_does_not_hide_failure_in_array() {
+    // Columns: the results of the two waits, and the states of the array, `alert` and `load`. An expired wait
+    // is skipped.
     for (results, states) in [
         ([EXPIRED, BAD], [Failed, Open, Failed]),
         ([BAD, EXPIRED], [Failed, Open, Failed]),
@@ -135,6 +147,9 @@ fn reader_of_outputs_waits_for_whole_array() {
         Scenario::of(vec![array(2), direct, when(Trigger::OneSuccess, "early", &[0]), indirect]);
     let first = scenario.place(0, 0).unwrap();
     let second = scenario.place(0, 1).unwrap();
+
+    // One success starts `early`. `direct` and `indirect` get their size from the array's outputs, so they
+    // must wait.
     scenario.cluster.end_with_output(second, OK, "file=b\n");
     scenario.end(2, 0, OK);
     assert_eq!(scenario.states(), [Open, Waiting, Succeeded, Waiting]);
@@ -159,6 +174,8 @@ fn max_parallel_holds_for_automatic_and_manual_retries() {
         scenario.cluster.sleep(Millis::from_secs(600));
         scenario.cluster.advance_all();
     };
+
+    // The three rounds are the first attempts, the automatic retries after their backoff, and a manual retry.
     fail_both(&mut scenario);
     fail_both(&mut scenario);
     let run = scenario.cluster.state.run(scenario.run).id;

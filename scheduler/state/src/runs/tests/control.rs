@@ -1,4 +1,16 @@
 //! Tests of approvals and child jobs.
+//!
+//! These are control tasks, which the servers carry out without a node. Most tests run `parent(task)`, and
+//! watch the ordinary task after the control task: `next()` is `Open` once that task may start.
+//!
+//! - `call(task, job)` runs a job as a child and waits for it. `detached` does not wait.
+//! - `decide(index, approved)` answers the approval `a` as the user `ann`. `index` selects a task of an
+//!   array.
+//! - `end_child(number, reason, output)` ends the first task of a run of `child`. The runs are numbered from
+//!   0.
+//! - `result()` is the parent's result, or empty while it is unfinished.
+//! - A tenant's memory share is half of the state memory. The parameter `ballast` only serves to fill it.
+//! - `cluster.task(run, position, index)` finds a task by its position in the job and its array index.
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{BackfillRequest, Command, ControlStart, DecideApproval, RetryRun, TenantInTree};
@@ -230,6 +242,7 @@ fn on_timeout_applies_to_the_task_timeout_only() {
         assert!(fixture.decide(None, true).is_err(), "it is too late, even before the timer fires");
         assert_eq!((fixture.next(), &*fixture.result()), (next, result));
 
+        // The timeout of the whole run fails it, whatever `on_timeout` says.
         let mut fixture =
             Fixture::new(JobSpec { timeout: Some(Millis(5)), ..parent(approval("a", on_timeout)) }, []);
         fixture.sleep(MINUTE);
@@ -265,6 +278,8 @@ fn mapped_children_get_parameters_pass_admission_and_return_outputs() {
     task.placement.max_parallel = Some(2);
     let params = vec![Param { name: "shop".into(), kind: ParamKind::Text, ..Param::default() }];
     let mut fixture = Fixture::new(parent(task), [JobSpec { params, concurrency_limit: Some(1), ..child() }]);
+
+    // `max_parallel` creates two of the three children, and the child job's own limit makes the second wait.
     assert_eq!(fixture.children().len(), 2);
     let why = fixture.cluster.state.control_wait_reason(fixture.cluster.task(fixture.run, 0, 1)).unwrap();
     assert!(why.to_string().contains("`concurrency: 1`"), "{why}");
@@ -302,6 +317,8 @@ fn child_inherits_the_date_and_root_cause_of_a_backfill() {
     let mut fixture = Fixture::new(spec, [child()]);
     let date = Timestamp(120_000);
     fixture.backfill(date);
+
+    // Child 0 belongs to the fixture's manual run.
     let child = fixture.cluster.state.run(fixture.children()[1]);
     assert_eq!(child.logical_date, date);
     assert!(matches!(child.cause, RunCause::Parent { root: RootCause::Backfill, .. }));
@@ -317,6 +334,8 @@ fn retry_names_a_kept_result_once_a_job_below_it_has_changed() {
 
     let Fixture { mut cluster, run } = fixture;
     let id = cluster.state.run(run).id;
+
+    // The first round applies `child` unchanged, and the second renames its task.
     for (task, is_named) in [("work", false), ("edited", true)] {
         let attempt = cluster.place(cluster.task(run, 1, 0), NODE).unwrap();
         cluster.end(attempt, BAD);
@@ -333,15 +352,19 @@ fn retry_names_a_kept_result_once_a_job_below_it_has_changed() {
 fn retry_starts_a_new_child_unless_a_user_has_retried_the_old_one() {
     let task = TaskSpec { retry: Retry { max_attempts: 2, ..Retry::default() }, ..call("a", "child") };
     let mut fixture = Fixture::new(parent(task), [child()]);
+
+    // Each of the two attempts starts its own child.
     fixture.end_child(0, BAD, "");
     fixture.sleep(MINUTE);
     fixture.end_child(1, BAD, "");
     assert!(fixture.result().starts_with("child_failed(run "), "{}", fixture.result());
 
+    // So does a manual retry of the parent.
     fixture.retry(fixture.run);
     fixture.cancel(fixture.children()[2]);
     assert!(fixture.result().contains("cancelled(by ann)"), "a cancelled child is not retried");
 
+    // Once a user has repaired that child, the parent takes its result instead of starting a fourth.
     fixture.retry(fixture.children()[2]);
     fixture.end_child(2, OK, "");
     fixture.retry(fixture.run);
@@ -403,6 +426,8 @@ fn fan_out_waits_at_the_memory_share_and_does_not_delay_other_tenants() {
     fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
     let run = fixture.cluster.run(parent(TaskSpec { count: Count::Fixed(10_000), ..call("a", "child") }));
     fixture.execute(Command::apply_tenant(fixture.cluster.state.tenant_in_tree("other").spec)).unwrap();
+
+    // A run takes over 1 kB, so the share of 512 KiB holds some hundreds of the 10,000 children.
     assert!((100..1_000).contains(&fixture.children().len()), "{}", fixture.children().len());
     let state = &fixture.cluster.state;
     assert!(state.control_start_wait_reason(state.step(fixture.cluster.step(run, 0))).is_some());
@@ -435,7 +460,11 @@ fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
         |start: &&ControlStart| state.tenant_of_step(state.step(state.step_of(start.task).unwrap())) == lone;
     let starts =
         control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true).starts;
+
+    // `lone` and the whole tree of `top` should each get about half of the starts.
     assert!(starts.iter().filter(is_lone).count() >= starts.len() * 2 / 5);
+
+    // Without `lone`, the tenants examined are `top` and its 200 children.
     let without = control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |tenant| {
         tenant != lone
     });
@@ -455,11 +484,16 @@ fn neither_failover_nor_restore_duplicates_a_child() {
         |_| true,
     )
     .starts;
+
+    // A new leader repeats the command. There must still be only the parent and one child.
     for _ in 0..2 {
         original.cluster.execute(Command::StartControlTasks(starts.clone()));
         original.cluster.restore();
     }
     assert_eq!(original.cluster.active().len(), 2);
+
+    // Start the child's first task on node 0. The backup lacks the child, so it is recovered from that node's
+    // report.
     let attempt = original.start(RunHandle(run.0 + 1), 0, 0, 0);
 
     let mut fixture = Fixture { cluster: original.restore(&[0, 1]).resumed(), run };
@@ -506,6 +540,9 @@ fn runs_that_fill_the_memory_share_can_finish() {
         request.params.insert("ballast".into(), "x".repeat(16_000));
         assert!(!matches!(fixture.cluster.execute(command), Reply::Rejected(_)));
     }
+
+    // Allow a minute for each child, plus the approvals' timeout. The fixture itself has started one more run
+    // of `child`.
     (0..parents + 2).for_each(|_| fixture.sleep(MINUTE));
     assert!(fixture.cluster.state.index().active_runs().is_empty());
     assert_eq!(fixture.children().len() as u128, 1 + parents);
@@ -522,6 +559,7 @@ fn approvals_fail_instead_of_filling_the_state() {
     assert!(fixture.result().contains("state memory"), "{}", fixture.result());
 }
 
+/// A parent that waits for a child would deadlock if the child's `after` leads back to the parent.
 #[test]
 fn child_that_runs_after_its_parent_fails_unless_it_is_detached() {
     let after = |name: &str, upstream: &str| {
@@ -545,6 +583,8 @@ fn child_that_runs_after_its_parent_fails_unless_it_is_detached() {
         for command in [after("first", "parent"), after("second", "first"), after("child", upstream)] {
             fixture.execute(command).unwrap();
         }
+
+        // Watch the run that the backfill is about to create.
         fixture.run = RunHandle(fixture.run.0 + 1);
         fixture.backfill(Timestamp(120_000));
         assert!(fixture.result().contains(expected), "{expected}: {}", fixture.result());
@@ -597,6 +637,8 @@ fn delay_survives_a_restart_and_begins_again_after_a_retry() {
     fixture.sleep(Millis::from_secs(40));
     fixture.cancel(fixture.run);
     assert_eq!(fixture.result(), "cancelled(by ann)");
+
+    // The delay is 60 seconds. The first 40 no longer count, so it takes another 40 + 20.
     fixture.retry(fixture.run);
     fixture.sleep(Millis::from_secs(40));
     fixture.cluster.restore();
@@ -623,6 +665,8 @@ fn retry_cannot_bypass_an_approval_that_expired() {
 fn approval_stays_pending_if_its_outputs_do_not_fit() {
     let mut fixture = Fixture::new(parent(approval("a", ApprovalTimeout::Fail)), []);
     let spec = JobSpec { params: vec![Param { name: "ballast".into(), ..Param::default() }], ..child() };
+
+    // 100 runs of 16 kB exceed the 1 MiB that is set below.
     for id in 1_000..1_100 {
         let mut command = submit(spec.clone(), Some(RequestId(id)));
         let Command::Submit(request) = &mut command else { unreachable!() };

@@ -1,4 +1,16 @@
 //! Tests of conditions, tolerated failures and per-item dependencies.
+//!
+//! - `finish(position, index, reason, output)` runs one task to its end. `position` counts the tasks of the
+//!   spec from 0, without groups, and `index` is the item of an array or group. `start` and `launch` only
+//!   begin it.
+//! - `OK`, `BAD` and `SKIP` are the exit codes 0, 64 and 99. In a spec, `FAKE` stands for an executor.
+//! - `drain(failing)` runs the ready tasks in spec order, fails those listed, and returns all that ran.
+//!   `load1` means item 1 of the task `load`.
+//! - `retry(from)` reruns the failed tasks, or reruns from the named task.
+//! - `try_mark(task, succeeded)` sets a task's result by hand.
+//! - `test_task("b", &[0])` is a task that needs one core and follows the task at position 0 of its job.
+//! - `states()` has one entry per position. `Open` means that the tasks there may start.
+//! - A task with an `if` waits until `resolve_conditions` evaluates it, as the leader would.
 
 mod graphs;
 mod groups;
@@ -78,6 +90,7 @@ impl Scenario {
         Launch::clone(&launch)
     }
 
+    /// Waits until the successful tasks of finished arrays have been reduced to compact records.
     fn compact_arrays(&mut self) {
         self.cluster.sleep(DETAILS_RETENTION_MIN);
         self.cluster.advance_all();
@@ -246,6 +259,8 @@ fn condition_reads_typed_parameters_and_the_run() {
         param("dry", ParamKind::Bool, "false"),
         param("day", ParamKind::Date, "${run.date}"),
     ];
+
+    // The run is on 1 January 1970, a Thursday.
     let text = "params.n > 9 && !params.dry && params.day == '1970-01-01' && run.date == params.day \
                 && params.share < 1 && 'a' in params.zones && run.weekday == 4 && run.cause == 'manual'";
     let mut run = Scenario::on(
@@ -286,10 +301,14 @@ fn mirror_replaces_primary() {
         when(Trigger::OneSuccess, "use", &[0, 1]),
         handler,
     ]);
+
+    // Both sources fail. That is tolerated, but `use` cannot run, so the run fails and `alert` runs.
     for (position, reason) in [(0, BAD), (1, BAD), (3, OK)] {
         run.finish(position, 0, reason, "");
     }
     assert_eq!(run.result(), Some(EndReason::UpstreamFailed));
+
+    // In the retry the mirror works, which is enough.
     run.retry(None);
     assert_eq!(run.states(), [Open, Waiting, Waiting, Waiting]);
     for (position, reason) in [(0, BAD), (1, OK), (2, OK)] {
@@ -300,6 +319,8 @@ fn mirror_replaces_primary() {
 
 #[test]
 fn array_tolerates_failures_up_to_its_limit() {
+    // Two of three items fail, which is 66.7%. If `b` opens, it has one task, for the successful item's
+    // output.
     for (allowed, expected) in [("2", Open), ("1", Failed), ("67%", Open), ("66%", Failed)] {
         let next = TaskSpec { count: Count::LengthOf { task: 0, key: "k".into() }, ..test_task("b", &[0]) };
         let mut run = Scenario::new(vec![allow(allowed, member("a", &[])), next]);
@@ -326,6 +347,8 @@ fn tolerated_failure_is_retried_once_nothing_else_has_failed() {
     let mut run = Scenario::new(vec![allow("true", test_task("a", &[])), test_task("b", &[0])]);
     run.finish(0, 0, BAD, "");
     run.finish(1, 0, BAD, "");
+
+    // The first retry repeats only `b`, which failed the run. The second repeats `a`.
     run.retry(None);
     run.finish(1, 0, OK, "");
     run.retry(None);
@@ -336,6 +359,8 @@ fn tolerated_failure_is_retried_once_nothing_else_has_failed() {
 fn item_overtakes_others_and_only_the_failed_one_is_retried() {
     let last = only_if("tasks.a.outputs.k == task.value", member("c", &[1]));
     let mut run = Scenario::new(vec![member("a", &[]), member("b", &[0]), last]);
+
+    // Items 1 and 2 pass through all three tasks while item 0 is still in `a`.
     let slow = run.start(0, 0).unwrap();
     for (index, value) in [(1, "k=y"), (2, "k=z")] {
         run.finish(0, index, OK, value);
@@ -346,6 +371,8 @@ fn item_overtakes_others_and_only_the_failed_one_is_retried() {
     assert_eq!(run.start(1, 0), None);
     run.cluster.end(slow, BAD);
     assert_eq!(run.result(), Some(BAD));
+
+    // Item 0 now outputs a value other than its own `x`, so `c` skips it and stays at two attempts.
     run.retry(None);
     run.finish(0, 0, OK, "k=other");
     run.finish(1, 0, OK, "");
@@ -370,6 +397,8 @@ fn marking_an_array_as_succeeded_resumes_its_stopped_items() {
     assert_eq!(run.result(), Some(OK));
 }
 
+/// `opened` counts the tasks of `b` that have been given a record. One log entry creates fewer than its
+/// budget of 200, and 96 KiB hold fewer than 2,000 records of 50 bytes. The step then fails as a whole.
 #[test]
 fn blocked_tasks_are_limited_by_the_budget_and_the_share_of_memory() {
     let mut cluster = Cluster::new();
@@ -423,10 +452,14 @@ fn compacted_item_can_be_retried_or_marked() {
         }
         assert_eq!(run.drain(&[]), ["a1", "b1"]);
         assert_eq!(run.result(), Some(OK));
+
+        // Of the four compact records (two tasks for two items), those of item 0 remain.
         assert_eq!(run.cluster.state.tables().done_tasks().len(), 2);
     }
 }
 
+/// The transfer `b[1]` has succeeded, and the retry of `a[1]` repeats it. It must be told that this is a
+/// rerun, so that it does not take the work for done.
 #[test]
 fn repeated_item_does_not_reuse_the_receipt_of_its_success() {
     let mut run = Scenario::parse(
@@ -446,6 +479,7 @@ fn repeated_item_does_not_reuse_the_receipt_of_its_success() {
 
 #[test]
 fn limit_of_a_group_counts_items() {
+    // One item may fail. Two failures within item 0 count once, but failures in two items exceed the limit.
     for (failing, result) in [(["a0", "b0"], OK), (["a0", "b1"], BAD)] {
         let mut run = Scenario::parse(
             "tasks:
@@ -461,6 +495,8 @@ fn limit_of_a_group_counts_items() {
 
 #[test]
 fn tolerated_task_has_failed_if_it_or_its_postconditions_have() {
+    // `a-check` is the task that `postconditions` adds. Columns: the task that fails, and the branch that
+    // runs.
     for (failing, next) in [("", "use0"), ("a0", "mirror0"), ("a-check0", "mirror0")] {
         let mut run = Scenario::parse(
             "tasks:
@@ -501,6 +537,7 @@ finally: [{ name: down, FAKE }]";
     run.retry(None);
     assert_eq!(run.drain(&[]), ["up0", "work1", "down0"]);
 
+    // Every retry repeats the setup task, whose list may then differ, so the user must rerun all of `work`.
     let mut run = failed("up");
     assert!(format!("{:?}", run.try_retry(None)).contains("add `--from work`"));
     run.retry(Some("work"));

@@ -1,4 +1,8 @@
 //! A run has one digest per image.
+//!
+//! A tag can move while a run is in progress, so the first digest that a node reports is pinned for the run.
+//! Small numbers stand for digests here. `pin_image(attempt, 2)` reports that the attempt's tag resolved to
+//! digest 2, and returns the digest that the attempt must use.
 
 use berth_types::assignment::Intent;
 use berth_types::command::reply::{Rejection, Reply};
@@ -57,6 +61,7 @@ fn retry(cluster: &mut Cluster, current: bool) {
 
 #[test]
 fn first_report_decides_for_every_spelling_of_a_name() {
+    // The first three names mean the same image.
     let mut cluster = start(&["etl", "etl:latest", "docker.io/library/etl", "etl:2"]);
     let attempts = [0, 1, 2, 3].map(|index| place(&mut cluster, index));
     assert_eq!(assigned(&cluster, attempts[0]), None);
@@ -78,6 +83,8 @@ fn only_a_retry_with_current_resolves_the_tag_again() {
     cluster.advance_all();
     assert_eq!(cluster.state.tables.done_tasks().len(), 1);
 
+    // The tag has moved to digest 2. Columns: whether the retry uses the current version, the digest in the
+    // assignment, and the digest to use after the report.
     for (current, in_assignment, pinned) in [(false, Some(1), 1), (true, None, 2)] {
         retry(&mut cluster, current);
         let attempt = place(&mut cluster, 1);
@@ -85,6 +92,8 @@ fn only_a_retry_with_current_resolves_the_tag_again() {
         assert_eq!(cluster.pin_image(attempt, 2), pinned);
         cluster.end(attempt, EndReason::FailedExit(1));
     }
+
+    // The two first attempts and the two retries each have a record.
     assert_eq!(cluster.state.tables.attempt_images().len(), 4);
 
     cluster.sleep(SUMMARY_RETENTION);
@@ -114,5 +123,7 @@ fn number_of_names_is_limited() {
     let pins: ImagePins = (0..IMAGES_MAX).map(|number| (number.to_string(), pin.clone())).collect();
 
     assert!(matches!(new_pin(Some(&pins), &report), Err(Rejection::Full { .. })));
+
+    // A name that is already pinned needs no room.
     assert!(new_pin(Some(&pins), &ImageReport { name: "7".into(), ..report }).is_ok());
 }

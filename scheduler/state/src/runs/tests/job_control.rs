@@ -1,4 +1,9 @@
 //! Tests for pausing and deleting jobs, and for manual runs.
+//!
+//! - `submit(spec, None)` applies a job. With `Some(key)`, it starts a run of the spec.
+//! - `fire_all` runs or skips the scheduled times that are due, as the leader does.
+//! - `cluster.run(spec)` runs a spec once without applying it, so its schedule stays inactive.
+//! - Setting `priority: 7` is just a way to make a new version.
 
 use std::sync::Arc;
 
@@ -15,6 +20,7 @@ use crate::testing::{Cluster, every, submit};
 
 const MINUTE: Millis = Millis(60_000);
 
+/// A job that runs every minute, at most `count` times.
 fn spec(count: Option<u32>) -> JobSpec {
     let schedule = every(MINUTE, Overlap::AllowAll).map(|schedule| Schedule { count, ..schedule });
     JobSpec { schedule, ..test_job("s", vec![test_task("a", &[])]) }
@@ -26,6 +32,7 @@ fn scheduled(cluster: &mut Cluster, count: Option<u32>) -> JobHandle {
     job
 }
 
+/// Lets `count` minutes pass, and returns the total number of runs so far.
 fn minutes(cluster: &mut Cluster, count: u64) -> usize {
     for _ in 0..count {
         cluster.sleep(MINUTE);
@@ -71,6 +78,9 @@ pub(crate) fn deploy(spec: JobSpec) -> Command {
 fn running_a_spec_never_replaces_a_deployed_job() {
     let manual = || JobSpec { schedule: None, ..spec(None) };
     let edited = || JobSpec { priority: 7, ..manual() };
+
+    // Columns: how the job was registered, and whether that protects it. A job that was only run is not
+    // protected.
     for (register, is_deployed) in [
         (deploy(manual()), true),
         (submit(spec(None), None), true),
@@ -94,8 +104,11 @@ fn only_apply_begins_a_schedule() {
     let job = cluster.state.run(run).job;
     cluster.run(spec(Some(2)));
     assert_eq!(cluster.state.job(job).version, 2);
+
+    // There are only the two manual runs.
     assert_eq!(minutes(&mut cluster, 2), 2);
 
+    // Resuming does not activate the schedule either.
     pause(&mut cluster, None);
     resume(&mut cluster);
     cluster.execute(Command::StopJob { tenant: "default".into(), job: "s".into() });
@@ -111,11 +124,14 @@ fn only_apply_begins_a_schedule() {
     // Running the file of an applied job leaves its schedule active.
     cluster.sleep(Millis(1));
     cluster.run(spec(Some(2)));
+
+    // Three manual runs, and the two that the schedule's count allows.
     assert_eq!(minutes(&mut cluster, 3), 5);
 }
 
 #[test]
 fn stopped_job_fires_again_only_on_request() {
+    // Columns: the command after the stop, and whether it restarts the schedule. Only an explicit apply does.
     for (command, fires) in [
         (deploy(spec(None)), false),
         (deploy(JobSpec { priority: 7, ..spec(None) }), false),
@@ -173,6 +189,8 @@ fn deleted_job_frees_name_immediately_and_record_after_last_run() {
     let Reply::Submitted { job: new, .. } = cluster.execute(submit(spec(None), key)) else { panic!() };
     assert_ne!(new, job);
     assert!(cluster.state.tables().jobs().get(job).is_some());
+
+    // The old record goes when its run has expired, which 100 days are enough for.
     cluster.restore();
     cluster.sleep(Millis::from_secs(100 * 86_400));
     cluster.advance_all();
@@ -193,6 +211,8 @@ fn manual_run_validates_params_and_sets_logical_date() {
         let as_of = Some(Timestamp(5000));
         cluster.execute(Command::Submit(Submit { tenant, job, start, params, as_of, ..Submit::default() }))
     };
+
+    // The parameter is missing, not a date, or misspelled. `key` is the idempotency key.
     for (params, key) in [(&[][..], 1), (&[("day", "today")], 2), (&[("dya", "2026-01-31")], 3)] {
         assert!(matches!(start(params, key), Reply::Rejected(Rejection::Invalid(_))), "{params:?}");
     }

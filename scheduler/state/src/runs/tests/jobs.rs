@@ -1,3 +1,15 @@
+//! Tests of the basic life of a job: submission, dependencies, arrays, retries and cancellation.
+//!
+//! - `test_task("b", &[0])` is a task that needs one core and follows the task at position 0 of its job.
+//! - `cluster.task(run, position, index)` finds a task by its position in the job and its array index.
+//! - A step is the record of one task of the spec, or of a whole array. It is `Open` once its tasks may
+//!   start.
+//! - `place` starts an attempt of a task on a node, and returns `None` if the placement is rejected.
+//! - `submit(spec, None)` applies a job. With `Some(key)`, it starts a run of the spec.
+//! - `limits.transitions` is the work budget of one log entry. A low value spreads work over several entries.
+//! - Commands come from the user `ann`.
+//! - CPU is given in thousandths of a core. `advance` handles due timers and continues unfinished work.
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptUpdate, Command, Submit, TenantSpec};
@@ -50,6 +62,8 @@ fn retries_after_backoff_until_max_attempts() {
     let first = cluster.place(task, node).unwrap();
     cluster.end(first, EndReason::OomKilled);
     assert_eq!(cluster.state.task(task).state, TaskState::Backoff { until: cluster.now + Millis(500) });
+
+    // The task cannot be placed one millisecond before its backoff of 500 ms ends.
     cluster.sleep(Millis(499));
     cluster.advance();
     assert_eq!(cluster.place(task, node), None);
@@ -177,6 +191,8 @@ fn rejects_command_from_stale_term() {
         from: String::new(),
         audit_event: None,
     };
+
+    // The command was proposed in Raft term 1, but enters the log in term 2.
     let entry = berth_types::id::EntryId { term: 2, index: 1 };
     let applied = apply::apply(&mut cluster.state, entry, envelope);
     assert_eq!(applied.reply, Reply::Rejected(Rejection::StaleTerm));
@@ -277,6 +293,9 @@ fn duplicate_reports_do_not_change_finished_attempt() {
         stopped: false,
         progress: None,
     };
+
+    // The start and the end had the sequence numbers 1 and 2. Number 3 is new, so it is acknowledged, but
+    // changes nothing.
     for sequence in 1..4 {
         let again = berth_types::command::AttemptReport { sequence, attempt, update: failed() };
         assert_eq!(cluster.report_all(node, vec![again]), Reply::Reported { up_to: sequence.max(2) });
@@ -284,6 +303,7 @@ fn duplicate_reports_do_not_change_finished_attempt() {
     assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
 }
 
+/// Cancelling 5,000 tasks exceeds the 4,096 transitions of one log entry.
 #[test]
 fn large_cancel_spans_several_entries() {
     let mut cluster = Cluster::new();
@@ -299,6 +319,8 @@ fn large_cancel_spans_several_entries() {
     });
     let placements: Vec<_> = placements.collect();
     cluster.execute(Command::Place(placements));
+
+    // Fail every first attempt, so that all tasks are in backoff.
     let attempts: Vec<_> = cluster.state.index().attempts_on(node).collect();
     let at = cluster.now;
     let ended = |attempt| AttemptUpdate::Ended {
@@ -324,8 +346,12 @@ fn large_cancel_spans_several_entries() {
         reports: reports.collect(),
     }));
     assert_eq!(cluster.state.step(cluster.step(run, 0)).backoff, 5000);
+
+    // Memory is stored in whole KiB, so the reported 2,000 bytes become 2,048.
     let usage = cluster.state.tables().usages().get(&attempts[0]).unwrap();
     assert_eq!((usage.memory_peak(), usage.cpu_ms), (2_048, 3));
+
+    // The cancellation needs a second entry to finish.
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.result_of(run), None);
     cluster.advance();
@@ -352,6 +378,7 @@ fn long_chain_of_empty_arrays_finishes() {
 
 #[test]
 fn array_over_missing_output_fails_and_suggests_key() {
+    // No output at all counts as an empty list. Output with only other keys is taken for a typo.
     for (output, end) in [
         ("", EndReason::Succeeded),
         ("files=", EndReason::Succeeded),

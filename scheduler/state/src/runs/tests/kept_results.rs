@@ -1,4 +1,8 @@
 //! A retry with the current version rejects the results of changed tasks, and names those that may be out of date.
+//!
+//! In every test, `price` (position 0) has succeeded and `total` (position 1) has failed. The job is then
+//! edited and the run retried. The retry is refused (`REJECTED`), keeps the result of `price` with a warning
+//! (`NAMED`), or keeps it without one (`SILENT`).
 
 use berth_types::blob::Digest;
 use berth_types::command::reply::Reply;
@@ -39,6 +43,8 @@ fn python(script: &str, args: &str, requirement: &str, preload: &str) -> Program
     ProgramSpec::Python { python, args: words(args) }
 }
 
+/// A job whose task `price` runs `program`. `manifest` selects one of two sets of uploaded files, `one` or
+/// `two`.
 fn job(program: ProgramSpec, manifest: &str) -> JobSpec {
     let tasks = vec![TaskSpec { program, ..test_task("price", &[]) }, test_task("total", &[0])];
     let upload = Some(upload::name("default", Digest::of(manifest.as_bytes())));
@@ -69,6 +75,8 @@ fn edited(old: JobSpec, new: JobSpec) -> Cluster {
     cluster
 }
 
+/// Retries the run, and checks the rejection or the warnings. `from` names tasks to rerun, and `current`
+/// switches to the job's latest version.
 #[track_caller]
 fn assert_retry(cluster: &mut Cluster, from: &[&str], current: bool, expected: &str) {
     let run = cluster.state.run(RUN).id;
@@ -88,6 +96,8 @@ fn assert_retry(cluster: &mut Cluster, from: &[&str], current: bool, expected: &
 
 #[test]
 fn only_what_can_affect_a_result_is_rejected_or_named() {
+    // `.berth/run.py` runs a function of the Python SDK. The function's line number does not affect its
+    // result.
     let function = |line, requirement, preload| python(".berth/run.py", line, requirement, preload);
     let started_by =
         |program: &str, line: u32| exec(&format!("{program} /berth/files/.berth/run.py f.py:{line}"));
@@ -112,6 +122,8 @@ fn only_what_can_affect_a_result_is_rejected_or_named() {
 #[test]
 fn result_of_an_older_upload_is_named_until_its_task_runs_again() {
     let mut cluster = edited(job(exec("sh price.sh"), "one"), job(exec("sh price.sh"), "two"));
+
+    // Successive retries of one run. Once it has switched to the new upload, even a plain retry warns.
     for (current, expected) in [(false, SILENT), (true, NAMED), (true, NAMED), (false, NAMED)] {
         assert_retry(&mut cluster, &[], current, expected);
         finish(&mut cluster, 1, EndReason::FailedExit(1));

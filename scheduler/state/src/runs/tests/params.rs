@@ -1,4 +1,9 @@
 //! Tests of parameters that size arrays, expand to arguments and pass to downstream jobs.
+//!
+//! - `cluster_with` applies jobs, given as (name, YAML fields). `start` runs the job `a` with these
+//!   parameters.
+//! - `finish(cluster, run, step, index, output)` addresses a task by its position in the job and its array
+//!   index.
 
 use berth_types::assignment::{Intent, Program};
 use berth_types::command::reply::{Rejection, Reply};
@@ -71,6 +76,8 @@ fn retry_rejects_a_version_that_resizes_the_array() {
     finish(&mut cluster, run, 0, 0, "");
     let run = cluster.state.run(run).id;
     cluster.execute(Command::CancelRun { run, skip_finally: false });
+
+    // The new default makes three tasks instead of two.
     cluster.execute(submit(parse_job("a", &SHARDS.replace('2', "3")), None));
     let retry = RetryRun { run, from: Vec::new(), current: true, downstream: false, repair: None };
     let reply = cluster.execute(Command::RetryRun(retry));
@@ -93,6 +100,8 @@ tasks:
     assert_eq!(finish(&mut cluster, run, 1, 0, ""), ["--in=a b.csv", "--in=c.csv", "end"]);
 }
 
+/// `a` to `d` form a diamond. `b` lacks the parameter, so `d` must get it through `c`. `strict` inherits a
+/// value that is not of its type.
 #[test]
 fn downstream_jobs_inherit_values_whichever_upstream_job_finishes_last() {
     let job = |after: &str, kind: &str| {
@@ -142,6 +151,9 @@ fn join_inherits_from_a_compacted_run() {
 fn queued_request_whose_values_are_gone_is_skipped() {
     let mut cluster = cluster_with(&[("a", WITH_PARAM), ("b", &format!("after: [a]\n{WITH_PARAM}"))]);
     let first = start(&mut cluster, &[("p", "acme")]).unwrap();
+
+    // With so small a work budget, the request for a run of `b` is only queued when `a` ends. By the time it
+    // is handled, the run of `a` has expired, along with its parameters.
     let transitions = std::mem::replace(&mut cluster.state.limits.transitions, 2);
     finish(&mut cluster, first, 0, 0, "");
     cluster.state.limits.transitions = transitions;

@@ -1,4 +1,8 @@
 //! Tests of queued runs.
+//!
+//! The overlap policy decides what happens when a scheduled time arrives while an earlier run is unfinished.
+//! `runs()` shows each run as a letter: `a` active, `w` queued, `u` otherwise waiting, `c` being cancelled,
+//! `s` succeeded, and `f` failed or cancelled. `finish(n)` lets run `n` succeed, counting from 0.
 
 use berth_types::command::reply::Reply;
 use berth_types::fixtures::{test_job, test_task};
@@ -86,6 +90,8 @@ fn buffer_all_starts_runs_in_order() {
     fixture.cluster.restore();
     fixture.finish(0);
     assert_eq!(fixture.runs(), "saww");
+
+    // Another 100 runs join the 2 that are queued.
     fixture.minutes(100);
     assert_eq!((fixture.runs().matches('w').count(), fixture.skipped()), (102, 0));
 }
@@ -95,6 +101,8 @@ fn cancel_other_replaces_earlier_runs() {
     let mut fixture = Fixture::new(|schedule| schedule.overlap = Overlap::CancelOther);
     let first = fixture.cluster.state.index().runs_of(fixture.job).next().unwrap();
     let attempt = fixture.cluster.place(fixture.cluster.task(first, 0, 0), fixture.node).unwrap();
+
+    // The first run is still stopping when the third arrives and cancels the queued second.
     fixture.minutes(2);
     assert_eq!(fixture.runs(), "cfw");
     fixture.cluster.end(attempt, EndReason::FailedSignal(15));

@@ -1,3 +1,13 @@
+//! Tests of manual retries of a run.
+//!
+//! - `retry(run, from)` reruns the failed tasks, or the named tasks and everything after them.
+//! - `run_task(run, position, index, node, reason)` runs a task, given by its position in the job and its
+//!   array index. It outputs two values of `part`.
+//! - `test_task("b", &[0])` is a task that needs one core and follows the task at position 0 of its job.
+//! - A step is the record of one task of the spec, or of a whole array. It is `Open` once its tasks may
+//!   start.
+//! - `limits.transitions` is the work budget of one log entry. A low value spreads work over several entries.
+
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, DrainRequest, RetryRun};
 use berth_types::fixtures::{test_job, test_node, test_task};
@@ -90,6 +100,9 @@ fn retry_resets_attempt_limit() {
     let node = cluster.node("n1");
     let retry = Retry { max_attempts: 2, initial: Millis(500), ..Retry::default() };
     let run = cluster.run(test_job("r", vec![TaskSpec { retry, ..test_task("a", &[]) }]));
+
+    // Attempts 1 and 2 use up the limit. The retry grants two more, and starts again from the initial
+    // backoff.
     for number in [1, 2, 3, 4] {
         let attempt = cluster.run_task(run, 0, 0, node, FAILED);
         assert_eq!(cluster.state.attempt(attempt).number, number);
@@ -139,6 +152,8 @@ fn retry_from_task_reruns_downstream_and_clears_outputs() {
 
     assert_eq!(cluster.retry(run, &["split"]), Reply::Done);
     assert_eq!(cluster.step_states(run), [StepState::Open, StepState::Waiting, StepState::Succeeded]);
+
+    // Four tasks wrote the same output, and only that of `other` remains.
     assert_eq!(cluster.state.tables().outputs().len(), 1);
     assert_eq!(cluster.state.run(run).output_bytes, before / 4);
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
@@ -149,6 +164,8 @@ fn retry_from_task_reruns_downstream_and_clears_outputs() {
         let attempt = cluster.run_task(run, 1, index, node, DONE);
         cluster.state.attempt(attempt).number
     });
+
+    // Indexes 0 and 1 have run before, and index 2 is new.
     assert_eq!(numbers, [2, 2, 1]);
     assert_eq!(cluster.result_of(run), Some(DONE));
     cluster.sleep(Retention::DEFAULT.failed);
@@ -177,6 +194,8 @@ fn large_array_retry_spans_entries_without_finishing_early() {
     assert_eq!(cluster.result_of(run), None);
     let again = cluster.state.step(cluster.step(run, 0)).failed;
     assert!(again > 0);
+
+    // Each of the 20 failed tasks is requeued once, so those that have failed again are not ready.
     cluster.advance_all();
     let ready: Vec<_> = cluster.state.index().ready_tasks().iter().collect();
     assert_eq!(ready.len(), 20 - again as usize);
@@ -244,6 +263,8 @@ fn retry_with_current_spec_requires_same_task_graph() {
         downstream: false,
         repair: None,
     });
+
+    // Version 2 changes a dependency, and cannot be used.
     let mut spec = chain_job();
     spec.tasks[2].after = vec![0];
     cluster.execute(submit(spec, None));
@@ -253,6 +274,7 @@ fn retry_with_current_spec_requires_same_task_graph() {
     assert!(rejection.to_string().contains("version 2"), "{rejection}");
     assert!(rejection.to_string().contains("task `c` has different dependencies"), "{rejection}");
 
+    // Version 3 changes only the resources and the size of the failed task.
     let mut spec = chain_job();
     spec.tasks[1].resources = [("cpu".to_owned(), 2000)].into();
     spec.tasks[1].count = Count::Fixed(2);
@@ -278,6 +300,8 @@ fn retry_after_losing_files_reruns_producers_in_new_directory() {
     cluster.run_task(run, 0, 0, node, DONE);
     cluster.run_task(run, 1, 0, node, DONE);
     cluster.run_task(run, 2, 0, node, FAILED);
+
+    // Replace the node that has the run's directory.
     cluster.execute(Command::DrainNode {
         node: "n1".into(),
         drain: Some(DrainRequest { stop_after: None, force: false }),
@@ -287,6 +311,7 @@ fn retry_after_losing_files_reruns_producers_in_new_directory() {
     other.journal = berth_types::id::JournalId(2);
     let Reply::Registered { node, .. } = cluster.execute(Command::RegisterNode(other)) else { panic!("n2") };
 
+    // `c` needs the files of `b`, so the retry must start there. The new directory has the suffix `.1`.
     let Reply::Rejected(rejection) = cluster.retry(run, &[]) else { panic!("the files are gone") };
     let id = cluster.state.run(run).id;
     assert!(rejection.to_string().contains(&format!("berth run retry {id} --from b`")), "{rejection}");
@@ -298,6 +323,7 @@ fn retry_after_losing_files_reruns_producers_in_new_directory() {
     cluster.end(attempt, DONE);
     cluster.run_task(run, 2, 0, node, FAILED);
 
+    // A further retry keeps that directory.
     assert_eq!(cluster.retry(run, &[]), Reply::Done);
     let attempt = cluster.place(cluster.task(run, 2, 0), node).unwrap();
     let launch = cluster.launch(attempt);

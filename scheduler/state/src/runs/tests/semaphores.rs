@@ -1,4 +1,9 @@
 //! Tests of semaphores held by tasks and by runs. The planner's tests cover the order of waiting tasks.
+//!
+//! - `set_semaphore(name, permits)` creates or resizes a semaphore of the default tenant, `TenantHandle(0)`.
+//! - `cluster.task(run, position, index)` finds a task by its position in the job and its array index.
+//! - `place` starts an attempt of a task on a node, and returns `None` if the placement is rejected.
+//! - `cluster.restore()` reloads the state as from a snapshot, which must not change its behavior.
 
 use berth_types::command::Command;
 use berth_types::command::reply::{Rejection, Reply};
@@ -11,6 +16,7 @@ use berth_types::time::Millis;
 
 use crate::testing::{Cluster, every, parse_job, submit};
 
+/// A job whose task holds one permit of `db` during each attempt.
 fn task_lock(name: &str) -> JobSpec {
     let mut task = test_task("load", &[]);
     task.placement.semaphores = [("db".to_owned(), 1)].into();
@@ -18,6 +24,7 @@ fn task_lock(name: &str) -> JobSpec {
     test_job(name, vec![task])
 }
 
+/// A job that holds one permit of `db` for a whole run.
 fn run_lock(name: &str) -> JobSpec {
     JobSpec { semaphores: [("db".to_owned(), 1)].into(), ..test_job(name, vec![test_task("a", &[])]) }
 }
@@ -83,6 +90,8 @@ fn overlap_policy_counts_a_run_that_waits_for_permits() {
         cluster.sleep(Millis(1000));
         cluster.fire_all();
     }
+
+    // The first of the five scheduled times waits for a permit, and the other four were skipped.
     let [run] = cluster.active()[..] else { panic!("{:?}", cluster.active()) };
     cluster.set_semaphore("db", 1);
     assert_eq!(cluster.state.run(run).state, RunState::Active);
@@ -93,6 +102,8 @@ fn held_semaphore_can_shrink_but_not_be_deleted() {
     let mut cluster = Cluster::new();
     cluster.set_semaphore("db", 2);
     let runs = ["a", "b", "c"].map(|name| cluster.run(run_lock(name)));
+
+    // `a` and `b` hold permits. After shrinking, the end of `a` leaves none free for `c`.
     cluster.set_semaphore("db", 1);
     cancel(&mut cluster, runs[0]);
     assert_ne!(cluster.state.run(runs[2]).state, RunState::Active);
@@ -103,6 +114,8 @@ fn held_semaphore_can_shrink_but_not_be_deleted() {
     assert_eq!(cluster.execute(delete()), Reply::Rejected(Rejection::UnknownSemaphore("db".into())));
 }
 
+/// Each of two parents holds one semaphore, and waits for a child that needs the other. With one permit each,
+/// that is a deadlock, which failing one parent resolves.
 #[test]
 fn child_run_that_would_close_a_cycle_of_semaphores_fails() {
     for (permits, is_deadlock) in [(1, true), (2, false)] {

@@ -1,4 +1,10 @@
 //! Tests of setup tasks.
+//!
+//! A setup task creates something that the run's `finally` task removes, so a retry repeats it even if it had
+//! succeeded. Here `net` and `up` are setup tasks, `test` is an array of two, and `down` cleans up.
+//!
+//! Tasks are named with their array index. `drain("test1")` runs everything and fails `test[1]`, and
+//! `drain("")` fails nothing.
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, RetryRun};
@@ -59,6 +65,9 @@ impl Pipeline {
     /// Runs whatever can be placed, trying the last step first, and returns the tasks that ran.
     fn drain(&mut self, failing: &str) -> Vec<String> {
         let mut ran = Vec::new();
+
+        // Going backwards exposes a task that could start too early. A pass may then advance by only one of
+        // the five steps.
         for position in (0..5).flat_map(|_| (0..5).rev()) {
             let step = self.cluster.state.step(self.cluster.step(self.run, position)).clone();
             if step.state != StepState::Open {
@@ -114,6 +123,7 @@ fn cancelled_setup_is_cleaned_up_and_can_be_retried() {
 
 #[test]
 fn cancellation_during_setup_ends_a_mapped_group() {
+    // `build` becomes a setup array, and each item of `test` follows the same item of `build`.
     let mut pipeline = Pipeline::new(|tasks| {
         (tasks[2].count, tasks[2].flow.setup) = (Count::Fixed(2), true);
         tasks[3].flow.after_each = vec![2];
@@ -134,6 +144,8 @@ fn partly_failed_setup_array_is_repeated_in_full() {
     assert_eq!(pipeline.drain("")[..2], ["net0", "net1"]);
 }
 
+/// `test` appends rows although `build` has failed. Retrying `build` would repeat `test`, so the retry is
+/// rejected.
 #[test]
 fn retry_does_not_append_rows_again_unasked() {
     let mut pipeline = Pipeline::new(|tasks| {

@@ -1,4 +1,12 @@
 //! Tests of what still runs after a cancellation or a timeout, and for how long.
+//!
+//! The job has the chain `work`, `next` and two handlers: `undo` runs after a failure or a timeout, and
+//! `clean` is its `finally` task.
+//!
+//! - `place(position)` starts a task, and `end(position, reason)` runs it to its end.
+//! - `cancel(skip_finally)` cancels the run. With `true`, `clean` is left out or stopped.
+//! - `is_stoppable(attempt)` is true while an attempt is live and has not been asked to stop.
+//! - `limits.transitions` is the work budget of one log entry. A low value spreads work over several entries.
 
 use berth_types::assignment::Intent;
 use berth_types::command::{Command, MarkTask, RetryRun};
@@ -120,6 +128,8 @@ fn finally_runs_after_every_kind_of_cancellation() {
         let mut fixture = Fixture::new(spec);
         let work = fixture.place(WORK);
         cause(&mut fixture);
+
+        // `work` is still stopping, `next` and `undo` are cancelled, and `clean` waits for its turn.
         assert_eq!(states(&fixture.cluster, fixture.run), [Open, Failed, Failed, Waiting]);
         fixture.confirm_stop(work);
         fixture.cluster.restore();
@@ -150,6 +160,7 @@ fn handlers_are_told_the_outcome() {
 
 #[test]
 fn cancel_can_skip_finally_at_any_time() {
+    // A later plain cancellation does not bring `clean` back.
     let mut fixture = Fixture::new(job());
     let work = fixture.place(WORK);
     fixture.cancel(true);
@@ -157,6 +168,7 @@ fn cancel_can_skip_finally_at_any_time() {
     fixture.confirm_stop(work);
     assert_eq!(fixture.result(), Some("cancelled"));
 
+    // Once `clean` is running, only a cancellation that skips it stops it.
     let mut fixture = Fixture::new(job());
     fixture.end(WORK, OK);
     fixture.cancel(false);
@@ -180,6 +192,8 @@ fn run_that_never_started_runs_no_finally() {
 
     let mut fixture = Fixture::new(JobSpec { schedule: every(LIMIT, Overlap::BufferOne), ..job() });
     fixture.pass(LIMIT);
+
+    // Switch to the second run, which is queued behind the first.
     fixture.run = RunHandle(fixture.run.0 + 1);
     fixture.cancel(false);
     assert_eq!(fixture.result(), Some("cancelled"));
@@ -192,6 +206,8 @@ fn finally_of_cancelled_run_is_retried_and_replaced() {
     let mut fixture = Fixture::new(spec);
     fixture.end(WORK, OK);
     fixture.cancel(false);
+
+    // A preemption does not count as one of the two attempts, so one remains after the failure.
     fixture.end(CLEAN, EndReason::Preempted);
     fixture.end(CLEAN, BAD);
     fixture.pass(Millis::from_secs(60));
@@ -244,6 +260,8 @@ fn cleanup_timeout_bounds_each_task_that_outlasts_the_timeout() {
     // The time that a task takes to stop does not count against the next one.
     fixture.pass(LIMIT);
     fixture.confirm_stop(work);
+
+    // Each task gets its own 1,000 ms: it is untouched after 999, and stopped one later.
     for position in [NEXT, UNDO, CLEAN] {
         let attempt = fixture.place(position);
         fixture.pass(Millis(999));

@@ -1,4 +1,13 @@
 //! Job templates. The default tenant is the parent.
+//!
+//! A template is a job with `for_each_tenant`. It never runs itself, but each child tenant gets a copy, its
+//! instance. An instance that cannot be created or updated is blocked.
+//!
+//! - `versions` and `active_runs` return one value for `acme` and one for `globex`. `None` means no instance.
+//! - `template_with(children, name, fields)` takes the YAML of `for_each_tenant`, and further YAML fields.
+//! - `children_of(parent, names)` creates or moves tenants. The parent `""` is the top level.
+//! - The number in `start(tenant, job, key)` is the idempotency key. `pause(tenant, job, false)` resumes a
+//!   job.
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, DeleteScope, PauseRequest, Submit, TenantInTree};
@@ -142,6 +151,8 @@ fn each_child_runs_with_only_its_own_values() {
     assert_eq!(family.active_runs("j"), [1, 1]);
 }
 
+/// Running as root needs a node that grants it to the tenant. A node that names only `acme` must not satisfy
+/// the instance of `globex`.
 #[test]
 fn each_child_needs_its_own_grant() {
     let mut family = Family::new();
@@ -162,6 +173,9 @@ fn instances_follow_the_tenant_tree() {
     family.accept(children_of("default", ["new"]));
     family.accept(children_of("acme", ["grandchild"]));
     assert!(family.instance("grandchild", "j").is_none());
+
+    // A new child has an instance at once, and is no longer empty. Moving it out of the family removes the
+    // instance.
     family.accept(start("new", "j", 1));
     family.reject(Command::delete_tenant("new", DeleteScope::IfEmpty), "berth tenant erase");
     family.accept(children_of("", ["new"]));
@@ -174,6 +188,8 @@ fn instances_follow_the_tenant_tree() {
 fn blocked_update_keeps_the_previous_version_until_the_secret_exists() {
     let mut family = Family::new();
     family.apply(template("j", ""));
+
+    // The parent's secret is of no use to `globex`.
     family.accept(set_secret("default"));
     family.accept(set_secret("acme"));
     assert_eq!(forecast_instances(&family.0.state, &template("j", NEEDS_SECRET)).unwrap().blocked.len(), 1);
@@ -226,6 +242,8 @@ fn full_share_is_retried_by_a_timer() {
         ..template("j", "")
     };
     family.apply(large());
+
+    // Sixty instances of ten tasks use up the family's share of the 1 MiB.
     family.accept(children_of("default", (0..60).map(|number| format!("t{number}"))));
     family.accept(children_of("default", ["last"]));
     family.assert_blocked("last", "j", "state memory");
@@ -306,6 +324,8 @@ const JOBS: [&str; 2] = ["up", "down"];
 
 fn any_command() -> impl Strategy<Value = Command> {
     let fields = vec!["", SCHEDULED, NEEDS_SECRET, REGIONAL, WITH_EVENTS, WITH_DATA, "after: [up]"];
+
+    // Repeated entries make a choice more likely.
     let children = vec!["true", "true", "{ except: [globex] }"];
     let tenants = [&TENANTS[..], &["default"; 2]].concat();
     let [fields, children, tenant, job] =
@@ -340,6 +360,9 @@ proptest! {
             family.0.sleep(Millis(7_000));
             family.0.execute(command);
         }
+
+        // Blocked instances are retried once a minute. Afterwards, only those with an error may still be
+        // outdated.
         for _ in 0..3 {
             family.pass_minute();
         }

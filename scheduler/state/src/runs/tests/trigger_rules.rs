@@ -1,4 +1,13 @@
 //! Tests for trigger rules, run timeouts and manually marked tasks.
+//!
+//! A trigger rule decides from the results of a task's upstream tasks whether it runs. A mark sets a task's
+//! result by hand.
+//!
+//! - `test_task("b", &[0])` is a task that needs one core and follows the task at position 0 of its job.
+//! - `cluster.task(run, position, index)` finds a task by its position in the job and its array index.
+//! - `end(cluster, run, position, node, reason)` runs the task at that position to its end.
+//! - `states` has one entry per position. `Open` means that the task may start or is running.
+//! - `is_stoppable(attempt)` is true while an attempt is live and has not been asked to stop.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, MarkTask, RetryRun};
@@ -83,6 +92,9 @@ fn wait_timeout_skips_downstream_if_configured() {
         });
         TaskSpec { program, retry: Wait::default_retry(), ..test_task("ready", &[]) }
     };
+
+    // Columns: whether a timeout skips, the exit code, and the state of both tasks. Code 80 is a timeout, and
+    // 77 is denied access.
     for (skips, code, ended) in [(true, 80, Skipped), (true, 77, Failed), (false, 80, Failed)] {
         let mut cluster = Cluster::new();
         let mut node = test_node("n1");
@@ -120,12 +132,16 @@ fn run_fails_on_timeout_and_queue_timeout() {
     let mut cluster = Cluster::new();
     let waits = cluster.run(limited.clone());
     let node = cluster.node("n1");
+
+    // The second run starts 1 ms before the first, which is never placed, reaches its queue timeout.
     cluster.sleep(Millis(1999));
     let runs = cluster.run(limited);
     let attempt = cluster.place(cluster.task(runs, 0, 0), node).unwrap();
     cluster.sleep(Millis(1));
     cluster.advance_all();
     assert_eq!(cluster.result_of(waits), Some(EndReason::TimedOut));
+
+    // The second run is then 1 + 4,998 ms old, 1 ms short of its timeout.
     cluster.sleep(Millis(4998));
     cluster.advance_all();
     assert!(cluster.is_stoppable(attempt));
@@ -178,6 +194,8 @@ fn marking_task_succeeded_resumes_downstream() {
     };
     assert_eq!(cluster.execute(mark("a", true)), Reply::Done);
     assert_eq!(states(&cluster, run), [Succeeded, Open, Waiting]);
+
+    // An unfinished task cannot be marked.
     assert!(matches!(cluster.execute(mark("b", true)), Reply::Rejected(Rejection::Invalid(_))));
     end(&mut cluster, run, 1, node, OK);
     end(&mut cluster, run, 2, node, OK);
@@ -249,6 +267,8 @@ fn rejects_placement_after_run_timeout() {
     let run = cluster.run(JobSpec { timeout: Some(Millis(5000)), ..test_job("j", vec![array]) });
     cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.sleep(Millis(5000));
+
+    // Once before the timeout's timer is handled, and once after.
     for _ in 0..2 {
         assert_eq!(cluster.place(cluster.task(run, 0, 1), node), None);
         cluster.advance();

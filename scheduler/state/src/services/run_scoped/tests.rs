@@ -1,4 +1,10 @@
 //! Tests of run-scoped services.
+//!
+//! Such a service lives only within one run. Its users, the tasks that list it in `after`, start once it is
+//! ready, and it is released (stopped) when they have finished.
+//!
+//! In the specs, `F` stands for the fake executor. `start_all`, `stopping` and `finish` return task names
+//! separated by spaces, once per attempt. `wait` takes seconds, and 30 are enough for a restart's backoff.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptUpdate, Command, HealthReport, MarkTask, RetryRun, TenantSpec};
@@ -110,6 +116,7 @@ impl Pipeline {
         self.cluster.advance_all();
     }
 
+    /// Reports crashes of a service until it is given up, and then ends its attempt.
     fn crash_loop(&mut self, name: &str) {
         let attempt = self.live().into_iter().rfind(|attempt| self.name(*attempt) == name).unwrap();
         let epoch = self.cluster.state.node(self.node).epoch;
@@ -148,6 +155,7 @@ impl Pipeline {
         panic!("the run is stuck after {started:?}: {:?}", self.cluster.state.run(self.run));
     }
 
+    /// Only the attempts of services have health records.
     fn is_service(&self, attempt: AttemptHandle) -> bool {
         self.cluster.state.tables().health().get(&attempt).is_some()
     }
@@ -187,6 +195,8 @@ impl Pipeline {
 #[test]
 fn users_wait_for_all_tasks_to_be_ready_and_services_stop_in_reverse_order() {
     let mut pipeline = Pipeline::new(SPARK);
+
+    // First the master, then the two workers. Nothing else can be placed until all of them are ready.
     for size in [1, 2] {
         for attempt in Vec::from_iter((0..size).map(|_| pipeline.place_next().unwrap())) {
             assert_eq!(pipeline.place_next(), None);
@@ -197,6 +207,8 @@ fn users_wait_for_all_tasks_to_be_ready_and_services_stop_in_reverse_order() {
         assert_eq!([pipeline.start_all(), pipeline.stopping()], [user, ""]);
         pipeline.end(user, OK);
     }
+
+    // The workers stop before the master. However a released service ends, it counts as a success.
     assert_eq!(pipeline.stopping(), "worker worker");
     pipeline.end("worker", TERMINATED);
     pipeline.end("worker", EndReason::NodeLost);
@@ -242,6 +254,8 @@ fn service_that_is_never_ready_fails_its_users() {
     for _ in 0..CRASH_LOOP {
         pipeline.wait(30);
         pipeline.place_next().unwrap();
+
+        // The attempt is never reported as started, so its start timeout expires.
         pipeline.wait(300);
         assert_eq!(pipeline.stopping(), "master");
         pipeline.end("master", TERMINATED);
@@ -278,6 +292,8 @@ fn skipped_service_skips_its_users_and_unused_service_need_not_start() {
 #[test]
 fn job_that_cannot_fit_beside_its_services_is_rejected() {
     let mut cluster = Cluster::new();
+
+    // 2.5 cores are enough for the service (2) or its user (1), but not for both.
     let limit = [("cpu".to_owned(), 2_500)].into();
     cluster.execute(Command::apply_tenant(TenantSpec {
         name: "default".into(),
@@ -292,6 +308,7 @@ fn job_that_cannot_fit_beside_its_services_is_rejected() {
     );
 }
 
+/// The services of two `LARGE` runs would take all four cores, and neither `query` could ever start.
 #[test]
 fn run_waits_instead_of_taking_the_room_that_another_needs() {
     let mut pipeline = Pipeline::new(LARGE);
@@ -309,10 +326,13 @@ fn run_waits_instead_of_taking_the_room_that_another_needs() {
 
 #[test]
 fn stalled_run_fails_with_an_explanation() {
+    // `query` now needs three cores, and `db` leaves only two.
     let fields = LARGE.replace("cpu: 1 }, F }", "cpu: 3 }, F }, { name: other, F }");
     let mut pipeline = Pipeline::new(&format!("queue_timeout: 5m{fields}"));
     assert_eq!(pipeline.start_all(), "other db");
     (0..10).for_each(|_| pipeline.wait(60));
+
+    // The timeout of five minutes starts here. It has not expired after four, and has after six.
     pipeline.end("other", OK);
     (0..4).for_each(|_| pipeline.wait(60));
     assert_eq!(pipeline.stopping(), "", "only the time without a running task counts");
@@ -321,6 +341,7 @@ fn stalled_run_fails_with_an_explanation() {
     assert!(pipeline.result().unwrap().text().contains("cannot place `query` within 5m"));
 }
 
+/// A job that combines services with a skippable task, a setup task, a group and handlers.
 const TANGLE: &str = "
 timeout: 1h
 services: [{ name: a, F }, { name: b, after: [a, c], count: 2, F }]
@@ -348,6 +369,8 @@ proptest! {
         for (action, choice) in actions {
             let name = *choice.get(&["a", "b", "c", "d", "e", "f", "g"]);
             let live = pipeline.live();
+
+            // The width of a range is the weight of its action.
             match (action, (!live.is_empty()).then(|| *choice.get(&live))) {
                 _ if pipeline.result().is_some() => match action % 4 {
                     0 => pipeline.mark(name, action > 0),
@@ -358,6 +381,7 @@ proptest! {
                 (1, _) => pipeline.wait(1_800),
                 (2, _) => drop(pipeline.finish()),
                 (3, _) => pipeline.cluster.restore(),
+                // Exit codes 7 to 9, of which 9 makes `c` skip.
                 (4..=6, Some(attempt)) => pipeline.cluster.end(attempt, EndReason::FailedExit(i32::from(action) + 3)),
                 (7..=14, Some(attempt)) if pipeline.is_service(attempt) && pipeline.cluster.is_stoppable(attempt) => {
                     pipeline.start(attempt);

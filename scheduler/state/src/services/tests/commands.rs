@@ -1,4 +1,11 @@
 //! Scaling, the commands of ordinary jobs, and what a service may cost.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
+//! - `created()` counts all instances that the service has ever had.
+//! - `submit(spec, None)` applies a job. With `Some(key)`, it starts a run of the spec.
 
 use berth_types::command::{BackfillRequest, RetryRun, ServiceDecision, Submit, TRANSITIONS_MAX};
 use berth_types::id::RequestId;
@@ -16,9 +23,13 @@ fn apply_preserves_the_replica_count_until_replicas_changes() {
     world.deploy(web("v2", 2));
     let before = world.attempts();
     assert_eq!(before.len(), 4);
+
+    // Changing `replicas` to a range clamps the count from 4 to 3.
     let range = Autoscaling { min: 0, max: 3, target: None, idle: Autoscaling::IDLE, schedule: Vec::new() };
     world.deploy(with(web("v2", 0), |service| service.replicas = Replicas::Auto(range)));
     assert_eq!(world.attempts(), before[..3]);
+
+    // The autoscaler's decision is ignored if `from` is outdated, and cannot exceed the maximum.
     for (from, to, expected) in [(2, 1, 3), (3, 4, 3), (3, 0, 0)] {
         world.cluster.execute(Command::DecideServices(vec![ServiceDecision::Scale { job: WEB, from, to }]));
         assert_eq!(world.status().desired, expected);
@@ -29,6 +40,8 @@ fn apply_preserves_the_replica_count_until_replicas_changes() {
 fn commands_that_do_not_apply_are_rejected() {
     let mut world = World::new(1, web("v1", 1));
     world.deploy(web("v2", 1));
+
+    // Each instance is a run. Run 0 is the replaced instance of `v1`, and run 1 is its successor.
     let [finished, run] = [0, 1].map(|run| world.cluster.state.run(RunHandle(run)).id);
     let tenant = || "default".to_owned();
     let job = || "web".to_owned();
@@ -89,6 +102,8 @@ fn a_stopped_service_can_start_again_or_be_deleted() {
     let mut world = World::new(1, web("v1", 2));
     world.stop();
     world.deploy(web("v1", 2));
+
+    // Two new instances have replaced the two stopped ones.
     assert_eq!((world.status().ready, world.created()), (2, 4));
     world.stop();
     world.run_for(1);
@@ -96,6 +111,8 @@ fn a_stopped_service_can_start_again_or_be_deleted() {
         world.cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "web".into() }),
         Reply::Done
     );
+
+    // Only the tenant's usage records outlast the service.
     let usage = world.cluster.state.tables.usage_weeks().len() as u64 * crate::store::USAGE_WEEK_BYTES;
     assert_eq!(world.cluster.state.state_memory_used(), usage);
 }
@@ -105,14 +122,19 @@ fn a_large_service_stays_within_its_share_and_the_budget_of_an_entry() {
     let mut world = World::new(0, web("v1", 0));
     // There would be no room for the names later.
     reserve_addresses(&mut world.cluster.state, WEB, REPLICAS_MAX).unwrap();
+
+    // `REPLICAS_MAX` is 1,000, and that many instances do not fit into 1 MiB.
     world.cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
     world.control(ServiceAction::Scale { replicas: REPLICAS_MAX });
     world.run_for(0);
     assert!(world.created() < 1_000 && world.status().blocked.is_some());
+
+    // A blocked service tries again every 5 seconds.
     world.cluster.execute(Command::SetStateMemory { bytes: 1 << 30 });
     world.run_for(5);
     assert_eq!(world.created(), 1_000);
 
+    // One log entry replaces only some instances. Further entries do the rest without delay.
     let applied = world.cluster.apply(None, submit(web("v2", REPLICAS_MAX), None));
     assert!(applied.events.len() <= TRANSITIONS_MAX && world.status().updated < 1_000);
     world.run_for(0);

@@ -1,4 +1,14 @@
 //! Names, virtual IP addresses and routes.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - The version `exits` crashes at once, and `hangs` never becomes ready.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
+//! - No instance becomes ready while `is_backend_down` is set.
+//! - `created()` counts all instances that the service has ever had.
+//! - Besides its own name, the service `web` has `web-0` and so on for its instances. With a leader, it also
+//!   has `web-leader` and `web-replicas`.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +28,7 @@ pub(super) fn named(name: &str, mut spec: JobSpec) -> JobSpec {
     spec
 }
 
+/// Adds the port `http`, on which instances listen at 80, and publishes it as 8443.
 fn published(mut spec: JobSpec) -> JobSpec {
     let port = ServicePort {
         name: "http".into(),
@@ -52,6 +63,8 @@ fn addresses_are_unique_and_survive_updates_and_scaling() {
     world.apply(named("worker", web("v1", 0)));
     world.control(ServiceAction::Scale { replicas: 20 });
     let after = addresses(&world);
+
+    // At first, `web` and its 2 instances had addresses. Now `web`, its 20 instances and `worker` have.
     assert_eq!(after[..3], before);
     assert_eq!(BTreeSet::from_iter(after).len(), 22);
 }
@@ -64,6 +77,8 @@ fn names_and_published_ports_must_not_collide() {
     assert_rejected(&mut world, named("db", web("v1", 0)), "`db-0` is also");
     // The port stays reserved for as long as the update that drops it can be reverted.
     world.apply(web("v2", 1));
+
+    // Because of its leading zero, `web-07` is not the name of an instance.
     let other = named("web-07", published(web("v1", 0)));
     assert_rejected(&mut world, other.clone(), "service `web` already publishes");
     world.run_for(600);
@@ -106,6 +121,7 @@ fn the_names_and_published_ports_of_a_leader_must_not_collide() {
     assert_rejected(&mut world, named("db", leader::with_leader(web("v1", 0))), "service `db-leader` has");
 }
 
+/// A `per_node` service reserves addresses for 1,000 instances, so 32 of them fit into the range of 32,768.
 #[test]
 fn deleting_a_service_frees_its_addresses() {
     let large =
@@ -173,6 +189,7 @@ fn backends(world: &World, published: u16) -> Vec<u16> {
 
 #[test]
 fn ports_follow_the_instances_that_are_serving() {
+    // The update changes parts of the port ("http", 80, 8443).
     for (name, number, publish) in
         [("web", 80, 8443), ("http", 81, 8443), ("web", 81, 8443), ("web", 80, 9443)]
     {
@@ -185,11 +202,17 @@ fn ports_follow_the_instances_that_are_serving() {
             with(spec, |service| service.update.canary = 1)
         };
         let mut world = World::new(2, published(web("v1", 2)));
+
+        // While the canary is not ready, both old instances serve the old port.
         world.apply(changed("hangs"));
         world.run_for(60);
         assert_eq!(backends(&world, 8443), [80, 80]);
+
+        // With one ready instance of each version, either published port reaches each on its own port number.
         world.deploy(changed("v2"));
         assert_eq!([backends(&world, 8443), backends(&world, publish)], [[number, 80]; 2]);
+
+        // That also holds while a return to the old spec is stuck.
         world.is_backend_down = true;
         world.apply(published(web("v1", 2)));
         world.run_for(60);

@@ -1,4 +1,17 @@
 //! Crashes, failed health checks, lost nodes and restores.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
+//! - `extremes` is (fewest ready instances, most live instances) since the first deployment.
+//! - `nodes()`, `labels()` and `phases()` list the node number, version and phase of the instances.
+//! - `partition(0)` marks the node `n0` as lost, and `cluster.node("n0")` connects it.
+//! - `with_volume` gives each instance a volume, which ties it to its node.
+//! - No instance becomes ready while `is_backend_down` is set.
+//! - `crash(attempt, code)` reports an exit after which the node restarts the process within the same
+//!   attempt. The backoff begins at 1 second, and 30 seconds outlast any.
+//! - An instance is replaced after failing its health checks for 60 seconds.
 
 use berth_types::assignment::Intent;
 use berth_types::command::{RecoveredAttempt, RecoveredAttempts};
@@ -22,6 +35,7 @@ fn a_crash_loop_is_reported_once_and_does_not_grow_the_state() {
     assert_eq!(last_exit(state, instance.run), Some(&EndReason::FailedExit(100)));
     assert!(matches!(world.notifications()[..], [NotificationEvent::CrashLoop { index: 0, .. }]));
 
+    // Being ready for 60 seconds ends the crash loop, and resets the backoff.
     world.run_for(60);
     assert_eq!(world.notifications()[1..], [NotificationEvent::CrashLoopEnded]);
     world.crash(world.attempts()[0], 0);
@@ -42,6 +56,7 @@ fn an_instance_that_cannot_start_retains_ten_attempts() {
 
 #[test]
 fn the_second_crash_ends_an_attempt_only_if_it_can_move() {
+    // The instance moves only if there is another node, and no volume holds it.
     for (nodes, spec, moves) in
         [(2, web("v1", 1), true), (1, web("v1", 1), false), (2, with_volume(web("v1", 1)), false)]
     {
@@ -93,6 +108,9 @@ fn capacity_is_kept_across_a_crash_and_an_update() {
 fn failed_checks_stop_an_instance_only_if_a_new_one_does_better() {
     let mut world = World::new(3, web("v1", 5));
     let before = world.attempts();
+
+    // All 5 instances fail, and so do their 5 successors, which makes 10 live at once. The originals recover
+    // and stay.
     world.is_backend_down = true;
     before.iter().for_each(|attempt| world.set_ready(*attempt, false));
     world.run_for(900);
@@ -101,6 +119,7 @@ fn failed_checks_stop_an_instance_only_if_a_new_one_does_better() {
     world.run_for(60);
     assert_eq!((&world.attempts(), world.extremes.1), (&before, 10));
 
+    // A single failing instance is replaced, but not before its 60 seconds are over.
     world.set_ready(before[0], false);
     world.run_for(59);
     assert_eq!(world.attempts(), before);
@@ -111,6 +130,8 @@ fn failed_checks_stop_an_instance_only_if_a_new_one_does_better() {
 #[test]
 fn a_successor_survives_the_crash_of_its_predecessor() {
     let mut world = World::new(2, web("v1", 1));
+
+    // Draining node 0 starts a successor beside the old instance.
     world.drain(0, None);
     world.run_for(1);
     assert_eq!(world.phases(), [Phase::Ready; 2]);
@@ -127,6 +148,8 @@ fn briefly_failed_checks_do_not_let_an_update_stop_every_instance() {
     world.is_backend_down = true;
     world.apply(with_volume(web("v2", 3)));
     before[1..].iter().for_each(|attempt| world.set_ready(*attempt, false));
+
+    // The old instances are protected until they have been unready for 60 seconds.
     world.run_for(59);
     assert_eq!(world.labels(), ["v2", "v1", "v1"]);
     world.run_for(2);
@@ -136,6 +159,9 @@ fn briefly_failed_checks_do_not_let_an_update_stop_every_instance() {
 #[test]
 fn a_lost_instance_yields_its_quota_unless_all_nodes_are_lost() {
     let mut world = World::new(2, web("v1", 2));
+
+    // Limit the tenant to its two running instances. Reloading the state rebuilds the indexes after this
+    // direct edit.
     Fixture(&mut world.cluster.state.tables)
         .tenants()
         .update(&TenantHandle(0), |tenant| tenant.policy.running_max = Some(2));
@@ -145,6 +171,8 @@ fn a_lost_instance_yields_its_quota_unless_all_nodes_are_lost() {
     world.partition(1);
     world.run_for(120);
     assert_eq!(world.attempts(), before);
+
+    // With a node to move to, the instance on `n0` is given up to make room for its successor.
     world.cluster.node("n1");
     world.run_for(60);
     assert_eq!((world.nodes(), world.attempts()[1]), (vec![1, 1], before[1]));
@@ -153,6 +181,9 @@ fn a_lost_instance_yields_its_quota_unless_all_nodes_are_lost() {
 #[test]
 fn a_singleton_waits_for_its_disconnect_timeout_and_a_volume_for_its_node() {
     let singleton = with(web("v1", 1), |service| service.update.overlap = false);
+
+    // `after_timeout` is the instance's node after the disconnect timeout. One with a volume moves only once
+    // its node is declared dead.
     for (spec, after_timeout) in [(singleton, 1), (with_volume(web("v1", 1)), 0)] {
         let mut world = World::new(2, spec);
         world.partition(0);
@@ -171,6 +202,8 @@ fn a_singleton_waits_for_its_disconnect_timeout_and_a_volume_for_its_node() {
 }
 
 /// Updates a service from `old` to `new`, and restores a backup from before the update.
+///
+/// The node reports the newer instances. They are adopted and keep running, and the rollout is paused.
 fn restored(old: JobSpec, new: JobSpec) -> World {
     let mut world = World::new(1, old);
     let backup = world.cluster.state.clone();
@@ -211,6 +244,8 @@ fn a_restored_spec_does_not_restart_on_a_newer_volume() {
     for reason in [EndReason::FailedExit(1), EndReason::Preempted] {
         let mut world = restored(with_volume(web("v1", 1)), with_volume(web("v2", 1)));
         world.cluster.end(world.attempts()[0], reason);
+
+        // The instance is held by a backoff of 3,600 seconds, which must be renewed when it ends.
         world.run_for(4_000);
         assert_eq!(world.phases(), [Phase::Backoff]);
         world.deploy(with_volume(web("v2", 1)));

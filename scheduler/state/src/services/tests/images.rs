@@ -1,4 +1,13 @@
 //! A version of a service has one digest.
+//!
+//! An image's tag can move, so the first digest that a node reports is pinned. Small numbers stand for
+//! digests here. `pin_images(2)` reports for every instance that the tag resolved to digest 2, and returns
+//! the digests that they must use. `pin_image` does so for one attempt.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
 
 use super::*;
 
@@ -27,6 +36,7 @@ fn rollback_and_automatic_revert_return_to_the_earlier_digest() {
     world.run_for(600);
     assert_eq!(world.pin_images(3), [1, 1]);
 
+    // This version crashes at once. The revert keeps its count of three instances.
     world.deploy(web("exits", 3));
     assert_eq!(world.rollout(), RolloutState::Reverted);
     assert_eq!(world.pin_images(3), [1, 1, 1]);
@@ -38,6 +48,7 @@ fn restart_resolves_the_tag_again_despite_a_late_report() {
     let old = world.attempts();
     world.cluster.pin_image(old[0], 1);
 
+    // An old instance reports after the restart. That must not pin the old digest for the new instances.
     world.control(ServiceAction::Restart { index: None });
     assert_eq!(world.cluster.pin_image(old[1], 1), 1);
     world.run_for(600);
@@ -50,6 +61,8 @@ fn restart_resolves_the_tag_again_despite_a_late_report() {
 #[test]
 fn pins_are_deleted_with_their_versions_and_their_service() {
     let mut world = World::new(1, web("first", 1));
+
+    // A job retains only ten earlier versions.
     for version in 0..15 {
         world.deploy(web(&format!("v{version}"), 1));
         world.pin_images(version);

@@ -1,4 +1,12 @@
 //! The sessions and keys of services.
+//!
+//! Each service has a key-value store. An instance creates a session, and locks a key by writing it with
+//! `Acquire(session)`. `Cas(n)` makes a write depend on the key's revision being `n`, where 0 means that the
+//! key is absent.
+//!
+//! `a` and `b` are the attempts of the service's two instances. `crash(attempt, code)` restarts the process
+//! within an attempt, and a write's `restarts` tells which of those processes sent it. `run_for` takes
+//! seconds.
 
 use berth_types::command::Command;
 use berth_types::command::reply::{Rejection, Reply};
@@ -71,11 +79,15 @@ fn no_other_instance_can_take_a_lock_away() {
     {
         assert!(matches!(write(&mut world, b, theft), Reply::Rejected(Rejection::InUse(_))));
     }
+
+    // Locks are advisory: anyone may write the value, which leaves the holder unchanged.
     assert_eq!(write(&mut world, b, put("lock", "other", None)), APPLIED);
     assert_eq!(lock_holder(&world.cluster.state, WEB, "lock"), Some(a));
 
     assert_eq!(write(&mut world, a, put("lock", "", Some(Release(first)))), APPLIED);
     assert_eq!(acquire(&mut world, b, second), APPLIED);
+
+    // The repeated acquire by `a` does not count.
     assert_eq!(world.cluster.state.kv_entry(WEB, "lock").unwrap().acquisitions, 2);
 }
 
@@ -90,6 +102,7 @@ fn a_restarted_process_inherits_no_lock() {
     };
     assert!(is_refused(&mut world, 1), "the new process is ahead of the report");
 
+    // A health report from before the crash arrives after it, and must not revive the old process.
     let delayed = world.health(a);
     world.crash(a, 1);
     world.report(a, delayed);
@@ -114,10 +127,14 @@ fn a_delayed_write_cannot_undo_a_later_acquire() {
         KvWrite::DestroySession(id),
     ];
     for (start, release) in [10, 20, 30, 40].into_iter().zip(releases) {
+        // Returns whether the write was applied, and who then holds the lock.
         let mut write_at = |requested_ms, write| {
             let reply = world.cluster.execute(Command::WriteKv { attempt, write, requested_ms, restarts: 0 });
             (reply == APPLIED, lock_holder(&world.cluster.state, WEB, "lock"))
         };
+
+        // The latest acquire was requested at `start + 2`, although an older one arrives last. Only a release
+        // that was requested after that time may take effect.
         for requested_ms in [start, start + 2, start] {
             assert_eq!(write_at(requested_ms, put("lock", "", Some(Acquire(id)))), (true, Some(attempt)));
         }
@@ -140,6 +157,8 @@ fn every_end_of_a_session_releases_or_deletes_its_keys() {
             assert_eq!(acquire(&mut world, attempt, id), APPLIED);
             end(&mut world, attempt, id);
             assert_ne!(acquire(&mut world, attempt, id), APPLIED);
+
+            // `None` is a deleted key, and `Some(None)` one that is no longer locked.
             let holder = world.cluster.state.kv_entry(WEB, "lock").map(|entry| entry.session);
             assert_eq!(holder, (!delete_keys).then_some(None));
         }
@@ -167,6 +186,9 @@ fn revisions_of_reads_grow_with_their_results() {
         let state = &world.cluster.state;
         [state.read_key(WEB, "d/a"), state.read_prefix(WEB, "d/")].map(|listing| listing.unwrap().revision)
     };
+
+    // Columns: the write, its reply, and whether the revision grows for the key `d/a` and for the prefix
+    // `d/`. The first write of `d/a` gets revision 2, and the next successful one 3.
     for (change, reply, grows) in [
         (put("d/a", "1", Some(Cas(0))), APPLIED, [true, true]),
         (put("d/a", "2", Some(Cas(0))), FAILED, [false, false]),
@@ -204,6 +226,9 @@ fn limits_hold_and_only_deleting_the_service_frees_its_keys() {
         (0..99).position(|_| is_full(KvWrite::CreateSession(options()))),
         Some(SESSIONS_PER_ATTEMPT_MAX)
     );
+
+    // The store holds 1 MiB including overhead, so the fourth value of 256 KiB does not fit. Overwriting one
+    // does.
     assert_eq!((0..9).position(|key| is_full(put(&key.to_string(), &large, None))), Some(3));
     assert!(!is_full(put("0", &large.to_uppercase(), None)));
 
@@ -220,6 +245,8 @@ fn other_services_and_jobs_cannot_reach_the_keys() {
     let id = session(&mut world, a, options());
     acquire(&mut world, a, id);
     world.apply(fixtures::service("other", 1));
+
+    // The run of the instance of `other`, from the last key of the table.
     let instance = world.cluster.state.tables.service_instances().iter().next_back().unwrap().0.1;
     let run = world.cluster.run(test_job("batch", vec![test_task("t", &[])]));
     let node = world.cluster.node("spare");
@@ -228,6 +255,8 @@ fn other_services_and_jobs_cannot_reach_the_keys() {
 
     assert!(matches!(write(&mut world, task, put("a", "", None)), Reply::Rejected(Rejection::Invalid(_))));
     assert_eq!(acquire(&mut world, other, id), INVALID_SESSION);
+
+    // These succeed, but only within the store of `other`.
     for change in [KvWrite::DestroySession(id), KvWrite::DeletePrefix(String::new()), put("a", "", None)] {
         assert_eq!(write(&mut world, other, change), APPLIED);
     }
@@ -244,15 +273,20 @@ fn restore_grants_no_lock_until_any_earlier_holder_has_been_fenced() {
     let lost = session(&mut world, b, options());
     world.cluster.state = backup.restored(2);
 
+    // Time before the cluster is resumed does not count.
     let suspended = Reply::Rejected(Rejection::LocksSuspended);
     world.cluster.now = world.cluster.now + Millis::from_secs(3_600);
     assert_eq!(acquire(&mut world, a, first), suspended);
     world.cluster.execute(Command::Resume { force: true, catch_up: false });
     world.cluster.execute(Command::Adopt);
+
+    // A session can last for twice its TTL of 20 seconds, so locks stay suspended for 40.
     world.cluster.now = world.cluster.now + Millis::from_secs(39);
     assert_eq!(acquire(&mut world, a, first), suspended);
     world.cluster.now = world.cluster.now + Millis::from_secs(1);
     assert_eq!(acquire(&mut world, a, first), INVALID_SESSION);
+
+    // IDs skip far ahead, so that those issued after the backup are not reused.
     let second = session(&mut world, b, options());
     assert!(second.0 > lost.0 + 1_000);
     assert_eq!(acquire(&mut world, b, second), APPLIED);

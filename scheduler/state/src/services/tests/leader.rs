@@ -1,4 +1,17 @@
 //! The order in which the instances of a service with a leader are replaced.
+//!
+//! The leader is the instance that holds a lock. It is replaced last, so that a rollout causes only one
+//! election. `elections` includes the first one, at deployment.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
+//! - `created()` counts all instances that the service has ever had.
+//! - `extremes` is (fewest ready instances, most live instances) since the first deployment.
+//! - `nodes()`, `labels()` and `phases()` list the node number, version and phase of the instances.
+//! - `drain(node, deadline)` asks for a node to be emptied.
+//! - No instance becomes ready while `is_backend_down` is set.
 
 use berth_types::command::reply::Rejection;
 use berth_types::encoding::Bytes;
@@ -36,6 +49,7 @@ fn leadership(world: &World) -> Leadership {
     world.cluster.state.service(WEB).unwrap().leadership
 }
 
+/// A service with a leader and three instances, each with a volume.
 fn database(label: &str) -> JobSpec {
     with_leader(with_volume(web(label, 3)))
 }
@@ -46,6 +60,8 @@ fn updates_and_restarts_move_the_leader_once() {
         let update = UpdatePolicy { overlap, max_parallel, ..UpdatePolicy::default() };
         let spec = |label| with(with_leader(web(label, 3)), |service| service.update = update);
         let mut world = World::new(3, spec("v1"));
+
+        // The deployment, the update and the restart each add three instances and one election.
         world.deploy(spec("v2"));
         assert_eq!((world.created(), leadership(&world).elections), (6, 2), "{update:?}");
         world.control(ServiceAction::Restart { index: None });
@@ -89,6 +105,8 @@ fn the_leader_is_not_a_canary_and_an_election_adds_none() {
     }
     world.control(ServiceAction::Promote { version: None });
     world.run_for(600);
+
+    // One election at deployment, three after the failures, and one for the update.
     assert_eq!((world.rollout(), leadership(&world).elections), (RolloutState::Done, 5));
 }
 
@@ -100,6 +118,8 @@ fn drains_move_the_leader_last() {
         world.drain(node, None);
     }
     world.run_for(600);
+
+    // All three instances are on the new node, after one further election.
     assert_eq!((world.nodes(), leadership(&world).elections), (vec![3; 3], 2));
 }
 
@@ -107,6 +127,9 @@ fn drains_move_the_leader_last() {
 fn recycling_by_age_moves_the_leader_once_per_period() {
     let age = Some(Millis::from_secs(10_000));
     let mut world = World::new(3, with(database("v1"), |service| service.recycle.age = age));
+
+    // With jitter, a period lasts 10,000 to 11,000 seconds, so four pass. That makes five generations of
+    // three instances.
     world.run_for(48_000);
     assert_eq!((world.created(), leadership(&world).elections), (15, 5));
 }

@@ -1,4 +1,16 @@
 //! Repairs, updates and scaling while a node is out of service.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - The version `exits` crashes at once, and `hangs` never becomes ready.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
+//! - `extremes` is (fewest ready instances, most live instances) since the first deployment.
+//! - `nodes()`, `labels()` and `phases()` list the node number, version and phase of the instances.
+//! - `with_volume` gives each instance a volume, which ties it to its node.
+//! - The budget of an update is `max_parallel`: how many instances it may replace at once.
+//! - Waits of 90 seconds outlast both the grace period of a lost node (40) and the time after which an
+//!   unready instance is replaced (60).
 
 use berth_types::resources::CPU;
 
@@ -11,13 +23,16 @@ const CRASH: EndReason = EndReason::FailedExit(1);
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Outage {
     Drained,
+    /// The node keeps its instances, but takes no new work.
     Cordoned,
     Lost,
+    /// Every instance on the node crashes.
     Bad,
 }
 
 const OUTAGES: [Outage; 4] = [Outage::Drained, Outage::Cordoned, Outage::Lost, Outage::Bad];
 
+/// Three instances that need a node each, so that the one on the affected node has nowhere to go.
 fn distinct(label: &str) -> JobSpec {
     let mut spec = web(label, 3);
     spec.tasks[0].one_per_node = true;
@@ -74,6 +89,9 @@ fn a_service_without_volumes_is_updated_during_any_outage() {
                     "{outage:?} {overlap}"
                 );
             }
+
+            // At least two instances stay ready if successors overlap with their predecessors, and otherwise
+            // one.
             assert!(world.extremes.0 > u32::from(overlap), "{outage:?} {overlap}");
         }
     }
@@ -91,6 +109,9 @@ fn a_canary_is_not_the_index_that_waits_for_a_node() {
 fn an_outage_does_not_excuse_a_version_that_fits_nowhere() {
     let spec = |label| with(distinct(label), |service| service.update.overlap = false);
     let mut world = during(Outage::Drained, spec("v1"));
+
+    // Eight times a quarter of a node fits nowhere. One of the two serving instances stops for it, and
+    // returns with the revert.
     let mut huge = spec("v2");
     *huge.tasks[0].resources.get_mut(CPU).unwrap() *= 8;
     world.deploy(huge);
@@ -102,15 +123,21 @@ fn an_update_with_volumes_waits_for_an_absent_instance_unless_its_budget_is_rais
     let spec = |label| with(with_volume(distinct(label)), |service| service.update.auto_revert = true);
     for outage in [Outage::Drained, Outage::Lost] {
         let mut world = during(outage, spec("v1"));
+
+        // The absent instance uses up the budget of one, so the other two stay untouched.
         world.deploy(spec("v2"));
         assert_eq!((world.rollout(), world.extremes.0), (RolloutState::Rolling, 2), "{outage:?}");
         assert_eq!(world.status().instances[1].hold, Some(Hold::Unavailable(1)));
+
+        // A budget of two lets them be replaced one at a time.
         world.deploy(with(spec("v2"), |service| service.update.max_parallel = 2));
         assert_eq!((world.rollout(), world.extremes.0), (RolloutState::Done, 1), "{outage:?}");
         assert_eq!(serving(&world), ["v2"; 2]);
     }
 }
 
+/// Two of the three instances have their volumes on `n0`. They cannot move, and only one may be down, so the
+/// drain needs a deadline.
 #[test]
 fn a_drain_that_could_never_finish_is_rejected() {
     let mut world = World::new(2, with_volume(web("v1", 3)));
@@ -149,6 +176,8 @@ fn scaling_down_keeps_the_ready_instances() {
 #[test]
 fn scaling_down_keeps_the_leader_and_comes_back_to_its_volume() {
     let mut world = World::new(3, with_leader(with_volume(web("v1", 3))));
+
+    // The fixture elects the oldest attempt, so restarting instances 0 and 1 makes instance 2 the leader.
     for index in 0..2 {
         world.cluster.end(world.attempts()[index], CRASH);
         world.run_for(60);
@@ -176,6 +205,8 @@ fn slow_crashes_do_not_free_the_budget() {
     let spec = |label| with(web(label, 3), |service| service.update.overlap = false);
     let mut world = during(Outage::Drained, spec("v1"));
     world.apply(spec("hangs"));
+
+    // Three consecutive crashes fail the update. Meanwhile, it must not stop a second instance.
     for _ in 0..3 {
         world.run_for(20);
         let starting =

@@ -1,4 +1,12 @@
 //! Whatever happens to a service, the invariants hold, and it converges once its spec and its nodes work again.
+//!
+//! The test performs random operations, heals all nodes, and applies a working version: the original `v1` or
+//! the new `fixed`. The fixture checks the invariants after every command.
+//!
+//! - The version `exits` crashes at once, and `hangs` never becomes ready.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
+//! - `limits.transitions` is the work budget of one log entry. A low value spreads work over several entries.
 
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -11,14 +19,19 @@ const NODES: u32 = 3;
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Stateless,
+    /// An instance must stop before its successor starts.
     Singleton,
+    /// Each instance has a volume.
     Stateful,
 }
 
+/// An operation. In the tuple variants, a `usize` selects an instance, a `u32` is a node, and a `u64` is
+/// seconds.
 #[derive(Debug, Clone)]
 enum Op {
     Apply {
         label: &'static str,
+        /// `None` uses the kind that the service began with.
         kind: Option<Kind>,
         max_parallel: u32,
         canary: u32,
@@ -27,6 +40,7 @@ enum Op {
     Stop,
     Crash(usize),
     Fence(usize),
+    /// Every instance reports the image digest that this number stands for.
     PinImages(u8),
     SetReady(usize, bool),
     Drain(u32, Option<u64>),
@@ -65,6 +79,7 @@ fn op() -> impl Strategy<Value = Op> {
         2 => (0..NODES).prop_map(Op::Partition),
         4 => (0..NODES).prop_map(Op::Heal),
         6 => (0..5usize).prop_map(Op::React),
+        // These fall around the waits of the reconciler, which include 5, 10 and 60 seconds.
         8 => select(vec![0, 4, 11, 70]).prop_map(Op::RunFor),
     ]
 }

@@ -1,4 +1,15 @@
 //! Nodes that are silent for a while, alone or together.
+//!
+//! The instances of a lost node are replaced when its grace period ends. That takes 40 seconds, or up to 300
+//! while several nodes, and at least half of all, are silent, which suggests a network fault. Waits of 39 and
+//! 299 seconds stop just short of these limits.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - `partition(0)` marks the node `n0` as lost, and `cluster.node("n0")` connects it.
+//! - `created()` counts all instances that the service has ever had.
+//! - `run_for` takes seconds. `nodes()` lists each instance's node, so `[2, 1, 2]` means that instance 0 has
+//!   moved to `n2`.
 
 use berth_types::resources::CPU;
 
@@ -42,6 +53,9 @@ fn nodes_that_return_one_by_one_keep_their_instances() {
     for seconds in [15, 100, 400] {
         let mut world = partitioned(3, 3);
         world.run_for(seconds);
+
+        // `lead` is the wait after each return. Two silent nodes have the long grace period, and the last has
+        // 40 seconds.
         for (node, lead) in [("n0", 60), ("n1", 30), ("n2", 600)] {
             world.cluster.node(node);
             world.run_for(lead);
@@ -62,6 +76,8 @@ fn a_node_that_does_not_return_with_the_others_gets_the_usual_grace_period() {
 #[test]
 fn a_flapping_node_does_not_extend_the_grace_period_of_another_forever() {
     let mut world = partitioned(3, 2);
+
+    // Ten rounds of 30 seconds reach the limit of 300 for `n0`.
     for _ in 0..10 {
         world.cluster.node("n1");
         world.partition(1);
@@ -73,6 +89,8 @@ fn a_flapping_node_does_not_extend_the_grace_period_of_another_forever() {
 #[test]
 fn a_lone_survivor_that_flaps_starts_the_grace_periods_again_only_once() {
     let mut world = partitioned(3, 2);
+
+    // The three rounds add up to 300 seconds since the first return of `n2`.
     for _ in 0..3 {
         world.partition(2);
         world.cluster.node("n2");
@@ -85,6 +103,8 @@ fn a_lone_survivor_that_flaps_starts_the_grace_periods_again_only_once() {
 fn a_new_node_does_not_receive_all_instances_after_a_long_partition() {
     let mut world = partitioned(3, 3);
     world.run_for(400);
+
+    // The first node to connect starts all grace periods again.
     world.cluster.node("n3");
     world.run_for(299);
     assert_eq!(world.nodes(), [0, 1, 2]);
@@ -105,12 +125,15 @@ fn nodes_that_have_long_been_gone_do_not_slow_replacements() {
 fn lose_leader_for_an_hour(world: &mut World) {
     world.cluster.advance();
     world.cluster.sleep(Millis::from_secs(3600));
+
+    // The fixture always uses term 1, so lower the recorded term instead.
     world.cluster.state.tables.header.term -= 1;
     world.cluster.advance();
 }
 
 #[test]
 fn time_without_a_leader_does_not_count() {
+    // The short period starts again after each election. The long one has used 2 * 10 of its 300 seconds.
     for (silent, remaining) in [(1, 40), (2, 280)] {
         let mut world = partitioned(3, silent);
         for _ in 0..2 {
@@ -147,6 +170,8 @@ fn a_drain_ends_the_grace_period() {
 #[test]
 fn a_replacement_that_has_begun_continues_when_more_nodes_are_lost() {
     let mut world = partitioned(3, 1);
+
+    // The successor of instance 0 starts on `n1` but cannot become ready, so both are listed.
     world.is_backend_down = true;
     world.run_for(40);
     assert_eq!(world.nodes(), [0, 1, 1, 2]);
@@ -166,6 +191,7 @@ fn a_shared_node_is_reported_only_while_another_has_room() {
     world.run_for(60);
     assert_eq!(shared(&world), None, "the other node is lost");
 
+    // Both instances are now on `n1`. `n0` returns, but a task takes all of its CPU.
     let other = world.cluster.node("n0");
     let mut large = test_task("large", &[]);
     large.resources.insert(CPU.into(), 4 * web("v1", 1).tasks[0].resources[CPU]);

@@ -1,4 +1,18 @@
 //! Planned replacements: updates, drains and recycling.
+//!
+//! - `World::new(3, web("v1", 2))` deploys 2 instances of the version `v1` on 3 nodes. Four instances fill a
+//!   node.
+//! - The version `exits` crashes at once, and `hangs` never becomes ready.
+//! - `run_for(seconds)` simulates the planner and the agents. `deploy` is `apply` followed by 600 such
+//!   seconds.
+//! - `extremes` is (fewest ready instances, most live instances) since the first deployment.
+//! - `created()` counts all instances that the service has ever had.
+//! - `nodes()`, `labels()` and `phases()` list the node number, version and phase of the instances.
+//! - `drain(node, deadline)` asks for a node to be emptied.
+//! - `with_volume` gives each instance a volume, which ties it to its node.
+//!
+//! By default, one instance is replaced at a time, and its successor starts first. Three replicas therefore
+//! have the extremes (3, 4). With volumes, the old instance stops first, which gives (2, 3).
 
 use berth_types::command::ServiceDecision;
 
@@ -13,6 +27,8 @@ fn rolling_updates_keep_all_replicas_ready() {
         assert_eq!((world.labels(), world.rollout()), (vec![label; 3], RolloutState::Done));
     }
     assert_eq!(world.extremes, (3, 4));
+
+    // Each instance is a run. There are 3 live ones, and a service retains 20 of the 30 that have finished.
     assert_eq!(world.cluster.state.tables.runs().len(), 3 + 20);
     assert_eq!(world.notifications(), []);
 }
@@ -25,6 +41,8 @@ fn all_causes_share_one_budget() {
     world.control(ServiceAction::Restart { index: Some(1) });
     world.deploy(spec("v2"));
     assert!(world.status().settled && !world.nodes().contains(&0));
+
+    // The drain, the restart and the update together never add more than 2 successors to the 6 instances.
     assert_eq!((world.extremes, world.status().updated), ((6, 8), 6));
 }
 
@@ -43,6 +61,8 @@ fn a_drain_migrates_instances_and_a_cordon_does_not() {
 fn only_a_deadline_evicts_the_last_ready_instance() {
     let mut world = World::new(1, web("v1", 1));
     world.drain(0, Some(Millis::from_secs(900)));
+
+    // One second before the deadline, the old instance still serves, because its successor has no node.
     world.run_for(899);
     assert_eq!(world.phases(), [Phase::Ready, Phase::Waiting]);
     world.run_for(1);
@@ -63,6 +83,8 @@ fn a_bad_version_is_reverted_without_stopping_an_old_instance() {
         let before = world.attempts();
         world.deploy(web(label, 3));
         assert_eq!((world.rollout(), world.attempts()), (RolloutState::Reverted, before));
+
+        // The revert is a third version, with the spec of the first.
         assert_eq!(
             (world.cluster.state.job(WEB).version, world.cluster.state.spec_of(WEB)),
             (3, web("v1", 3))
@@ -81,16 +103,22 @@ fn only_canaries_are_updated_until_the_promotion() {
     let spec = |label| with(web(label, 3), |service| service.update.canary = 1);
     let mut world = World::new(3, spec("v1"));
     world.deploy(spec("v2"));
+
+    // Neither reloading the state, nor scaling, nor a restart spreads `v2` beyond the canary.
     world.cluster.restore();
     world.control(ServiceAction::Scale { replicas: 4 });
     world.control(ServiceAction::Restart { index: None });
     world.run_for(600);
     assert_eq!(world.rollout(), RolloutState::Canary);
     assert_eq!(world.labels(), ["v2", "v1", "v1", "v1"]);
+
+    // A promotion that names a version must name the canary's.
     assert!(matches!(world.control(ServiceAction::Promote { version: Some(1) }), Reply::Rejected(_)));
     world.control(ServiceAction::Promote { version: Some(2) });
     world.run_for(600);
     assert_eq!(world.labels(), ["v2"; 4]);
+
+    // A rollback needs no promotion.
     world.control(ServiceAction::Rollback { version: None });
     world.run_for(600);
     assert_eq!(world.labels(), ["v1"; 4]);
@@ -111,12 +139,16 @@ fn a_fix_follows_a_bad_version_with_volumes() {
     };
     let before = volumes(&world);
     assert_eq!(before[2].0, "data-2");
+
+    // With volumes, a failed update pauses instead of reverting.
     world.deploy(with_volume(web("exits", 3)));
     assert_eq!((world.rollout(), world.notifications().len()), (RolloutState::Paused, 1));
     assert_eq!(world.labels(), ["exits", "v1", "v1"]);
     world.deploy(with_volume(web("v3", 3)));
     assert_eq!(world.labels(), ["v3"; 3]);
     assert_eq!((world.extremes, world.nodes()), ((2, 3), vec![0, 1, 2]));
+
+    // Scaling down deletes no volume.
     world.deploy(with_volume(web("v3", 1)));
     assert_eq!(volumes(&world), before);
 }
@@ -128,6 +160,8 @@ fn a_second_drain_waits_for_an_instance_with_a_volume() {
     world.drain(1, None);
     world.run_for(600);
     assert_eq!(world.nodes(), [1, 2]);
+
+    // Only when instance 0 is back may the drain of `n1` stop instance 1.
     world.undrain(0);
     world.run_for(600);
     assert_eq!((world.nodes(), world.extremes), (vec![0, 2], (2, 3)));
@@ -141,6 +175,8 @@ fn instances_are_recycled_by_memory_schedule_and_age() {
             Some(berth_types::job_spec::Cron { expression: "0 3 * * *".into(), timezone: String::new() });
     });
     let mut world = World::new(3, spec);
+
+    // Memory: each of 5 reports replaces one instance, on top of the first 3.
     for _ in 0..5 {
         world.report(
             world.attempts()[0],
@@ -149,12 +185,17 @@ fn instances_are_recycled_by_memory_schedule_and_age() {
         world.run_for(60);
     }
     assert_eq!(world.created(), 3 + 5);
+
+    // Schedule: all 3 are replaced. Repeating the decision for the same time does nothing.
     let at = world.cluster.now;
     for _ in 0..2 {
         world.cluster.execute(Command::DecideServices(vec![ServiceDecision::Recycle { job: WEB, at }]));
         world.run_for(4_000);
         assert_eq!(world.created(), 3 + 5 + 3);
     }
+
+    // Age: 3 * 4,000 seconds exceed the limit of 10,000 and its jitter of up to 10%, so all 3 are replaced
+    // again.
     world.run_for(4_000);
     assert_eq!((world.created(), world.extremes), (3 + 5 + 3 + 3, (3, 4)));
 }
@@ -206,6 +247,9 @@ fn a_per_node_update_skips_a_lost_node_and_includes_a_cordoned_one() {
 fn a_full_cluster_repairs_a_broken_instance_before_it_stops_a_ready_one() {
     let mut world = World::new(1, web("v1", 4));
     let before = world.attempts();
+
+    // The successor of instance 0 waits 60 seconds for room before its predecessor is stopped. Instance 3
+    // breaks halfway through, so stopping instance 0 on time would leave only two ready.
     world.control(ServiceAction::Restart { index: Some(0) });
     world.run_for(30);
     world.set_ready(before[3], false);

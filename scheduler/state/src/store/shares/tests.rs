@@ -1,4 +1,11 @@
 //! Each test fills something that tenants share as tenant `evil`, and checks that tenant `good` is not affected.
+//!
+//! A top-level tenant and its descendants may together hold as much as remains free, which is half of a
+//! resource that nobody else uses. Caches and logs evict the flooding tenant's entries instead of rejecting
+//! new ones.
+//!
+//! The `new_*` functions take a tenant and a number that makes the object unique. `fill` uses numbers below
+//! 2,000, so those from 5,000 are unused. The tenant `""` means the cluster itself.
 
 use berth_types::blob::Blob;
 use berth_types::command::reply::{Rejection, Reply};
@@ -41,6 +48,7 @@ fn small_job(tenant: &str) -> JobSpec {
     job(tenant, "small", test_task("a", &[]))
 }
 
+/// Submits a job that requests `number` units of a resource. Each distinct request takes up a request class.
 fn requesting(tenant: &str, number: u32, resource: &str) -> Command {
     let task = TaskSpec { resources: [(resource.to_owned(), number.into())].into(), ..test_task("a", &[]) };
     submit(job(tenant, &format!("j{number}"), task), None)
@@ -193,6 +201,8 @@ fn resource_names_of_jobs_never_keep_a_node_out_and_are_freed() {
     }
     cluster.advance_all();
     let tables = cluster.state.tables();
+
+    // Only `cpu`, `memory` and `gpu` remain.
     assert_eq!((tables.classes().len(), tables.resources().len()), (0, 3));
     cluster.accepts(requesting("good", 1, "gpu"));
 }
@@ -240,12 +250,18 @@ fn backfill_of_a_full_tenant_waits_without_blocking_others() {
     cluster.accepts(backfill("evil"));
     let first = cluster.state.tables().runs().iter().map(|(_, run)| run.id).next().unwrap();
     cluster.fill(SharedResource::Memory, new_job);
+
+    // `evil` now holds about two thirds of the memory, so ending its first run does not bring it below its
+    // share.
     cluster.state.tables.header.state_memory = Some(cluster.state.state_memory_used() * 3 / 2);
     cluster.accepts(Command::CancelRun { run: first, skip_finally: false });
     cluster.accepts(backfill("good"));
     cluster.advance_all();
+
+    // Each backfill has created one run. The second run of `evil` has to wait.
     assert_eq!(cluster.state.tables().runs().len(), 2);
 
+    // Postponed work is retried after 5 seconds.
     cluster.accepts(Command::SetStateMemory { bytes: 4 << 20 });
     cluster.sleep(Millis::from_secs(5));
     cluster.advance_all();
@@ -264,6 +280,8 @@ fn audit_events_of_others_survive_a_flood() {
     let tables = cluster.state.tables();
     let logs = [tables.admin_audit_log(), tables.job_audit_log(), tables.run_audit_log()];
     let retained: Vec<u64> = logs.iter().flat_map(|log| log.iter().map(|(index, _)| *index)).collect();
+
+    // Most of the 200 events of the flood are evicted, but nothing from before it.
     assert!(retained.len() < 50 && (1..=early).all(|index| retained.contains(&index)), "{retained:?}");
 }
 
@@ -272,6 +290,8 @@ fn idempotency_keys_of_others_survive_a_flood() {
     let mut cluster = cluster();
     cluster.state.limits.audit_bytes = 1 << 10;
     cluster.apply(Some(RequestId(0)), new_secret("good", 0));
+
+    // The cache has one entry per 2 KiB of state memory, which makes 512.
     for key in 1..600 {
         cluster.apply(Some(RequestId(key as u128)), new_secret(FAMILY[key % 4], 0));
     }
@@ -295,6 +315,8 @@ fn notifications_of_others_survive_a_flood() {
 fn finished_runs_of_others_survive_a_flood() {
     let mut cluster = cluster();
     let good = cluster.cancelled_run("good");
+
+    // There is room for 8 finished runs, and the flood adds 25.
     let bytes = Some(8 * cluster.state.finished_run_memory());
     cluster.accepts(Command::SetRetention(RetentionUpdate { bytes, ..RetentionUpdate::default() }));
     let oldest = cluster.cancelled_run("evil");
@@ -315,6 +337,8 @@ fn summaries_of_others_survive_a_flood() {
     for number in 0..20 {
         cluster.cancelled_run(FAMILY[number % 4]);
     }
+
+    // At one summary per 2 KiB, this leaves room for 8 of the 21.
     cluster.state.tables.header.state_memory = Some(16 << 10);
     cluster.sleep(Retention::DEFAULT.failed);
     cluster.advance_all();
@@ -337,10 +361,14 @@ fn memory_limit_counts_memory_max_unless_overcommit_is_allowed() {
         job(tenant, "j", TaskSpec { resources, memory_max: Some(memory_max), ..test_task("a", &[]) })
     };
     cluster.accepts(limit(false));
+
+    // The task requests only 16 MiB, but could grow beyond the tenant's 1 GiB. 0 means no maximum.
     for memory_max in [12 * GIB, 0] {
         let reply = cluster.execute(submit(bursting("evil-a", memory_max), None));
         assert!(matches!(reply, Reply::Rejected(Rejection::NeverFits { .. })), "{reply:?}");
     }
+
+    // Each of these counts as the family's whole limit, so they run one at a time.
     let [first, second, third] = ["evil-a", "evil-b", "evil-c"].map(|tenant| {
         let run = cluster.run(bursting(tenant, GIB));
         cluster.task(run, 0, 0)
@@ -350,6 +378,7 @@ fn memory_limit_counts_memory_max_unless_overcommit_is_allowed() {
     cluster.end(attempt, EndReason::Succeeded);
     assert!(cluster.place(second, node).is_some());
 
+    // With overcommit, only the requests count.
     cluster.accepts(limit(true));
     assert!(cluster.place(third, node).is_some());
 }
@@ -373,6 +402,8 @@ fn names_of_services_and_of_runs_have_a_share() {
         let mut cluster = cluster();
         assert!(!cluster.fill(SharedResource::Names, command).is_empty());
         cluster.accepts(command("good", 0));
+
+        // A run without services needs no names, and is still accepted.
         cluster.accepts(new_run("evil-a", 1 << 20));
     }
 }
@@ -388,6 +419,9 @@ fn finished_runs_of_one_child_do_not_stop_its_sibling() {
         cluster.accepts(Command::CancelRun { run, skip_finally: false });
         true
     };
+
+    // No time passes, so no finished run can be compacted, and `evil-b` must be refused before the range
+    // ends.
     let started = (1..10_000).take_while(|number| start_and_cancel(&mut cluster, "evil-b", *number)).count();
     assert!((100..9_999).contains(&started), "{started}");
     assert!((1..15).all(|number| start_and_cancel(&mut cluster, "evil-a", number)));

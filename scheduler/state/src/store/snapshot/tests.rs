@@ -1,3 +1,7 @@
+//! Tests of the snapshot format: all tables of the state, encoded as chunks of at most 1 MiB.
+//!
+//! `Tables::sample` generates random records, and `Fixture` gives direct write access to a table.
+
 use std::num::NonZeroU32;
 
 use berth_types::encoding::stored::sampled::Random;
@@ -36,6 +40,8 @@ proptest! {
         let before = Tables::sample(&mut Random(seed));
         let mut bytes = chunks(&before).concat();
         let place = place.index(bytes.len());
+
+        // Truncate the snapshot at a random byte, and then flip one bit of that byte instead.
         prop_assert!(decode([&bytes[..place]]).is_err());
         bytes[place] ^= 1 << bit;
         // Modified bytes may still decode to the same state, because some numbers have more than one valid
@@ -59,6 +65,8 @@ fn compacted_task_takes_at_most_32_bytes() {
     let mut tables = Tables::new();
     let without = chunks(&tables).concat().len();
     for number in 0..10_000 {
+        // Larger integers take more bytes, so use those of a large cluster: billions of tasks, of two hours
+        // and 60 GiB each.
         let done = DoneTask {
             attempt: AttemptHandle(5_000_000_000 + number),
             node: NodeHandle(2_000),
@@ -75,6 +83,8 @@ fn compacted_task_takes_at_most_32_bytes() {
 #[test]
 fn chunks_are_bounded_and_missing_or_duplicate_chunks_are_rejected() {
     let mut tables = Tables::new();
+
+    // Enough records for at least three chunks.
     for number in 0..200_000u64 {
         let task = Task {
             step: StepHandle(number / 1000),
@@ -93,6 +103,8 @@ fn chunks_are_bounded_and_missing_or_duplicate_chunks_are_rejected() {
     assert!(bytes.len() > 2);
     assert!(bytes.iter().all(|chunk| chunk.len() <= CHUNK_BYTES_MAX));
     assert_eq!(decode(&bytes).unwrap().hash(), tables.hash());
+
+    // Chunk 1 is first left out, and then duplicated.
     assert!(decode([&bytes[..1], &bytes[2..]].concat()).is_err());
     assert!(decode([&bytes[..2], &bytes[1..]].concat()).is_err());
 }
@@ -101,11 +113,15 @@ fn chunks_are_bounded_and_missing_or_duplicate_chunks_are_rejected() {
 #[test]
 fn record_larger_than_a_chunk_is_split() {
     let mut tables = Tables::new();
+
+    // Two oversized records between two small ones. Any table that holds strings would do.
     for (node, bytes) in [(1, 10), (2, 2 * CHUNK_BYTES_MAX + 7), (3, CHUNK_BYTES_MAX), (4, 10)] {
         Fixture(&mut tables).unknown_volumes().insert(NodeHandle(node), vec!["x".repeat(bytes)].into());
     }
     let bytes = chunks(&tables);
     assert!(bytes.iter().all(|chunk| chunk.len() <= CHUNK_BYTES_MAX));
     assert_eq!(decode(&bytes).unwrap().hash(), tables.hash());
+
+    // Leave out chunk 2, which is part of a split record.
     assert!(decode([&bytes[..2], &bytes[3..]].concat()).is_err());
 }

@@ -1,3 +1,9 @@
+//! Tests of which due times of a schedule are run, and which are skipped.
+//!
+//! All times are milliseconds since the Unix epoch, and a schedule fires at the multiples of its interval.
+//! The cursor's `last` is the time up to which everything has been decided. One decision can skip several
+//! consecutive times, and then has the date of the last.
+
 use berth_types::fixtures;
 use berth_types::fixtures::SimpleCalendar;
 use berth_types::job_spec::{CatchUp, Missed, Overlap, Pattern, Recurrence, Schedule};
@@ -20,6 +26,7 @@ fn interval_schedule(interval: u64) -> Schedule {
     fixtures::every(Millis(interval), Overlap::Skip)
 }
 
+/// Returns at most `max` decisions about the times after `last` and up to `now`, and the next scheduled time.
 fn decide(schedule: &Schedule, last: u64, now: u64, max: usize) -> (Vec<FireDecision>, Option<Timestamp>) {
     let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
     Evaluator::new(&mut SimpleCalendar, Timestamp(now), EVALUATIONS_MAX).decide(
@@ -31,6 +38,8 @@ fn decide(schedule: &Schedule, last: u64, now: u64, max: usize) -> (Vec<FireDeci
     )
 }
 
+/// Returns the decisions of the default catch-up policy as (logical date, whether it runs, number of times
+/// covered).
 fn every(interval: u64, last: u64, now: u64) -> Vec<(u64, bool, u32)> {
     decide(&interval_schedule(interval), last, now, DECISIONS_MAX)
         .0
@@ -42,6 +51,8 @@ fn every(interval: u64, last: u64, now: u64) -> Vec<(u64, bool, u32)> {
 #[test]
 fn long_gap_runs_latest_missed_time_and_skips_rest() {
     let now = 5 * HOUR + 20 * MINUTE;
+
+    // 2:00, 3:00 and 4:00 are skipped together, and 5:00 runs.
     assert_eq!(every(HOUR, HOUR, now), [(4 * HOUR, false, 3), (5 * HOUR, true, 1)]);
 }
 
@@ -54,6 +65,9 @@ fn catch_up_policy_holds_after_a_short_outage() {
         let runs = decisions.iter().filter(|decision| decision.skip.is_none());
         runs.map(|run| run.logical_date.0 / 1000).collect::<Vec<_>>()
     };
+
+    // The results are seconds, and it is now second 26. The window limits how many milliseconds late a run
+    // may be. Without one, even `Skip` tolerates five minutes.
     assert_eq!(runs(Missed::Latest, None), [24]);
     assert_eq!(runs(Missed::Skip, None), [24]);
     assert_eq!(runs(Missed::All, None), [4, 8, 12, 16, 20, 24]);
@@ -95,6 +109,9 @@ fn catch_up_policy_selects_missed_runs() {
         let runs = decisions.iter().filter(|one| one.skip.is_none());
         (skipped, runs.map(|run| run.logical_date.0 / HOUR).collect::<Vec<_>>())
     };
+
+    // Arguments: policy, maximum lateness, maximum number of runs. Result: number of skipped times, hours
+    // that run.
     assert_eq!(caught_up(Missed::Latest, None, None), (3, vec![5]));
     assert_eq!(caught_up(Missed::Latest, Some(10 * MINUTE), None), (4, vec![]));
     assert_eq!(caught_up(Missed::Skip, None, None), (4, vec![]));
@@ -108,6 +125,8 @@ fn counted_schedule_ends_after_last_time() {
     let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
     let mut calendar = SimpleCalendar;
     let mut evaluator = Evaluator::new(&mut calendar, Timestamp(10 * MINUTE), EVALUATIONS_MAX);
+
+    // Minutes 8, 9 and 10 are due, but the schedule has only two times left.
     let cursor = Cursor { remaining: Some(2), ..cursor(7 * MINUTE) };
     let (decisions, next) = evaluator.decide(&interval_schedule(MINUTE), owner, cursor, Timestamp(0), 100);
     assert_eq!((decisions.len(), next), (2, None));
@@ -156,6 +175,8 @@ proptest! {
             cursor.next = next;
             prop_assert_eq!(next, Some(Timestamp(cursor.last.0 + interval)));
         }
+
+        // `t / interval` is the number of scheduled times up to `t`.
         prop_assert_eq!(count, now / interval - last / interval);
         let newest = now / interval * interval;
         let runs_newest = missed != Missed::Skip || newest + MISFIRE_GRACE.0 >= now;

@@ -1,4 +1,13 @@
 //! Tests for backfills.
+//!
+//! A backfill is a batch that runs a job for a list of past logical dates, in the given order. The dates here
+//! are arbitrary small timestamps.
+//!
+//! - `backfill(cluster, dates, max_parallel)` starts one, and `active` lists the dates of the unfinished
+//!   runs.
+//! - `end_first` ends the unfinished run that was created first.
+//! - `cluster.restore()` reloads the state as from a snapshot, which must not change its behavior.
+//! - `fire_all` runs or skips the scheduled times that are due, as the leader does.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{BackfillRequest, BatchAction, Command};
@@ -63,6 +72,8 @@ fn backfill_runs_in_order_with_bounded_parallelism() {
     assert!(matches!(backfill(&mut cluster, &[], 1), Reply::Rejected(Rejection::Invalid(_))));
 }
 
+/// Each resumption starts a new round of runs for the failed dates. A run that is recovered from a round that
+/// the backup lacks must not keep the date from running again.
 #[test]
 fn backfill_resumes_after_a_restore_that_lost_a_round() {
     let mut original = OriginalCluster::new();
@@ -70,11 +81,14 @@ fn backfill_resumes_after_a_restore_that_lost_a_round() {
     let Reply::BatchStarted { id } = backfill(&mut original.cluster, &[10], 1) else { panic!() };
     let resume = || Command::ControlBatch { id, action: BatchAction::Resume };
     end_first(&mut original.cluster, job, NodeHandle(0), EndReason::FailedExit(1));
+
+    // After the backup, the only task of the second round fails on node 0.
     original.save();
     original.cluster.execute(resume());
     let run = original.cluster.active()[0];
     original.finish(run, (0, 0), 0, EndReason::FailedExit(1));
 
+    // Nodes 0 and 1 report their attempts to the restored cluster.
     let mut restored = original.restore(&[0, 1]).resumed();
     assert!(restored.state.has_run(original.cluster.state.run(run).id));
     assert!(active(&restored, job).is_empty());

@@ -1,4 +1,11 @@
 //! Tests of schedules with business calendars. 1 January 2027 is a Friday.
+//!
+//! Plain numbers are days of that January. The 1st is a holiday, so the first business day is Monday the 4th,
+//! and the 9th and 10th are a weekend.
+//!
+//! `apply(name, days, rule, after)` takes the day field of a cron expression, options of `business_days`, and
+//! further YAML fields of the job. `roll` moves a run from a closed day to the next or previous business day.
+//! `dates()` lists the logical dates of all runs, which are their times before any roll.
 
 use berth_calendar::ScheduleCache;
 use berth_types::command::reply::{Rejection, Reply};
@@ -82,6 +89,9 @@ fn edit_reschedules_more_jobs_than_fit_in_one_entry() {
         office.apply(&format!("j{number}"), "*", "of_month: 1", "");
     }
     office.pass([1]);
+
+    // One log entry cannot reschedule 20 jobs with this budget, so work remains queued. The first business
+    // day becomes the 5th.
     office.cluster.state.limits.transitions = 8;
     office.set_holidays(&[1, 4]);
     assert_eq!(office.cluster.state.tenants_with_work().count(), 1);
@@ -96,6 +106,8 @@ fn edit_invalidates_decisions_in_flight() {
     office.cluster.now = morning(4);
     let fires = due::fires(&office.cluster.state, &mut office.cache, morning(4), usize::MAX);
     office.set_holidays(&[1, 4]);
+
+    // `rejected` lists positions in `fires`.
     assert_eq!(office.cluster.execute(Command::Fire(fires)), Reply::Fired { rejected: vec![0] });
 }
 
@@ -104,6 +116,8 @@ fn run_that_an_edit_moves_into_the_past_is_caught_up() {
     let mut office = Office::new();
     office.apply("payroll", "15", "roll: previous", "");
     office.pass([14]);
+
+    // At noon on the 14th, the new holiday moves the run of the 15th to that same morning.
     office.set_holidays(&[1, 15]);
     office.pass(14..=18);
     assert_eq!(office.dates(), [morning(15)]);
@@ -114,11 +128,14 @@ fn edit_does_not_repeat_a_run_that_was_moved_back() {
     let mut office = Office::new();
     office.apply("payroll", "9", "roll: previous", "");
     office.pass([8]);
+
+    // The 10th also rolls back to Friday the 8th, on which the job has already run.
     office.apply("payroll", "10", "roll: previous", "");
     office.pass(8..=12);
     assert_eq!(office.dates(), [morning(9)]);
 }
 
+/// Both weekend runs start on Monday or on Friday. Their limits of 12 hours must count from that moved start.
 #[test]
 fn roll_moves_the_start_and_keeps_the_logical_date() {
     for (roll, start) in [("next", 11), ("previous", 8)] {
@@ -155,6 +172,8 @@ fn window_join_expects_no_upstream_run_on_a_holiday() {
     office.apply("daily", "*", "", "");
     office.apply("report", "1,9", "roll: next", "after: [daily]");
     office.pass(1..=11);
+
+    // The report for the 9th covers the business days since the report for the 1st.
     let intervals = due::intervals(&office.cluster.state, &mut office.cache).into_iter();
     let interval = intervals.max_by_key(|found| found.run).unwrap().interval;
     assert_eq!((interval.from, interval.times.concat()), (morning(1), [4, 5, 7, 8].map(morning).into()));

@@ -1,4 +1,15 @@
 //! Tests of downstream jobs.
+//!
+//! A downstream job lists its upstream jobs in `after`. With `SameRun`, it runs when all have succeeded for
+//! the same logical date. With `Latest`, each needs a new success for any date. With `Window`, a scheduled
+//! run waits for all upstream runs since its previous scheduled time.
+//!
+//! - `Jobs::new` creates the jobs `a` and `b`. `add(name, after, interval)` applies another, with a schedule
+//!   if it has an interval in milliseconds. `hourly` and `daily` are scaled down to seconds.
+//! - `run("a", 100, OK)` lets `a` succeed for the arbitrary logical date 100.
+//! - `retry(run, from, downstream)` reruns the failed or named tasks, and with `true` also the dependent
+//!   runs.
+//! - `cluster.run(spec)` runs a spec without applying it, which leaves the job a draft.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, RetryRun, Submit};
@@ -134,6 +145,9 @@ fn only_an_applied_job_follows_its_upstream_jobs() {
 fn join_latest_consumes_each_success_once() {
     let mut jobs = Jobs::new();
     let child = jobs.add("c", Some((&["a", "b"], JoinPolicy::Latest)), None);
+
+    // Columns: the job that succeeds, and the total runs of `c` afterwards. Two successes of `a` in a row
+    // count as one.
     for (job, runs) in [("a", 0), ("a", 0), ("b", 1), ("b", 1), ("a", 2)] {
         jobs.cluster.sleep(Millis(10));
         jobs.run(job, 100, OK);
@@ -251,6 +265,8 @@ fn active_downstream_run_restarts_after_upstream_retry() {
     jobs.retry(first, &["t"], true);
     jobs.end(first, OK);
     assert!(jobs.cluster.state.run(run).outdated);
+
+    // The run began with the old input, so it starts over instead of finishing.
     jobs.end(run, OK);
     assert_eq!(jobs.cluster.result_of(run), None);
     jobs.end(run, OK);
@@ -316,6 +332,9 @@ fn failure_in_one_interval_does_not_block_the_next() {
         .runs_of(daily)
         .map(|run| jobs.cluster.state.run(run).state == RunState::Active)
         .collect();
+
+    // Each run of `daily` needs two of the four parts. The first waits for the failed part, and the second is
+    // active.
     assert_eq!(states, [false, true]);
 }
 
@@ -342,6 +361,7 @@ fn idle_draft_does_not_keep_its_upstream_job() {
     jobs.end(run, EndReason::Succeeded);
     assert_eq!(jobs.cluster.execute(delete()), Reply::Done);
 
+    // The draft still names `a`. It cannot be applied without that job, and a new `a` cannot follow it.
     for (name, upstream, expected) in [("tried", "a", "not found"), ("a", "tried", "cycle")] {
         let reply = jobs.cluster.execute(submit(after(name, upstream), None));
         let Reply::Rejected(Rejection::Invalid(message)) = reply else { panic!("{reply:?}") };

@@ -1,4 +1,11 @@
 //! Tests of external events and their queues.
+//!
+//! Events wait in a queue per job, and a run takes a batch of them. `emit(id)` sends an `order` event. If
+//! `batches()` is `["1", "2 3"]`, one run got event 1 and the next got 2 and 3. A poller is a generated job,
+//! such as `load-files`, whose output turns new files or messages into events.
+//!
+//! - `submit(spec, None)` applies a job. With `Some(key)`, it starts a run of the spec.
+//! - `cluster.restore()` reloads the state as from a snapshot, which must not change its behavior.
 
 use berth_types::assignment::document::{Document, Wait};
 use berth_types::assignment::{FileSource, Intent};
@@ -19,6 +26,7 @@ use crate::testing::{Cluster, submit};
 
 const SECOND: Millis = Millis(1000);
 
+/// The job `load`, which subscribes to `order` and has one run at a time.
 fn job(change: impl FnOnce(&mut Events)) -> JobSpec {
     let names = vec!["order".to_owned()];
     let quiet = Millis(0);
@@ -82,6 +90,9 @@ fn batch_starts_on_quiet_period_max_wait_or_max_size() {
         (events.quiet, events.max_wait, events.max) = (Millis(2500), Millis(5000), 4);
     };
     cluster.execute(submit(unlimited(rule), None));
+
+    // Each event is followed by its pause. The first batch ends after 2.5 quiet seconds, the second when `c`
+    // has waited for 5 seconds, and the third at four events. `j` is still waiting.
     for (id, pause_ms) in [
         ("a", 2000),
         ("b", 3000),
@@ -164,17 +175,22 @@ fn polling(spec: JobSpec) -> (Cluster, impl Fn(&mut Cluster, &str) -> Wait) {
 fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
     let queue = Queue { location: Template::literal("azqueue://acme/orders"), base64: false };
     let (mut cluster, poll) = polling(unlimited(|events| events.queue = Some(queue)));
+
+    // A poll reports `message=ID BODY` lines and a checkpoint, which the next poll is given.
     let first = poll(&mut cluster, "message=1 a\nmessage=2 b\ncheckpoint=one\n");
     assert_eq!((first.every, first.attempt.checkpoint), (Some(1000), None));
     assert_eq!(first.queue.unwrap().location, "azqueue://acme/orders");
     let checkpoint = |wait: Wait| wait.attempt.checkpoint.unwrap();
     cluster.restore();
     assert_eq!(checkpoint(poll(&mut cluster, "message=2 b\nmessage=3 c\ncheckpoint=two\n")), "one");
+
+    // Two messages no longer fit, so the whole report is dropped and the checkpoint stays at `two`.
     cluster.state.limits.trigger_events = 1;
     assert_eq!(checkpoint(poll(&mut cluster, "message=4 d\nmessage=5 e\ncheckpoint=full\n")), "two");
     assert_eq!(checkpoint(poll(&mut cluster, "message=4 d\ncheckpoint=three\n")), "two");
     assert_eq!(cluster.batches(), ["a b", "c", "d"]);
 
+    // The checkpoint counts toward the tenant's memory.
     let tenant = cluster.state.tenant_named("default").unwrap();
     let used = |cluster: &Cluster| cluster.state.share(tenant, SharedResource::Memory).held;
     let before = used(&cluster);
@@ -182,6 +198,7 @@ fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
     assert!(used(&cluster) > before + 40_000);
     cluster.restore();
 
+    // Switching to files replaces the poller, and frees its checkpoint.
     cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
     assert!(used(&cluster) < before + 40_000);
     let exists = |name| cluster.state.job_named(tenant, name).is_some();
@@ -191,6 +208,9 @@ fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
 #[test]
 fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
     let (mut cluster, list) = polling(unlimited(|events| events.files = Some(Template::literal("/in/"))));
+
+    // A poll reports `file=HASH PATH` and `gone=HASH`, in hexadecimal. A file that was gone is new when it
+    // returns.
     list(&mut cluster, "file=a /in/1\nfile=b /in/2\n");
     let second = list(&mut cluster, "file=b /in/2\nfile=c /in/3\ngone=a\n");
     assert_eq!(second.files.as_deref(), Some("/in/"));
@@ -198,6 +218,7 @@ fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
     assert_eq!(list(&mut cluster, "file=a /in/1\n").attempt.known_files, [0xb, 0xc]);
     assert_eq!(cluster.batches(), ["/in/1 /in/2", "/in/3", "/in/1"]);
 
+    // The poller cannot be overwritten, and is stopped and deleted with its job.
     assert!(matches!(
         cluster.execute(submit(test_job("load-files", vec![test_task("t", &[])]), None)),
         Reply::Rejected(_)
@@ -220,9 +241,14 @@ fn restore_does_not_duplicate_run_for_queued_events() {
     original.cluster.emit("2");
     original.cluster.wait(Millis(100));
     original.cluster.advance();
+
+    // The backup has both events queued. Their run then starts its only task on node 0.
     original.save();
     original.cluster.wait(Millis(2000));
     original.start(original.cluster.active()[0], 0, 0, 0);
+
+    // The run is recovered from the reports of nodes 0 and 1, and must take exactly its two events from the
+    // queue.
     let mut restored = original.restore(&[0, 1]);
     restored.emit("3");
     let mut restored = restored.resumed();
@@ -282,5 +308,7 @@ fn only_an_applied_job_has_an_event_queue_and_a_poller() {
 
     cluster.execute(submit(spec, None));
     assert!(cluster.state.event_queue(handle).is_some());
+
+    // The second job is the poller.
     assert_eq!(cluster.state.index.jobs().len(), 2);
 }

@@ -1,3 +1,12 @@
+//! Tests of the `Fire` command, with which the leader runs or skips the due times of a schedule.
+//!
+//! A job's cursor holds the last decided time and the next one. A `Fire` names the cursor that it expects, so
+//! a duplicate is rejected. `rejected` lists positions within the command.
+//!
+//! - The clock begins at 1,000,000 ms, so the next whole minutes are 1,020,000 and 1,080,000.
+//! - `fire_all` runs or skips the scheduled times that are due, as the leader does.
+//! - `submit(spec, None)` applies a job. With `Some(key)`, it starts a run of the spec.
+
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Fire, FireDecision};
 use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
@@ -110,6 +119,9 @@ fn schedule_change_records_pending_times_as_superseded() {
     assert_eq!(cursor.last, cluster.now);
     assert_eq!(cursor.next, Some(Timestamp(cluster.now.0 + 10_000)));
     assert_eq!(cluster.state.tables().timers().len(), 1);
+
+    // The command in flight covered one time. The ten of the following 600 seconds share one outcome, at the
+    // last of them.
     let dropped =
         |count| Some(Outcome { count, ..Outcome::new(OutcomeKind::Skipped(SkipReason::Superseded)) });
     let last = Timestamp(cluster.now.0 / 60_000 * 60_000);
@@ -120,6 +132,8 @@ fn schedule_change_records_pending_times_as_superseded() {
 #[test]
 fn time_due_just_before_schedule_change_still_runs() {
     let mut cluster = Cluster::new();
+
+    // A different count makes a different schedule. Adding 10 keeps it from running out.
     let spec = |count: u32| {
         let schedule =
             every(MINUTE, Overlap::AllowAll).map(|every| Schedule { count: Some(10 + count), ..every });
@@ -161,6 +175,9 @@ fn limits_schedule_changes_with_pending_fires() {
         let schedule = every(Millis::from_secs(seconds), Overlap::Skip);
         cluster.execute(submit(JobSpec { schedule, ..test_job("s", vec![test_task("a", &[])]) }, None))
     };
+
+    // A job retains 64 replaced schedules until the leader has dealt with them. The first submission creates
+    // the job, the next 64 reach that limit, and number 66 is rejected.
     let rejected = (1..100).find(|seconds| matches!(change(&mut cluster, *seconds), Reply::Rejected(_)));
     assert_eq!(rejected, Some(66));
     cluster.fire_all();
@@ -211,6 +228,8 @@ fn stopped_job_does_not_fire() {
     assert_eq!(dropped.kind, OutcomeKind::Skipped(SkipReason::Superseded));
 }
 
+/// Four times are due, and a budget of 5 transitions creates two runs per log entry. It takes 2 entries to
+/// create the 4 runs and their 4 outcomes.
 #[test]
 fn fires_beyond_entry_budget_stay_due() {
     let mut cluster = Cluster::new();
@@ -247,6 +266,8 @@ fn fire_is_skipped_when_the_memory_share_is_used_up() {
     let logical_date = next_of(&cluster, job);
     let now = fire(&mut cluster, job, logical_date);
     cluster.execute(Command::Fire(vec![now]));
+
+    // The only run is that of `other`.
     assert_eq!(cluster.state.tables().runs().len(), 1);
     let outcome = cluster.state.tables().outcomes().get(&(job, logical_date)).unwrap();
     assert_eq!(outcome.kind, OutcomeKind::Skipped(SkipReason::Full));

@@ -1,4 +1,7 @@
 //! Tenant `evil` uses up its share of a server, and tenant `good` and the operators are still served.
+//!
+//! `start(caller, tenant, key)` starts a run with that idempotency key, and returns its ID.
+//! `failure(result).0` is the error code of a response.
 
 use berth_proto::convert::job_spec;
 use tokio::task::JoinSet;
@@ -21,6 +24,8 @@ async fn cluster_with_tenants(change: impl FnOnce(Config) -> Config) -> Cluster 
 async fn every_write_counts_against_the_rate_limit_except_an_operators() {
     let rate_limit = RateLimit { per_second: 1, burst: 2 };
     let cluster = cluster_with_tenants(|config| Config { rate_limit, ..config }).await;
+
+    // The job does not exist, so `UnknownJob` means that the write has passed the rate limit.
     let stop = async |caller, tenant: &str| {
         let request = v1::StopJobRequest { tenant: tenant.into(), job: "j".into(), ..Default::default() };
         failure(JobsClient::new(cluster.channel_as(caller)).stop(request).await).0
@@ -28,6 +33,8 @@ async fn every_write_counts_against_the_rate_limit_except_an_operators() {
     let flood = async { while stop(EVIL, "evil").await != ErrorCode::Overloaded {} };
     tokio::time::timeout(DEADLINE, flood).await.unwrap();
     assert_eq!(stop(GOOD, "good").await, ErrorCode::UnknownJob);
+
+    // Five writes are more than the burst of two.
     for _ in 0..5 {
         assert_eq!(stop(OPERATOR, "evil").await, ErrorCode::UnknownJob);
     }
@@ -48,6 +55,7 @@ async fn watches_are_limited_per_tenant_and_released() {
     let endpoint = Channel::from_shared(format!("http://{}", cluster.server.address())).unwrap();
     let mut watches = Vec::new();
     // One connection carries only a limited number of streams.
+    // Together, the 16 * 64 = 1,024 watches use up the tenant's share of open requests.
     for _ in 0..16 {
         let mut runs = RunsClient::with_interceptor(endpoint.connect().await.unwrap(), EVIL);
         for _ in 0..64 {
@@ -75,6 +83,8 @@ async fn public_methods_count_against_the_share_of_their_caller() {
     };
     let endpoint = Channel::from_shared(format!("http://{}", cluster.server.address())).unwrap();
     let mut watches = Vec::new();
+
+    // 16 * 64 = 1,024 streams use up the tenant's share of open requests.
     for _ in 0..16 {
         let mut health = HealthClient::with_interceptor(endpoint.connect().await.unwrap(), EVIL);
         for _ in 0..64 {
@@ -98,6 +108,9 @@ async fn expensive_validations_do_not_stall_other_tenants() {
     let request = v1::ParseRequest { text: SPEC.into(), ..Default::default() };
     let spec = viewer.clone().parse(request).await.unwrap().into_inner().spec.expect("the spec is valid");
     assert!(job_spec::from_proto(spec.clone()).unwrap().schedule.is_some());
+
+    // 100 clients validate the spec in a loop. Meanwhile, the requests of others must finish within the
+    // deadline.
     let mut flood = JoinSet::new();
     for _ in 0..100 {
         let mut viewer = viewer.clone();

@@ -1,5 +1,8 @@
+//! Tests how `classify` maps a server's error to the client's next step: fail over, retry later, or give up.
+
 use super::*;
 
+/// Builds a status with Berth's error detail. Its gRPC code is `Unknown`, so only the detail can decide.
 fn status(error: ErrorCode, change: impl FnOnce(&mut ErrorDetail)) -> Status {
     let mut detail = ErrorDetail { error: error.into(), message: "why".into(), ..ErrorDetail::default() };
     change(&mut detail);

@@ -1,3 +1,8 @@
+//! Starts and controls the three Raft members of the `log` benchmark.
+//!
+//! Each member is this binary, run as `log-member`. It reads requests from stdin and answers on stdout, one
+//! line of JSON each.
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
@@ -85,6 +90,7 @@ impl Group {
         Ok(())
     }
 
+    /// Waits for a leader, and returns its index in `members`.
     fn leader(&mut self) -> Result<usize> {
         let started = Instant::now();
         while started.elapsed() < ELECTION_TIMEOUT {
@@ -98,6 +104,7 @@ impl Group {
         bail!("no leader was elected within {} s", ELECTION_TIMEOUT.as_secs())
     }
 
+    /// Returns a member's totals of fsyncs and of log entries written.
     fn syncs(&mut self, member: usize) -> Result<(u64, u64)> {
         match self.members[member].call(Request::Syncs)? {
             Response::Syncs { syncs, entries } => Ok((syncs, entries)),

@@ -263,6 +263,8 @@ async fn propose(
 
     let done = done.load(Ordering::Relaxed);
     let rejected = rejected.load(Ordering::Relaxed);
+
+    // More than one rejection per ten successes invalidates the measurement.
     if rejected * 10 > done {
         bail!("{rejected} proposals were rejected and {done} succeeded: the leader changed or is overloaded");
     }

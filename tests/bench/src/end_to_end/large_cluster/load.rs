@@ -1,4 +1,7 @@
 //! Client workloads for the `cluster` benchmark.
+//!
+//! The tasks are simulated, on nodes with 16 cores and 64 GiB. `spec(name, count, cpu_milli, runs_for)` takes
+//! CPU in thousandths of a core, so 1000 is one core.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -122,6 +125,7 @@ impl Load {
 
     /// Submits `rate` jobs per second for `duration`, while another tenant always has queued tasks.
     pub(super) async fn with_backlog(&self, rate: f64, duration: Duration) -> Result<Latencies> {
+        // Four arrays of the maximum size keep the queue full throughout the measurement.
         let mut backlog = spec("backlog", Count::Fixed(COUNT_MAX), 1000, SHORT);
         let array = |name: &str| TaskSpec { name: name.into(), ..backlog.tasks[0].clone() };
         backlog.tasks = ["a", "b", "c", "d"].map(array).into();

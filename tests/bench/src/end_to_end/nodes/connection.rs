@@ -60,6 +60,7 @@ impl Connection {
 
     pub(super) fn send(&mut self, message: &FromAgent) {
         if let Err(mpsc::error::TrySendError::Full(_)) = self.outgoing.try_send(wire::to_leader(message)) {
+            // Ending the incoming stream makes `next` report a disconnection.
             self.incoming = stream::empty().boxed();
         }
     }

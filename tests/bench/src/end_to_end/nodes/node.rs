@@ -1,4 +1,7 @@
 //! One simulated agent: its supervisor and effect runner in a single task.
+//!
+//! The supervisor is the agent's decision logic, which maps inputs to outputs without I/O. The effect runner
+//! starts and stops tasks for it, here in a `World` of simulated tasks that end after a set time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -63,6 +66,8 @@ impl Node {
     ) -> Result<Node> {
         let now = Now::read();
         let name = format!("node-{number:04}");
+
+        // The time and the node's number make the ID unique across nodes and across starts of this program.
         let id = u128::from(now.wall.0) << 64 | u128::from(number);
         let paths = Paths { data_dir: "/data".into(), contact: "/contact".into() };
 

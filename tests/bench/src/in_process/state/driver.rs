@@ -50,6 +50,7 @@ impl Driver {
             publisher,
             _views: views,
             index: 0,
+            // An arbitrary start: 2023-11-14 22:13:20 UTC.
             now: Timestamp(1_700_000_000_000),
         };
 

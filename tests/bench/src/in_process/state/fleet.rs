@@ -1,3 +1,9 @@
+//! Generates the commands of the `state` benchmark, in place of clients, the planner and agents.
+//!
+//! Tasks and nodes are numbered from 0 in the order of their creation, so their numbers are also their
+//! handles in the state machine. Capacities, quotas and retry limits are so large that they never reject
+//! anything.
+
 use std::sync::Arc;
 
 use berth_state::State;
@@ -25,6 +31,7 @@ pub(super) struct Fleet {
 
 /// A node's tasks. They belong to many jobs, so each report touches many parts of the tables.
 pub(super) struct NodeTasks {
+    /// The sequence number of the node's latest report.
     sequence: u64,
     pub(super) ready: Vec<u32>,
     pub(super) running: Vec<u32>,
@@ -34,6 +41,7 @@ impl Fleet {
     /// Creates the fleet. Allocates and touches all of its memory up front to exclude it from the
     /// measurement.
     pub(super) fn new(jobs: u32) -> Fleet {
+        // Twice a node's share of the tasks, so that the lists never grow.
         let capacity = (jobs * TASKS_PER_JOB / NODES + 1) * 2;
         let touched = || {
             let mut list: Vec<u32> = (0..capacity).collect();

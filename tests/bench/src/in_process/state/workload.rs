@@ -19,8 +19,11 @@ type Keyed = (Option<RequestId>, Command);
 /// The number of changes per command.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Batching {
+    /// Tasks per `Place` command.
     placements: usize,
+    /// Tasks per report from a node.
     updates: usize,
+    /// Nodes drawn per round. Both presets move up to `nodes * updates` = 1,024 tasks in a round.
     nodes: usize,
 }
 
@@ -65,6 +68,8 @@ pub(super) fn fill(fleet: &mut Fleet, driver: &mut Driver, report: &Report) {
 
     let mut measured = Measurement::default();
     let all: Vec<u32> = (0..fleet.tasks()).collect();
+
+    // Place all tasks, with 256 per command and 64 commands per batch.
     for tasks in all.chunks(256 * 64) {
         let commands: Vec<Keyed> =
             tasks.chunks(256).map(|batch| (None, Fleet::place(batch, driver.state()))).collect();
@@ -112,6 +117,7 @@ fn report_all(
     for round in 0..rounds {
         let mut commands = Vec::new();
         for node in 0..NODES {
+            // Node `n` runs the tasks `n`, `n + NODES`, `n + 2 * NODES` and so on.
             let first = round * UPDATES;
             let tasks = (first..first + UPDATES).map(|row| row * NODES + node);
             let tasks: Vec<u32> = tasks.filter(|task| *task < fleet.tasks() && filter(*task)).collect();
@@ -160,6 +166,7 @@ pub(super) fn steady(
 
 /// Runs one steady-state round.
 pub(super) fn round(fleet: &mut Fleet, driver: &mut Driver, batching: Batching, measured: &mut Measurement) {
+    // Place queued tasks on random nodes.
     let mut batches: Vec<(u32, Vec<u32>)> = Vec::new();
     for _ in 0..batching.nodes {
         let node = u32::try_from(fleet.below(NODES as usize)).expect("the node count fits in u32");
@@ -174,6 +181,8 @@ pub(super) fn round(fleet: &mut Fleet, driver: &mut Driver, batching: Batching, 
 
     let at = driver.state().time();
     let mut commands: Vec<Keyed> = Vec::new();
+
+    // Each of those nodes reports that its new tasks have started, and that a batch of older ones has failed.
     for (node, tasks) in &batches {
         let started = || AttemptUpdate::Started { at, ports: Vec::new() };
         commands.push((None, fleet.report(driver.state(), *node, tasks, &started)));

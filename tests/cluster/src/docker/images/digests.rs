@@ -1,4 +1,8 @@
 //! A tag means one digest per run, and per version of a service.
+//!
+//! The fixture has one server, one agent and a registry. `RUNTIMES` are Berth's own sandbox and the Docker
+//! engine. `kinds::shell(layers, config, script)` is an image with extra layers, an OCI configuration and a
+//! script as its command.
 
 use std::fs;
 
@@ -45,6 +49,7 @@ fn each_run_resolves_its_tag_and_uses_the_cache_only_without_a_registry() {
                 )?;
             }
 
+            // Without the registry, the node falls back to the tag's last known image, with a warning.
             fixture.registry.daemon.kill()?;
             let run = fixture.start(&tasks)?;
             let shown = fixture.wait(&run)?;
@@ -60,6 +65,9 @@ fn array_keeps_its_digest_across_a_push_restarts_and_runtimes() {
     with_fixture(async |fixture| {
         fixture.use_runtime(ContainerRuntime::Sandbox).await?;
         let digest = push(fixture, "old")?;
+
+        // Three items run one after another, and each fails unless it has the old image. The first blocks
+        // until `/go` exists, while the test moves the tag, restarts the server and switches the runtime.
         let script =
             "echo $RELEASE; test $RELEASE = old; until [ ${task.index} != 0 -o -e /go ]; do sleep 0.1; done";
         let mut array = task(fixture, script);
@@ -124,6 +132,7 @@ fn service_keeps_its_digest_until_it_is_restarted() {
         fs::write(fixture.cluster.path().join("web.json"), spec.to_string())?;
         fixture.berth(&["service", "apply", "web.json"])?;
 
+        // An instance that is added after the tag has moved still gets the old image.
         let new = push(fixture, "new")?;
         let release_of = |instance| fixture.berth(&["exec", instance, "--", "sh", "-c", "echo $RELEASE"]);
         fixture.berth(&["service", "scale", "web", "2"])?;

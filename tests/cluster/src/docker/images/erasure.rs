@@ -1,4 +1,8 @@
 //! What the erasure of a tenant does to the images that it has run.
+//!
+//! Erasure deletes a tenant with all of its files. Each image has a marker text in one layer, and
+//! `markers::find(dir, text)` lists the files that contain it. In the Docker engine, which concurrent tests
+//! share, images are found by a label with this test's registry address.
 
 use std::fs;
 

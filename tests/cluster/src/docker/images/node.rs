@@ -1,4 +1,9 @@
 //! What a node's settings and privileges mean for its containers.
+//!
+//! The fixture has one server, one agent and a registry. `RUNTIMES` are Berth's own sandbox and the Docker
+//! engine. `kinds::shell(layers, config, script)` is an image with extra layers, an OCI configuration and a
+//! script as its command. `check_output(output, code, texts)` requires that exit code, and each text in
+//! stdout or stderr.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
@@ -22,6 +27,7 @@ fn credential_helper_gives_access_and_a_denial_never_uses_the_cache() {
         let tasks = [json!({ "name": "tool", "container": { "image": image } })];
         fixture.registry.require_login().await?;
 
+        // The credential helper prints the JSON file next to it, so the test can change the password.
         let dir = fixture.cluster.directory("helper")?;
         let helper = dir.join("docker-credential-test");
         fs::write(&helper, "#!/bin/sh\ncat > /dev/null; cat $0.json")?;
@@ -38,6 +44,9 @@ fn credential_helper_gives_access_and_a_denial_never_uses_the_cache() {
         ];
         for runtime in RUNTIMES {
             fixture.restart_agent(runtime, &env).await?;
+
+            // The first run caches the image. The second must fail nevertheless, because the registry denies
+            // access.
             for (password, exit, result) in
                 [("secret", exit::OK, "succeeded"), ("revoked", exit::RUN_FAILED, "start_failed")]
             {
@@ -153,6 +162,8 @@ fn exec_does_not_follow_the_working_directory_through_an_inherited_descriptor() 
             json!({ "name": "process", "exec": { "command": command } }),
         ])?;
 
+        // The probe climbs far enough to reach the root, and looks for a file that exists only on the host.
+        // It would find it if its working directory were a leaked descriptor of a host directory.
         let host_file = tempfile::NamedTempFile::new()?;
         let probe = format!(
             "test -e {}{} && echo outside || echo inside",
@@ -168,6 +179,7 @@ fn exec_does_not_follow_the_working_directory_through_an_inherited_descriptor() 
                 anyhow::Ok(String::from_utf8(output.stdout)?)
             };
 
+            // Check that the probe works at all, and then try the descriptors that follow stderr.
             assert_eq!(probe_from("/etc")?, "inside\n");
             for descriptor in 3..20 {
                 assert_ne!(

@@ -1,4 +1,8 @@
 //! An image behaves on both runtimes as it does under `docker run`.
+//!
+//! The fixture has one server, one agent and a registry. `RUNTIMES` are Berth's own sandbox and the Docker
+//! engine. `kinds::shell(layers, config, script)` is an image with extra layers, an OCI configuration and a
+//! script as its command.
 
 use std::process::Command;
 
@@ -125,6 +129,8 @@ fn postgres_keeps_its_data_when_the_runtime_changes() {
         let tasks = [
             json!({ "name": "db", "container": { "image": image }, "volumes": ["db:/var/lib/postgresql/data"] }),
         ];
+
+        // Each run records a visit in the database, and prints the total.
         for (visits, runtime) in (1..).zip([Sandbox, Engine, Sandbox]) {
             fixture.use_runtime(runtime).await?;
             let run = fixture.start(&tasks)?;
@@ -224,6 +230,9 @@ fn function_task_fails_if_the_entrypoint_ignores_its_arguments() {
             "container": { "image": image, "command": ["sh", "-c", "touch $(dirname $BERTH_OUTPUT)/finished"] },
             "files": { ".berth-call/call.json": "{}" },
         });
+
+        // The image's entrypoint only echoes the command, so it exits with 0 without creating `finished`.
+        // `gosu` does run the command.
         let mut wrapped = ignored.clone();
         wrapped["container"]["entrypoint"] = json!(["gosu", "app"]);
 

@@ -166,6 +166,7 @@ impl Attacker {
         Ok(())
     }
 
+    /// Uploads a handwritten manifest with one empty file, whose path leads out of the upload's directory.
     async fn upload_escaping_path(&self) -> Result<()> {
         let text = format!("berth upload 1\n{} 0 644 ../../../x\0", Digest::of(b""));
         let manifest = Blob::of(text.as_bytes());
@@ -195,8 +196,11 @@ fn hostile_specs() -> [(JobSpec, &'static str); 9] {
     unstoppable.tasks[0].runtime.stop_grace = Millis::from_secs(100 * 365 * 86_400);
     let mut greedy = script("greedy", "head -c 2000000000 /dev/zero | tail", "");
     greedy.tasks[0].memory_max = Some(3 << 30);
+
+    // `pw` is a symlink into the node's in-memory filesystem for secrets, which this tries to fill.
     let fill = "head -c 70000000 /dev/zero > $(dirname $(readlink pw))/x";
     [
+        // These two would expand to about 1.1 GB and 19 MB.
         (expanding("huge", 70_000), "take too long to substitute"),
         (expanding("large", 1_200), "bytes after substitution"),
         (script("tmpfs", fill, ", files: { pw: '${secrets.pw}' }"), "failed"),
@@ -240,6 +244,7 @@ fn expanding(name: &str, repeats: usize) -> JobSpec {
 
 /// A Python task whose metadata overflows the stack of a TOML parser.
 fn nested_toml() -> JobSpec {
+    // 70 nested tables, each under a key of 70 parts, are 4,900 levels deep.
     let key = ["a"; 70].join(".");
     let code =
         format!("# /// script\\n# x = {}1{}\\n# ///\\n", format!("{{{key}=").repeat(70), "}".repeat(70));
@@ -251,6 +256,7 @@ fn nested_toml() -> JobSpec {
     )
 }
 
+/// A job that is due every 2 s, except for each second of the first day: 86,400 / 2 = 43,200 excluded times.
 pub(super) fn expensive_schedule() -> JobSpec {
     let schedule = "schedule: { iso: \"R/1970-01-01T00:00:00/PT2S\", except: { iso: \"R86400/1970-01-01T00:00:00/PT1S\" }, \
                     timezone: Europe/Berlin }";
@@ -270,12 +276,14 @@ fn copies(name: &str, count: u32, change: impl Fn(u32, &mut TaskSpec)) -> JobSpe
 
 /// No node offers the job's executor, so the server cannot tell that its tasks will never fit.
 fn resource_names(name: &str) -> JobSpec {
+    // 167 tasks with 60 names each make just over 10,000 names.
     copies(name, 167, |task, spec| {
         spec.program = ProgramSpec::Container { image: Template::literal("any:1"), command: Vec::new() };
         spec.resources.extend((0..60).map(|at| (format!("{name}-r{task}-{at}"), 1)))
     })
 }
 
+/// A job of about 400 kB: 100 tasks with a variable of 4 kB each.
 fn large(name: &str) -> JobSpec {
     let value = Template::literal(format!("{name}{}", "x".repeat(4_000)));
     copies(&format!("large-{name}"), 100, |_, task| task.env.push(("X".to_owned(), value.clone())))

@@ -1,4 +1,7 @@
 //! A tenant's services attack the proxy and the lock API, and its jobs the leader, while a sibling uses all of them.
+//!
+//! `with_only_cluster(0, ..)` starts no servers, because `SecureServer` provides one with authentication.
+//! `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -36,9 +39,13 @@ fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling()
         let good = connect("good").await?;
         let log = |role: &str| fs::read_to_string(secure.dir.join(format!("{role}.log"))).unwrap_or_default();
 
+        // Start one good instance, which keeps writing a key, and then four hostile ones.
         good.submit(specs::submit(service(&secure, "good", 1)?)).await?;
         eventually("the good service", || Ok(!log("good").is_empty())).await?;
         evil.submit(specs::submit(service(&secure, "evil", 4)?)).await?;
+
+        // Load the leader with 10,000 evaluations of a condition that is padded to 1,000 bytes, and with
+        // schedules whose times are expensive to compute.
         let condition = format!("{:1000}", "task.index < 0");
         evil.submit(specs::submit(job("evil", &json!({ "count": 10_000, "if": condition }))?).start())
             .await?;
@@ -53,6 +60,7 @@ fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling()
         })
         .await?;
 
+        // During the attacks, the sibling's schedule must fire and its condition must be evaluated.
         let before = log("good").lines().count() as u64;
         let mut scheduled = job("good", &json!({ "count": 2, "if": "task.index == 0" }))?;
         scheduled.schedule = Some(specs::every_without_gaps(Millis(1000)));
@@ -66,6 +74,7 @@ fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling()
         eventually("more writes", || Ok(log("good").lines().count() as u64 > before + crate::size(60, 600)))
             .await?;
 
+        // Each line is the HTTP status and body of one write, as Python prints them.
         let written = log("good");
         ensure!(written.lines().all(|line| line == "200 b'true'"), "{written}");
         let status = secure.local(&["service", "show", "good/good", "-o", "json"])?;
@@ -93,6 +102,7 @@ fn service(secure: &SecureServer, role: &str, replicas: u32) -> Result<JobSpec> 
     specs::parse(role, &spec.to_string())
 }
 
+/// Returns a job named `job` with one trivial task, to which `fields` are added.
 fn job(tenant: &str, fields: &Value) -> Result<JobSpec> {
     let mut task = json!({ "name": "a", "exec": { "command": ["true"] }, "resources": { "cpu": "100m", "memory": "16Mi" } });
     task.as_object_mut().context("a task")?.extend(fields.as_object().context("fields")?.clone());

@@ -1,4 +1,6 @@
 //! What the clients of PostgreSQL (`clients.py`) have observed. They all share one clock.
+//!
+//! Each line has the fields of a `Response` in order, with the timeline in hexadecimal and `-` for no row.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -68,6 +70,9 @@ impl History {
     /// The responses that prove that there were two primaries.
     pub(super) fn conflicts(&self) -> Vec<&Response> {
         let promotions = self.promotions();
+
+        // Either two servers answered on the same timeline, or an old timeline answered a request that was
+        // sent after a newer one had been seen.
         let conflicts = |response: &&Response| {
             promotions.iter().any(|first| {
                 (first.timeline == response.timeline && first.server != response.server)
@@ -88,6 +93,8 @@ impl History {
 
 #[test]
 fn detects_two_primaries() {
+    // `db-0` answers on timeline 1 at time 2, and `db-1` on timeline 2 at time 5. Each case adds a third
+    // response, as `SENT RECEIVED SERVER TIMELINE`.
     let conflicts = |last: &str| {
         History::parse(&format!("c h 1 2 db-0 1 -\nc h 4 5 db-1 2 -\nc h {last} -\n"))
             .unwrap()

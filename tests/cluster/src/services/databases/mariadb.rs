@@ -1,4 +1,7 @@
 //! Replication, backups and the manual failover of the MariaDB example.
+//!
+//! `maria` is the primary and `maria-copy` the replica. The table holds the numbers from 1 to n, and is
+//! checked by its sum: 5050 for n = 100, 55 for n = 10, and 78 for n = 12.
 
 use anyhow::ensure;
 use berth_test_support::require_variable;
@@ -36,6 +39,7 @@ fn replicates_restores_and_fails_over_manually() {
             .await
         };
 
+        // A new replica receives the existing rows, and rejects writes.
         apply("mariadb/primary.yaml")?;
         query("maria", "CREATE TABLE numbers (PRIMARY KEY (seq)) SELECT seq FROM seq_1_to_100")?;
         apply("mariadb/replica.yaml")?;
@@ -45,6 +49,7 @@ fn replicates_restores_and_fails_over_manually() {
                 .is_err_and(|error| format!("{error:#}").contains("read-only"))
         );
 
+        // Replication survives a restart of the primary, and a backup brings deleted rows back.
         tenant.berth("job apply mariadb/backup.yaml")?;
         tenant.berth("job run maria-backup --wait")?;
         tenant.berth("service restart maria")?;
@@ -53,6 +58,7 @@ fn replicates_restores_and_fails_over_manually() {
         tenant.berth("job run mariadb/restore.yaml --wait")?;
         replicated("app_restored.numbers", "5050").await?;
 
+        // Promote the replica by hand. It must remain writable after a restart.
         tenant.berth("service stop maria")?;
         eventually("an unready replica", || Ok(tenant.json("service show maria-copy")?["ready"] == 0))
             .await?;

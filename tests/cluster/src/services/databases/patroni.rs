@@ -1,4 +1,7 @@
 //! The PostgreSQL example under write load, and the faults that it must survive.
+//!
+//! Patroni manages three instances and elects the primary through Berth's leader lock. Clients keep inserting
+//! rows, and log the responses to a *history*, which reveals lost commits and simultaneous primaries.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -164,6 +167,8 @@ impl<'a> Database<'a> {
                       AND strpos(current_setting('synchronous_standby_names'), application_name) > 0";
         eventually("two synchronous replicas", || Ok(self.query(&self.primary()?, quorum)? == "2")).await?;
         let start = now();
+
+        // One client writes through the primary's own name, and one per node through the leader's name.
         let expected = 1 + self.leader.map_or(0, |_| NODES.len());
         self.wait_for("commits from all clients", |history| {
             let writers = history
@@ -206,6 +211,7 @@ impl<'a> Database<'a> {
 
     /// The PID of the instance's oldest process with this name.
     fn process(&self, instance: &str, name: &str) -> Result<u32> {
+        // Find any process of the instance by its configuration file, and then search its PID namespace.
         let read = |dir: &Path, file: &str| fs::read_to_string(dir.join(file)).unwrap_or_default();
         let dir = |pid: u32| PathBuf::from(format!("/proc/{pid}"));
         let mut processes = self.tenant.processes()?.into_iter();
@@ -246,7 +252,9 @@ impl<'a> Database<'a> {
             Fault::FreezePatroni => {
                 signal(patroni, Signal::SIGSTOP)?;
                 self.wait_for_promotion().await?;
-                // Without Berth's lock, nothing has killed it.
+
+                // Berth kills an instance that fails to renew its leader lock. With etcd, nothing kills the
+                // frozen Patroni, so it has to be resumed.
                 if self.leader.is_none() {
                     self.wait_for_commit(Some(&primary)).await?;
                     signal(patroni, Signal::SIGCONT)?;
@@ -269,6 +277,7 @@ impl<'a> Database<'a> {
         self.wait_for("a promotion", |history| history.promotions().len() > before).await
     }
 
+    /// Keeps Berth's Raft leader down for longer than the lock's TTL. The database must keep its primary.
     async fn kill_leader_server(&self) -> Result<()> {
         let members = self.tenant.json("operator members")?;
         let is_leader = |member: &&Value| member["role"] == "leader";

@@ -1,4 +1,10 @@
 //! Failover, planned changes, backups and the remote replica of the PostgreSQL example.
+//!
+//! `Database::start` deploys three instances under Patroni, with clients that keep writing. `survive` injects
+//! a fault and waits for recovery. `check` fails if a commit was lost or there were ever two primaries.
+//! `pg_is_in_recovery()` is `t` on a replica and `f` on a primary.
+//!
+//! `size(a, b)` is `a`, or `b` with `BERTH_TEST_SIZE=long`.
 
 use std::time::Duration;
 use std::{iter, thread};
@@ -45,6 +51,8 @@ fn primary_that_cannot_commit_is_not_ready() {
         let primary = database.primary()?;
         let run =
             |sql: &str| database.psql(&primary, "host=127.0.0.1 options=-csynchronous_commit=local", sql);
+
+        // Lock the replicas out, so that synchronous commits hang. `run` commits locally and is unaffected.
         run("ALTER ROLE replicator NOLOGIN")?;
         run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
         let warning = format!("the leader {primary} is unready");
@@ -68,6 +76,8 @@ fn switchover_update_and_drain_each_change_the_primary_once() {
             let primary = database.primary()?;
             INSTANCES.into_iter().find(|name| *name != primary).context("no replica")
         };
+
+        // `changes` is how often the primary must have changed since the test began.
         let check = async |what: &str, start: f64, changes: usize| {
             database.settle().await?;
             println!(
@@ -90,6 +100,8 @@ fn switchover_update_and_drain_each_change_the_primary_once() {
         ensure!(database.primary()? == candidate);
 
         let start = now();
+
+        // A rolling update replaces the primary last, so the role moves only once.
         edit(tenant, SPEC, "{ unix_socket", "{ work_mem: 8MB, unix_socket")?;
         tenant.berth(&format!("service apply {SPEC}"))?;
         check("update", start, 2).await?;
@@ -99,6 +111,9 @@ fn switchover_update_and_drain_each_change_the_primary_once() {
 
         let start = now();
         let primary = database.primary()?;
+
+        // Drain a replica's node and then the primary's. Only one instance may be down, so the primary must
+        // keep running until the replica is back.
         let first = database.node_of(replica()?)?;
         let second = database.node_of(&primary)?;
         tenant.berth(&format!("node drain {first}"))?;
@@ -123,6 +138,8 @@ fn remote_replica_and_backup_outlive_the_service() {
     let Some(azurite) = require_variable("BERTH_TEST_AZURITE") else { return };
     with_example(async |tenant| {
         let _store = start_blob_store(tenant, &azurite).await?;
+
+        // The remote replica follows the primary's published port through a slow link.
         let route = Route { listen: (CLIENT, 5432).into(), target: tenant.published("a")?.parse()? };
         let start_link = || DelayProxy::start(iter::once(route), LATENCY);
         let _link = thread::scope(|scope| scope.spawn(start_link).join()).expect("cannot start the proxy")?;
@@ -135,6 +152,7 @@ fn remote_replica_and_backup_outlive_the_service() {
         tenant.berth("job apply postgres/backup.yaml")?;
         tenant.berth("job run db-backup --wait")?;
 
+        // It keeps replicating, asynchronously, after the primary crashes.
         database.survive(Fault::KillPrimary).await?;
         let replicated = database.history()?;
         let remote = "host=db-remote-leader dbname=app";
@@ -144,6 +162,7 @@ fn remote_replica_and_backup_outlive_the_service() {
         let status = database.query(LEADER, status)?;
         ensure!(status.starts_with("async|"), "{status}");
 
+        // When the main service stops, it remains a replica until it is promoted by hand.
         tenant.berth("service stop db")?;
         ensure!(database.query("db-remote-leader", "SELECT pg_is_in_recovery()")? == "t");
         let start = now();
@@ -152,6 +171,7 @@ fn remote_replica_and_backup_outlive_the_service() {
         println!("the remote replica ({status}) was promoted in {:.1} s", now() - start);
         database.check_rows(&replicated, remote)?;
 
+        // Restore the backup into an empty service. A second restore must not overwrite the database.
         tenant.berth("service delete db")?;
         for volume in INSTANCES {
             tenant.berth(&format!("volume delete {volume}"))?;
@@ -169,6 +189,8 @@ fn deleting_and_applying_the_service_does_not_promote_an_outdated_replica() {
     with_example(async |tenant| {
         let database = Database::start(tenant, Some(LEADER)).await?;
         let primary = database.primary()?;
+
+        // Stop one replica, so that it misses some commits, and then delete the service.
         let outdated = INSTANCES.into_iter().find(|name| *name != primary).context("no replica")?;
         let node = database.node_of(outdated)?;
         tenant.berth(&format!("node drain {node} --wait"))?;
@@ -178,6 +200,7 @@ fn deleting_and_applying_the_service_does_not_promote_an_outdated_replica() {
         let committed = database.history()?;
         tenant.berth("service delete db")?;
 
+        // Let only the outdated replica start. It must wait for the others instead of becoming the primary.
         NODES.iter().try_for_each(|node| tenant.berth(&format!("node cordon {node}")).map(drop))?;
         tenant.berth(&format!("node undrain {node}"))?;
         tenant.berth(&format!("service apply {SPEC} --no-wait"))?;

@@ -1,4 +1,6 @@
 //! Background load that runs while servers and agents are replaced.
+//!
+//! `specs::shell` builds a job from its name, number of tasks, CPU per task and script.
 
 use std::fs;
 use std::path::PathBuf;
@@ -41,6 +43,8 @@ impl Load {
     /// Waits until runs submitted after this call have succeeded.
     pub(super) async fn wait_for_progress(&mut self) -> Result<()> {
         let done = || self.shared.done.load(Ordering::Relaxed);
+
+        // Each user may have a run in progress, so at least half of these runs are new.
         let enough = done() + 2 * USERS;
         let waited = until("more runs", TIMEOUT, async || Ok((done() >= enough).then_some(()))).await;
         if let Some(failed) = self.users.try_join_next() {

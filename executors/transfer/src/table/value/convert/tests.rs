@@ -1,3 +1,8 @@
+//! Tests that a value is converted to a column's type without loss, unless a `cast` rule permits the loss.
+//!
+//! The number in a `Kind` is the width in bytes for `Int` and `Float`, the length for `Char` and `Text`, and
+//! the fractional digits for times. `Decimal` has a precision and a scale.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -37,6 +42,7 @@ fn lossy_conversions_need_their_rule() {
     for (kind, rules, value, stored) in [
         (Kind::Int(4), "round", "-2.5", "-3"),
         (Kind::Decimal(Some((8, 2))), "truncate", "0.999", "0.99"),
+        // 2^24 + 1 and 2^53 + 1 are the first integers that the two widths cannot represent.
         (Kind::Float(4), "round", "16777217", "1.6777216e7"),
         (Kind::Float(8), "round", "9007199254740993", "9.007199254740992e15"),
         (Kind::Float(4), "round", "1e-60", "0e0"),
@@ -60,6 +66,7 @@ fn lossy_conversions_need_their_rule() {
     }
 }
 
+/// The first two values overflow only once they are rounded, to 32768 and 100.0.
 #[test]
 fn no_rule_permits_overflow() {
     for (kind, value) in

@@ -61,6 +61,8 @@ impl Cassandra<'_> {
         let cassandra = Cassandra { fixture, ca, connection, client, server };
         let create =
             "CREATE KEYSPACE shop WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
+
+        // The port opens before the default user exists, so retry while the login is refused.
         wait_for("Cassandra's superuser", || {
             cassandra
                 .cql(create)

@@ -1,4 +1,13 @@
 //! Server-side copies. The proxy stands in for what Azure does and Azurite does not.
+//!
+//! Azure is asked to copy each block of 8 MiB itself, and `LARGE` bytes take two blocks. If it refuses, the
+//! transfer logs `FALLBACK` and passes the data through its own node. `proxy.count("blockid=")` counts the
+//! requests for blocks, and `proxy.large_requests()` those that carried data from the node.
+//!
+//! `fixture.run(from, to, options)` runs a transfer, in which `$RAW` is the container or bucket `raw`.
+//! `fixture.copy` also requires it to succeed with nothing skipped or altered. `fixture.store` reaches the
+//! store without Berth, as in `put(path, headers, body)`. `.expect(code, text)` checks the exit code and that
+//! stderr contains `text`.
 
 use std::process::Stdio;
 
@@ -97,6 +106,8 @@ fn kill_during_copy(fixture: &Fixture<'_>, name: &str) -> Result<()> {
     let path = format!("raw/{name}");
     fixture.store.put(&path, &[], b"good")?;
     fixture.proxy.reset();
+
+    // An empty response leaves the transfer waiting.
     fixture.proxy.intercept(|head| head.contains(SECOND_BLOCK).then(String::new));
 
     let spec = fixture.spec("$RAW/moved", &format!("$RAW/{name}"), "");
@@ -116,7 +127,8 @@ fn killed_copy_keeps_old_content_and_resumes(fixture: &Fixture<'_>) -> Result<()
     fixture.store.put("raw/moved", &[], &content)?;
     kill_during_copy(fixture, "resumed")?;
 
-    // So many errors would leave a new copy to the node.
+    // After three errors, a new copy would fall back to the node, but a resumed one keeps trying. All four
+    // requests are for the second block: three failures and a success.
     let spec = fixture.spec("$RAW/moved", "$RAW/resumed", "");
     run_with(fixture, &spec, time_out(SECOND_BLOCK, 3))?.expect(exit::OK, "complete")?;
     ensure!(fixture.proxy.count("blockid=") == 4 && fixture.proxy.large_requests() == 0);
@@ -173,7 +185,8 @@ fn refusal_is_explained_once(fixture: &Fixture<'_>) -> Result<()> {
         fixture.store.put(&format!("raw/walled/{name}"), &[], name.as_bytes())?;
     }
 
-    // Only a refusal that concerns all blobs stops further attempts.
+    // 501 concerns all blobs, so only the first is tried. With 403, each of the two is tried once, and with
+    // 500 three times.
     for (status, attempts) in [(501, 1), (403, 2), (500, 6)] {
         let spec = fixture.spec("$RAW/walled/", &format!("$RAW/walled-{status}/"), "exact true\nat_once 1");
         let refuse =
@@ -196,6 +209,8 @@ fn time_out(text: &'static str, count: usize) -> impl FnMut(&str) -> Option<Stri
 
 fn any_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/retried", &[], &random_bytes(LARGE))?;
+
+    // Two blocks and one retry make three requests.
     for (to, block) in [("$RAW/retried-1", COPY_SOURCE), ("$RAW/retried-2", SECOND_BLOCK)] {
         run_with(fixture, &fixture.spec("$RAW/retried", to, ""), time_out(block, 1))?
             .expect(exit::OK, "complete")?;
@@ -207,6 +222,8 @@ fn any_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
 fn only_forbidden_tags_are_tried_again(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/labeled/x", &["x-ms-tags: team=etl"], b"1")?;
 
+    // `copies` has the files copied by a first and a second run. A missing permission may have been granted
+    // in between, so only that refusal makes the second run try again.
     for (status, code, copies) in [
         (400, "FeatureNotYetSupportedForHierarchicalNamespaceAccounts", [1, 0]),
         (403, "AuthorizationPermissionMismatch", [1, 1]),
@@ -309,6 +326,8 @@ fn archived_copy_is_replaced(fixture: &Fixture<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Each destination would have to be deleted before it is replaced. The source is archived and cannot be
+/// read, so each must keep its four bytes.
 fn unreadable_source_deletes_nothing(fixture: &Fixture<'_>) -> Result<()> {
     const ARCHIVE: &str = "x-ms-access-tier: Archive";
     fixture.store.put("raw/offline", &[ARCHIVE], &random_bytes(LARGE))?;

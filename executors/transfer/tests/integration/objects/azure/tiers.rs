@@ -1,4 +1,11 @@
 //! What lifecycle rules do to the blobs of a transfer or a backup.
+//!
+//! Such rules move blobs to colder tiers. A blob in the tier `Archive` is listed, but cannot be read.
+//!
+//! `fixture.run(from, to, options)` runs a transfer, in which `$RAW` is the container or bucket `raw`.
+//! `fixture.copy` also requires it to succeed with nothing skipped or altered. `fixture.store` reaches the
+//! store without Berth, as in `put(path, headers, body)`. `.expect(code, text)` checks the exit code and that
+//! stderr contains `text`.
 
 use anyhow::{Result, ensure};
 
@@ -26,9 +33,11 @@ pub(super) fn aging_is_no_change(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/aging/x", &[], b"1")?;
     copy("", 1)?;
 
+    // A colder source is not copied again.
     set_tier(fixture, "raw/aging/x", "Cool")?;
     copy("exact true\nverify read_back", 0)?;
 
+    // Nor is an archived one, whether or not its copy is archived too, and mirroring continues to delete.
     for path in ["raw/aging/x", "raw/aged/x"] {
         set_tier(fixture, path, "Archive")?;
         fixture.store.put("raw/aged/surplus", &[], b"2")?;
@@ -71,9 +80,11 @@ pub(super) fn backup_survives_archiving_or_names_what_to_exclude(fixture: &Fixtu
     back_up("verify read_back")?.expect(exit::REJECTED, advice)?;
     fixture.run("$RAW/bk/", "restored/", "restore latest")?.expect(exit::REJECTED, advice)?;
 
+    // An archived source is harmless, because the backup need not read an unchanged file.
     archive_all(fixture, "raw/kept")?;
     back_up("")?.expect(exit::OK, "complete")?.expect_output("copied", 0)?;
 
+    // A backup does have to read the manifest of an earlier generation.
     archive_all(fixture, "raw/bk/generations")?;
     back_up("")?.expect(exit::REJECTED, "/bk/generations/ from the lifecycle rule").map(drop)
 }

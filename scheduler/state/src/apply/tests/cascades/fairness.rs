@@ -1,4 +1,11 @@
 //! One tenant's backlog of work items, timers or schedules does not delay another tenant's.
+//!
+//! `Metered` applies commands with a budget of 128 state transitions per log entry, and defers the remaining
+//! work (the cascade). `start(job, seconds)` starts a run for that logical date, and `finish` ends its first
+//! task.
+//!
+//! The tenant `evil` has the backlog. `evil_job` has one task, `long_job(name, n)` has a chain of `n`, and
+//! `good` moves a job to the other tenant.
 
 use berth_types::command::TenantInTree;
 use berth_types::job_spec::{Calendar, CatchUp, Missed, Recurrence, ScheduleOwner};
@@ -32,6 +39,7 @@ fn command_does_not_pay_for_another_tenants_backlog() {
     assert_eq!(backlog(&metered), before);
 }
 
+/// Five entries must be enough to start all 20 runs of `good`, while the 2,000 skips of `evil` continue.
 #[test]
 fn short_cascade_finishes_before_a_long_one() {
     let mut metered = Metered::new();
@@ -62,6 +70,8 @@ fn timer_overtakes_another_tenants_older_timers() {
     assert_eq!((metered.cluster.result_of(run), metered.is_busy()), (Some(EndReason::TimedOut), true));
 }
 
+/// The budget is halved at each level: between `good` and `evil`, between `evil--a` and `evil--b`, and
+/// between `evil--b` and its child.
 #[test]
 fn children_divide_their_parents_part_of_the_budget() {
     let mut cluster = Metered::new().cluster;
@@ -106,6 +116,8 @@ impl Calendar for Expensive {
     }
 }
 
+/// One search already exceeds the share of `evil`, so only its first schedule is decided, along with all of
+/// `good`. The bound of 700,000 evaluations allows three expensive searches.
 #[test]
 fn expensive_schedules_make_progress_without_delaying_another_tenants() {
     for missed in [Missed::Skip, Missed::Latest, Missed::All] {

@@ -1,4 +1,11 @@
 //! Joins of upstream jobs with different parameters, whose combinations multiply.
+//!
+//! A job with several upstream jobs runs once for each combination of the parameter values with which they
+//! succeeded for a date.
+//!
+//! `Metered` applies commands with a budget of 128 state transitions per log entry, and defers the remaining
+//! work (the cascade). `start(job, seconds)` starts a run for that logical date, and `finish` ends its first
+//! task.
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Submit};
@@ -61,6 +68,8 @@ fn succeed(metered: &mut Metered, job: JobHandle) -> usize {
     metered.settle()
 }
 
+/// Twenty jobs each have 8 × 8 combinations to examine, in vain because `never` has no run. The job `ready`
+/// must still get one run for each of the 8 values of `a`.
 #[test]
 fn joins_of_many_jobs_continue_in_later_entries() {
     let mut metered = Metered::new();
@@ -86,6 +95,8 @@ fn join_that_overflows_keeps_a_success_and_skips_a_date_without_a_run() {
     let run = metered.cluster.state.index.runs_of(done).next().unwrap();
     metered.finish(run, &EndReason::Succeeded);
 
+    // 11 × 11 combinations of 8 kB values exceed the work allowed for one join. `done` already has a success
+    // for the date, and `added` has no run.
     add_values(&mut metered, 11, 8000);
     let added = metered.register(join("added", &["a", "b", "last"]));
     succeed(&mut metered, sources[2]);

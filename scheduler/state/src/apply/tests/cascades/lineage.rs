@@ -1,4 +1,13 @@
 //! Cascades through the lineage graph.
+//!
+//! `data_job("TENANT/JOB", DAYS, inputs)` produces one window of data per day. Rebuilding a window makes the
+//! windows that were built from it stale.
+//!
+//! `Metered` applies commands with a budget of 128 state transitions per log entry, and defers the remaining
+//! work (the cascade). `start(job, seconds)` starts a run for that logical date, and `finish` ends its first
+//! task.
+//!
+//! `settle()` completes the cascade, and returns the number of entries that it took.
 
 use berth_types::command::RepairRequest;
 use berth_types::fixtures::timestamp;
@@ -16,10 +25,12 @@ fn lake() -> (Metered, JobHandle) {
     (metered, raw)
 }
 
+/// Marks windows as fresh without running their job.
 fn accept(metered: &mut Metered, selection: &str) {
     metered.prepare(Command::Accept(Lake::windows(selection)));
 }
 
+/// A run builds the window that ends at its logical date, so this one is dated March 2.
 fn rebuild_first_of_march(metered: &mut Metered, job: JobHandle) {
     let run = metered.start(job, timestamp("2026-03-02").0 / 1000);
     metered.finish(run, &EndReason::Succeeded);
@@ -66,6 +77,8 @@ fn many_readers_are_marked_and_unlinked_in_later_entries() {
     assert_eq!(readers.into_iter().map(producers).sum::<usize>(), 0);
 }
 
+/// `a/report` rebuilds automatically, and reads `a/raw` both directly and through three jobs of `b`. It must
+/// not start while that longer path still looks fresh, so all four windows stay stale.
 #[test]
 fn staleness_crosses_tenants_before_any_rebuild_starts() {
     let (mut metered, raw) = lake();
@@ -97,6 +110,8 @@ fn job_with_a_large_repair_is_edited_in_a_bounded_entry() {
     assert_eq!(metered.active_runs(), 0);
 }
 
+/// Linking 200 readers to the new job exceeds the limit of 100. If another tenant's readers counted, that
+/// tenant could keep `a` from submitting its job.
 #[test]
 fn only_a_tenants_own_readers_can_make_a_change_too_expensive() {
     for (tenant, is_accepted) in [("a", false), ("b", true)] {

@@ -1,4 +1,7 @@
 //! Random commands for semaphores, approvals and child jobs.
+//!
+//! Approvals and child jobs are control tasks, which the servers carry out without a node. `top` runs or
+//! awaits `middle`, which does the same with `leaf`, which asks for an approval.
 
 use berth_types::command::{Command, DecideApproval};
 use berth_types::id::RequestId;
@@ -36,6 +39,9 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
 
 /// Replaces one task of a random job with a control task. Each job runs only the one below it, so none deadlock.
 fn spec(level: usize, shape: u8, options: u8) -> JobSpec {
+    // `shape` selects the base job, and the bits of `options` vary it. Mask 1 selects the task to replace. If
+    // clear, 2 adds a semaphore to runs of `leaf`, 4 makes a task need two permits, and 8 adds a timeout. 16
+    // without 8 awaits a run instead of starting one. The top two bits select the variant of the base job.
     let mut spec = JobSpec { name: JOBS[level].into(), ..super::spec(0, options >> 6, shape) };
     spec.semaphores.extend((level == 0 && options & 2 == 0).then(|| ("runs".to_owned(), 1)));
     spec.tasks[3].placement.semaphores.insert("tasks".to_owned(), 1 + u32::from(options & 4 == 0));
@@ -53,6 +59,7 @@ fn spec(level: usize, shape: u8, options: u8) -> JobSpec {
     spec
 }
 
+/// Returns the command for a step, or `None` if the task or run that it selects does not exist.
 pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
     let state = &cluster.state;
     Some(match *step {

@@ -1,3 +1,8 @@
+//! Tests of what the admin of a tenant may do to its descendants.
+//!
+//! The admin of `shop` may create only tenants named `shop--NAME`, and hand out only what `shop` has.
+//! `Command::replace_tenants(tenants, force)` is an operator's request. CPU amounts are in millicores.
+
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, DeleteScope, TenantInTree, UpdateMask};
 
@@ -103,6 +108,7 @@ fn admin_cannot_force_more_capacity() {
         reject(&mut cluster, apply([tenant]), expected);
     }
 
+    // Once an operator lets `shop` withhold one of its 4 CPUs, its child may withhold that one.
     let mut shop = guaranteed("shop", "cpu", 4_000);
     shop.policy.lending_limit.insert("cpu".into(), 3_000);
     accept(&mut cluster, Command::replace_tenants(vec![shop], true));
@@ -123,6 +129,8 @@ fn separator_is_reserved_for_operators_too() {
     }
 }
 
+/// A deleted tenant keeps a record, so creating and deleting in a loop must run into a limit. With 32 KiB of
+/// state memory, that takes at most 20 rounds.
 #[test]
 fn deleted_children_count_toward_the_share() {
     let mut cluster = cluster();

@@ -1,4 +1,13 @@
 //! Tests of disconnected nodes.
+//!
+//! A node is lost when its lease expires, but its tasks may still be running. They are abandoned, and can be
+//! placed again, only as their `on_disconnect` policy allows. By default, that is after 610.6 s: a timeout of
+//! 600 s, 0.1% for clock drift, and 10 s to stop. A host is identified by its journal ID, which is 1 for
+//! `cluster.node(name)`. Calling that again reconnects the node.
+//!
+//! A test node has 4 CPUs. `test_task(name, after)` needs 1 CPU and depends on the tasks at the positions
+//! `after`. `cluster.task(run, position, index)` is one array index of the task at that position in the job.
+//! `cluster.place(task, node)` returns the new attempt, or `None` if the placement is rejected.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptUpdate, Command, Registration};
@@ -36,6 +45,7 @@ impl Cluster {
         assert_eq!(self.execute(Command::MarkNodeLost { node, epoch }), Reply::Done);
     }
 
+    /// Reports, as the leader does, that a node has been disconnected for this many milliseconds.
     fn abandon(&mut self, node: NodeHandle, disconnected_for: u64) -> Reply {
         let epoch = self.state.node(node).epoch;
         self.execute(Command::AbandonAttempts { node, epoch, disconnected_for: Millis(disconnected_for) })
@@ -92,6 +102,7 @@ fn replace_reschedules_on_lease_expiry_and_keep_running_on_death() {
     assert!(cluster.place(cluster.task(run, 0, 0), other).is_some());
 }
 
+/// The grace period is 40 s, or 300 s if many nodes are silent, which points to a network problem.
 #[test]
 fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
     for (silent, grace) in [(1, 40 * SECOND), (2, 300 * SECOND)] {
@@ -116,6 +127,7 @@ fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
     }
 }
 
+/// Under the default policy, a disconnected node suspends the task for up to an hour instead of stopping it.
 #[test]
 fn only_the_default_timeout_freezes() {
     for (policy, limit) in [
@@ -150,6 +162,7 @@ fn task_with_a_connection_freezes_unless_that_is_to_a_database() {
     }
 }
 
+/// With the new timeout of 60 s, the later attempt is abandoned after 70.06 s. A timeout of 4 s is too short.
 #[test]
 fn default_disconnect_timeout_applies_to_later_placements() {
     let (mut cluster, [lost, _], run, before) =
@@ -244,6 +257,8 @@ fn declaring_name_dead_targets_replaced_host() {
     assert_eq!(cluster.execute(dead()), Reply::Rejected(Rejection::NodeInService("n1".into())));
 }
 
+/// With a budget of two transitions per log entry, losing the node ends only two of its four attempts at
+/// once.
 #[test]
 fn abandoning_attempts_spans_several_entries() {
     for dead in [false, true] {

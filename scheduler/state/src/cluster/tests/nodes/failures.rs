@@ -1,4 +1,12 @@
 //! Tests for attributing failures to the task or the node.
+//!
+//! A failure that the node caused is requeued without using a retry, but only a limited number of times,
+//! because the task may be the real cause. A task fails once its start was interrupted 8 times, or on 3
+//! nodes. Tasks have no retries by default. The sleeps let the delay before a requeue pass.
+//!
+//! A test node has 4 CPUs. `test_task(name, after)` needs 1 CPU and depends on the tasks at the positions
+//! `after`. `cluster.task(run, position, index)` is one array index of the task at that position in the job.
+//! `cluster.place(task, node)` returns the new attempt, or `None` if the placement is rejected.
 
 use berth_types::command::{AttemptUpdate, Command, DrainRequest, Registration};
 use berth_types::fixtures::{test_job, test_node, test_task};
@@ -15,6 +23,7 @@ impl Cluster {
         self.end_as(attempt, reason, source, false);
     }
 
+    /// Reports the end of an attempt. `stopped` means that the agent had sent it the stop signal.
     fn end_as(&mut self, attempt: AttemptHandle, reason: EndReason, source: FailureSource, stopped: bool) {
         let at = self.now;
         let usage = berth_types::model::Usage::default();
@@ -229,6 +238,8 @@ fn retry_after_backoff_considers_all_nodes_again() {
     assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
 }
 
+/// A task that exits cleanly on the stop signal has not finished its work. Twenty rounds exceed the limit of
+/// 16 lost attempts per day, which must not apply to drains.
 #[test]
 fn exit_code_zero_after_stop_signal_is_not_success() {
     let mut cluster = Cluster::new();

@@ -1,4 +1,11 @@
 //! Joins, revocations and bindings.
+//!
+//! A host joins to get a certificate, and then registers (`cluster.node`). A binding fixes its pool,
+//! attributes and tenants, whatever its agent claims. The certificates' `expires` and `authority` are
+//! arbitrary here. `pin_task_to` returns a pending task that needs files on the node.
+//!
+//! `OriginalCluster` has nodes 0 and 1. `save()` takes a backup, and `restore(&[0, 1])` restores it and has
+//! both nodes report the attempts in their journals. `start(run, position, index, node)` places a task.
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, TenantSpec, UpdateMask};
@@ -146,10 +153,13 @@ fn node_cannot_claim_attempts_of_other_tenants_after_a_restore() {
     let run = original.cluster.run(job_of("default"));
     let attempt = original.start(run, 0, 0, 0);
     assert!(original.restore(&[0, 1]).resumed().state.attempt(attempt).is_live());
+
+    // The same attempt is ignored if node 1, which is bound to `acme`, reports it.
     original.journals.get_mut(&attempt).unwrap().0 = NodeHandle(1);
     assert!(original.restore(&[0, 1]).resumed().state.tables().attempts().get(attempt).is_none());
 }
 
+/// Nodes get at least 4 MiB of state memory, which holds between 50 and 100 registrations of 60 KiB.
 #[test]
 fn large_facts_exhaust_the_capacity_for_nodes_but_not_for_registered_ones() {
     let mut cluster = Cluster::new();
@@ -178,6 +188,9 @@ fn flood_of_joins_does_not_reinstate_the_certificate_of_a_lost_join() {
     let certificate = NodeCertificate { serial, expires: Timestamp(9), authority: 7 };
     restored.change_identity("late", IdentityChange::Confirm { certificate, binding: None });
     restored.change_identity("late", IdentityChange::Revoke);
+
+    // Fill the table to its limit of 50,000. The next join evicts 5,000 records, but must keep the
+    // revocation.
     restored.state.limits.removed = 0;
     for number in 0..50_000 {
         Fixture(&mut restored.state.tables)
@@ -262,6 +275,8 @@ fn node_can_only_tighten_its_drain() {
     let node = cluster.node("n1");
     cluster.execute(Command::CordonNode { node: "n1".into() });
 
+    // The requests apply in turn. Columns: the deadline in seconds, `force`, and whether the drain changes.
+    // After the first, that takes an earlier deadline, or adding `force` without extending the deadline.
     for (seconds, force, is_applied) in [
         (None, false, true),
         (Some(60), false, true),

@@ -1,3 +1,9 @@
+//! Tests of the compaction of finished arrays.
+//!
+//! After `DETAILS_RETENTION_MIN`, one small record replaces the task and attempt records of each task that
+//! succeeded at once. Every job here is a single array, at position 0. `counts()` is (compact records, full
+//! task records, attempts).
+
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, RetryRun};
 use berth_types::fixtures::{test_job, test_task};
@@ -37,6 +43,8 @@ fn finished_array(cluster: &mut Cluster, node: NodeHandle) -> RunHandle {
     let run = cluster.run(test_job("j", vec![array]));
     let failed = EndReason::FailedExit(1);
     let succeeded = EndReason::Succeeded;
+
+    // `ends` is the number of the attempt that would succeed. Only two are allowed, so index 2 fails.
     for (index, ends) in [(0, 1), (1, 2), (2, 3), (3, 1)] {
         for end in 1..=ends.min(2) {
             cluster.run_attempt(
@@ -62,11 +70,15 @@ fn compacts_only_tasks_that_succeeded_on_first_attempt() {
     let before = cluster.state.finished_run_memory();
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();
+
+    // Indexes 0 and 3 are compacted. Indexes 1 and 2 keep their records, with two attempts each.
     assert_eq!(cluster.counts(), (2, 2, 4));
     assert!(cluster.state.finished_run_memory() < before);
     let step = cluster.state.step(cluster.step(run, 0));
     let done = cluster.state.done_task(step, 0).unwrap();
     assert_eq!((done.node, cluster.state.done_task(step, 1)), (node, None));
+
+    // All three successful tasks keep their outputs.
     assert_eq!(cluster.state.outputs_of(step).count(), 3);
     cluster.restore();
     cluster.sleep(cluster.state.retention().failed);
@@ -82,6 +94,7 @@ fn retries_run_with_compacted_tasks() {
     cluster.sleep(DETAILS_RETENTION_MIN);
     cluster.advance_all();
 
+    // A plain retry repeats only the failed index 2, which adds a fifth attempt record.
     cluster.retry_from(run, &[]);
     assert_eq!(cluster.state.step(cluster.step(run, 0)).ready(), 1);
     assert!(cluster.place(cluster.task(run, 0, 0), node).is_none(), "the task has already finished");
@@ -91,6 +104,8 @@ fn retries_run_with_compacted_tasks() {
     cluster.advance_all();
     assert_eq!(cluster.counts(), (2, 2, 5));
 
+    // Rerunning the array adds 4 task records and 4 attempts. The indexes have had 1, 2, 3 and 1 attempts so
+    // far.
     cluster.retry_from(run, &["a"]);
     for index in 0..4 {
         cluster.run_attempt(run, index, node, EndReason::Succeeded);

@@ -1,4 +1,17 @@
 //! Which scheduled times a day has, with real time zones and across edits of a schedule.
+//!
+//! `timestamp` parses UTC. New York is 5 hours behind it in winter, and Tokyo is 9 hours ahead. An ad hoc run
+//! is one outside the job's sequence of scheduled times.
+//!
+//! - A logical date is the time that a run is for, here in minutes since the Unix epoch. The clock of `Jobs`
+//!   begins at `START`, which is minute 600 or 10:00, so small dates lie in the past.
+//! - `scheduled(name, n, overlap)` is a job that runs every `n` minutes. `minutes(n)` lets `n` minutes pass.
+//! - `start(job, date, force)` requests a manual run. A forced run ignores dependencies and concurrency
+//!   limits.
+//! - `backfill(job, dates, max_parallel, rerun)` requests a run per date. `rerun` also repeats successful
+//!   dates.
+//! - `drain(job)` lets the job's runs succeed until none is in progress, and returns their dates. `end_next`
+//!   ends only the one with the oldest date.
 
 use berth_calendar::{ScheduleCache, format_date};
 use berth_types::fixtures::timestamp;
@@ -11,6 +24,7 @@ use crate::triggers::due::timetable::{Error, RunDate, Timetable};
 
 const NEW_YORK: &str = "America/New_York";
 
+/// Sets the clock to `now`, and applies a job. `trigger` is its `schedule` or `after` in YAML, or empty.
 fn apply_at(cluster: &mut Cluster, now: &str, name: &str, trigger: &str) -> JobHandle {
     cluster.now = timestamp(now);
     match cluster.execute(submit(parsed(name, &[trigger, TASK]), None)) {
@@ -23,6 +37,7 @@ fn cron(expression: &str, zone: &str) -> String {
     format!("schedule: {{ cron: '{expression}', timezone: {zone} }}")
 }
 
+/// Resolves a day or a time, as a user would type it, to a logical date of the job.
 fn run_date(cluster: &Cluster, job: JobHandle, text: &str) -> Result<RunDate, Error> {
     let date = RequestedDate::parse(text).unwrap();
     Timetable::of(&cluster.state, job).run_date(&mut ScheduleCache::default(), date, cluster.now, format_date)
@@ -57,6 +72,7 @@ impl Jobs {
 
 #[test]
 fn day_means_its_scheduled_time_in_the_zone_of_the_job() {
+    // Columns: schedule, its zone, the requested date, and the logical date in UTC.
     for (expression, zone, text, expected) in [
         ("0 2 * * *", NEW_YORK, "2026-12-20", "2026-12-20T07"),
         ("0 2 * * *", NEW_YORK, "2026-12-20T02:00", "2026-12-20T07"),
@@ -89,10 +105,13 @@ fn day_follows_the_schedule_and_the_zone_that_were_in_force() {
     let mut cluster = Cluster::new();
     apply_at(&mut cluster, "2026-12-05T12", "load", "");
     apply_at(&mut cluster, "2026-12-10T12", "load", &cron("0 22 * * *", NEW_YORK));
+
+    // A schedule governs the past only if it has been used, which this run ensures.
     succeed_at(&mut cluster, "2026-12-10T03");
     apply_at(&mut cluster, "2026-12-15T12", "load", &cron("0 23 * * *", NEW_YORK));
     let job = apply_at(&mut cluster, "2026-12-20T12", "load", &cron("0 3 * * *", "Asia/Tokyo"));
 
+    // The first two days are at 22:00 in New York, the third at 23:00, and the last at 03:00 in Tokyo.
     for (day, expected) in [
         ("2026-12-01", "2026-12-02T03"),
         ("2026-12-14", "2026-12-15T03"),
@@ -122,6 +141,8 @@ fn schedule_that_was_never_used_does_not_govern_the_past() {
     }
 }
 
+/// `load` inherits its schedule through a chain of 11 jobs. `ACCESSES` counts table accesses, and 15 for each
+/// of the 200 times are too few to walk that chain every time.
 #[test]
 fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
     const NOW: &str = "2026-12-20T12";
@@ -145,6 +166,7 @@ fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
 
 #[test]
 fn day_that_succeeded_without_a_schedule_stays_done_in_any_zone() {
+    // Without a schedule, the day's run is at midnight UTC. In New York, that is still 17 December.
     let former = timestamp("2026-12-18");
     for (zone, same_day, day_before) in [
         ("Europe/London", RunDate::Scheduled(former), "2026-12-17T22"),
@@ -166,6 +188,7 @@ fn no_number_of_edits_makes_a_finished_time_missing() {
     jobs.backfill("a", [START - 4, START - 2, START], 1, false);
     let mut finished = jobs.drain("a");
 
+    // The period alternates between 3 and 2 minutes, for more edits than the job retains schedules.
     for edit in 1..=14 {
         jobs.minutes(3);
         finished.extend(jobs.drain("a"));
@@ -179,6 +202,8 @@ fn downstream_job_has_the_times_that_its_upstream_schedules_share() {
     let both = after(job("both"), &["a", "b"], JoinPolicy::SameRun);
     let jobs =
         Jobs::new([scheduled("a", 4, Overlap::Skip), scheduled("b", 6, Overlap::Skip), both, job("manual")]);
+
+    // Periods of 4 and 6 minutes coincide every 12 minutes.
     assert_eq!(jobs.scheduled_minutes("both", 24, 48), [24, 36, 48]);
     assert!(jobs.scheduled_minutes("manual", 24, 48).is_empty());
 }
@@ -188,6 +213,8 @@ fn ad_hoc_dates_stay_outside_the_sequence_of_downstream_jobs() {
     let sum = JobSpec { depends_on_past: true, ..after(job("sum"), &["between"], JoinPolicy::SameRun) };
     let between = after(job("between"), &["up"], JoinPolicy::SameRun);
     let mut jobs = Jobs::new([scheduled("up", 1, Overlap::AllowAll), between, sum]);
+
+    // One ad hoc date fails in `up`, and another in `sum`. Neither may hold up the next scheduled date.
     jobs.start("up", None, false);
     jobs.end_next("up", BAD);
     jobs.start("up", None, false);
@@ -237,6 +264,8 @@ fn schedule_has_no_times_beyond_its_count() {
 
 #[test]
 fn moving_a_daily_time_across_the_present_is_noticed() {
+    // The edit is at 02:30 in New York. Columns: old hour, new hour, and how many scheduled times that day
+    // has as a result. An hourly schedule is not a move.
     for (old, new, expected) in
         [("3", "2", Some(0)), ("2", "3", Some(2)), ("3", "4", Some(1)), ("2", "*", None)]
     {
@@ -256,10 +285,13 @@ fn day_that_succeeded_under_former_triggers_satisfies_windows_and_waiting_tasks(
     const DAY: u64 = 24 * 60;
     let part = after(job("part"), &["load"], JoinPolicy::SameRun);
     let mut jobs = Jobs::new([scheduled("load", 7, Overlap::Skip), part]);
+
+    // `START + 2` is minute 602, a multiple of 7.
     jobs.minutes(5);
     jobs.drain("load");
     assert_eq!(jobs.drain("part"), [START + 2]);
 
+    // `part` gets its own schedule. Its success at 602 stands in for the new time 604, but for no later one.
     jobs.apply(scheduled("part", 4, Overlap::Skip));
     jobs.apply(report(Overlap::Skip));
     jobs.start("report", Some(START + 4), false);

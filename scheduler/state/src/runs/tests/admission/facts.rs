@@ -1,4 +1,14 @@
 //! What makes a date done, for `depends_on_past`, time windows, joins and tasks that wait for a run.
+//!
+//! - A logical date is the time that a run is for, here in minutes since the Unix epoch. The clock of `Jobs`
+//!   begins at `START`, which is minute 600 or 10:00, so small dates lie in the past.
+//! - `start(job, date, force)` requests a manual run. A forced run ignores dependencies and concurrency
+//!   limits.
+//! - `backfill(job, dates, max_parallel, rerun)` requests a run per date. `rerun` also repeats successful
+//!   dates.
+//! - `drain(job)` lets the job's runs succeed until none is in progress, and returns their dates. `end_next`
+//!   ends only the one with the oldest date.
+//! - `running(job)` lists the dates in progress, and `why(job)` explains why the newest run waits.
 
 use berth_types::command::reply::Rejection;
 
@@ -18,10 +28,12 @@ impl Jobs {
         self.runs(job).into_iter().rfind(|run| self.date_of(*run) == date).unwrap()
     }
 
+    /// Requests a run for a date, with a value for the parameter `customer`.
     pub(super) fn start_for(&mut self, job: &str, customer: &str, date: u64) -> RunHandle {
         self.start_with(job, Some(date), false, &[("customer", customer)])
     }
 
+    /// Returns the sorted `customer` values of the job's runs in progress.
     pub(super) fn customers(&self, job: &str) -> Vec<&str> {
         let runs = self.cluster.state.index().running_runs_of(self.handle(job));
         let mut names = Vec::from_iter(
@@ -31,6 +43,7 @@ impl Jobs {
         names
     }
 
+    /// Explains why a run's first task, a `wait_for_run`, is waiting.
     fn why_task(&mut self, run: RunHandle) -> String {
         self.cluster.start_control_tasks();
         self.cluster.state.control_wait_reason(self.cluster.task(run, 0, 0)).unwrap().to_string()
@@ -48,6 +61,8 @@ fn dates_stay_in_order_however_their_upstream_runs_finish() {
         let mut jobs =
             Jobs::new([parsed("up", &[EVERY_MINUTE, TASK]), parsed("between", &["after: [up]", TASK]), sum]);
         jobs.backfill("up", 10..=13, 4, false);
+
+        // `sum` starts nothing while the oldest date, 10, is unfinished upstream.
         for date in [13, 11, 12] {
             jobs.end(jobs.run_on("up", date), OK);
             jobs.drain("between");
@@ -90,9 +105,14 @@ fn a_new_downstream_job_does_not_wait_for_earlier_upstream_runs() {
     assert_eq!(jobs.drain("sum"), [START + 2]);
 }
 
+/// A window is the part of a job's output that belongs to one date. The run succeeds in every case, but the
+/// window is fresh only if a task that writes it has succeeded.
 #[test]
 fn a_window_is_materialized_only_if_its_writer_succeeded() {
     const OUTPUT: &str = "outputs: 'table://t/${window:%Y%m%d%H%M}'";
+
+    // Columns: whether the job declares the output instead of a task, the tasks, and whether the window is
+    // fresh. A task with `allow_failure` is made to fail.
     for (on_job, tasks, is_fresh) in [
         (false, "{ name: t, fake: {} }, { name: w, if: 'false', OUTPUT, fake: {} }", false),
         (false, "{ name: t, OUTPUT, fake: {} }, { name: w, if: 'false', OUTPUT, fake: {} }", true),
@@ -141,6 +161,8 @@ fn runs_with_different_parameters_each_trigger_their_own_downstream_run() {
     ]);
     jobs.start_for("import", "a", 1);
     ["import", "report", "publish"].into_iter().for_each(|job| assert_eq!(jobs.drain(job), [1]));
+
+    // Three more customers use the same date. Only `c` fails.
     let runs = ["b", "c", "d"].map(|customer| jobs.start_for("import", customer, 1));
     runs.into_iter().zip([OK, BAD, OK]).for_each(|(run, result)| jobs.end(run, result));
     assert_eq!(jobs.customers("report"), ["b", "d"]);
@@ -151,6 +173,7 @@ fn runs_with_different_parameters_each_trigger_their_own_downstream_run() {
     };
     assert_eq!(outdated(&jobs), [false; 3]);
 
+    // The reports are for `a`, `b` and `d`. Importing `a` again outdates only the first.
     jobs.start_for("import", "a", 1);
     jobs.drain("import");
     assert_eq!(outdated(&jobs), [true, false, false]);
@@ -170,6 +193,8 @@ fn each_set_of_parameters_waits_for_its_own_previous_date() {
         jobs.start_for("import", customer, date);
         jobs.drain("import");
     }
+
+    // Date 2 of `bad` waits for that customer's failed date 1, but `good` goes ahead.
     assert_eq!(jobs.drain("report"), [3]);
     jobs.retry(failed, &[]);
     assert_eq!(jobs.drain("report"), [1, 2]);
@@ -189,15 +214,23 @@ fn only_a_complete_write_settles_a_date() {
             window_of(state, jobs.handle("load"), Timestamp(10 * MINUTE)).unwrap(),
         )
     };
+
+    // A run for one customer does not write the whole window.
     jobs.start_for("load", "one", 10);
     jobs.drain("load");
     assert!(!is_fresh(&jobs));
+
+    // Nor does a run that succeeds only because its writer's failure is tolerated.
     jobs.start("load", Some(10), false);
     jobs.end_next("load", BAD);
     assert!(jobs.why_task(report).contains("is missing"), "{}", jobs.why_task(report));
+
+    // A backfill therefore still runs the date, and releases the waiting task.
     jobs.backfill("load", [10], 1, false);
     assert_eq!(jobs.drain("load"), [10]);
     assert_eq!(jobs.cluster.result_of(report), Some(OK));
+
+    // A later failed write invalidates the window again.
     jobs.start("load", Some(10), false);
     jobs.end_next("load", BAD);
     assert!(!is_fresh(&jobs));
@@ -206,6 +239,9 @@ fn only_a_complete_write_settles_a_date() {
 #[test]
 fn task_waits_for_the_last_scheduled_time_until_its_date() {
     let hourly = parsed("load", &["schedule: { every: 1h }", TASK]);
+
+    // The report is for minute 150, or 02:30. It awaits the load of 02:00, or of 01:00 with the offset. A
+    // whole day means its last load, at 23:00.
     for (date, awaited) in
         [("", 120), (", date: '${run.logical_date-1h}'", 60), (", date: '${run.date}'", 23 * 60)]
     {
@@ -217,6 +253,8 @@ fn task_waits_for_the_last_scheduled_time_until_its_date() {
             "{}",
             jobs.why_task(run)
         );
+
+        // Neither another date's success nor a failure of the awaited date ends the wait.
         jobs.start("load", Some(0), false);
         jobs.drain("load");
         let load = jobs.start("load", Some(awaited), false);
@@ -263,6 +301,8 @@ fn a_job_cannot_be_taken_from_its_callers() {
     let waiter = parsed("waiter", &["tasks: [{ name: w, wait_for_run: child }]"]);
     let mut jobs = Jobs::new([child("p: {}"), parent("p: x"), waiter]);
     let renamed = parsed("child", &["params: { p: {} }", "tasks: [{ name: u, fake: {} }]"]);
+
+    // Each breaks the call: `p` is gone, `q` is required, `x` is no integer, or the task `t` is gone.
     for broken in [child(""), child("p: {}, q: {}"), child("p: { type: integer }"), renamed] {
         let reply = jobs.execute(submit(broken, None));
         assert!(
@@ -270,6 +310,8 @@ fn a_job_cannot_be_taken_from_its_callers() {
             "{reply:?}"
         );
     }
+
+    // A compatible change is accepted, and so is any change that the caller has made first.
     jobs.apply(child("p: {}, q: { default: y }"));
     jobs.apply(parent("r: x"));
     jobs.apply(child("r: {}"));

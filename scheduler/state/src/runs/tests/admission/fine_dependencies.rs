@@ -1,4 +1,16 @@
 //! Dependencies on single tasks of other jobs, and on a job's own previous run.
+//!
+//! - A logical date is the time that a run is for, here in minutes since the Unix epoch. The clock of `Jobs`
+//!   begins at `START`, which is minute 600 or 10:00, so small dates lie in the past.
+//! - `start(job, date, force)` requests a manual run. A forced run ignores dependencies and concurrency
+//!   limits.
+//! - `backfill(job, dates, max_parallel, rerun)` requests a run per date. `rerun` also repeats successful
+//!   dates.
+//! - `drain(job)` lets the job's runs succeed until none is in progress, and returns their dates. `end_next`
+//!   ends only the one with the oldest date.
+//! - `running(job)` lists the dates in progress, and `why(job)` explains why the newest run waits.
+//! - `end_task(run, position, reason)` runs one task of `warehouse`: 0 is `orders`, 1 `prices` and 2
+//!   `fallback`.
 
 use berth_types::command::MarkTask;
 use berth_types::job_spec::{TaskSpec, Trigger};
@@ -12,6 +24,7 @@ fn warehouse() -> JobSpec {
     test_job("warehouse", vec![test_task("orders", &[]), test_task("prices", &[]), fallback])
 }
 
+/// A job that runs every minute, each time only after its previous date has succeeded.
 fn ledger() -> JobSpec {
     JobSpec { depends_on_past: true, ..scheduled("ledger", 1, Overlap::AllowAll) }
 }
@@ -39,6 +52,8 @@ fn downstream_job_starts_once_as_soon_as_its_tasks_succeed() {
         jobs.retry(run, &[]);
         jobs.end_task(run, 1, OK);
         assert_eq!(jobs.drain("two"), [1]);
+
+        // The retry did not touch `orders`, so `one` is neither repeated nor outdated.
         let [only] = jobs.runs("one")[..] else { panic!() };
         assert!(!jobs.cluster.state.run(only).outdated);
     }
@@ -55,6 +70,9 @@ fn results_of_tasks_outlast_their_run() {
         jobs.drain("orders");
         let newer = jobs.start("warehouse", Some(2), false);
         (0..3).for_each(|position| jobs.end_task(newer, position, BAD));
+
+        // After 400 days the run is gone. It must still be known that `orders` succeeded for date 1, and
+        // `fallback` did not.
         jobs.cluster.sleep(Millis(400 * 24 * 60 * MINUTE));
         jobs.cluster.advance_all();
         assert!(jobs.cluster.state.tables().runs().get(run).is_none());
@@ -100,6 +118,8 @@ fn backfill_stops_at_a_failed_date_and_continues_in_order() {
         let mut jobs = Jobs::new([ledger()]);
         let id = jobs.backfill("ledger", 1..=6, max_parallel, false);
         jobs.end_next("ledger", OK);
+
+        // The failure of date 2 holds the later dates, including the scheduled run.
         jobs.end_next("ledger", BAD);
         jobs.minutes(1);
         assert!(jobs.running("ledger").is_empty());
@@ -107,6 +127,7 @@ fn backfill_stops_at_a_failed_date_and_continues_in_order() {
         jobs.execute(Command::ControlBatch { id, action: BatchAction::Resume });
         assert_eq!(jobs.drain("ledger"), [2, 3, 4, 5, 6, START + 1]);
 
+        // A rerun also goes one date at a time, although every previous date has succeeded before.
         jobs.backfill("ledger", 1..=4, max_parallel, true);
         for date in 1..=4 {
             assert_eq!(jobs.running("ledger"), [date]);
@@ -139,6 +160,8 @@ fn eviction_of_a_failure_does_not_release_later_runs() {
     jobs.cluster.state.limits.outcomes_per_job = 3;
     jobs.minutes(1);
     jobs.end_next("ledger", BAD);
+
+    // Eight more dates exceed the three outcomes that the job retains.
     jobs.minutes(8);
     assert!(jobs.running("ledger").is_empty());
     jobs.start("ledger", Some(START + 1), true);

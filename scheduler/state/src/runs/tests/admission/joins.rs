@@ -1,4 +1,16 @@
 //! Which runs of several upstream jobs belong together.
+//!
+//! - A logical date is the time that a run is for, here in minutes since the Unix epoch. The clock of `Jobs`
+//!   begins at `START`, which is minute 600 or 10:00, so small dates lie in the past.
+//! - `start(job, date, force)` requests a manual run. A forced run ignores dependencies and concurrency
+//!   limits.
+//! - `backfill(job, dates, max_parallel, rerun)` requests a run per date. `rerun` also repeats successful
+//!   dates.
+//! - `drain(job)` lets the job's runs succeed until none is in progress, and returns their dates. `end_next`
+//!   ends only the one with the oldest date.
+//! - `start_for(job, customer, date)` also sets the parameter `customer`, and `customers(job)` lists its
+//!   values in the runs in progress.
+//! - Sleeping for 400 days deletes the finished runs, and leaves only the outcomes of their dates.
 
 use std::collections::BTreeSet;
 
@@ -7,16 +19,19 @@ use proptest::prelude::*;
 use super::facts::{TASK, parsed};
 use super::*;
 
+/// A job whose parameter `customer` has this default. `trigger` is a line of YAML, or empty.
 fn per_customer(name: &str, trigger: &str, default: &str) -> JobSpec {
     parsed(name, &[trigger, &format!("params: {{ customer: {{ default: {default} }} }}"), TASK])
 }
 
 impl Jobs {
+    /// Lets a run for this customer and date 1 succeed.
     fn succeed_for(&mut self, job: &str, customer: &str) {
         let run = self.start_for(job, customer, 1);
         self.end(run, OK);
     }
 
+    /// Returns the status of date 1.
     fn status(&self, job: &str) -> DateStatus {
         self.cluster.state.date_status(self.handle(job), Timestamp(MINUTE))
     }
@@ -85,6 +100,7 @@ fn run_with_the_defaults_of_its_version_settles_its_date() {
     jobs.start_for("a", "new", 2);
     assert_eq!(jobs.drain("a"), [1, 2]);
 
+    // Only date 1 ran with what was the default at the time. Changing the default does not make date 2 done.
     jobs.apply(spec("new"));
     jobs.backfill("a", 1..=2, 1, false);
     assert_eq!(jobs.drain("a"), [2]);
@@ -120,6 +136,8 @@ fn failed_date_is_named_until_its_own_run_is_retried() {
 
 #[test]
 fn editing_after_keeps_the_successes_of_the_jobs_that_remain() {
+    // `a` succeeds before the edit. Columns: the new `after`, and the jobs that must still succeed before `c`
+    // runs.
     for (edited, remaining) in
         [(["b", "a"], &["b"][..]), (["x", "a"], &["x"][..]), (["x", "b"], &["b", "x"][..])]
     {
@@ -154,6 +172,7 @@ fn success_for_one_customer_does_not_hide_the_failure_for_another() {
         let text = jobs.cluster.state.describe_upstream_failure(jobs.handle("c"), jobs.handle("a")).unwrap();
         assert!(text.ends_with("-p customer='x'`"), "{text}");
 
+        // A date has succeeded once its failed customer has, in `a` and then in `c`.
         jobs.succeed_for("a", "x");
         assert_eq!(jobs.status("a"), DateStatus::Succeeded);
         jobs.end_next("c", BAD);
@@ -161,6 +180,7 @@ fn success_for_one_customer_does_not_hide_the_failure_for_another() {
         jobs.succeed_for("c", "x");
         assert_eq!(jobs.status("c"), DateStatus::Succeeded);
 
+        // Rerunning one customer upstream leaves work for a backfill of `c`.
         jobs.succeed_for("a", "y");
         assert!(!jobs.cluster.state.is_backfilled(jobs.handle("c"), Timestamp(MINUTE), true));
         jobs.start("c", Some(1), false);
@@ -168,6 +188,7 @@ fn success_for_one_customer_does_not_hide_the_failure_for_another() {
     }
 }
 
+/// A variant is a run of a scheduled job with values other than the defaults.
 #[test]
 fn variants_of_scheduled_jobs_are_joined_without_settling_their_date() {
     for join in [JoinPolicy::SameRun, JoinPolicy::Latest] {
@@ -183,6 +204,7 @@ fn variants_of_scheduled_jobs_are_joined_without_settling_their_date() {
         jobs.drain("c");
         assert_eq!(["a", "c", "whole"].map(|name| jobs.status(name)), [DateStatus::Missing; 3]);
 
+        // Only the runs with the defaults complete the date, and trigger `whole`.
         jobs.start("a", Some(1), false);
         jobs.start("b", Some(1), false);
         for name in ["a", "b", "c", "whole"] {
@@ -213,6 +235,8 @@ proptest! {
                 _ => (jobs.start_for(name, CUSTOMERS[customer], 1), (name, CUSTOMERS[customer])),
             };
             jobs.end(run, if succeeds { OK } else { BAD });
+
+            // Only the latest result of an input counts. The runs of `c` never end, so `expected` only grows.
             succeeded.remove(&key);
             succeeded.extend(succeeds.then_some(key));
 

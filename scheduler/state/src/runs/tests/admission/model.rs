@@ -2,6 +2,9 @@
 //!
 //! The model knows only what users asked for, and which runs started and finished. It judges every start, and at
 //! the end requires that nothing waits without a reason.
+//!
+//! `Checker::perform` applies each action to both the real state and the model. A logical date is the time
+//! that a run is for. An ad hoc run has no date in its job's regular sequence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,6 +65,11 @@ impl Definition {
     }
 }
 
+/// One step of a history.
+///
+/// `job`, `overlap` and `action` are indexes into `JOBS`, `OVERLAPS` and `BatchAction::ALL`. `age` is a
+/// logical date in minutes before now, with `None` for an ad hoc run. A run's number is taken modulo the
+/// number of candidates.
 #[derive(Debug, Clone)]
 enum Action {
     Redefine(Definition),
@@ -120,6 +128,9 @@ enum Action {
 fn action() -> impl Strategy<Value = Action> {
     let job = || 0..JOBS.len();
     let failures = prop::option::weighted(0.4, [[prop::bool::weighted(0.25); 2]; 3]);
+
+    // The weights favor `Finish`, because most other actions add runs. Backfills use only the first five
+    // jobs.
     prop_oneof![
         4 => prop_oneof![4 => Just(1u64), 1 => 2u64..5].prop_map(Action::Wait),
         2 => (job(), prop::option::of(1u32..3), 0..OVERLAPS.len(), any::<bool>())
@@ -184,6 +195,8 @@ fn dependencies(job: &str, date: Timestamp) -> Vec<(&'static str, Timestamp)> {
     match job {
         "both" if date.0.is_multiple_of(MINUTE) => vec![("part", date), ("other", date)],
         "report" => {
+            // Round down to a scheduled report, and go back one period. Minute 9 gives 4, and needs the parts
+            // 5 to 9.
             let previous = date.0 / (4 * MINUTE) * 4 - 4;
             (previous + 1..=date.0 / MINUTE).map(|minute| ("part", Timestamp(minute * MINUTE))).collect()
         }
@@ -420,6 +433,7 @@ impl Checker {
         }
     }
 
+    /// Runs `t`, which ends as `succeeds` says, and then the group if `failures` is set.
     fn run_tasks(&mut self, run: RunHandle, succeeds: bool, failures: Option<[[bool; 2]; 3]>) {
         let Jobs { cluster, node } = &mut self.jobs;
         let first = cluster.place(cluster.task(run, 0, 0), *node).unwrap();
@@ -440,6 +454,7 @@ impl Checker {
         }
     }
 
+    /// Checks that each run that has started since the last call was allowed to.
     fn judge_starts(&mut self) {
         let state = &self.jobs.cluster.state;
         let model = &mut self.model;
@@ -475,6 +490,7 @@ impl Checker {
                 let is_closed = name == "ledger" && model.closed.contains(&(run.logical_date.0 / MINUTE));
                 assert!(!is_closed || !matches!(run.cause, RunCause::Schedule { .. }), "a holiday: {run:?}");
 
+                // A date that has succeeded may run again only on request.
                 let was_asked = match run.cause {
                     RunCause::Schedule { .. } | RunCause::After(_) => is_retry,
                     RunCause::Backfill { id, .. } => is_retry || model.rerun_batches.contains(&id),
@@ -515,6 +531,10 @@ impl Checker {
                     !matches!(run.cause, RunCause::Schedule { .. })
                         && date + Millis(MINUTE) < run.logical_date
                 };
+
+                // A run of `ledger` may wait if its previous date has not succeeded or is waiting to run
+                // again. Unless the schedule created the run, it may also wait for a date in between that
+                // nobody requested.
                 if previous_date(&self.jobs, name, run).is_some_and(|key| {
                     !self.model.succeeded.contains_key(&key) || is_unfinished(key.1) || leaves_gap(key.1)
                 }) {

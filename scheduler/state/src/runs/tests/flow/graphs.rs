@@ -1,5 +1,12 @@
 //! Compares random graphs of tasks and groups with a recursive model that shares no code with the evaluator, under random orders of completion,
 //! retries, marks and edits, in finished and unfinished runs.
+//!
+//! A graph is a flat list of nodes, in which a group is followed by its contents. If the values of `inner`
+//! are 2, 0, 0 and 0, then `t0` is a group of `t1` and `t2`, and `t3` is outside it. The model stores only
+//! the results of tasks that ran or were marked (set by hand), and derives all others.
+//!
+//! Two things are checked: nothing starts that the model forbids, and a finished run has the model's results.
+//! `finish(position, 0, reason, "")` runs a task, which is not an array, to an end without output.
 
 use std::fmt::Write as _;
 
@@ -13,7 +20,9 @@ use super::*;
 enum Outcome {
     Success,
     Failure,
+    /// The node could not start because of a failure upstream.
     NotRun,
+    /// An approval was not given, here or upstream.
     Rejection,
     Skip,
 }
@@ -36,14 +45,13 @@ struct Node {
 
 #[derive(Debug, Clone, Copy)]
 enum Action {
+    /// Calls `work` with this random choice.
     Work(usize),
     /// Retries the run after repairing the task with this number.
-    Retry {
-        repaired: usize,
-        from: Option<usize>,
-        current: bool,
-    },
+    Retry { repaired: usize, from: Option<usize>, current: bool },
+    /// Marks a task as succeeded (true) or failed.
     Mark(usize, bool),
+    /// Applies a new version of the job, in which this task differs.
     Edit(usize),
 }
 
@@ -96,6 +104,7 @@ impl Model {
         self.list(None)
     }
 
+    /// Renders the members of a group, or the top level for `None`, as YAML.
     fn list(&self, group: Option<usize>) -> String {
         let mut text = "tasks: [".to_owned();
         for task in self.members(group) {
@@ -163,6 +172,8 @@ impl Model {
         }
     }
 
+    /// Returns true if a group that may fail contains an approval that was never reached. Tolerating the
+    /// failure would bypass that approval.
     fn lacks_approval(&self, group: usize) -> bool {
         let is_unasked =
             |node: usize| self.nodes[node].is_approval && !self.is_group(node) && self.result(node) == NotRun;
@@ -204,6 +215,8 @@ impl Model {
         let all = |kinds: &[Outcome]| results.iter().all(|result| kinds.contains(result));
         let any = |kinds: &[Outcome]| results.iter().any(|result| kinds.contains(result));
         let broken = any(&[Failure, NotRun]);
+
+        // Whether the rule lets the task run, and if not, whether a failure upstream is to blame.
         let (holds, is_broken) = match rule {
             "all_success" => (all(&[Success]), broken),
             "all_done" => (true, false),
@@ -256,6 +269,7 @@ fn observe(run: &Scenario, model: &mut Model) {
     let state = &run.cluster.state;
     let steps = state.run(run.run).step_handles().map(|step| state.step(step));
     for (node, step) in steps.filter(|step| !state.task_spec(step).is_exit()).enumerate() {
+        // A group is represented by its entry step, which succeeds when the group starts.
         let has_started = step.state == if model.is_group(node) { Succeeded } else { Open };
         if has_started && !model.started[node] {
             assert_eq!(model.obstacle(node), None, "t{node} must not start in\n{}", model.spec());
@@ -271,6 +285,8 @@ fn work(run: &mut Scenario, model: &mut Model, pick: usize) {
         step.ready() + step.live > 0 && run.cluster.state.may_run(step)
     };
     let open = Vec::from_iter((0..run.task_count()).filter(can_finish));
+
+    // One choice beyond the open tasks stands for the leader's work.
     let Some(&position) = open.get(pick % (open.len() + 1)) else {
         run.cluster.execute(Command::ResolveConditions(run.cluster.evaluate_conditions()));
         return run.cluster.advance();
@@ -289,6 +305,8 @@ fn work(run: &mut Scenario, model: &mut Model, pick: usize) {
     model.started[task] = false;
 }
 
+/// Retries the run, checks that every result that must go is discarded, and makes the model forget the
+/// discarded ones.
 fn retry(run: &mut Scenario, model: &mut Model, from: Option<usize>, current: bool) {
     let tasks = model.tasks();
     // An unfinished group may yet tolerate a failure.
@@ -301,6 +319,7 @@ fn retry(run: &mut Scenario, model: &mut Model, from: Option<usize>, current: bo
         .filter(|task| model.facts[*task].is_some() && model.fails_run(*task));
     let expected = Vec::from_iter(own_failures.filter(is_certain).chain(from));
 
+    // A result was discarded if its step is no longer finished, or has other task records.
     let attempted = |run: &Scenario, at: u16| {
         let step = run.step(at);
         (step.is_ended() && step.size > 0).then_some(step.first_task)
@@ -431,6 +450,7 @@ proptest! {
         let mut run = Scenario::parse(&model.spec());
         run.cluster.state.limits.transitions = transitions;
 
+        // After the random actions, up to 200 steps of plain work bring the run to its end.
         let random = actions.len();
         for (number, action) in actions.into_iter().chain((0..200).map(Action::Work)).enumerate() {
             observe(&run, &mut model);

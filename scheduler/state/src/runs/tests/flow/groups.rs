@@ -1,4 +1,18 @@
 //! Tests of the entry and the result of a group, and of the limits on items.
+//!
+//! A group is a task with nested `tasks`, its members. They start only once the group's own dependencies and
+//! condition, its entry, allow it. With `count` or `for_each`, the members run once per item.
+//!
+//! - `finish(position, index, reason, output)` runs one task to its end. `position` counts the tasks of the
+//!   spec from 0, without groups, and `index` is the item of an array or group. `start` and `launch` only
+//!   begin it.
+//! - `OK`, `BAD` and `SKIP` are the exit codes 0, 64 and 99. In a spec, `FAKE` stands for an executor.
+//! - `drain(failing)` runs the ready tasks in spec order, fails those listed, and returns all that ran.
+//!   `load1` means item 1 of the task `load`.
+//! - `retry(from)` reruns the failed tasks, or reruns from the named task.
+//! - `retry_with(from, true)` retries with the job's latest version. `decide(task, index, approved)` answers
+//!   an approval.
+//! - `try_mark(task, succeeded)` sets a task's result by hand.
 
 use berth_types::time::Millis;
 
@@ -37,6 +51,8 @@ fn no_member_passes_a_closed_entry() {
 - { name: fallback, after: [release], trigger_rule: one_failed, FAKE }",
     );
     assert_eq!(run.drain(&[]), ["scan0"]);
+
+    // The rejection skips all three members whatever their own rules, and is no failure for `fallback`.
     run.decide("ok", None, false);
     run.cluster.resolve_conditions();
     assert_eq!(run.states()[2..], [Skipped; 4]);
@@ -70,12 +86,17 @@ fn group_tolerates_neither_an_upstream_failure_nor_passing_a_rejection() {
     );
     run.decide("h.ok", None, false);
     assert_eq!(run.drain(&["up0", "b0"]), ["up0", "b0"]);
+
+    // These are `after-g` and `after-h`.
     assert_eq!(run.states()[4..], [Failed, Skipped]);
 }
 
 #[test]
 fn no_task_after_a_group_passes_an_approval_that_was_not_given() {
     const BOTH: &str = "{ name: ok, approval: {} }, { name: lint, FAKE }";
+
+    // Columns: the group's fields, its members, the rule of `deploy`, and the approval to reject. In the last
+    // two cases, the approval is never reached or expires.
     for (fields, members, rule, rejected) in [
         ("allow_failure: true,", format!("{{ name: in, tasks: [{BOTH}] }}"), "all_success", Some("g.in.ok")),
         ("", BOTH.to_owned(), "all_failed", Some("g.ok")),
@@ -101,6 +122,8 @@ fn no_task_after_a_group_passes_an_approval_that_was_not_given() {
             rejected.into_iter().for_each(|name| run.decide(name, None, false));
             run.cluster.sleep(Millis(2_000));
             run.cluster.advance_all();
+
+            // Only `lint` or `build` runs.
             assert_eq!(run.drain(&["lint0"]).len(), 1, "{spec}");
             assert_eq!(run.states().last(), Some(&Skipped), "{spec}");
         }
@@ -113,6 +136,8 @@ fn fail_fast_keeps_the_place_of_an_item_that_will_be_retried() {
         "tasks: [{ name: d, count: 3, max_parallel: 1, fail_fast: true, retry: { max_attempts: 2 }, FAKE }]",
     );
     run.finish(0, 0, BAD, "");
+
+    // Item 0 keeps the only place during its backoff. Its second failure then stops the other items.
     assert_eq!(run.cluster.state.placeable(run.step(0)), 0);
     run.cluster.sleep(Millis(600_000));
     run.cluster.advance_all();
@@ -177,6 +202,8 @@ fn limit_of_a_group_counts_items_until_their_last_task_has_finished() {
 fn item_is_not_retried_beyond_the_limit_of_its_group() {
     let mut run = Scenario::parse(ROLLING);
     run.finish(0, 0, BAD, "");
+
+    // Item 1 has taken the only place.
     assert_rejected(run.try_retry(None), "could exceed its `max_parallel`");
 }
 
@@ -189,6 +216,8 @@ fn fail_fast_stops_the_items_that_have_not_started() {
 - {{ name: wave, count: 4, max_parallel: 1, fail_fast: true, allow_failure: 1, {work} }}
 - {{ name: done, after: [wave], FAKE }}"
             ));
+
+            // One failure is allowed, so the second stops the remaining two items.
             assert_eq!(drain_eagerly(&mut run, &["wave0", "wave1"]), ["wave0", "wave1"], "{work}");
             assert_eq!((run.result(), run.step(0).not_run), (Some(BAD), 2));
             if is_marked {
@@ -197,6 +226,8 @@ fn fail_fast_stops_the_items_that_have_not_started() {
             } else {
                 run.retry(None);
             }
+
+            // A retry repeats both failed items. A mark leaves one tolerated failure, and repeats neither.
             let expected = ["wave0", "wave1", "wave2", "wave3", "done0"];
             assert_eq!(drain_eagerly(&mut run, &[]), expected[if is_marked { 2 } else { 0 }..], "{work}");
             assert_eq!(run.result(), Some(OK));
@@ -206,6 +237,7 @@ fn fail_fast_stops_the_items_that_have_not_started() {
 
 #[test]
 fn fail_fast_lets_started_items_finish_even_without_budget() {
+    // With a budget of 2 state transitions, the work is spread over several log entries.
     for transitions in [2, 10_000] {
         let mut run = Scenario::parse(
             "tasks: [{ name: g, count: 9, fail_fast: true, tasks: [{ name: a, FAKE }, { name: b, after: [a], FAKE }] }]",

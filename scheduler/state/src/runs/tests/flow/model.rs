@@ -1,5 +1,8 @@
 //! Compares random mapped groups with a model that takes one item at a time through the tasks in order. The results must
 //! not depend on the order of execution, the work budget, or a cancellation that is followed by a retry.
+//!
+//! A mapped group runs its member tasks once per item. Here there are always three items. `OK`, `BAD` and
+//! `SKIP` are the exits with which a task succeeds, fails or skips itself.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +20,7 @@ struct Member {
     /// The item for which the condition is false.
     excluded: Option<usize>,
     may_fail: bool,
+    /// How the task ends for each item, if it runs.
     exits: [EndReason; 3],
 }
 
@@ -26,6 +30,7 @@ impl Member {
     }
 
     fn spec(&self, position: u16) -> TaskSpec {
+        // The group's entry takes position 0 of the job, so the members' positions are shifted by one.
         let mut task = member(
             &format!("g.t{position}"),
             &Vec::from_iter(self.upstream(position).iter().map(|at| at + 1)),
@@ -66,6 +71,7 @@ fn members() -> impl Strategy<Value = Vec<Member>> {
     prop::collection::vec(member, 2..6)
 }
 
+/// The model: returns each member's result for one item.
 fn expected_results(members: &[Member], item: usize) -> Vec<StepResult> {
     // Each member's result, and whether it is a failure that the item continues after.
     let mut results: Vec<(StepResult, bool)> = Vec::new();
@@ -99,6 +105,9 @@ fn drive(run: &mut Scenario, members: &[Member], picks: impl Iterator<Item = usi
             steps().flat_map(|step| state.index().ready_tasks_of(step)).map(|task| state.task(task).index);
         let limit = state.group_limit(run.step(0)).unwrap_or(3);
         assert!(BTreeSet::from_iter(ready_items).len() <= limit as usize, "too many items are in progress");
+
+        // One ready task per queued step, as (member, item). A step without a ready record offers its next
+        // unopened item.
         let steps = state.index().queue().iter().map(|key| state.step(key.step));
         let ready: Vec<(u16, u32)> = steps
             .map(|step| {
@@ -112,6 +121,8 @@ fn drive(run: &mut Scenario, members: &[Member], picks: impl Iterator<Item = usi
                 )
             })
             .collect();
+
+        // One choice beyond the ready tasks stands for the leader's work on conditions and timers.
         match ready.get(pick % (ready.len() + 1)) {
             Some(&(position, index)) => {
                 run.finish(position, index, members[usize::from(position)].exits[index as usize].clone(), "")
@@ -174,6 +185,9 @@ proptest! {
         let mut cluster = Cluster::new();
         cluster.state.limits.transitions = transitions;
         let mut run = Scenario::on(cluster, test_job("j", group_of(&members, max_parallel)));
+
+        // Run in a random order, perhaps cancel and retry, and then finish. 500 actions are ample for at most
+        // 15 tasks.
         drive(&mut run, &members, picks.into_iter());
         if cancels {
             run.cancel();
@@ -185,6 +199,7 @@ proptest! {
         drive(&mut run, &members, 0..500);
         assert_matches_model(&run, &members);
 
+        // Remember the attempts of the items without failures, which no retry may repeat.
         let sound: Vec<u32> =
             (0..3).filter(|item| !expected_results(&members, *item as usize).contains(&StepResult::Failed)).collect();
         let before = attempts_of(&run, &sound);
@@ -212,6 +227,8 @@ proptest! {
         }
         assert_matches_model(&run, &members);
         prop_assert_eq!(attempts_of(&run, &sound), before, "an item without failures ran again");
+
+        // No task record may outlast the run's retention.
         run.cluster.sleep(Retention::DEFAULT.failed);
         run.cluster.advance_all();
         prop_assert!(run.cluster.state.tables().tasks().is_empty());

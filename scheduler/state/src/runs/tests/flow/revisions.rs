@@ -1,4 +1,15 @@
 //! Retries and marks: of gated tasks, across versions of a job, of single items, and in unfinished runs.
+//!
+//! - `finish(position, index, reason, output)` runs one task to its end. `position` counts the tasks of the
+//!   spec from 0, without groups, and `index` is the item of an array or group. `start` and `launch` only
+//!   begin it.
+//! - `OK`, `BAD` and `SKIP` are the exit codes 0, 64 and 99. In a spec, `FAKE` stands for an executor.
+//! - `drain(failing)` runs the ready tasks in spec order, fails those listed, and returns all that ran.
+//!   `load1` means item 1 of the task `load`.
+//! - `retry(from)` reruns the failed tasks, or reruns from the named task.
+//! - `retry_with(from, true)` retries with the job's latest version. `decide(task, index, approved)` answers
+//!   an approval.
+//! - `try_mark(task, succeeded)` sets a task's result by hand.
 
 use berth_types::reason::SkipReason;
 
@@ -29,6 +40,8 @@ finally: [{ name: clean, FAKE }]",
     run.finish(0, 0, BAD, "");
     run.finish(1, 0, SKIP, "");
     run.finish(3, 0, OK, "");
+
+    // `publish` had failed because of `fetch`. Now only the skipped `gate` counts, so it is skipped.
     assert_eq!(run.try_mark("fetch", true), Reply::Done);
     assert_eq!((run.states(), run.result()), (vec![Succeeded, Skipped, Skipped, Succeeded], Some(OK)));
 }
@@ -78,6 +91,8 @@ fn rejection_in_a_child_run_is_final_in_its_parent() {
 - { name: fallback, after: [call], trigger_rule: all_failed, fake: {} }";
     let mut run = Scenario::on(cluster, parse_job("j", tasks));
     run.cluster.start_control_tasks();
+
+    // Point the scenario at the child, the cluster's second run, to reject its approval.
     let parent = std::mem::replace(&mut run.run, RunHandle(1));
     run.decide("ok", None, false);
     run.cluster.advance_all();
@@ -110,6 +125,9 @@ fn retry_keeps_no_result_of_a_task_that_has_changed() {
     let stale = Some(
         "task `price` is different in version 2, so its results cannot be reused; to rerun it, add `--from price`",
     );
+
+    // Columns: text of the spec, its replacement, and the expected rejection. Only `price` has results to
+    // keep. They depend on its items, environment and parameters, but not on its limits or on `bill`.
     for (from, to, error) in [
         ("[de, fr, xx]", "[at, de, fr]", stale),
         ("R:", "S:", stale),
@@ -125,6 +143,8 @@ fn retry_keeps_no_result_of_a_task_that_has_changed() {
             assert_rejected(run.retry_with(None, true), error);
         }
         assert_eq!(run.retry_with(error.and(Some("price")), true), Reply::Done, "{to}");
+
+        // The three items of `bill` run again, and those of `price` too if it has changed.
         assert_eq!(run.drain(&[]).len(), if error.is_some() { 6 } else { 3 }, "{to}");
     }
 }
@@ -162,6 +182,8 @@ finally: [{ name: clean, FAKE }]",
         run.finish(1, 0, BAD, "");
         assert_rejected(run.try_retry(Some("ok")), "task `ok` has not finished");
         assert_eq!(if is_marked { run.try_mark("load", true) } else { run.try_retry(None) }, Reply::Done);
+
+        // A mark does not run `load` again.
         assert_eq!(run.drain(&[]), ["load0", "index0"][usize::from(is_marked)..]);
         run.decide("ok", None, true);
         assert_eq!(run.drain(&[]), ["ship0", "clean0"]);
@@ -205,6 +227,8 @@ fn failed_item_is_retried_while_the_others_are_running() {
 fn items_can_be_addressed_after_a_retry_was_cancelled_before_it_started() {
     let mut run = Scenario::parse(&format!("concurrency: 1\n{CHECKS}"));
     run.drain(&["check1"]);
+
+    // A second run takes the job's only place, so the retry has to queue.
     let other = run.cluster.run(run.cluster.state.spec_of(run.cluster.state.run(run.run).job));
     run.retry(None);
     run.cancel();
@@ -222,6 +246,9 @@ fn repeated_setup_does_not_wait_for_a_task_that_it_holds() {
     );
     assert_eq!(run.drain(&["fetch0"]), ["fetch0", "up0"]);
     assert_eq!(run.try_mark("fetch", true), Reply::Done);
+
+    // `prepare` waits for the repeated setup task, although it comes first in the spec. That takes a second
+    // pass.
     assert_eq!([run.drain(&[]), run.drain(&[])].concat(), ["up0", "prepare0", "work0"]);
 }
 
@@ -253,6 +280,8 @@ fn marks_cannot_release_an_item_that_was_never_approved() {
         "tasks: [{ name: each, count: 2, tasks: [{ name: build, FAKE }, { name: ok, after: [build], approval: {} },
   { name: deploy, after: [ok], FAKE }, { name: announce, after: [deploy], FAKE }] }]",
     );
+
+    // Item 0 is approved and fails in `deploy`. Item 1 fails in `build`, before its approval.
     run.finish(0, 0, OK, "");
     run.finish(0, 1, BAD, "");
     run.decide("each.ok", Some(0), true);

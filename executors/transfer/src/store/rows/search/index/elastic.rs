@@ -10,6 +10,9 @@
 //! 2. Create the index if necessary, and add the missing fields to its mapping.
 //! 3. Check every document against the resulting mapping, before any is sent.
 //! 4. Write the documents with the bulk API.
+//!
+//! A *data stream* is a destination: the server's append-only series of indexes. A *source stream* is where
+//! rows come from, such as a Kafka topic.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -59,7 +62,7 @@ impl Count for Elastic<'_> {
 
 impl Destination for Elastic<'_> {
     fn layout(&mut self) -> Result<Layout, Error> {
-        self.find()?;
+        self.find_target()?;
         Ok(Layout::Dynamic)
     }
 
@@ -68,7 +71,7 @@ impl Destination for Elastic<'_> {
     }
 
     fn checkpoints(&mut self, _: Option<&str>) -> Result<Checkpoints, Error> {
-        let stored = self.find()?.map(|target| target.state.checkpoints).unwrap_or_default();
+        let stored = self.find_target()?.map(|target| target.state.checkpoints).unwrap_or_default();
         Ok(self.checkpoints.insert(stored).clone())
     }
 
@@ -96,7 +99,7 @@ impl Destination for Elastic<'_> {
             let (mut model, state) = self.model()?;
             wanted.adapt(&mut model.mappings, &state);
             self.replacement = Some(Replacement::create(Rc::clone(&self.search), self.name, model)?);
-        } else if self.find()?.is_none() {
+        } else if self.find_target()?.is_none() {
             self.create(&wanted)?;
         }
 
@@ -141,7 +144,7 @@ impl Destination for Elastic<'_> {
         let stored = &mut current.state.checkpoints;
         stored.retain(|name, _| next.contains_key(name) || !previous.contains_key(name));
         stored.extend(next.into_iter().filter(|(name, value)| previous.get(name) != Some(value)));
-        self.search.update_mapping(&current, &Map::new())
+        self.store_state(&current)
     }
 
     fn rollback(&mut self) -> Result<(), Error> {
@@ -157,7 +160,7 @@ impl Lookup for Elastic<'_> {
         let index = self.search.existing_target(&name)?.index;
         let (_, mut documents) = self.builder.spool(rows, import)?;
         documents.compare(&Fields::new(&index, &self.builder.columns), count, import, |batch| {
-            let hits = find(&self.search, &name, &Vec::from_iter(batch))?;
+            let hits = fetch_stored(&self.search, &name, &Vec::from_iter(batch))?;
             Ok(batch.iter().map(|document| Some(matches(hits.get(&document.id)?, document))).collect())
         })
     }
@@ -186,7 +189,7 @@ impl<'a> Elastic<'a> {
     }
 
     /// Returns the destination if it exists, and checks that it is of the kind that the spec expects.
-    fn find(&self) -> Result<Option<Target>, Error> {
+    fn find_target(&self) -> Result<Option<Target>, Error> {
         let Some(target) = self.search.target(self.name)? else { return Ok(None) };
         let cause = match (&target.index.data_stream, self.spec.options.data_stream) {
             (Some(_), false) => "it is a data stream; set `data_stream`",
@@ -199,19 +202,19 @@ impl<'a> Elastic<'a> {
 
     /// Returns the definition that the destination has, or would get from templates.
     fn model(&self) -> Result<(Index, State), Error> {
-        Ok(match self.find()? {
+        Ok(match self.find_target()? {
             // The other aliases of the old index move to its replacement only if it is deleted.
             Some(Target { index, state, .. }) => (Index { aliases: Map::new(), ..index }, state),
             None => (self.search.template_for(self.name)?.unwrap_or_default(), State::default()),
         })
     }
 
-    /// Fails if another transfer has moved the stream's position since this one read it.
+    /// Fails if another transfer has moved the source stream's position since this one read it.
     fn ensure_position(&self, target: &Target) -> Result<(), Error> {
-        let Some(stream) = &self.builder.stream else { return Ok(()) };
+        let Some(source_stream) = &self.builder.stream else { return Ok(()) };
         let Some(read) = &self.checkpoints else { return Ok(()) };
 
-        let name = format!("{}{stream}", Position::PREFIX);
+        let name = format!("{}{source_stream}", Position::PREFIX);
         if read.get(&name) == target.state.checkpoints.get(&name) {
             return Ok(());
         }
@@ -228,7 +231,7 @@ impl<'a> Elastic<'a> {
         let has_nanos = wanted.definition(TIMESTAMP).is_some_and(|field| field["type"] == "date_nanos");
         let timestamp_type = if has_nanos { "date_nanos" } else { "date" };
         self.search.create_data_stream(self.name, &json!({ "type": timestamp_type }))?;
-        self.find().map(drop)
+        self.find_target().map(drop)
     }
 
     /// Defines the fields that `name` lacks, records the key, and returns the result.
@@ -247,10 +250,15 @@ impl<'a> Elastic<'a> {
             after.state.key = Some(key.to_vec());
         }
         if after.state != before.state {
-            self.search.update_mapping(&after, &Map::new())?;
+            self.store_state(&after)?;
         }
 
         Ok(after)
+    }
+
+    /// Writes `target.state`, which includes the checkpoints, to the mapping's `_meta`. Adds no fields.
+    fn store_state(&self, target: &Target) -> Result<(), Error> {
+        self.search.update_mapping(target, &Map::new())
     }
 
     /// Fails if a merge uses another key than the existing documents were loaded with. IDs are made from the
@@ -291,8 +299,8 @@ impl<'a> Elastic<'a> {
         // An append normally must not overwrite a document. The exception is a source such as Kafka, whose
         // IDs are positions: a killed attempt may have written the same record with fewer columns, which
         // would look like a conflict. An Elasticsearch data stream accepts only `Create`.
-        let has_stream_ids = builder.stream.is_some() && options.id.is_none();
-        let overwrites = import.rows != RowsMode::Append || has_stream_ids;
+        let ids_are_positions = builder.stream.is_some() && options.id.is_none();
+        let overwrites = import.rows != RowsMode::Append || ids_are_positions;
         let operation = if overwrites && !options.data_stream { Operation::Index } else { Operation::Create };
         let bulk = Bulk { target: &name, operation, requires_alias: self.replacement.is_some() };
         let writer = Writer { search, bulk, has_rolled_over: target.has_rolled_over };
@@ -309,7 +317,7 @@ impl<'a> Elastic<'a> {
         if ignores_malformed_values(&target.index) {
             let mut ignored = Losses::default();
             documents.for_each_accepted(&fields, |batch| {
-                let hits = find(search, &name, &Vec::from_iter(batch))?;
+                let hits = fetch_stored(search, &name, &Vec::from_iter(batch))?;
                 let paths = hits.into_values().flat_map(|hit| hit.ignored);
                 for path in paths.filter(|path| !losses.has_field(path)) {
                     ignored.add(Loss { path, reason: "stored, but ignored as malformed" });
@@ -357,7 +365,7 @@ impl Writer<'_> {
         let Writer { search, bulk, .. } = *self;
         // The server detects an existing ID only in the newest backing index of a data stream.
         let mut existing = if self.has_rolled_over {
-            find(search, bulk.target, &Vec::from_iter(batch))?
+            fetch_stored(search, bulk.target, &Vec::from_iter(batch))?
         } else {
             HashMap::new()
         };
@@ -375,7 +383,7 @@ impl Writer<'_> {
             documents.iter().map(|document| document.id).zip(outcomes).collect();
         if !conflicts.is_empty() {
             search.refresh(bulk.target)?;
-            existing.extend(find(search, bulk.target, &conflicts)?);
+            existing.extend(fetch_stored(search, bulk.target, &conflicts)?);
         }
 
         // Without a key, the ID is a hash of the content, so an existing document needs no comparison.
@@ -388,7 +396,7 @@ impl Writer<'_> {
 }
 
 /// Fetches the stored versions of documents, by ID.
-fn find(search: &Search, name: &str, documents: &[&Checked]) -> Result<HashMap<String, Hit>, Error> {
+fn fetch_stored(search: &Search, name: &str, documents: &[&Checked]) -> Result<HashMap<String, Hit>, Error> {
     let ids: Vec<&str> = documents.iter().map(|document| document.id.as_str()).collect();
     Ok(search.find(name, &ids)?.into_iter().map(|hit| (hit.id.clone(), hit)).collect())
 }
