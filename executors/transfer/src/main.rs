@@ -81,7 +81,10 @@ fn main() -> ExitCode {
         return ExitCode::from(error.kind as u8);
     }
 
-    shutdown::install_signal_handler();
+    if let Err(error) = shutdown::install_signal_handler() {
+        log(&format!("cannot install the signal handler: {error}"));
+        return ExitCode::from(Kind::Unavailable as u8);
+    }
     let Some(dir) = std::env::args_os().nth(1) else {
         log("usage: berth-transfer DIR, where DIR contains a transfer spec; `berth cp FROM TO` creates one");
         return ExitCode::from(Kind::Invalid as u8);

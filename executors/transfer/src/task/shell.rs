@@ -36,7 +36,7 @@ fn shell(program: &str, options: &[&str], command: &str) -> Command {
 }
 
 pub(crate) fn start(mut shell: Command) -> Result<Child, Error> {
-    shell.spawn().map_err(|error| Error::from_disk("start a shell", &error))
+    shutdown::spawn_with_signals(&mut shell).map_err(|error| Error::from_disk("start a shell", &error))
 }
 
 /// Kills a command's process group and reaps the child process.

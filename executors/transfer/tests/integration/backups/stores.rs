@@ -164,6 +164,16 @@ fn unchanged_files_are_not_stored_again() -> Result<()> {
 }
 
 #[test]
+fn command_can_stop_its_own_background_process() -> Result<()> {
+    let workspace = Workspace::new()?;
+    workspace.run("from pipe:sleep 20 & kill $!; wait $!; echo $?\nto status")?.expect(exit::OK, "1 file")?;
+
+    // A shell reports 128 plus the number of the signal, which is 15 for SIGTERM.
+    ensure!(workspace.read("status")? == b"143\n");
+    Ok(())
+}
+
+#[test]
 fn commands_can_be_backed_up_and_restored_to() -> Result<()> {
     let workspace = Workspace::new()?;
     workspace.run("from pipe:echo dump\nto bk/\ngenerations 1")?.expect(exit::OK, "1 file")?;

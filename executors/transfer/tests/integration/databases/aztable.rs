@@ -74,11 +74,10 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
         "from aztable://lake/again\nto pg://crm/few\ndrop Timestamp\nquery PartitionKey eq 'p' and id gt 7\n";
     databases.copy(some, exit::OK, "complete: 1 rows")?;
 
-    // All entities were written within the default lookback of ten minutes, so both loads read them all. The
-    // expected text is only the start of that count, which is just over 100.
+    // All entities were written within the default lookback of ten minutes, so both loads read them all.
     let newer = "from aztable://lake/again\nto pg://crm/newer\nrows merge\nnewer_by Timestamp\ncast Timestamp=round\n";
-    databases.copy(newer, exit::OK, "complete: 10")?;
-    databases.copy(newer, exit::OK, "complete: 10")?;
+    databases.copy(newer, exit::OK, "complete: 104 rows")?;
+    databases.copy(newer, exit::OK, "complete: 104 rows")?;
     ensure!(databases.pg("SELECT string_agg(\"RowKey\", ',') FROM few")? == "c");
     Ok(())
 }
