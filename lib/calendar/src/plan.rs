@@ -221,19 +221,19 @@ pub struct ScheduleCache {
     evaluations: u64,
 }
 
-/// The parts of a [`ScheduleOwner`] that a schedule's fire times depend on. The others are empty.
+/// The parts of a [`ScheduleOwner`] that a schedule's fire times depend on. The others are `None`.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 struct OwnerKey {
-    tenant: String,
-    job: String,
+    tenant: Option<String>,
+    job: Option<String>,
 }
 
 impl OwnerKey {
     fn of(when: &Recurrence, owner: ScheduleOwner<'_>) -> OwnerKey {
         if depends_on_owner(when) {
-            OwnerKey { tenant: owner.tenant.to_owned(), job: owner.job.to_owned() }
+            OwnerKey { tenant: Some(owner.tenant.to_owned()), job: Some(owner.job.to_owned()) }
         } else if owner.calendar.is_some() {
-            OwnerKey { tenant: owner.tenant.to_owned(), job: String::new() }
+            OwnerKey { tenant: Some(owner.tenant.to_owned()), job: None }
         } else {
             OwnerKey::default()
         }
