@@ -83,9 +83,8 @@ pub enum StartError {
          this release in an empty data directory and register them with `berth job apply JOB.yaml`"
     )]
     Format(#[source] node::StartError),
-    /// The state in the data directory has diverged from the majority.
     #[error(transparent)]
-    Diverged(#[from] state_hash::DivergedError),
+    StateHash(#[from] state_hash::CheckError),
     #[error(transparent)]
     Fenced(#[from] epoch_fencing::FencedError),
     #[error(transparent)]

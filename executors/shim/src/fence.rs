@@ -240,8 +240,15 @@ impl FenceRecord {
 }
 
 /// Returns true if a fence has killed the task of the attempt in `attempt_dir`.
-pub fn was_fenced(attempt_dir: &Path) -> bool {
-    fallback_marker(attempt_dir).exists() || attempt_dir.join(FENCED_FILE).exists()
+///
+/// # Errors
+/// Fails if the attempt's directory cannot be read.
+pub fn was_fenced(attempt_dir: &Path) -> io::Result<bool> {
+    // A user who cannot read the fallback directory cannot have written a marker there either.
+    if fallback_marker(attempt_dir).exists() {
+        return Ok(true);
+    }
+    attempt_dir.join(FENCED_FILE).try_exists()
 }
 
 /// Creates the marker that `was_fenced` finds. Without it, the agent would take the kill for a crash, and
@@ -287,10 +294,10 @@ mod tests {
         }
         let parent = tempfile::tempdir().unwrap();
         let missing = parent.path().join("attempt");
-        assert!(!was_fenced(&missing));
+        assert!(!was_fenced(&missing).unwrap());
 
         mark_as_fenced(&missing);
-        assert!(was_fenced(&missing));
+        assert!(was_fenced(&missing).unwrap());
         fs::remove_dir_all(fallback_marker(parent.path())).unwrap();
     }
 

@@ -45,7 +45,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
     let has_failed = record.oom || record.outcome != Outcome::Exited(0);
     let mut reason = match record.outcome {
         // A service's leader is killed ("fenced") when its lock is about to expire. That is not a crash.
-        _ if has_failed && was_fenced(dir) => EndReason::Fenced,
+        _ if has_failed && is_marked_as_fenced(dir) => EndReason::Fenced,
         // Report an OOM kill regardless of the exit code. In `a | b`, the shell succeeds even if `a` was
         // OOM-killed, but the output is incomplete.
         Outcome::Exited(_) | Outcome::Signaled(_) if record.oom => EndReason::OomKilled,
@@ -91,6 +91,15 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         stopped: record.stopped,
         progress: progress(dir),
     }
+}
+
+/// Returns whether a fence is known to have killed the task. Most tasks have no fence, so in doubt the task's
+/// own failure stands.
+fn is_marked_as_fenced(dir: &Path) -> bool {
+    was_fenced(dir).unwrap_or_else(|error| {
+        tracing::error!(dir = %dir.display(), %error, "cannot check whether the task was fenced");
+        false
+    })
 }
 
 /// Reads the attempt's last reported progress.

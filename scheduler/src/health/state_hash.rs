@@ -10,6 +10,7 @@
 //! has recorded at the same log index.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,6 +32,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
      `berth operator join-token server`"
 )]
 pub struct DivergedError;
+
+/// Why a member must not start from a data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error(transparent)]
+    Diverged(#[from] DivergedError),
+    #[error("cannot check whether {} exists", marker.display())]
+    Unreadable { marker: PathBuf, source: io::Error },
+}
 
 /// Compares the state of this member with those of the others.
 #[derive(Debug)]
@@ -54,9 +64,14 @@ impl StateHashCheck {
     /// Checks that a member may start from this directory.
     ///
     /// # Errors
-    /// Fails if the directory is marked as diverged.
-    pub fn check(data_dir: &Path) -> Result<(), DivergedError> {
-        if data_dir.join(MARKER).exists() { Err(DivergedError) } else { Ok(()) }
+    /// Fails if the directory is marked as diverged, or if that cannot be determined.
+    pub fn check(data_dir: &Path) -> Result<(), CheckError> {
+        let marker = data_dir.join(MARKER);
+        match marker.try_exists() {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(DivergedError.into()),
+            Err(source) => Err(CheckError::Unreadable { marker, source }),
+        }
     }
 
     /// Compares the hash of every checkpoint until the server stops.
@@ -165,8 +180,17 @@ mod tests {
     #[test]
     fn refuses_to_start_from_diverged_directory() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(StateHashCheck::check(directory.path()), Ok(()));
+        StateHashCheck::check(directory.path()).unwrap();
         std::fs::write(directory.path().join(MARKER), "10000").unwrap();
-        assert_eq!(StateHashCheck::check(directory.path()), Err(DivergedError));
+        assert!(matches!(StateHashCheck::check(directory.path()), Err(CheckError::Diverged(_))));
+    }
+
+    #[test]
+    fn refuses_to_start_if_the_marker_cannot_be_read() {
+        // A link to itself causes an I/O error even for root.
+        let directory = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(MARKER, directory.path().join(MARKER)).unwrap();
+
+        assert!(matches!(StateHashCheck::check(directory.path()), Err(CheckError::Unreadable { .. })));
     }
 }

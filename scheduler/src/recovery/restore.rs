@@ -308,7 +308,7 @@ pub enum Error {
     #[error(transparent)]
     Keys(#[from] berth_tls::Error),
     #[error(transparent)]
-    Diverged(#[from] state_hash::DivergedError),
+    StateHash(#[from] state_hash::CheckError),
     #[error("cannot use {}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("cannot use {}", path.display())]
