@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_client::{Client, LogQuery, Submit, TaskFilter};
 use berth_proto::convert::job_spec;
 use berth_types::job_spec::JobSpec;
+use berth_types::name::NAME_MAX;
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::commands::runs::logs::Printer;
@@ -18,15 +19,21 @@ use crate::session::Session;
 
 /// Maximum number of tasks whose output is printed.
 const TASKS_MAX: usize = 100;
+/// Keeps a one-off job from replacing, and then deleting, a user's job with a name such as `orders-verify`. It is
+/// not random, so that a command reuses the job that an interrupted one has left behind.
+const NAME_SUFFIX: &str = "-berth-one-off";
 
 /// Runs a job and prints its output. Cancels the run after `timeout`, in case no node picks it up.
 pub(crate) async fn run_once(
     session: &Session,
     client: &Client,
-    spec: JobSpec,
+    mut spec: JobSpec,
     configure: impl FnOnce(Submit) -> Submit,
     timeout: Option<Duration>,
 ) -> Result<Exit, Failure> {
+    spec.name.truncate(NAME_MAX - NAME_SUFFIX.len());
+    spec.name.push_str(NAME_SUFFIX);
+
     let tenant = spec.tenant.clone();
     let name = spec.name.clone();
     let request = configure(Submit::spec(job_spec::to_proto(&spec)).start());

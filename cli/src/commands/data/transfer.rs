@@ -2,13 +2,19 @@
 //!
 //! A *transfer* is a task that copies data between stores. `ls` and `generations` run `berth-transfer` on
 //! this host. `plan` and `verify` need the tenant's credentials, so they run on the cluster, as a derived job
-//! named `JOB-plan` or `JOB-verify` that has only the transfer tasks, in a read-only mode.
+//! that has only the transfer tasks and their groups, in a read-only mode.
 
-use berth_client::api::TaskView;
+use std::collections::BTreeSet;
+
+use berth_client::api::{RunView, StepState, TaskView};
 use berth_client::{Client, TaskFilter, time};
 use berth_transfer_spec::document::Mode;
-use berth_types::job_spec::{Count, Data, Inspection, JobSpec, ProgramSpec, TaskSpec, Trigger};
-use berth_types::name::{NAME_MAX, pluralize};
+use berth_types::job_spec::template::{Piece, Template, Variable};
+use berth_types::job_spec::{
+    Count, Data, FileContent, Inspection, JobSpec, ProgramSpec, TaskRole, TaskSpec, Trigger, link_groups,
+    scopes_of,
+};
+use berth_types::name::pluralize;
 use berth_types::time::Timestamp;
 use clap::Subcommand;
 use futures_util::TryStreamExt;
@@ -69,7 +75,7 @@ impl Transfer {
                     Target::Registered { tenant, name } => fetch_spec(&client, tenant, name).await?,
                 };
 
-                let spec = read_only_transfers(session, spec, "plan", |_| Inspection::Plan)?;
+                let spec = read_only_transfers(session, spec, None, |_| Inspection::Plan)?;
                 let spec = Box::pin(without_triggers(&client, spec)).await?;
                 Box::pin(one_off_job::run_once(session, &client, spec, |submit| submit, None)).await
             }
@@ -92,7 +98,7 @@ impl Transfer {
                 };
 
                 let verify = |name: &str| Inspection::Verify { data_version: data_version(name) };
-                let spec = read_only_transfers(session, spec, "verify", verify)?;
+                let spec = read_only_transfers(session, spec, Some(&run), verify)?;
                 let spec = Box::pin(without_triggers(&client, spec)).await?;
 
                 // Reuse the run's parameters and logical date, because the transfers' paths may be templates
@@ -153,21 +159,37 @@ async fn fetch_spec(client: &Client, tenant: &str, name: &str) -> Result<JobSpec
     registered_spec(&job)?.ok_or_else(gone)
 }
 
-/// Returns a copy of the job with only its transfer tasks, switched to the read-only `mode`. `inspection`
-/// returns what the task with a given name does instead.
+/// Returns a copy of the job with only its transfer tasks and their groups. `run` is the run to verify, or
+/// `None` for a plan. `inspection` returns what the task with a given name does instead of copying.
 fn read_only_transfers(
     session: &Session,
-    spec: JobSpec,
-    mode: &str,
+    mut spec: JobSpec,
+    run: Option<&RunView>,
     inspection: impl Fn(&str) -> Inspection,
 ) -> Result<JobSpec, Failure> {
+    let mode = if run.is_some() { "verify" } else { "plan" };
+    let steps = run.map(|run| run.steps.as_slice()).unwrap_or_default();
+    substitute_identity(&mut spec, run.map(|run| run.id.as_str()));
+
     let mut tasks: Vec<TaskSpec> = Vec::new();
+    let mut used_groups = BTreeSet::new();
     for mut task in spec.tasks {
-        let needs_outputs = task.uses_outputs() || matches!(task.count, Count::LengthOf { .. });
+        if task.boundary().is_some() {
+            tasks.push(task);
+            continue;
+        }
+
+        let needs_results = task.uses_outputs()
+            || matches!(task.count, Count::LengthOf { .. })
+            || task.templates().flat_map(Template::variables).any(|used| *used == Variable::FailedTasks);
         let ProgramSpec::Transfer(transfer) = &mut task.program else { continue };
-        if needs_outputs {
+        if steps.iter().any(|step| step.name == task.name && step.state() == StepState::Skipped) {
+            session.output.warn(&format!("skipping task `{}`: it was skipped in the run", task.name));
+            continue;
+        }
+        if needs_results {
             let message =
-                format!("transfer `{}` depends on outputs of other tasks, which have not run", task.name);
+                format!("cannot {mode} transfer `{}`: it uses the results of other tasks", task.name);
             return Err(Failure::other(message));
         }
 
@@ -176,22 +198,80 @@ fn read_only_transfers(
             session.output.warn(&format!("skipping task `{}`: {error}", task.name));
             continue;
         }
-        task.flow.outputs.clear();
-        tasks.push(TaskSpec { after: Vec::new(), trigger: Trigger::default(), ..task });
+        used_groups.extend(scopes_of(&task.name).map(str::to_owned));
+        tasks.push(task);
     }
+
+    tasks.retain(|task| task.boundary().is_none() || used_groups.contains(&task.name));
+    for task in &mut tasks {
+        detach(task, !steps.is_empty());
+    }
+    link_groups(&mut tasks);
 
     if tasks.is_empty() {
         let message = format!("job {}/{} has no transfer tasks to {mode}", spec.tenant, spec.name);
         return Err(Failure::new(Exit::NotFound, None, message));
     }
 
-    let suffix = format!("-{mode}");
-    let stem_len = spec.name.len().min(NAME_MAX - suffix.len());
-    let name = format!("{}{suffix}", &spec.name[..stem_len]);
-
     // The copy needs the job's time windows for its paths. It writes nothing, so it must not claim the job's
     // outputs, or a run of it would mark them as written.
     let data =
         spec.data.map(|data| Data { inputs: Vec::new(), outputs: Vec::new(), rebuilds: false, ..data });
-    Ok(JobSpec { name, tasks, data, ..spec })
+    Ok(JobSpec { name: format!("{}-{mode}", spec.name), tasks, data, ..spec })
+}
+
+/// Makes a task or a group's boundary independent of the job's other tasks and of its declared outputs.
+/// `has_run` is true if a run shows that the task was not skipped.
+fn detach(task: &mut TaskSpec, has_run: bool) {
+    task.after.clear();
+    task.flow.after_each.clear();
+    task.trigger = Trigger::default();
+    task.role = TaskRole::Main;
+    task.flow.outputs.clear();
+
+    // Everything must be inspected, and every difference must fail the command.
+    task.flow.allow_failure = None;
+    task.flow.fail_fast = false;
+
+    // An `if` that reads other tasks cannot be evaluated without them. One that the run has already decided
+    // could now give another answer, because `run.cause` may differ, so it stays only to select array items.
+    let Some(condition) = &task.flow.condition else { return };
+    let is_decided = has_run && !task.flow.is_per_item();
+    let reads_tasks = condition.sources().next().is_some();
+    if is_decided || reads_tasks {
+        task.flow.condition = None;
+    }
+}
+
+/// Replaces `${job.name}`, and `${run.id}` if there is a `run_id`, in the transfer tasks and in the defaults of
+/// parameters. A copy of the job has its own name and run, and would otherwise inspect the wrong paths.
+fn substitute_identity(spec: &mut JobSpec, run_id: Option<&str>) {
+    let job_name = &spec.name;
+    let substitute = |template: &Template| {
+        let texts = template.pieces().iter().map(|piece| match (piece, run_id) {
+            (Piece::Variable(Variable::JobName), _) => job_name.clone(),
+            (Piece::Variable(Variable::RunId), Some(id)) => id.to_owned(),
+            _ => Template::from(piece.clone()).to_string(),
+        });
+        Template::parse(&texts.collect::<String>()).expect("job names and run IDs contain no template syntax")
+    };
+
+    for param in &mut spec.params {
+        param.default = param.default.as_ref().map(substitute);
+    }
+    for task in &mut spec.tasks {
+        let ProgramSpec::Transfer(transfer) = &mut task.program else { continue };
+        transfer.from = substitute(&transfer.from);
+        transfer.to = substitute(&transfer.to);
+        transfer.options = transfer.options.map_texts(substitute);
+
+        for (_, value) in &mut task.env {
+            *value = substitute(value);
+        }
+        for file in &mut task.files {
+            if let FileContent::Text(text) | FileContent::Download { url: text, .. } = &mut file.content {
+                *text = substitute(text);
+            }
+        }
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use anyhow::{Result, ensure};
 use axum::Router;
@@ -181,5 +181,70 @@ fn verify_reads_the_dated_paths_of_a_deployed_job() {
             check_output(&secure.local(&["transfer", "plan", name])?, exit::OK, &["1 of 1 file"])?;
         }
         Ok(())
+    });
+}
+
+/// A job with transfers in groups, behind conditions and in `finally`. `ROOT` stands for the data directory.
+const CONTROL_FLOW_JOB: &str = "\
+apiVersion: berth/v1
+kind: Job
+name: flow
+tasks:
+  - name: prepare
+    tasks: [{ name: probe, exec: { command: [sh, -c, 'echo size=small > $BERTH_OUTPUT'] } }]
+  - name: grouped
+    after: [prepare]
+    tasks: [{ name: copy, transfer: { from: 'ROOT/in/', to: 'ROOT/${job.name}-grouped/' } }]
+  - name: mapped
+    for_each: [de, fr]
+    allow_failure: true
+    tasks:
+      - { name: first, exec: { command: [echo] } }
+      - { name: copy, after: [first], transfer: { from: 'ROOT/in/', to: 'ROOT/${job.name}-${task.value}/' } }
+  - name: small
+    after: [prepare]
+    if: tasks.prepare.probe.outputs.size == 'small'
+    transfer: { from: 'ROOT/in/', to: 'ROOT/small/' }
+  - name: large
+    after: [prepare]
+    if: tasks.prepare.probe.outputs.size == 'large'
+    transfer: { from: 'ROOT/in/', to: 'ROOT/large/' }
+finally:
+  - { name: archive, transfer: { from: 'ROOT/in/', to: 'ROOT/${run.id}/' } }
+";
+
+#[test]
+fn plan_and_verify_cover_groups_conditions_and_finally() {
+    with_cluster(0, async |cluster| {
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+        let data = secure.dir.join("data");
+        fs::create_dir_all(data.join("in"))?;
+        fs::write(data.join("in/orders"), "original")?;
+        fs::set_permissions(&data, fs::Permissions::from_mode(0o777))?;
+
+        let spec = CONTROL_FLOW_JOB.replace("ROOT", &data.display().to_string());
+        fs::write(secure.dir.join("job.yaml"), spec)?;
+        check_output(&secure.local(&["job", "run", "job.yaml", "--wait"])?, exit::OK, &["succeeded"])?;
+        let reports = |output: &Output, task: &str, result: &str| {
+            let text = [&*output.stdout, &*output.stderr].map(String::from_utf8_lossy).concat();
+            text.lines().any(|line| line.contains(task) && line.contains(result))
+        };
+
+        // `large` has never run, so its file is still to be copied.
+        let plan = secure.local(&["transfer", "plan", "flow"])?;
+        check_output(&plan, exit::OK, &["1 of 1 file"])?;
+        ensure!(!data.join("large/orders").exists(), "the plan copied a file");
+
+        let verify = secure.local(&["transfer", "verify", "flow"])?;
+        check_output(&verify, exit::OK, &["skipping task `large`"])?;
+        ensure!(reports(&verify, "archive", "verified: 1 file"), "{verify:?}");
+        for task in ["grouped.copy", "mapped.copy[de]", "mapped.copy[fr]", "small"] {
+            ensure!(reports(&plan, task, "0 of 1 file"), "{task}: {plan:?}");
+            ensure!(reports(&verify, task, "verified: 1 file"), "{task}: {verify:?}");
+        }
+
+        fs::write(data.join("flow-fr/orders"), "tampered")?;
+        check_output(&secure.local(&["transfer", "verify", "flow"])?, exit::RUN_FAILED, &["differs"])
     });
 }

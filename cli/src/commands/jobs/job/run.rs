@@ -229,7 +229,16 @@ async fn dating_schedule(client: &Client, job: &JobSpec) -> Result<Option<Schedu
             continue;
         }
 
-        let view = client.job(&job.tenant, &name, 0).await?;
+        let view = match client.job(&job.tenant, &name, 0).await {
+            Err(Error::NotFound { .. }) => {
+                let message = format!(
+                    "cannot determine the job's dates and time zone: its upstream job `{name}` is not registered"
+                );
+                let help = format!("register `{name}` first with `berth job apply`");
+                return Err(Failure::new(Exit::NotFound, None, message).help(help));
+            }
+            found => found?,
+        };
         let Some(upstream) = registered_spec(&view)? else { continue };
         if let Some(schedule) = upstream.schedule {
             return Ok(Some(Schedule::new(schedule.when, Overlap::Skip)));
