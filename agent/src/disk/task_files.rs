@@ -4,6 +4,7 @@
 //! escape the task's directories. FIFOs and devices are never opened, and only one directory listing is held
 //! in memory at a time.
 
+use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -52,6 +53,11 @@ pub enum Error {
     NotRegular(String),
     #[error("`{0}` has too many entries to list; use `berth exec` instead")]
     TooManyEntries(String),
+    #[error(
+        "cannot download `{0}`: its name is not valid UTF-8; have the task rename it or pack it with `tar`, or \
+         download the other files by their paths"
+    )]
+    NameNotUtf8(String),
     #[error("cannot read `{0}`: {1}")]
     Read(String, io::Error),
 }
@@ -77,10 +83,11 @@ pub fn serve(roots: &Roots, request: &Wanted, mut emit: impl FnMut(Part) -> bool
     let root = Root::open(name, parent, dir)?;
 
     let display_path = parts.join("/");
-    let opened = root.find(&relative.join("/"), &display_path)?;
+    let relative = relative.join("/");
+    let opened = root.find(Path::new(&relative), &display_path)?;
     match kind(&opened.metadata) {
         FileKind::Directory if request.data && !request.recursive => Err(Error::Directory(display_path)),
-        FileKind::Directory => root.walk(relative.join("/"), request, &mut emit),
+        FileKind::Directory => root.walk(&relative, request, &mut emit),
         FileKind::File => {
             let is_receiving = emit(Part::Entry(entry(display_path.clone(), &opened.metadata)));
             if is_receiving && request.data {
@@ -104,7 +111,7 @@ pub(crate) fn open(dir: &Path, path: &str) -> Result<File, Error> {
         (relative, _) => ("work", WORK_DIR, relative.unwrap_or(path)),
     };
 
-    let found = Root::open(name, dir, Path::new(root))?.find(relative, path)?;
+    let found = Root::open(name, dir, Path::new(root))?.find(Path::new(relative), path)?;
     match kind(&found.metadata) {
         FileKind::File => File::open(found.path()).map_err(|error| Error::Read(path.to_owned(), error)),
         FileKind::Directory => Err(Error::Directory(path.to_owned())),
@@ -134,7 +141,7 @@ fn list_roots(roots: &Roots, request: &Wanted, emit: &mut impl FnMut(Part) -> bo
         }
 
         if request.recursive {
-            root.walk(String::new(), request, emit)?;
+            root.walk("", request, emit)?;
         }
     }
     Ok(())
@@ -176,11 +183,11 @@ impl Root {
     }
 
     /// Resolves `path` beneath this root. Errors refer to it as `display_path`.
-    fn find(&self, path: &str, display_path: &str) -> Result<OpenEntry, Error> {
+    fn find(&self, path: &Path, display_path: &str) -> Result<OpenEntry, Error> {
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        let path = if path.is_empty() { "." } else { path };
+        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let read = |error| Error::Read(display_path.to_owned(), error);
 
         let handle = match openat2(&self.dir, path, how) {
@@ -197,22 +204,28 @@ impl Root {
     }
 
     /// Emits the entries of a directory, plus subdirectories and file contents if requested.
-    fn walk(&self, from: String, request: &Wanted, emit: &mut impl FnMut(Part) -> bool) -> Result<(), Error> {
-        let top_len = from.len();
-        let mut pending = vec![from];
+    fn walk(&self, from: &str, request: &Wanted, emit: &mut impl FnMut(Part) -> bool) -> Result<(), Error> {
+        let mut pending = vec![PathBuf::from(from)];
         while let Some(relative) = pending.pop() {
-            let display_path = join(&self.name, &relative);
+            let display_path = join(&self.name, &relative.to_string_lossy());
             let found = match self.find(&relative, &display_path) {
                 // The task deleted a subdirectory during the listing.
-                Err(Error::NotFound(_)) if relative.len() > top_len => continue,
+                Err(Error::NotFound(_)) if relative != Path::new(from) => continue,
                 found => found?,
             };
 
             for (name, dir_entry) in found.sorted_entries(&display_path)? {
                 // Does not follow symlinks.
                 let Ok(metadata) = dir_entry.metadata() else { continue };
-                let relative = join(&relative, &name);
-                let display_path = join(&display_path, &name);
+                let relative = relative.join(&name);
+                let display_path = join(&display_path, &name.to_string_lossy());
+
+                // Paths in a response must be UTF-8. A listing shows invalid bytes as U+FFFD, but a download
+                // fails, because two files could otherwise be saved under the same name.
+                let is_downloaded = request.data && (metadata.is_file() || metadata.is_dir());
+                if is_downloaded && name.to_str().is_none() {
+                    return Err(Error::NameNotUtf8(display_path));
+                }
 
                 let mut entry = entry(display_path.clone(), &metadata);
                 if metadata.is_symlink() {
@@ -225,10 +238,10 @@ impl Root {
 
                 // A listing silently stops descending at an overlong path. A download descends anyway, and so
                 // fails instead of omitting files.
-                let is_too_long = relative.len() >= PATH_BYTES_MAX && !request.data;
+                let is_too_long = relative.as_os_str().len() >= PATH_BYTES_MAX && !request.data;
                 if metadata.is_dir() && request.recursive && !is_too_long {
                     if pending.len() >= PENDING_MAX {
-                        return Err(Error::TooManyEntries(join(&self.name, &request.path)));
+                        return Err(Error::TooManyEntries(join(&self.name, from)));
                     }
                     pending.push(relative);
                 } else if metadata.is_file() && request.data {
@@ -256,15 +269,15 @@ impl OpenEntry {
     }
 
     /// Lists this directory, sorted by name.
-    fn sorted_entries(&self, display_path: &str) -> Result<Vec<(String, fs::DirEntry)>, Error> {
+    fn sorted_entries(&self, display_path: &str) -> Result<Vec<(OsString, fs::DirEntry)>, Error> {
         let read = |error| Error::Read(display_path.to_owned(), error);
-        let mut entries: Vec<(String, fs::DirEntry)> = Vec::new();
+        let mut entries: Vec<(OsString, fs::DirEntry)> = Vec::new();
         for dir_entry in fs::read_dir(self.path()).map_err(read)? {
             let dir_entry = dir_entry.map_err(read)?;
             if entries.len() >= NAMES_MAX {
                 return Err(Error::TooManyEntries(display_path.to_owned()));
             }
-            entries.push((dir_entry.file_name().to_string_lossy().into_owned(), dir_entry));
+            entries.push((dir_entry.file_name(), dir_entry));
         }
 
         entries.sort_by(|(one, _), (other, _)| one.cmp(other));

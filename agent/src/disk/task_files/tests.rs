@@ -1,6 +1,8 @@
 //! Tests of serving a task's files to users. The task controls those files, so none of its symlinks or FIFOs
 //! may expose the host's files or block the agent.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 
 use nix::sys::stat::Mode;
@@ -134,4 +136,34 @@ fn rejects_replaced_root_without_blocking() {
 fn hostile_paths_are_safe() {
     let (_home, roots) = fixture();
     berth_fuzz::check_parser(&["work/deep/er"], |path| request(&roots, path, true, false).is_ok());
+}
+
+#[test]
+fn non_utf8_names_are_listed_but_fail_a_download() {
+    let (_home, roots) = fixture();
+    fs::write(roots.run.join(OsStr::from_bytes(b"caf\xe9.csv")), "1,2\n").unwrap();
+    let dir = roots.attempt.join(TMP_DIR).join(OsStr::from_bytes(b"caf\xe9"));
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("menu"), "tea\n").unwrap();
+
+    for (root, listed) in
+        [("run", ["run/caf\u{fffd}.csv", "run/shared"]), ("tmp", ["tmp/caf\u{fffd}", "tmp/caf\u{fffd}/menu"])]
+    {
+        assert_eq!(paths(&request(&roots, root, true, false).unwrap()), listed);
+        let result = request(&roots, root, true, true);
+        assert!(matches!(&result, Err(Error::NameNotUtf8(path)) if path == listed[0]), "{result:?}");
+    }
+    assert_eq!(data(&request(&roots, "run/shared", false, true).unwrap()), b"for all");
+}
+
+#[test]
+fn too_many_subdirectories_error_names_the_listed_directory() {
+    let (_home, roots) = fixture();
+    let deep = roots.attempt.join(WORK_DIR).join("deep");
+    for index in 0..=PENDING_MAX {
+        fs::create_dir(deep.join(index.to_string())).unwrap();
+    }
+
+    let error = request(&roots, "work/deep", true, false).unwrap_err();
+    assert!(matches!(&error, Error::TooManyEntries(path) if path == "work/deep"), "{error}");
 }
