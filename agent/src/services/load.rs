@@ -26,9 +26,11 @@ pub(super) async fn report(monitors: Monitors) {
 
     loop {
         sleep(POLL_INTERVAL).await;
-        let mut services = monitors.counters().await.unwrap_or_default().services;
-        services.retain(|service| service.run.is_none());
-        if Instant::now() < next_report && services.iter().all(|service| service.waiting == 0) {
+        let mut services = monitors.counters().await.map(|counters| counters.services);
+        if let Some(services) = &mut services {
+            services.retain(|service| service.run.is_none());
+        }
+        if Instant::now() < next_report && services.iter().flatten().all(|service| service.waiting == 0) {
             continue;
         }
 
@@ -59,8 +61,12 @@ fn instances(monitors: &Monitors) -> Vec<InstanceLoad> {
     loads.collect()
 }
 
-/// Returns the traffic since the previous report, without idle services, and updates `totals`.
-fn traffic(services: Vec<ServiceCounters>, totals: &mut Totals) -> Vec<ServiceTraffic> {
+/// Returns the traffic since the previous report, without idle services, and updates `totals`. `services` is
+/// `None` if the proxy is not running or did not answer.
+fn traffic(services: Option<Vec<ServiceCounters>>, totals: &mut Totals) -> Vec<ServiceTraffic> {
+    // The totals must outlast a failed read, or the next report would count all earlier traffic as new.
+    let Some(services) = services else { return Vec::new() };
+
     let previous = std::mem::take(totals);
     let traffic = services.into_iter().map(|counters| {
         let ServiceCounters { tenant, name: service, active, waiting, .. } = counters;
@@ -81,4 +87,24 @@ fn traffic(services: Vec<ServiceCounters>, totals: &mut Totals) -> Vec<ServiceTr
         }
     });
     traffic.filter(|traffic| traffic.active > 0 || traffic.started > 0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_read_does_not_count_earlier_traffic_again() {
+        let counters =
+            |requests_total| vec![ServiceCounters { requests_total, ..ServiceCounters::default() }];
+        let mut totals = Totals::new();
+
+        assert_eq!(traffic(Some(counters(1000)), &mut totals)[0].started, 1000);
+        assert!(traffic(None, &mut totals).is_empty());
+        assert_eq!(traffic(Some(counters(1003)), &mut totals)[0].started, 3);
+
+        // A new proxy process counts from zero.
+        assert!(traffic(None, &mut totals).is_empty());
+        assert_eq!(traffic(Some(counters(2)), &mut totals)[0].started, 2);
+    }
 }
