@@ -268,16 +268,17 @@ pub(crate) async fn server(
     let keyring = join_token.call_any(as_member, async |client| client.server_keys().await).await?;
     credentials.keyring = decode_keyring(&keyring)?;
 
-    if !was_member {
+    if was_member {
+        // The cluster is switching to TLS, so the other servers may not have certificates yet.
+        Credentials::install_mixed(dir, &key_pair, &credentials).map_err(credentials_error)?;
+    } else {
         // Write the credentials last: once they exist, the server starts without a join token.
         write_private_file(&dir.join(MEMBER), format_member(&member).as_bytes())?;
+        Credentials::install(dir, &key_pair, &credentials).map_err(credentials_error)?;
     }
-    let keys = Credentials::install(dir, &key_pair, &credentials).map_err(credentials_error)?;
     fs::remove_dir_all(&staging)?;
 
     if was_member {
-        // The cluster is switching to TLS, so the other servers may not have certificates yet.
-        keys.set_mixed(true).map_err(credentials_error)?;
         return Ok(None);
     }
     Ok(Some(member))

@@ -212,6 +212,18 @@ impl Credentials {
     /// # Errors
     /// Fails if a file cannot be written or the directory already contains credentials.
     pub fn bootstrap(dir: &Path, member: u64) -> Result<Credentials, Error> {
+        Credentials::generate(dir, member, false)
+    }
+
+    /// Like [`Credentials::bootstrap`], but starts in mixed mode, for a cluster that has been running without TLS.
+    ///
+    /// # Errors
+    /// See [`Credentials::bootstrap`].
+    pub fn bootstrap_mixed(dir: &Path, member: u64) -> Result<Credentials, Error> {
+        Credentials::generate(dir, member, true)
+    }
+
+    fn generate(dir: &Path, member: u64, mixed: bool) -> Result<Credentials, Error> {
         // Replacing the encryption key would make the existing secrets permanently unreadable.
         let path = dir.join(CREDENTIALS);
         if path.try_exists().map_err(|source| Error::File { path: path.clone(), source })? {
@@ -220,14 +232,31 @@ impl Credentials {
 
         let key = HostKey::create()?;
         let bundle = CredentialBundle::for_server(member, &key, Keyring::create()?)?;
-        Credentials::install(dir, &key, &bundle)
+        Credentials::store(dir, &key, &bundle, mixed)
     }
 
-    /// Stores the credentials received from the cluster.
+    /// Stores the credentials received from the cluster, with mixed mode off.
     ///
     /// # Errors
     /// Fails if a file cannot be written or a key is invalid.
     pub fn install(dir: &Path, key: &HostKey, bundle: &CredentialBundle) -> Result<Credentials, Error> {
+        Credentials::store(dir, key, bundle, false)
+    }
+
+    /// Like [`Credentials::install`], but starts in mixed mode, for a cluster that has been running without TLS.
+    ///
+    /// # Errors
+    /// See [`Credentials::install`].
+    pub fn install_mixed(dir: &Path, key: &HostKey, bundle: &CredentialBundle) -> Result<Credentials, Error> {
+        Credentials::store(dir, key, bundle, true)
+    }
+
+    fn store(
+        dir: &Path,
+        key: &HostKey,
+        bundle: &CredentialBundle,
+        mixed: bool,
+    ) -> Result<Credentials, Error> {
         let file = CredentialsFile::new(key, bundle);
         let current = file.parse()?;
 
@@ -236,6 +265,10 @@ impl Credentials {
         if let Some(signed_epoch) = &bundle.signed_epoch {
             write(&dir.join(epoch::EPOCH), signed_epoch.to_string().as_bytes())?;
         }
+
+        // An interrupted call can leave a marker without credentials. Removing it when `mixed` is false keeps it
+        // from admitting plaintext peers to a cluster that requires TLS.
+        set_mixed_marker(dir, mixed)?;
 
         // Write this file last, because its presence marks the credentials as complete.
         write(&dir.join(CREDENTIALS), &file.encode_to_vec())?;
@@ -303,12 +336,7 @@ impl Credentials {
     /// # Errors
     /// Fails if the marker file cannot be written or removed.
     pub fn set_mixed(&self, mixed: bool) -> Result<(), Error> {
-        let path = self.dir.join(MIXED);
-        if mixed {
-            write(&path, &[])
-        } else {
-            berth_durable::remove_file(&path).map_err(|source| Error::File { path, source })
-        }
+        set_mixed_marker(&self.dir, mixed)
     }
 
     /// Replaces a node's key and certificate. Existing connections are not affected.
@@ -373,6 +401,15 @@ impl Credentials {
 
 pub(crate) fn invalid_key(error: impl fmt::Display) -> Error {
     Error::Key(error.to_string())
+}
+
+fn set_mixed_marker(dir: &Path, mixed: bool) -> Result<(), Error> {
+    let path = dir.join(MIXED);
+    if mixed {
+        write(&path, &[])
+    } else {
+        berth_durable::remove_file(&path).map_err(|source| Error::File { path, source })
+    }
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {

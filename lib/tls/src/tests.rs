@@ -30,18 +30,21 @@ pub(crate) async fn connect(
     let address = listener.local_addr().unwrap().to_string();
     let limiter = Limiter::new("test", Limits::default());
     let mut connections = Box::pin(incoming(listener, Some(Arc::clone(server)), policy, limiter));
+
     let accepted = async {
         let mut accepted = timeout(Duration::from_secs(1), connections.next()).await.ok()??.unwrap();
         accepted.write_all(b"hello").await.unwrap();
         accepted.shutdown().await.unwrap();
         Some(accepted.connect_info())
     };
+
     let client = async {
         let mut stream = dialer.connect(&address).await.map_err(|error| error.to_string())?;
         stream.write_all(b"PRI").await.map_err(|error| error.to_string())?;
         let mut text = String::new();
         Ok::<_, String>(stream.read_to_string(&mut text).await.map(|_| text).unwrap_or_default())
     };
+
     let (caller, text) = tokio::join!(accepted, client);
     if caller.is_some() {
         assert_eq!(text.as_deref(), Ok("hello"));
@@ -164,18 +167,46 @@ fn credentials_round_trip_with_private_permissions() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("keys");
     assert!(Credentials::open(&dir).unwrap().is_none());
+
     let created = Credentials::bootstrap(&dir, 1).unwrap();
     let read = Credentials::open(&dir).unwrap().unwrap();
     assert_eq!(read.fingerprint(), created.fingerprint());
     assert_eq!(read.keyring(), created.keyring());
     assert_eq!(read.fingerprint().to_string().parse(), Ok(read.fingerprint()));
+
     assert_eq!(fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
     for file in fs::read_dir(&dir).unwrap() {
         assert_eq!(file.unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
+
     assert_eq!(read.certificate().identity, Identity::Server(1));
     assert!(!read.renew_server().unwrap());
     assert!(Credentials::bootstrap(&dir, 1).is_err(), "it would overwrite the cluster's keys");
+}
+
+#[test]
+fn mixed_marker_is_stored_before_the_credentials() {
+    let dir = tempfile::tempdir().unwrap();
+    // A directory in the marker's place makes its write fail.
+    let marker = dir.path().join("mixed");
+    fs::create_dir(&marker).unwrap();
+    assert!(Credentials::bootstrap_mixed(dir.path(), 1).is_err());
+    assert!(Credentials::open(dir.path()).unwrap().is_none());
+
+    fs::remove_dir(&marker).unwrap();
+    assert!(Credentials::bootstrap_mixed(dir.path(), 1).unwrap().is_mixed());
+}
+
+#[test]
+fn stale_mixed_marker_does_not_weaken_new_credentials() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("mixed"), "").unwrap();
+    let keys = Credentials::bootstrap(dir.path(), 1).unwrap();
+    assert!(!keys.is_mixed());
+
+    // A refused bootstrap must not leave a marker next to the existing credentials.
+    assert!(Credentials::bootstrap_mixed(dir.path(), 1).is_err());
+    assert!(!keys.is_mixed());
 }
 
 #[test]

@@ -190,7 +190,7 @@ impl Plan {
             Some(keys) => keys,
             None => Credentials::bootstrap(&dir.join(KEYS), member)?,
         };
-        keys.begin_epoch(&dir.join(KEYS), member, epoch, trial)?.set_mixed(false)?;
+        keys.begin_epoch(&dir.join(KEYS), member, epoch, trial)?;
 
         // The new server will tell these servers to stop. A drill must leave them running.
         let former: Vec<String> =

@@ -39,9 +39,7 @@ pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, berth_tl
         // The cluster has been running without TLS and may include servers that have no certificates, so keep
         // accepting plaintext peers.
         (None, bootstrap) if config.init_tls || matches!(bootstrap, Bootstrap::Standalone { .. }) => {
-            let keys = Credentials::bootstrap(&dir, member)?;
-            keys.set_mixed(true)?;
-            Some(keys)
+            Some(Credentials::bootstrap_mixed(&dir, member)?)
         }
         (keys, _) => keys,
     };

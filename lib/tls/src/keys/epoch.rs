@@ -104,8 +104,10 @@ mod tests {
         let first = Credentials::bootstrap(&dir("first"), 1).unwrap();
         let begin = |name, epoch, new_ca| first.begin_epoch(&dir(name), 1, epoch, new_ca).unwrap();
         let signed = |keys: &Credentials| keys.signed_epoch().unwrap().to_string();
+
         let server = begin("server", 5, false);
         let later = begin("later", 6, false);
+
         let forged = signed(&server).replacen('5', "9", 1);
         let other_ca = signed(&begin("trial", 7, true));
         let earlier = signed(&begin("earlier", 4, false));
@@ -113,9 +115,11 @@ mod tests {
             server.observe_epoch(text);
             assert_eq!(server.fenced_by(), None, "{text}");
         }
+
         server.observe_epoch(&signed(&later));
         assert_eq!(server.fenced_by(), Some(6));
         assert_eq!(Credentials::open(&dir("server")).unwrap().unwrap().fenced_by(), Some(6));
+
         assert_eq!(begin("server", 8, false).fenced_by(), None, "the server was restored into a newer epoch");
     }
 }
