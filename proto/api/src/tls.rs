@@ -4,6 +4,7 @@ mod verifier;
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +18,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
@@ -37,6 +39,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for a TCP connection. The kernel accepts one even for a starved process, so a host that takes longer is
 /// down or cut off, and must not use up the longer deadlines that callers grant to a slow server (`docs/adr/0179`).
 const TCP_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long an address may stay silent before the next one is tried as well (RFC 8305, section 5). It must be far
+/// below the callers' own connect timeouts, which start at 2 s for agents and the SDK.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(150);
 
 /// Opens outgoing connections, with or without TLS.
 #[derive(Debug, Clone)]
@@ -100,9 +106,29 @@ impl Dialer {
 
 async fn open(address: &str) -> io::Result<TcpStream> {
     let resolved: Vec<_> = lookup_host(address).await?.collect();
-    let stream = timeout(TCP_TIMEOUT, TcpStream::connect(resolved.as_slice())).await??;
+    let stream = timeout(TCP_TIMEOUT, connect_any(&resolved)).await??;
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+/// Returns the first connection that succeeds, or the last error. The attempts start in order but overlap, so an
+/// address that drops packets does not block the others.
+async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut untried = addresses.iter();
+    let mut attempts = JoinSet::new();
+    let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "the host has no IP address");
+    loop {
+        if let Some(&address) = untried.next() {
+            attempts.spawn(TcpStream::connect(address));
+        }
+
+        let Ok(finished) = timeout(NEXT_ADDRESS_DELAY, attempts.join_next()).await else { continue };
+        let Some(result) = finished else { return Err(last_error) };
+        match result? {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last_error = error,
+        }
+    }
 }
 
 async fn handshake(config: &Arc<rustls::ClientConfig>, stream: TcpStream) -> io::Result<Stream> {
@@ -152,3 +178,42 @@ impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin> Duplex f
 
 /// A TCP, TLS or Unix socket connection.
 pub type Stream = Box<dyn Duplex>;
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    /// Returns a loopback socket, which refuses connections until it listens.
+    fn bound_socket() -> TcpSocket {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        socket
+    }
+
+    #[tokio::test]
+    async fn dead_addresses_do_not_block_a_healthy_one() {
+        // Linux drops connection requests while a listener's accept queue is full.
+        let silent = bound_socket().listen(1).unwrap();
+        let silent_address = silent.local_addr().unwrap();
+        let mut queued = Vec::new();
+        while let Ok(stream) = timeout(Duration::from_millis(500), TcpStream::connect(silent_address)).await {
+            queued.push(stream.unwrap());
+        }
+
+        let refusing = bound_socket();
+        let healthy = bound_socket().listen(1).unwrap();
+        let addresses = [silent_address, refusing.local_addr().unwrap(), healthy.local_addr().unwrap()];
+        let stream = timeout(TCP_TIMEOUT, connect_any(&addresses)).await.unwrap().unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), healthy.local_addr().unwrap());
+    }
+
+    #[tokio::test]
+    async fn fails_when_no_address_is_left() {
+        let refusing = bound_socket();
+        let addresses = [refusing.local_addr().unwrap(); 2];
+        assert_eq!(connect_any(&addresses).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(connect_any(&[]).await.unwrap_err().kind(), io::ErrorKind::InvalidInput);
+    }
+}
